@@ -9,7 +9,7 @@ from raftreg.errors import NewerFormat
 from raftreg.registry.recent_changes import RecentChanges
 from raftreg.registry.timing import TimedResults
 from raftreg.registry.watch import Watches
-from raftreg.runtime.garbage import APPLIED_BYTES, collect_young, postpone_collection
+from raftreg.runtime.garbage import APPLIED_BYTES, CHANGE_BYTES, collect_young, postpone_collection
 from raftreg.runtime.turns import spread
 from raftreg.state import EVERYTHING, State, Topic
 from raftreg.state.debris import free_some
@@ -63,7 +63,7 @@ class Replica:
             self.watch.notify(topics)
         self.watch.notify((EVERY_COMMAND,))
         self.on_applied(index, began)
-        self._uncollected += len(data)
+        self._uncollected += len(data) + CHANGE_BYTES * len(topics)
         if self._uncollected >= APPLIED_BYTES:
             self._uncollected = 0
             collect_young()

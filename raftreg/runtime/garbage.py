@@ -23,10 +23,13 @@ import ctypes
 import gc
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
+from typing import TypeVar
 
 from msgspec.structs import astuple
 
 from raftreg.structs import TableRow
+
+T = TypeVar("T")
 
 FULL_EVERY_S = 600.0  # on a node that does not lead
 FULL_EVERY_S_LEADING = 3600.0
@@ -39,9 +42,16 @@ untrack.argtypes, untrack.restype = [ctypes.py_object], None
 
 # Bytes of log entries, after which to call `collect_young`: it takes half a millisecond then.
 APPLIED_BYTES = 1 << 18
+CHANGE_BYTES = 256  # that each changed topic adds to them: a short command may change many
 
 _AT_ONCE = 1024  # references to follow in one turn: a third of a millisecond
 _COLLECTIONS = frozenset({dict, OrderedDict, list, tuple, set, deque})
+
+
+def untracked(records: list[T]) -> list[T]:
+    """Return a long list of records, which no collection looks at any more. None of them may refer to the list."""
+    untrack(records)
+    return records
 
 
 def collect_young() -> None:

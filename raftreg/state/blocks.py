@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Generic, Protocol, TypeVar, overload
 
+from raftreg.runtime.garbage import untracked
+
 BLOCK_MAX = 1024  # records; a fuller block is split
 
 
@@ -144,7 +146,7 @@ class _Block(Generic[Row]):
         del self.names[begin:end], self.rows[begin:end]
 
     def copy(self) -> "_Block[Row]":
-        return _Block(self.names.copy(), self.rows.copy(), self._newest)
+        return _Block(untracked(self.names.copy()), untracked(self.rows.copy()), self._newest)
 
 
 class OrderedTable(Generic[Row]):
@@ -305,7 +307,10 @@ class OrderedTable(Generic[Row]):
         """Split a block in two. The last block is left nearly full, since names often come in order."""
         block = self._blocks[number]
         middle = BLOCK_MAX if number == len(self._blocks) - 1 else BLOCK_MAX // 2
-        parts = block.part(0, middle), block.part(middle, len(block.names))
+        parts = [
+            _Block(untracked(block.names[half]), untracked(block.rows[half]))
+            for half in (slice(middle), slice(middle, None))
+        ]
         for part in parts:
             part.newest()  # computed now, so that the first reader does not look at every record
         self._blocks[number : number + 1] = parts

@@ -14,7 +14,12 @@ class ConfigEntries:
 
     def __init__(self, changed: int = 1, rows: Iterable[ConfigEntry] = ()) -> None:
         self.changed = changed
-        self.entries = {(row.kind, fold(row.name)): row for row in rows}
+        self.entries: dict[tuple[str, str], ConfigEntry] = {}
+        self.restore(rows)
+
+    def restore(self, rows: Iterable[ConfigEntry]) -> None:
+        """Add entries of a snapshot."""
+        self.entries |= {(row.kind, fold(row.name)): row for row in rows}
 
     def set(self, changes: Changes, command: ConfigSet) -> bool:
         """Store an entry. Return False if `cas` does not match. Storing an equal entry again counts as a change."""

@@ -14,7 +14,12 @@ class Coordinates:
 
     def __init__(self, changed: int = 1, rows: Iterable[Coordinate] = ()) -> None:
         self.changed = changed
-        self.places: dict[Place, Coordinate] = {(fold(row.node), row.segment): row for row in rows}
+        self.places: dict[Place, Coordinate] = {}
+        self.restore(rows)
+
+    def restore(self, rows: Iterable[Coordinate]) -> None:
+        """Add coordinates of a snapshot."""
+        self.places |= {(fold(row.node), row.segment): row for row in rows}
 
     def update(self, changes: Changes, command: CoordinatesUpdate, nodes: Container[str]) -> int:
         """Set the coordinates of existing nodes. Return how many were set."""

@@ -8,6 +8,8 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
+from raftreg.runtime.garbage import untracked
+
 AT_ONCE: Final = 1024  # records: about half a millisecond
 _TABLES: Final = "raftreg.state."  # the modules with the types of tables; those of records are elsewhere
 
@@ -29,7 +31,7 @@ def _take_apart(thing: object, debris: list[object]) -> int:
     if parts and _is_of_tables(parts[0]):
         debris += parts
     elif len(parts) > AT_ONCE:
-        debris += [parts[begin : begin + AT_ONCE] for begin in range(0, len(parts), AT_ONCE)]
+        debris += [untracked(parts[begin : begin + AT_ONCE]) for begin in range(0, len(parts), AT_ONCE)]
     return min(len(parts), AT_ONCE)
 
 
@@ -40,7 +42,7 @@ def _records(thing: object) -> list[object] | None:
         case list():
             return thing
         case dict():
-            held = thing.values()
+            held = dict.values(thing)  # An OrderedDict would look up each name.
         case set() | tuple() | deque():
             held = thing
         case _:

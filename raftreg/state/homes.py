@@ -6,6 +6,7 @@ which node the client used. If another instance has the id there, the address is
 """
 
 from collections.abc import Mapping, Sequence
+from itertools import islice
 
 from msgspec.structs import replace
 
@@ -66,8 +67,7 @@ def rehome(core: Core, changes: Changes, command: Rehome) -> int:
 
 def _some_to_move(core: Core, source: Host) -> list[Service]:
     """Return the first services with an address of their own, and those on which the same sessions depend."""
-    ids = [key for key in source.ordered_services if source.services[key].address]
-    some = dict.fromkeys(ids[:MOVED_MAX])
+    some = dict.fromkeys(islice((one.id for one in source.listed_services if one.address), MOVED_MAX))
     looking = list(some)
     while looking:
         for check in source.checks_of(looking.pop()):

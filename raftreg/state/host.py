@@ -7,6 +7,7 @@ from msgspec import field
 
 from raftreg.model import Check, Node, Service
 from raftreg.model.instances import Instance
+from raftreg.runtime.garbage import untracked
 from raftreg.state.rows import Entry
 from raftreg.structs import MutableStruct
 
@@ -43,7 +44,8 @@ class Host(MutableStruct):
         """Copy what a reader may hold, before a change."""
         if self.is_held:
             self.is_held = False
-            self.listed_services, self.listed_checks = self.listed_services.copy(), self.listed_checks.copy()
+            self.listed_services = untracked(self.listed_services.copy())
+            self.listed_checks = untracked(self.listed_checks.copy())
             self.since = self.since.copy()
 
     def checks_of(self, service_id: str) -> tuple[Check, ...]:

@@ -33,11 +33,8 @@ from raftreg.state.acl_logins import LoginTable
 from raftreg.state.autopilot import AutopilotTable
 from raftreg.state.catalog import Counters
 from raftreg.state.changes import fold
-from raftreg.state.config_entries import ConfigEntries
-from raftreg.state.coordinates import Coordinates
 from raftreg.state.cutting import LaterRelease, objects
 from raftreg.state.events import Events
-from raftreg.state.prepared import PreparedTable
 from raftreg.state.results import Results
 from raftreg.state.sessions import LockDelay
 from raftreg.state.snapshot import END
@@ -87,6 +84,7 @@ class Loader:
         self._sections: list[list[Any]] = [[] for _ in self._parsers]  # not in the tables yet
         self._counts = [0] * len(self._parsers)
         self._misfit: ValueError | None = None  # the error of the first record that names a missing one
+        self._query_names: list[str] = []
         self._last = 0
         self._ended = False
 
@@ -133,8 +131,21 @@ class Loader:
                     tables.catalog.restore(services=records)
                 case 4:
                     tables.catalog.restore(checks=records)
+                case 5:
+                    tables.catalog.node_indexes.update(records)
+                case 7:
+                    tables.catalog.service_indexes.update(records)
+                case 11:
+                    tables.config.restore(records)
+                case 12:
+                    tables.coordinates.restore(records)
                 case 15:
                     tables.sessions.restore(records)
+                case 16:
+                    tables.sessions.delays.update(records)
+                case 17:
+                    tables.prepared.restore(records)
+                    self._query_names += [fold(one.name) for one in records if one.name or one.template.type]
                 case _:
                     self._sections[number] += records
         except ValueError as error:
@@ -154,7 +165,7 @@ class Loader:
         tables = replace(tables, acl=_acl_table(self._header[_ACL:_TIME], self._sections[18:23], self._lift))
         if self._lift is None:
             tables = _with_times(tables, self._header[_TIME], *self._sections[23:])
-        _refuse_twins(self._counts, tables)
+        _refuse_twins(self._counts, tables, self._query_names)
         return tables
 
 
@@ -200,8 +211,8 @@ def _completed(
         :9
     ]
     _, events_changed, config_changed, coordinates_changed, *of_sessions, prepared_changed = header[9:_LEVEL]
-    kv_gone, (node_indexes, nodes_gone, service_indexes, services_gone) = sections[1], sections[5:9]
-    results, events, config, coordinates, autopilot, collected = sections[9:15]
+    kv_gone, nodes_gone, services_gone, results, events = (sections[number] for number in (1, 6, 8, 9, 10))
+    autopilot, collected = sections[13:15]
     tombstones_max = limits.tombstones_max
     kv, catalog, sessions = tables.kv, tables.catalog, tables.sessions
     kv.changed = kv.locks_changed = kv_changed
@@ -209,11 +220,10 @@ def _completed(
     catalog.nodes_gone = Tombstones(tombstones_max, node_floor, nodes_gone)
     catalog.services_gone = Tombstones(tombstones_max, service_floor, services_gone)
     catalog.counters = Counters(nodes, services, checks)
-    catalog.node_indexes.update(node_indexes)
-    catalog.service_indexes.update(service_indexes)
     catalog.check_indexes()
     sessions.changed, sessions.keeper, sessions.delays_changed = of_sessions
-    sessions.delays.update(sections[16])
+    tables.config.changed, tables.coordinates.changed = config_changed, coordinates_changed
+    tables.prepared.changed = prepared_changed
     if not kv.held.keys() <= sessions.sessions.keys():
         raise ValueError("a key is locked by a session that is not there")
     return replace(
@@ -221,10 +231,7 @@ def _completed(
         index=index,
         results=Results(limits.results_max, results_floor, results),
         events=Events(fired, events_changed, events),
-        config=ConfigEntries(config_changed, config),
-        coordinates=Coordinates(coordinates_changed, coordinates),
         autopilot=AutopilotTable(autopilot[-1] if autopilot else None),
-        prepared=PreparedTable(prepared_changed, sections[17]),
         collected=_collected(collected),
         level=level,
     )
@@ -283,7 +290,7 @@ def _tuples(*fields: Callable[[object], Any]) -> Parse:
     return parse
 
 
-def _refuse_twins(counts: list[int], tables: Tables) -> None:
+def _refuse_twins(counts: list[int], tables: Tables, query_names: list[str]) -> None:
     """Raise ValueError if two records have the same key. No dump has them, and the indexes would name only one."""
     hosts, queries = tables.catalog.hosts.values(), tables.prepared.queries.values()
     there = (
@@ -296,8 +303,7 @@ def _refuse_twins(counts: list[int], tables: Tables) -> None:
     )
     if there != (counts[0], *counts[2:5], counts[15], counts[17]):
         raise ValueError("a record is there twice")
-    names = [fold(query.name) for query in queries if query.name or query.template.type]
-    if len(set(names)) != len(names):
+    if len(set(query_names)) != len(query_names):
         raise ValueError("two prepared queries have the same name")
 
 

@@ -1,10 +1,16 @@
-"""Byte strings in order, with the range below a prefix."""
+"""Byte strings in order, with the range below a prefix, and copies of tables that are put in order later."""
 
 from collections.abc import Iterable, Iterator
+from operator import itemgetter
+from typing import TypeVar
 
 from sortedcontainers import SortedList
 
+from raftreg.runtime.garbage import untracked
 from raftreg.state.blocks import end_of
+
+Key = TypeVar("Key")
+Row = TypeVar("Row")
 
 
 class OrderedKeys:
@@ -32,3 +38,20 @@ class OrderedKeys:
         """Return the keys that begin with the prefix, in order. The set must not change meanwhile."""
         keys: Iterator[bytes] = self._keys.irange(prefix, end_of(prefix), inclusive=(True, False))
         return keys
+
+
+def pairs_of(table: dict[Key, Row]) -> Iterator[tuple[Key, Row]]:
+    """Copy a table now, and return its pairs in the order of their insertion.
+
+    The reader makes the pairs. For 16,000 that takes ten times as long as the copy, and more for an OrderedDict.
+    """
+    return zip(untracked(list(dict.keys(table))), untracked(list(dict.values(table))), strict=True)
+
+
+def sorted_pairs_of(table: dict[Key, Row]) -> Iterator[tuple[Key, Row]]:
+    """Copy a table now, and return its pairs by their keys. They are sorted when the reader takes the first."""
+    return _sorted(pairs_of(table))
+
+
+def _sorted(pairs: Iterator[tuple[Key, Row]]) -> Iterator[tuple[Key, Row]]:
+    yield from sorted([pair for pair in pairs], key=itemgetter(0))  # noqa: C416  # Other threads run meanwhile.

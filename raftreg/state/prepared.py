@@ -23,6 +23,10 @@ class PreparedTable:
         self._id_of_name: dict[str, str] = {}
         self._id_of_prefix: dict[str, str] = {}
         self._ids_of_session: dict[str, set[str]] = {}
+        self.restore(queries)
+
+    def restore(self, queries: Iterable[PreparedQuery]) -> None:
+        """Add queries of a snapshot."""
         for query in queries:
             self._keep(query)
 

@@ -8,9 +8,8 @@ The order of rows follows from the state alone, so equal states have equal bytes
 sections at the end; `raftreg.state.loading` treats missing ones as empty.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from operator import itemgetter
 from typing import Any
 
 from raftreg.commands import codec, result_row
@@ -31,6 +30,7 @@ from raftreg.model.acl import MODES, AclPolicy, AclRole, AclToken
 from raftreg.model.acl_logins import AuthMethod, BindingRule
 from raftreg.state.changes import fold
 from raftreg.state.debris import free_some
+from raftreg.state.ordered import sorted_pairs_of
 from raftreg.state.tables import CollectedParts, Tables
 
 ROWS_PER_SLICE = 256
@@ -64,12 +64,12 @@ def freeze(tables: Tables) -> Callable[[], Iterator[bytes]]:
     kv, catalog = tables.kv, tables.catalog
     entries = list(kv.under("").rows.lists)
     hosts = [host.hold() for host in catalog.all_hosts()]
-    pairs: list[list[tuple[Any, int]]] = [
-        kv.gone.rows(),
-        list(catalog.node_indexes.items()),
-        catalog.nodes_gone.rows(),
-        list(catalog.service_indexes.items()),
-        catalog.services_gone.rows(),
+    kv_gone = kv.gone.hold()
+    indexes = [
+        sorted_pairs_of(catalog.node_indexes),
+        catalog.nodes_gone.hold(),
+        sorted_pairs_of(catalog.service_indexes),
+        catalog.services_gone.hold(),
     ]
     results = tables.results.copy()
     of_the_cluster = _cluster_sections(tables)
@@ -79,17 +79,13 @@ def freeze(tables: Tables) -> Callable[[], Iterator[bytes]]:
     of_times = _time_sections(tables, hosts)
 
     def encode() -> Iterator[bytes]:
-        kv_gone, node_indexes, nodes_gone, service_indexes, services_gone = pairs
         sections: list[Iterator[Any]] = [
             map(_ENTRY.row, _taken_off(entries)),
-            iter(kv_gone),
+            kv_gone,
             (_NODE.row(node) for node, *_ in hosts),
             (_SERVICE.row(service) for _, services, *_ in hosts for service in services),
             (_CHECK.row(check) for _, _, checks, _ in hosts for check in checks),
-            iter(sorted(node_indexes)),
-            iter(nodes_gone),
-            iter(sorted(service_indexes)),
-            iter(services_gone),
+            *indexes,
             ((request_id, *result_row(result)) for request_id, result in results),
             *of_the_cluster,
             *of_sessions,
@@ -126,17 +122,11 @@ def _cluster_sections(tables: Tables) -> list[Iterator[Any]]:
 
 def _session_sections(tables: Tables) -> list[Iterator[Any]]:
     """Copy sessions and lock delays now, and sort them when they are encoded."""
-    sessions, delays = list(tables.sessions.sessions.values()), list(tables.sessions.delays.items())
-
-    def session_rows() -> Iterator[Any]:
-        sessions.sort(key=lambda session: session.id)
-        yield from map(_SESSION.row, sessions)
-
-    def delay_rows() -> Iterator[Any]:
-        delays.sort(key=lambda row: row[0])
-        yield from ((name, delay.delay_ns, delay.index) for name, delay in delays)
-
-    return [session_rows(), delay_rows()]
+    delays = sorted_pairs_of(tables.sessions.delays)
+    return [
+        _in_order(_SESSION, tables.sessions.sessions),
+        ((name, delay.delay_ns, delay.index) for name, delay in delays),
+    ]
 
 
 def _acl_sections(tables: Tables) -> list[Iterator[Any]]:
@@ -153,16 +143,9 @@ def _acl_sections(tables: Tables) -> list[Iterator[Any]]:
     ]
 
 
-def _in_order(shape: Shape[Any], records: Mapping[Any, Any]) -> Iterator[Any]:
+def _in_order(shape: Shape[Any], records: dict[Any, Any]) -> Iterator[Any]:
     """Copy records now, and sort them by their keys when they are encoded."""
-    copied = list(records.items())
-
-    def rows() -> Iterator[Any]:
-        copied.sort(key=itemgetter(0))
-        for _, record in copied:
-            yield shape.row(record)
-
-    return rows()
+    return (shape.row(record) for _, record in sorted_pairs_of(records))
 
 
 def _time_sections(

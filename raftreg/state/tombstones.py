@@ -1,9 +1,9 @@
 """The numbers of the commands that deleted names, so that an index never decreases after a deletion."""
 
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
-from raftreg.state.ordered import OrderedKeys
+from raftreg.state.ordered import OrderedKeys, pairs_of
 
 TOMBSTONES_MAX = 16_384  # per table
 _FEW = 512  # up to so many names are removed from the order one by one; for more it is rebuilt
@@ -19,7 +19,7 @@ class Tombstones:
     def __init__(self, size_max: int, floor: int = 0, rows: Iterable[tuple[bytes, int]] = ()) -> None:
         self.floor = floor
         self._size_max = size_max
-        self._index_of = OrderedDict(rows)  # oldest first
+        self._index_of = OrderedDict(rows)  # oldest first; nothing is ever moved, see `pairs_of`
         self._order = OrderedKeys(self._index_of)
 
     def bury(self, name: bytes, index: int) -> None:
@@ -69,7 +69,11 @@ class Tombstones:
 
     def rows(self) -> list[tuple[bytes, int]]:
         """Return names and numbers, oldest first, as a new list."""
-        return list(self._index_of.items())
+        return list(self.hold())
+
+    def hold(self) -> Iterator[tuple[bytes, int]]:
+        """Return the present names and numbers, oldest first, for a reader that takes them later."""
+        return pairs_of(self._index_of)
 
 
 def as_name(text: str) -> bytes:

@@ -3,6 +3,7 @@
 import hashlib
 import math
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any, Final, NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
@@ -286,7 +287,9 @@ def _endpoints(traffic: Traffic, name: str, instances: Sequence[Instance]) -> Ge
 
 
 def _some_of(items: Sequence[T], at_once: int) -> Iterator[Sequence[T]]:
-    return (items[begin : begin + at_once] for begin in range(0, len(items), at_once))
+    rest = iter(items)  # A slice of instances would make all of their rows.
+    while some := tuple(islice(rest, at_once)):
+        yield some
 
 
 def _hosts(names: Iterable[str], domains: Sequence[str]) -> Iterator[tuple[str, tuple[str, ...]]]:
