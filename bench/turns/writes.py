@@ -4,6 +4,7 @@ import json
 import signal
 from collections.abc import Iterator
 from functools import partial
+from itertools import repeat
 
 from bench.harness.dialects import Call
 from bench.harness.load import fill, sequential
@@ -27,6 +28,7 @@ def scenes() -> Iterator[tuple[str, Scene]]:
     yield "PUT /v1/catalog/register, 4 MiB", _registration
     yield "a change that many watch", _wake
     yield "a session that holds many locks ends", _end_session
+    yield "a check fails on which many sessions depend", _fail_check
     yield "a node with many services is deregistered", _deregister
     yield "GET /v1/snapshot", _save
     yield "DELETE half of small/, ?recurse", _delete
@@ -90,6 +92,16 @@ def _end_session(bench: Bench) -> Action:
     session = leader.put("/v1/session/create").json()["ID"]
     fill(_address(leader), locks("locked/", bench.sizes.many, session))
     return _put(f"/v1/session/destroy/{session}")
+
+
+def _fail_check(bench: Bench) -> Action:
+    """All these sessions end."""
+    leader = bench.cluster.leader()
+    node, check = {"Node": "leaned-on", "Address": "10.4.0.2"}, {"CheckID": "alive", "Name": "alive"}
+    leader.put("/v1/catalog/register", json.dumps(node | {"Check": check | {"Status": "passing"}}).encode())
+    create = Call("PUT", "/v1/session/create", json.dumps({"Node": node["Node"], "Checks": ["alive"]}))
+    fill(_address(leader), repeat(create, bench.sizes.sessions))
+    return _put("/v1/catalog/register", node | {"Check": check | {"Status": "critical"}})
 
 
 def _deregister(bench: Bench) -> Action:

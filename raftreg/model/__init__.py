@@ -209,7 +209,7 @@ class Session(TableRow, frozen=True):
 
     def check_ids(self) -> tuple[str, ...]:
         """Return the checks that the session depends on, in the order of their lookup."""
-        of_services = (check_id for check_id, _ in self.service_checks or ())
+        of_services = [check_id for check_id, _ in self.service_checks] if self.service_checks else ()
         return (*(self.checks or ()), *self.node_checks, *of_services)
 
     def moved(self, node: str, ids: Mapping[str, str]) -> "Session":

@@ -58,15 +58,16 @@ class RecentChanges:
         self._is_due = False
         self._woken_at = float("-inf")  # on the clock of the loop
 
-    def begin(self, floor: int) -> None:
-        """Begin anew after a gap: the state was replaced by a snapshot."""
-        self._rows.clear()
+    def begin(self, floor: int) -> deque[Row]:
+        """Begin anew after a gap: the state was replaced by a snapshot. Return the old rows, to be freed in steps."""
+        old, self._rows = self._rows, deque()
         self._bytes = 0
         self.floor = floor
         self.notify()
+        return old
 
-    def add(self, applied: Iterable[Applied], time_ms: int) -> None:
-        """Keep what the commands of one entry changed."""
+    def add(self, applied: Iterable[Applied], time_ms: int) -> int:
+        """Keep what the commands of one entry changed. Return how many bytes that takes."""
         rows, taken = self._rows, 0
         for one in applied:
             if changes := one.records:
@@ -82,6 +83,7 @@ class RecentChanges:
             self._bytes -= size
         if taken and self.readers:
             self.notify()
+        return taken
 
     def after(self, index: int) -> Iterator[Row]:
         """Yield what the commands after that number changed. The caller takes some, and adds nothing meanwhile."""

@@ -9,7 +9,7 @@ from raftreg.errors import NewerFormat
 from raftreg.registry.recent_changes import RecentChanges
 from raftreg.registry.timing import TimedResults
 from raftreg.registry.watch import Watches
-from raftreg.runtime.garbage import APPLIED_BYTES, CHANGE_BYTES, collect_young, postpone_collection
+from raftreg.runtime.garbage import APPLIED_BYTES, collect_young, postpone_collection
 from raftreg.runtime.turns import spread
 from raftreg.state import EVERYTHING, State, Topic
 from raftreg.state.debris import free_some
@@ -33,7 +33,7 @@ class Replica:
         self._listeners: list[Callable[[Sequence[Topic]], None]] = []
         self._clearing = False
         self._prepared = _NOTHING  # the index of a log entry, and what was decoded ahead of it
-        self._uncollected = 0  # bytes of entries since young objects were last collected
+        self._uncollected = 0  # bytes of entries and changes since young objects were last collected
         self.now: Callable[[], float] = lambda: 0.0  # the registry sets its clock
         # Called after each entry, with its index and when it came. It must not raise.
         self.on_applied: Callable[[int, float], None] = lambda index, began: None
@@ -53,7 +53,7 @@ class Replica:
         (prepared, entry), self._prepared = self._prepared, _NOTHING
         applied = self.state.apply_entry(entry if prepared == index else data)
         self._clear_away()
-        self.recent.add(applied, self.state.times.now)
+        self._uncollected += len(data) + self.recent.add(applied, self.state.times.now)
         topics = [topic for one in applied for topic in one.topics]
         if EVERYTHING in topics:  # a restore
             self._tell(topics)
@@ -63,7 +63,6 @@ class Replica:
             self.watch.notify(topics)
         self.watch.notify((EVERY_COMMAND,))
         self.on_applied(index, began)
-        self._uncollected += len(data) + CHANGE_BYTES * len(topics)
         if self._uncollected >= APPLIED_BYTES:
             self._uncollected = 0
             collect_young()
@@ -89,7 +88,7 @@ class Replica:
     def become(self, decoded: Decoded) -> None:
         """Replace the state, and wake all waiters."""
         self.state.become(decoded)
-        self.recent.begin(self.state.index)
+        self.state.debris.append(self.recent.begin(self.state.index))
         self._clear_away()
         self.watch.notify_all()
         self._tell((EVERYTHING,))

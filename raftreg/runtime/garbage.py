@@ -21,7 +21,7 @@ marks all of them at once. On these releases only this module collects, young ob
 import asyncio
 import ctypes
 import gc
-from collections import OrderedDict, deque
+from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
@@ -40,12 +40,11 @@ _NEVER = 1 << 30  # young collections before a full one, by Python's own rule
 untrack = ctypes.pythonapi.PyObject_GC_UnTrack  # for an object that refers to nothing which could refer to it
 untrack.argtypes, untrack.restype = [ctypes.py_object], None
 
-# Bytes of log entries, after which to call `collect_young`: it takes half a millisecond then.
+# Bytes of log entries and of their changes, after which to call `collect_young`: it takes half a millisecond then.
 APPLIED_BYTES = 1 << 18
-CHANGE_BYTES = 256  # that each changed topic adds to them: a short command may change many
 
 _AT_ONCE = 1024  # references to follow in one turn: a third of a millisecond
-_COLLECTIONS = frozenset({dict, OrderedDict, list, tuple, set, deque})
+_COLLECTIONS = frozenset({dict, defaultdict, OrderedDict, list, tuple, set, deque})
 
 
 def untracked(records: list[T]) -> list[T]:

@@ -1,7 +1,7 @@
 """The tables of nodes, services and checks, with their indexes. `registration` decides which writes are allowed."""
 
 from bisect import insort
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
@@ -50,7 +50,7 @@ class Catalog:
         self._names: list[str] = []  # of all nodes, folded, in order
         self._instances: dict[str, ServiceIds] = {}  # by folded name
         # By folded name: how many instances have the same name, as it was registered, and tags.
-        self._tags: dict[str, Counter[tuple[str, tuple[str, ...]]]] = {}
+        self._tags: dict[str, Counter[tuple[str, tuple[str, ...]]]] = defaultdict(Counter)
         self.rows: dict[str, ServiceRow] = {}  # by folded name, computed when a query needs them
         # Connect proxies and Connect-native services, by the folded name of the service behind them and their own.
         self._meshed: dict[str, dict[str, ServiceIds]] = {}
@@ -311,7 +311,7 @@ class Catalog:
         if old is not None:
             self._forget_service(old)
         host.put_service(service)
-        self._tags.setdefault(fold(service.name), Counter())[service.name, service.tags or ()] += 1
+        self._tags[fold(service.name)][service.name, service.tags or ()] += 1
         names = destinations(service)
         for name in names:
             _add_id(self._meshed.setdefault(name, {}), service.name, service)

@@ -5,13 +5,18 @@ Nothing is changed in place. A reader that still holds a list keeps it, and free
 
 import gc
 from collections import deque
-from collections.abc import Iterable
 from typing import Final
 
 from raftreg.runtime.garbage import untracked
 
 AT_ONCE: Final = 1024  # records: about half a millisecond
 _TABLES: Final = "raftreg.state."  # the modules with the types of tables; those of records are elsewhere
+
+
+class _Rest(list[object]):
+    """The records of a collection that are still to be freed. No reader holds this list."""
+
+    __slots__ = ()
 
 
 def free_some(debris: list[object]) -> None:
@@ -23,6 +28,10 @@ def free_some(debris: list[object]) -> None:
 
 def _take_apart(thing: object, debris: list[object]) -> int:
     """Put the parts of a large object onto the list, or drop a small one. Return the number of records."""
+    if type(thing) is _Rest:
+        del thing[-AT_ONCE:]
+        debris += [thing] if thing else []
+        return AT_ONCE
     parts = _records(thing)
     if parts is None:
         if _is_of_tables(thing):
@@ -31,23 +40,18 @@ def _take_apart(thing: object, debris: list[object]) -> int:
     if parts and _is_of_tables(parts[0]):
         debris += parts
     elif len(parts) > AT_ONCE:
-        debris += [untracked(parts[begin : begin + AT_ONCE]) for begin in range(0, len(parts), AT_ONCE)]
+        debris.append(untracked(parts))
     return min(len(parts), AT_ONCE)
 
 
-def _records(thing: object) -> list[object] | None:
+def _records(thing: object) -> _Rest | None:
     """Return the contents of a collection, None for other objects. The names in a dict belong to its records."""
-    held: Iterable[object]
     match thing:
-        case list():
-            return thing
         case dict():
-            held = dict.values(thing)  # An OrderedDict would look up each name.
-        case set() | tuple() | deque():
-            held = thing
-        case _:
-            return None
-    return list(held)
+            return _Rest(dict.values(thing))  # An OrderedDict would look up each name.
+        case list() | set() | tuple() | deque():
+            return _Rest(thing)
+    return None
 
 
 def _is_of_tables(thing: object) -> bool:

@@ -7,6 +7,7 @@ and address in this form. A service without an address is on the host of its nod
 
 import ipaddress
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import lru_cache
 
 from raftreg.model import SERVER_SERVICE, Check, Service, moved_from
@@ -18,11 +19,11 @@ from raftreg.state.ids import MARK, Whereabouts
 @lru_cache(maxsize=4096)
 def fold_address(address: str) -> str:
     """Return the form in which addresses are compared: one for all spellings of an IP address, lower case for names."""
-    try:
-        ip = ipaddress.ip_address(address)
-    except ValueError:
-        return address.lower().removesuffix(".")
-    return str(getattr(ip, "ipv4_mapped", None) or ip)
+    if ":" in address:  # An IPv4 address has one spelling only.
+        with suppress(ValueError):
+            ip = ipaddress.IPv6Address(address)
+            return str(ip.ipv4_mapped or ip)
+    return address.lower().removesuffix(".")
 
 
 def address_of(host: Host, service: Service) -> str:

@@ -106,7 +106,7 @@ class KVTable:
         first = len(records)
         if delete:
             removed = self.entries.remove_all(names)
-            self.gone.bury_all(names, index)
+            self.gone.bury_sorted(names, index)
             records += [("key", DELETE, old.key) for old in removed]
             changes.debris.append(removed)
         else:
@@ -146,7 +146,7 @@ class KVTable:
             changes.debris += [*removed.rows.lists, *removed.names.lists]
         changes.records.append(("tree", DELETE, command.prefix, len(removed.rows)))
         self.changed = changes.index
-        self.gone.bury_all(removed.names, changes.index)
+        self.gone.bury_sorted(removed.names, changes.index)
         return True
 
     def _remove(self, changes: Changes, name: bytes) -> None:

@@ -40,7 +40,6 @@ from raftreg.state.sessions import LockDelay
 from raftreg.state.snapshot import END
 from raftreg.state.tables import CollectedParts, Limits, Tables, empty
 from raftreg.state.times import Times
-from raftreg.state.tombstones import Tombstones
 
 Rows = list[Any]
 Parse = Callable[[Rows], Iterable[Any]]
@@ -125,6 +124,8 @@ class Loader:
                     pass
                 case 0:
                     tables.kv.restore(records)
+                case 1:
+                    tables.kv.gone.restore(records)
                 case 2:
                     tables.catalog.restore(nodes=records)
                 case 3:
@@ -133,8 +134,12 @@ class Loader:
                     tables.catalog.restore(checks=records)
                 case 5:
                     tables.catalog.node_indexes.update(records)
+                case 6:
+                    tables.catalog.nodes_gone.restore(records)
                 case 7:
                     tables.catalog.service_indexes.update(records)
+                case 8:
+                    tables.catalog.services_gone.restore(records)
                 case 11:
                     tables.config.restore(records)
                 case 12:
@@ -211,14 +216,10 @@ def _completed(
         :9
     ]
     _, events_changed, config_changed, coordinates_changed, *of_sessions, prepared_changed = header[9:_LEVEL]
-    kv_gone, nodes_gone, services_gone, results, events = (sections[number] for number in (1, 6, 8, 9, 10))
-    autopilot, collected = sections[13:15]
-    tombstones_max = limits.tombstones_max
+    results, events, _, _, autopilot, collected = sections[9:15]
     kv, catalog, sessions = tables.kv, tables.catalog, tables.sessions
     kv.changed = kv.locks_changed = kv_changed
-    kv.gone = Tombstones(tombstones_max, kv_floor, kv_gone)
-    catalog.nodes_gone = Tombstones(tombstones_max, node_floor, nodes_gone)
-    catalog.services_gone = Tombstones(tombstones_max, service_floor, services_gone)
+    kv.gone.floor, catalog.nodes_gone.floor, catalog.services_gone.floor = kv_floor, node_floor, service_floor
     catalog.counters = Counters(nodes, services, checks)
     catalog.check_indexes()
     sessions.changed, sessions.keeper, sessions.delays_changed = of_sessions

@@ -122,6 +122,8 @@ def _end(core: Core, changes: Changes, session: Session) -> None:
     """Remove the session with its locks and prepared queries."""
     core.sessions.drop(changes, session)
     core.prepared.end_session(changes, session.id)
+    if session.id not in core.kv.held:
+        return
     names = core.kv.end_locks(changes, session.id, delete=session.behavior == "delete")
     delay_ns = min(session.lock_delay_ns, LOCK_DELAY_NS_MAX)
     if delay_ns > 0:

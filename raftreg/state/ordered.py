@@ -1,6 +1,7 @@
 """Byte strings in order, with the range below a prefix, and copies of tables that are put in order later."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
+from itertools import filterfalse
 from operator import itemgetter
 from typing import TypeVar
 
@@ -11,6 +12,8 @@ from raftreg.state.blocks import end_of
 
 Key = TypeVar("Key")
 Row = TypeVar("Row")
+
+_REBUILT = 10  # To remove a key takes as long as to look at so many.
 
 
 class OrderedKeys:
@@ -33,6 +36,14 @@ class OrderedKeys:
     def add_all(self, keys: Iterable[bytes]) -> None:
         """Add many new keys, several times faster than one by one."""
         self._keys.update(keys)
+
+    def remove_all(self, keys: Collection[bytes]) -> None:
+        """Remove existing keys."""
+        if len(keys) * _REBUILT < len(self._keys):
+            for key in keys:
+                self._keys.remove(key)
+        elif keys:
+            self._keys = SortedList(filterfalse(set(keys).__contains__, self._keys))
 
     def under(self, prefix: bytes) -> Iterator[bytes]:
         """Return the keys that begin with the prefix, in order. The set must not change meanwhile."""

@@ -60,7 +60,9 @@ class PreparedTable:
 
     def end_session(self, changes: Changes, session: str) -> None:
         """Delete the queries that are bound to a session."""
-        for query_id in sorted(self._ids_of_session.get(session, ())):
+        if session not in self._ids_of_session:
+            return
+        for query_id in sorted(self._ids_of_session[session]):
             query = self.queries[query_id]
             self._forget(query)
             self._touch(changes, DELETE, query)

@@ -108,7 +108,7 @@ class SessionTable:
         self._touch_delay(changes, name)
 
     def _of(self, session_ids: Iterable[str]) -> tuple[Session, ...]:
-        return tuple(self.sessions[session_id] for session_id in sorted(session_ids))
+        return tuple(map(self.sessions.__getitem__, sorted(session_ids)))
 
     def _add(self, session: Session) -> None:
         self.sessions[session.id] = session
@@ -119,8 +119,7 @@ class SessionTable:
 
     def _touch(self, changes: Changes, session_id: str) -> None:
         self.changed = changes.index
-        changes.touch(SESSIONS)
-        changes.touch(("session", session_id))
+        changes.topics[SESSIONS] = changes.topics["session", session_id] = None
 
     def _touch_delay(self, changes: Changes, name: bytes) -> None:
         self.delays_changed = changes.index

@@ -9,8 +9,9 @@ sections at the end; `raftreg.state.loading` treats missing ones as empty.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice
 from typing import Any
+
+import msgpack
 
 from raftreg.commands import codec, result_row
 from raftreg.commands.codec import Shape
@@ -34,7 +35,7 @@ from raftreg.state.ordered import sorted_pairs_of
 from raftreg.state.tables import CollectedParts, Tables
 
 ROWS_PER_SLICE = 256
-BYTES_PER_SLICE = 1 << 18  # bytes of values; a thread that packs more at once delays the event loop
+BYTES_PER_SLICE = 1 << 18  # A thread that packs more at once delays the event loop.
 END = -1
 ACL_SECTIONS = 5  # tokens, policies, roles, auth methods, binding rules
 
@@ -213,43 +214,28 @@ def _header(tables: Tables) -> tuple[int, ...]:
     )
 
 
-# The sections whose rows have a value of any size, and its field: entries, results, parts of a restore.
-_VALUE_FIELD = {0: 1, 9: 3, 14: 1}
-
-
 def _parts(header: Sequence[int], sections: Iterable[Iterator[Any]]) -> Iterator[bytes]:
     pack = codec.new_packer()  # a packer of this thread's own
+    array_of = msgpack.Packer().pack_array_header
     yield bytes((codec.VERSION,))
     yield pack(header)
     count = 0
     for number, rows in enumerate(sections):
-        for piece in _slices(rows, _VALUE_FIELD.get(number)):
+        for piece in _slices(map(pack, rows)):
             count += len(piece)
-            yield pack((number, piece))
+            yield b"".join([array_of(2), pack(number), array_of(len(piece)), *piece])
     yield pack((END, count))
 
 
-def _slices(rows: Iterator[Any], value_field: int | None) -> Iterator[list[Any]]:
-    """Cut a section into pieces that are small enough to be packed without delaying other threads."""
-    while piece := list(islice(rows, ROWS_PER_SLICE)):
-        if value_field is None:
+def _slices(rows: Iterator[bytes]) -> Iterator[list[bytes]]:
+    """Cut packed rows into pieces of at most ROWS_PER_SLICE and BYTES_PER_SLICE, or of one row."""
+    piece: list[bytes] = []
+    size = 0
+    for row in rows:
+        size += len(row)
+        if piece and (size > BYTES_PER_SLICE or len(piece) == ROWS_PER_SLICE):
             yield piece
-            continue
-        sizes = [len(value) if type(value := row[value_field]) is bytes else 0 for row in piece]
-        if sum(sizes) <= BYTES_PER_SLICE:
-            yield piece
-        else:
-            yield from _cut(piece, sizes)
-
-
-def _cut(rows: Sequence[Any], sizes: Sequence[int]) -> Iterator[list[Any]]:
-    """Cut rows into pieces of at most BYTES_PER_SLICE, or of one row."""
-    piece: list[Any] = []
-    taken = 0
-    for row, size in zip(rows, sizes, strict=True):
-        if piece and taken + size > BYTES_PER_SLICE:
-            yield piece
-            piece, taken = [], 0
+            piece, size = [], len(row)
         piece.append(row)
-        taken += size
-    yield piece
+    if piece:
+        yield piece

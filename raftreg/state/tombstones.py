@@ -1,12 +1,35 @@
 """The numbers of the commands that deleted names, so that an index never decreases after a deletion."""
 
+from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, repeat
 
+from raftreg.runtime.garbage import untracked
 from raftreg.state.ordered import OrderedKeys, pairs_of
 
 TOMBSTONES_MAX = 16_384  # per table
-_FEW = 512  # up to so many names are removed from the order one by one; for more it is rebuilt
+_FEW = 512  # up to so many names are added and removed one by one
+_RUNS_MAX = 32  # A lookup asks each of them.
+
+
+class _Run:
+    """Many names that one command deleted, in order. They are found by bisection: to hash 16,000 takes 5 ms."""
+
+    __slots__ = ("names",)
+
+    def __init__(self, names: Iterable[bytes]) -> None:
+        self.names = untracked(list(names))
+
+    def has_under(self, prefix: bytes) -> bool:
+        """Return whether a name begins with the prefix."""
+        place = bisect_left(self.names, prefix)
+        return place < len(self.names) and self.names[place].startswith(prefix)
+
+    def place(self, name: bytes) -> int | None:
+        """Return the position of the name, None if it is not here."""
+        place = bisect_left(self.names, name)
+        return place if place < len(self.names) and self.names[place] == name else None
 
 
 class Tombstones:
@@ -19,53 +42,96 @@ class Tombstones:
     def __init__(self, size_max: int, floor: int = 0, rows: Iterable[tuple[bytes, int]] = ()) -> None:
         self.floor = floor
         self._size_max = size_max
-        self._index_of = OrderedDict(rows)  # oldest first; nothing is ever moved, see `pairs_of`
-        self._order = OrderedKeys(self._index_of)
+        self._index_of: OrderedDict[bytes | _Run, int] = OrderedDict()  # oldest first
+        self._order = OrderedKeys()  # of the names that are in no run
+        self._runs: list[_Run] = []
+        self._size = 0
+        self.restore(rows)
+
+    def restore(self, rows: Iterable[tuple[bytes, int]]) -> None:
+        """Add tombstones of a snapshot, oldest first."""
+        added = dict(rows)
+        new = [name for name in added if name not in self._index_of]
+        self._index_of.update(added.items())
+        self._order.add_all(new)
+        self._size += len(new)
 
     def bury(self, name: bytes, index: int) -> None:
         """Note that command `index` deleted the name. Indexes never decrease from call to call."""
         self.forget(name)
         self._index_of[name] = index
         self._order.add(name)
-        if len(self._index_of) > self._size_max:
-            oldest, gone_at = self._index_of.popitem(last=False)
-            self._order.remove(oldest)
-            self.floor = gone_at
+        self._size += 1
+        if self._size > self._size_max:
+            self._drop_oldest(1)
 
     def bury_all(self, names: Sequence[bytes], index: int) -> None:
-        """Note that one command deleted many names, as `bury` would one by one. None of them has a tombstone yet."""
-        old, kept = self._index_of, names[max(0, len(names) - self._size_max) :]
-        going = min(len(old), max(0, len(old) + len(kept) - self._size_max))
-        if going == len(old):  # also without old ones: to rebuild all takes a third of the time
-            self.floor = index if len(kept) < len(names) else next(reversed(old.values()), self.floor)
-            self._index_of = OrderedDict.fromkeys(kept, index)
-            self._order = OrderedKeys(kept)
+        """Note that one command deleted the names."""
+        for name in names:
+            self.bury(name, index)
+
+    def bury_sorted(self, names: Sequence[bytes], index: int) -> None:
+        """Do what `bury_all` does, in far less time. The names are in order, and none has a tombstone yet."""
+        kept = names[max(0, len(names) - self._size_max) :]
+        self._drop_oldest(self._size + len(kept) - self._size_max)
+        if len(kept) < len(names):
+            self.floor = index
+        if len(kept) <= _FEW or len(self._runs) == _RUNS_MAX:
+            self.bury_all(kept, index)
             return
-        for _ in range(going):
-            oldest, self.floor = old.popitem(last=False)
-            if going <= _FEW:
-                self._order.remove(oldest)
-        for name in kept:
-            old[name] = index
-        if going <= _FEW:
-            self._order.add_all(kept)
-        else:
-            self._order = OrderedKeys(old)
+        self._runs.append(_Run(kept))
+        self._index_of[self._runs[-1]] = index
+        self._size += len(kept)
+
+    def _drop_oldest(self, count: int) -> None:
+        """Fold so many tombstones into the floor."""
+        index_of, dropped = self._index_of, []
+        if count == self._size > 0:
+            self.floor, self._size = next(reversed(index_of.values())), 0
+            self._index_of, self._order, self._runs = OrderedDict(), OrderedKeys(), []
+            return
+        while count > 0:
+            oldest = next(iter(index_of))
+            if isinstance(oldest, _Run):
+                self.floor, going = index_of[oldest], min(count, len(oldest.names))
+                self._cut(oldest, 0, going)
+                count -= going
+            else:
+                self.floor = index_of.pop(oldest)
+                dropped.append(oldest)
+                count -= 1
+        self._size -= len(dropped)
+        self._order.remove_all(dropped)
+
+    def _cut(self, run: _Run, begin: int, count: int) -> None:
+        del run.names[begin : begin + count]
+        self._size -= count
+        if not run.names:
+            del self._index_of[run]
+            self._runs.remove(run)
 
     def forget(self, name: bytes) -> None:
         """Remove the tombstone of a name that exists again. Its own index is above that of its deletion from now on."""
         if name in self._index_of:
             del self._index_of[name]
             self._order.remove(name)
+            self._size -= 1
+            return
+        for run in self._runs:
+            if (place := run.place(name)) is not None:
+                self._cut(run, place, 1)
+                return
 
     def index(self, name: bytes) -> int:
         """Return at least the number of the command that deleted the name; 0 if it never existed."""
-        return max(self._index_of.get(name, 0), self.floor)
+        held = next((run for run in self._runs if run.place(name) is not None), name)
+        return max(self._index_of.get(held, 0), self.floor)
 
     def newest_under(self, prefix: bytes) -> int:
         """Return at least the highest number of a deleted name with the prefix; 0 without one."""
         index_of = self._index_of
-        return max((index_of[name] for name in self._order.under(prefix)), default=0)
+        runs = [index_of[run] for run in self._runs if run.has_under(prefix)]
+        return max(chain(map(index_of.__getitem__, self._order.under(prefix)), runs), default=0)
 
     def rows(self) -> list[tuple[bytes, int]]:
         """Return names and numbers, oldest first, as a new list."""
@@ -73,7 +139,11 @@ class Tombstones:
 
     def hold(self) -> Iterator[tuple[bytes, int]]:
         """Return the present names and numbers, oldest first, for a reader that takes them later."""
-        return pairs_of(self._index_of)
+        runs = {run: untracked(run.names.copy()) for run in self._runs}
+        return chain.from_iterable(
+            zip(runs[held], repeat(index)) if isinstance(held, _Run) else ((held, index),)
+            for held, index in pairs_of(self._index_of)
+        )
 
 
 def as_name(text: str) -> bytes:

@@ -26,7 +26,7 @@ from raftreg.xds.selections import Selection
 LISTEN: Final = Address("127.0.0.1", 9001)  # where a sidecar takes requests unless it says otherwise
 _AT_ONCE: Final = 4  # pieces to make in one turn of the event loop: for gRPC they take a millisecond or two
 _KEPT_AT_ONCE: Final = 200  # services in one turn whose pieces were made before
-_INSTANCES_AT_ONCE: Final = 500  # of a service, to look at in one turn
+_INSTANCES_AT_ONCE: Final = 250  # of a service, to look at in one turn
 _HOST: Final = late_pattern(r"[a-z0-9_]([a-z0-9_.-]*[a-z0-9_])?")  # names that a Host header can have
 _ANSWERS_MAX: Final = 10_000  # distinct requests whose answers are kept
 T = TypeVar("T")

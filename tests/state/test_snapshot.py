@@ -180,10 +180,20 @@ def test_dump_is_made_of_small_pieces() -> None:
     unpacker = msgpack.Unpacker(max_buffer_size=len(data))
     unpacker.feed(data[1:])
     sizes = [len(rows) for number, rows in list(unpacker)[1:-1] if number == 0]
-    assert [8, ROWS_PER_SLICE - 8, 10] == sizes
+    assert [7, ROWS_PER_SLICE, 3] == sizes
     other = State()
     other.load(data)
     assert data == other.dump()
+
+
+def test_large_checks_come_in_small_pieces() -> None:
+    """The event loop waits while another thread packs a piece, whatever its rows are."""
+    state = State()
+    checks = tuple(Check("n", f"c{number}", "c", "passing", notes="x" * 20_000) for number in range(100))
+    state.apply(WriteRequest(b"large", 0, Register("n", Node("n", "", "10.0.0.1"), checks=checks)))
+    pieces = list(state.freeze()())
+    assert 100 * 20_000 < sum(map(len, pieces))
+    assert max(map(len, pieces)) < 2 * BYTES_PER_SLICE
 
 
 def test_large_remembered_results_come_in_small_pieces() -> None:

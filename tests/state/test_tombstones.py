@@ -1,40 +1,48 @@
-"""Many names that go at once: the same as one after the other."""
+"""Tombstones, beside a model that keeps them in a plain list."""
 
 from unittest import mock
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftreg.state import tombstones
 from raftreg.state.tombstones import Tombstones
 
-names = st.binary(max_size=2)
-PREFIXES = (b"", b"\x00", b"a", b"\xff", b"\xff\xff")
-
-
-@given(
-    st.integers(0, 6),
-    st.lists(names, unique=True, max_size=6),
-    st.lists(names, unique=True, max_size=10),
-    st.integers(0, 6),
+NAMES = [bytes((first, second)) for first in b"\0a\xff" for second in b"\0ab\xff"]
+PREFIXES = (b"", b"\0", b"a", b"ab", b"b", b"\xff", b"\xff\xff")
+STEPS = st.tuples(
+    st.sampled_from(["bury", "bury_sorted", "forget", "restore"]),
+    st.lists(st.sampled_from(NAMES), unique=True),
+    st.integers(0, 1),  # A transaction has several steps with one index.
 )
-def test_names_that_go_at_once_are_noted_like_one_after_the_other(
-    size_max: int, before: list[bytes], after: list[bytes], few: int
-) -> None:
-    """Rows, their order, the floor, and what is found below prefixes; `few` former names are taken out one by one."""
-    one_by_one, at_once = Tombstones(size_max), Tombstones(size_max)
-    gone = [name for name in after if name not in before]
-    for both in (one_by_one, at_once):
-        for index, name in enumerate(before, 5):
-            both.bury(name, index)
-    for name in gone:
-        one_by_one.bury(name, 99)
-    with mock.patch.object(tombstones, "_FEW", few):
-        at_once.bury_all(gone, 99)
-    assert (one_by_one.rows(), one_by_one.floor) == (at_once.rows(), at_once.floor)
-    found = [[each.newest_under(prefix) for prefix in PREFIXES] for each in (one_by_one, at_once)]
-    assert found[0] == found[1]
-    for both in (one_by_one, at_once):  # What is found by order goes with the names.
-        for name, _ in both.rows():
-            both.forget(name)
-    assert 0 == at_once.newest_under(b"")
+
+
+@settings(derandomize=True, max_examples=400)
+@given(st.integers(0, 10), st.integers(0, 3), st.integers(1, 3), st.lists(STEPS, max_size=12))
+def test_names_that_go_at_once_are_noted_like_one_after_the_other(size_max, few, runs_max, steps):
+    """Rows, their order, the floor, and what is found by names and prefixes. A copy stays as it was."""
+    table, rows, floor, index = Tombstones(size_max), [], 0, 1
+    with mock.patch.multiple(tombstones, _FEW=few, _RUNS_MAX=runs_max):
+        for verb, names, later in steps:
+            index += later
+            held, before = table.hold(), rows
+            if verb == "restore":
+                table = Tombstones(size_max, table.floor, table.rows())
+            elif verb == "bury_sorted":
+                names = sorted(set(names) - dict(rows).keys())
+                table.bury_sorted(names, index)
+                rows = rows + [(name, index) for name in names]
+            elif names:
+                rows = [row for row in rows if row[0] != names[0]]
+                if verb == "bury":
+                    table.bury(names[0], index)
+                    rows.append((names[0], index))
+                else:
+                    table.forget(names[0])
+            while len(rows) > size_max:
+                floor = rows.pop(0)[1]
+            assert (before, rows, floor) == (list(held), table.rows(), table.floor)
+            assert [dict(rows).get(name, floor) for name in NAMES] == list(map(table.index, NAMES))
+            assert [
+                max((at for name, at in rows if name.startswith(prefix)), default=0) for prefix in PREFIXES
+            ] == list(map(table.newest_under, PREFIXES))

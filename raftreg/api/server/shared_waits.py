@@ -4,6 +4,7 @@ The first request is handled like any other. While it waits, equal ones join it 
 wait themselves. When its answer is made, all get it. If others may not get that answer, each member has its own made.
 """
 
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -98,6 +99,7 @@ class SharedWait:
 
     def finish(self) -> None:
         """Call all members back, spread over turns of the loop."""
-        members, self._members = self._members, {}
+        members, self._members = deque(self._members), {}
         self._waits.members -= len(members)
-        spread((member(self) for member in members), AT_ONCE)
+        # Each member goes when it has its answer: to free thousands of closed connections at once takes too long.
+        spread((members.popleft()(self) for _ in range(len(members))), AT_ONCE)

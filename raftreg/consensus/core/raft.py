@@ -34,7 +34,7 @@ _log = logging.getLogger(__name__)
 PENDING_BYTES = 64 << 20
 APPLIED_S = 0.002  # in one turn, but for the last entry
 # A member that is so many entries behind, as after a start, serves few clients: it applies more in one turn.
-BEHIND, BEHIND_S, BEHIND_SLICES = 64, 0.007, 4
+BEHIND, BEHIND_S, BEHIND_SLICES = 64, 0.004, 4
 _PAST_DUE_S = 0.001  # pysyncobj sends its heartbeats when their time is over, not when it comes
 
 Handler = Callable[[str, Message], None]

@@ -34,7 +34,7 @@ from raftreg.structs import FrozenStruct
 _log = logging.getLogger(__name__)
 _MAGIC = b"raftreg-snapshot\x01\n"  # never changes: the version is in the head, where a checksum tells it from damage
 _CHUNK_HEADER = struct.Struct("<II")
-_CHUNK_BYTES = 1 << 20
+_CHUNK_BYTES = 1 << 18  # The event loop waits while a thread copies a chunk.
 _HEAD_BYTES_MAX = 16 << 20  # two log entries and a configuration
 # The first format, or if the feature level is not 1, the second one, which has the level.
 _PLAIN, _WITH_LEVEL = 1, 2
