@@ -150,6 +150,8 @@ def test_one_node_becomes_three(tmp_path: Path) -> None:
         await growth.stop()
         again = [await growth.begin(name) for name in NAMES]
         await growth.until(lambda: all_connected(*again))
+        # Their logs differ. The one with the longest may still campaign when another has won, until it follows that.
+        await growth.until(lambda: {node.status().leader_id for node in again} in [{one} for one in members])
         index, _ = await (await growth.leader_of()).propose(b"y")
         await again[2].wait_applied(index)
         assert [b"x", b"y"] == growth.machines["n3"].applied
