@@ -59,11 +59,12 @@ def escapes_are_valid(text: str) -> bool:
 class QueryString:
     """The parameters of a query string: several per name, in order. An absent parameter differs from an empty one."""
 
-    __slots__ = ("_pairs", "text")
+    __slots__ = ("_first", "_pairs", "text")
 
     def __init__(self, pairs: Iterable[tuple[str, str]] = (), text: str = "") -> None:
         """`text` is the query string as the client sent it."""
         self._pairs = tuple(pairs)
+        self._first = dict(reversed(self._pairs))
         self.text = text
 
     @classmethod
@@ -90,18 +91,15 @@ class QueryString:
 
     def __contains__(self, name: str) -> bool:
         """Return whether the request has the parameter, with any value or none."""
-        return bool(self._pairs) and any(name == given for given, _ in self._pairs)
+        return name in self._first
 
     def get(self, name: str, default: str = "") -> str:
         """Return the first value of the parameter, or `default` if the request has none."""
-        for given, value in self._pairs:
-            if name == given:
-                return value
-        return default
+        return self._first.get(name, default)
 
     def get_all(self, name: str) -> list[str]:
         """Return every value of the parameter, in order."""
-        return [value for given, value in self._pairs if name == given]
+        return [value for given, value in self._pairs if name == given] if name in self._first else []
 
     def without(self, *names: str) -> "QueryString":
         """Return the parameters but for these."""

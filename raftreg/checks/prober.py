@@ -98,7 +98,7 @@ class Prober:
         self._wakes_at = 0.0
         self._running = False
         self._beginning: asyncio.Task[None] | None = None
-        registry.on_topics(self._on_topics)
+        registry.on_topics(self._on_topics, keys=False)
 
     @property
     def in_flight(self) -> int:

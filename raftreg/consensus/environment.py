@@ -60,6 +60,8 @@ class Callbacks(FrozenStruct, frozen=True):
     rest: Callable[[], None] = _nothing
     want_tick: Callable[[], None] = _nothing
     want_sync: Callable[[], None] = _nothing
+    # Asks for `Raft.advance`. Without it the member asks for a tick, which does that too.
+    want_advance: Callable[[], None] | None = None
 
 
 class Transport(Protocol):

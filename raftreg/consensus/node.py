@@ -310,6 +310,10 @@ class RaftNode:
             return False
         return known_leader(self.runner.raft, self.settings, self.clock.now()) is not None
 
+    def is_leader(self) -> bool:
+        """See `Consensus.is_leader`."""
+        return self.runner is not None and self._wires is not None and self.runner.raft.member.leading
+
     def is_removed(self) -> bool:
         """See `Consensus.is_removed`."""
         cluster_peers = self._peers.cluster_peers if self._peers is not None else None

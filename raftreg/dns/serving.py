@@ -55,7 +55,7 @@ class DnsService:
             return NOTHING_YET if access.is_starting else registry.state.index
 
         answerer = Answerer(lookup, settings, clock, index, lookup.lacked, lookup.find_query)
-        registry.on_topics(answerer.on_topics)
+        registry.on_topics(answerer.on_topics, keys=False)
         access.on_forget(answerer.forget)
 
         def note(client: str, reply: DnsReply) -> None:

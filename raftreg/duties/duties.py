@@ -36,7 +36,7 @@ class Duty(Protocol):
     name: str
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
-        """Note a change of the state. Must not raise."""
+        """Note a change of the state, unless only keys changed. Must not raise."""
         ...
 
     async def step(self) -> float:
@@ -130,7 +130,7 @@ class Duties:
         ]
         self._pairs = list(zip(workers, duties, strict=True))
         self._tasks: list[asyncio.Task[None]] = []
-        registry.on_topics(self._on_topics)
+        registry.on_topics(self._on_topics, keys=False)
         registry.on_leader_call(TTL_CALL, checks.on_heartbeat)
         registry.on_leader_call(AGAIN_CALL, checks.on_again)
         registry.on_leader_call(RENEWAL_CALL, self.sessions.on_renewal)

@@ -48,7 +48,7 @@ class Reader:
         self._contact: tuple[float, bool, float] = (float("-inf"), False, 0.0)
         self._leased = False  # whether the lease served the last read: most likely it serves the next too
         self.stopping = False
-        replica.on_topics(lambda topics: self._answers.forget() if EVERYTHING in topics else None)
+        replica.on_topics(lambda topics: self._answers.forget() if EVERYTHING in topics else None, keys=False)
 
     def find(self, query: "StateQuery[T]") -> Found[T]:
         """Return the result of the query on the local copy as it is."""

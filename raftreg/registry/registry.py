@@ -159,12 +159,12 @@ class Registry:
         """Set the handler for messages of a kind: (calling node's name, payload) -> answer. It runs on the leader."""
         self._messenger.on_call(kind, handler)
 
-    def on_topics(self, callback: Callable[[Sequence[Topic]], None]) -> None:
+    def on_topics(self, callback: Callable[[Sequence[Topic]], None], *, keys: bool = True) -> None:
         """Call back with the topics that each entry changed, and (EVERYTHING,) after the state was replaced.
 
-        It must not raise.
+        It must not raise. Without `keys` it is not called for entries that changed nothing but keys.
         """
-        self._replica.on_topics(callback)
+        self._replica.on_topics(callback, keys=keys)
 
     async def check_ready(self) -> None:
         """Return if this node has applied every entry that its leader had committed.

@@ -2,21 +2,25 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from operator import itemgetter
 from typing import Final
 
 from raftreg.commands import Result
 from raftreg.errors import NewerFormat
 from raftreg.registry.recent_changes import RecentChanges
 from raftreg.registry.timing import TimedResults
-from raftreg.registry.watch import Watches
+from raftreg.registry.watch import KEY, Watches
 from raftreg.runtime.garbage import APPLIED_BYTES, collect_young, postpone_collection
 from raftreg.runtime.turns import spread
 from raftreg.state import EVERYTHING, State, Topic
+from raftreg.state.changes import TREE
 from raftreg.state.debris import free_some
 from raftreg.state.machine import Decoded, Entry, read_entry
 
 EVERY_COMMAND: Topic = ("*", "index")  # for waiters that wake after every entry
 _NOTHING: Final[tuple[int, Entry]] = (0, (0, []))
+_KEY_KINDS: Final = frozenset({KEY, TREE})
+_kind: Final = itemgetter(0)
 CLEARING_REST_S = 0.002  # between steps of half a millisecond that free records: no client waits for them
 
 
@@ -31,6 +35,7 @@ class Replica:
         self.watch = watch if watch is not None else Watches()
         self.recent = RecentChanges(state.index)
         self._listeners: list[Callable[[Sequence[Topic]], None]] = []
+        self._key_listeners: list[Callable[[Sequence[Topic]], None]] = []
         self._clearing = False
         self._prepared = _NOTHING  # the index of a log entry, and what was decoded ahead of it
         self._uncollected = 0  # bytes of entries and changes since young objects were last collected
@@ -38,9 +43,11 @@ class Replica:
         # Called after each entry, with its index and when it came. It must not raise.
         self.on_applied: Callable[[int, float], None] = lambda index, began: None
 
-    def on_topics(self, callback: Callable[[Sequence[Topic]], None]) -> None:
+    def on_topics(self, callback: Callable[[Sequence[Topic]], None], *, keys: bool = True) -> None:
         """See `Registry.on_topics`."""
         self._listeners.append(callback)
+        if keys:
+            self._key_listeners.append(callback)
 
     def prepare(self, index: int, data: memoryview) -> None:
         """See StateMachine. An entry that cannot be decoded is left to `apply`, which handles that."""
@@ -66,7 +73,7 @@ class Replica:
         if self._uncollected >= APPLIED_BYTES:
             self._uncollected = 0
             collect_young()
-        return TimedResults((one.result for one in applied), began)
+        return TimedResults([one.result for one in applied], began)
 
     def freeze(self) -> Callable[[], Iterator[bytes]]:
         """Copy the state. Return a function that encodes the copy in pieces, in another thread."""
@@ -110,5 +117,6 @@ class Replica:
         self._clearing = False
 
     def _tell(self, topics: Sequence[Topic]) -> None:
-        for callback in self._listeners:
+        is_of_keys = _KEY_KINDS.issuperset(map(_kind, topics))
+        for callback in self._key_listeners if is_of_keys else self._listeners:
             callback(topics)

@@ -55,6 +55,7 @@ STOPPING = "this node is stopping"
 COMMIT_TIMES_MAX = 4096  # in a second, for the latency of the cluster
 NO_SPANS: Final[Mapping[int, Span]] = MappingProxyType({})
 _DRAIN_LOOK_S = 0.1
+_TIMER_S = 0.001  # by so much a timer may be early
 _INDEX_BYTES = 8
 _UNTRACED_S: Final = 60.0
 
@@ -83,8 +84,9 @@ class Writer:
         self._proposed = 0  # commands in these batches
         self._flushing: asyncio.Handle | None = None  # at the end of this turn
         self._gathering: asyncio.Handle | None = None  # the end of GATHER_S
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._under_way: set[Attempts] = set()
+        # The task of each batch and when it times out, oldest first. One timer serves all, which costs less.
+        self._under_way: dict[Attempts, tuple[asyncio.Task[None], float]] = {}
+        self._timer: asyncio.Handle | None = None
         self._forwarded: dict[Attempts, float] = {}  # that the leader has, and when they were sent
         self.result_of: Callable[[bytes], Result | None] = lambda request_id: None  # what this node applied
         self._commands_in_flight = 0
@@ -150,7 +152,7 @@ class Writer:
     async def drain(self) -> None:
         """Return when every write that was taken so far has its outcome. Give them up after DRAIN_WITHOUT_LEADER_S."""
         self._flush()
-        waiting = set(self._tasks)
+        waiting = {task for task, _ in self._under_way.values()}
         leaderless_s = 0.0
         while waiting:
             _, waiting = await asyncio.wait(waiting, timeout=_DRAIN_LOOK_S)
@@ -169,9 +171,8 @@ class Writer:
             )
         self._abandoned = True
         self._flush()
-        for attempts in self._under_way:
+        for attempts, (task, _) in list(self._under_way.items()):
             attempts.give_up(STOPPING)
-        for task in self._tasks:
             task.cancel()
 
     @property
@@ -239,32 +240,39 @@ class Writer:
         if self._abandoned:
             attempts.give_up(STOPPING)
             return
-        self._under_way.add(attempts)
-        task = asyncio.get_running_loop().create_task(self._run(attempts))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        loop = asyncio.get_running_loop()
+        self._under_way[attempts] = loop.create_task(self._run(attempts)), loop.time() + self._timeout_s
+        if self._timer is None:
+            self._timer = loop.call_later(self._timeout_s, self._time_out)
+
+    def _time_out(self) -> None:
+        """End the batches whose time is over, and wait for the oldest of the others."""
+        loop, self._timer = asyncio.get_running_loop(), None
+        within = f"within {self._timeout_s:g} s"
+        for attempts, (task, due) in list(self._under_way.items()):
+            if due > loop.time() + _TIMER_S:
+                self._timer = loop.call_at(due, self._time_out)
+                return
+            attempts.give_up(f"no outcome {within}" if attempts.may_have_happened else f"no leader {within}")
+            task.cancel()
 
     async def _run(self, attempts: Attempts) -> None:
         """Try one batch until each of its writes has its outcome."""
         batch = attempts.open
         try:
-            async with asyncio.timeout(self._timeout_s):
-                while attempts.open:
-                    await self._attempt(attempts)
-                    if attempts.open:
-                        await self._changes.pause()
-        except TimeoutError:
-            within = f"within {self._timeout_s:g} s"
-            attempts.give_up(f"no outcome {within}" if attempts.may_have_happened else f"no leader {within}")
+            while attempts.open:
+                await self._attempt(attempts)
+                if attempts.open:
+                    await self._changes.pause()
         except Exception as error:  # of any kind: each client needs an outcome
             attempts.fail(error)
         except BaseException:
             attempts.give_up(STOPPING)
             raise
         finally:
-            self._under_way.discard(attempts)
+            del self._under_way[attempts]
             self._commands_in_flight -= len(batch)
-            self._bytes_in_flight -= sum(len(write.data) for write in batch)
+            self._bytes_in_flight -= sum([len(write.data) for write in batch])
 
     async def _attempt(self, attempts: Attempts) -> None:
         """Propose the open writes, or send them to the leader. Those that stay open need another attempt."""

@@ -3,6 +3,7 @@
 from bisect import insort
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
+from operator import attrgetter
 from typing import Final
 
 from msgspec.structs import replace
@@ -20,6 +21,9 @@ from raftreg.structs import MutableStruct
 
 _FEW: Final = 500  # instances, whose rows take a quarter of a millisecond
 CHECK_CHANGES_MAX: Final = 4_096  # a reader that missed more reads all checks, in pages
+_found_by: Final = attrgetter(
+    "name", "tags", "extra"
+)  # what the lookups of a service without Connect depend on
 ServiceIds = dict[str, list[str]]  # the ids of a service's instances in order, by folded node name
 ServiceRow = tuple[str, int, Sequence[Instance]]  # name, index of the last change, instances by node and id
 
@@ -261,11 +265,11 @@ class Catalog:
     def _touch_service(self, changes: Changes, name: str) -> None:
         self.service_indexes[name] = changes.index
         self.rows.pop(name, None)
-        changes.touch(("service", name))
+        changes.topics["service", name] = None
 
     def _touch_node(self, changes: Changes, name: str) -> None:
         self.node_indexes[name] = changes.index
-        changes.touch(("node", name))
+        changes.topics["node", name] = None
 
     def _forget_id(self, node: Node) -> None:
         if self.name_of_id.get(node.id) == fold(node.name):
@@ -304,6 +308,9 @@ class Catalog:
 
     def _add_service(self, host: Host, service: Service) -> None:
         place, old = fold(service.node), host.services.get(service.id)
+        if old is not None and _found_by(old) == _found_by(service) and not service.extra:
+            host.put_service(service)
+            return
         if old is None:
             self.service_places.add(service.id, place)
         if old is None or fold(old.name) != fold(service.name):

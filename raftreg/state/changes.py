@@ -48,9 +48,8 @@ PREPARED: Topic = ("prepared", "")
 ACL: Topic = ("acl", "")
 
 
-def fold(name: str) -> str:
-    """Return the form of a node or service name that lookups use."""
-    return name.lower()
+# Returns the form of a node or service name that lookups use. It is no function of ours: each write calls it ten times.
+fold = str.lower
 
 
 class Applied(MutableStruct):

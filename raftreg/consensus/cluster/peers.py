@@ -130,15 +130,15 @@ class Peers:
     def received(self, member_id: str, message: list[object]) -> None:
         """Handle a message of a peer whose hello was accepted."""
         try:  # This does what `_guarded` does, without its calls, because it runs for each message.
-            self._received(member_id, message)
+            if message[0] == m.GENESIS:
+                self._take_genesis(member_id, message)
+            elif self.cluster_peers is not None:
+                self.cluster_peers.received(member_id, message)
         except BaseException as error:
             self._on_fatal(error)
 
-    def _received(self, member_id: str, message: list[object]) -> None:
-        if message[0] != m.GENESIS:
-            if self.cluster_peers is not None:
-                self.cluster_peers.received(member_id, message)
-        elif self.cluster_peers is None and isinstance(message[1], bytes):
+    def _take_genesis(self, member_id: str, message: list[object]) -> None:
+        if self.cluster_peers is None and isinstance(message[1], bytes):
             self._adopt(message[1], False)
         else:
             # The peer connected before this node had the genesis: both hellos are needed anew.
@@ -146,8 +146,8 @@ class Peers:
 
     def turn_done(self) -> None:
         """Let Raft handle the messages of one read."""
-        if self.cluster_peers is not None and not self.cluster_peers.runner.raft.at_rest:
-            self.cluster_peers.runner.want_tick()
+        if self.cluster_peers is not None:
+            self.cluster_peers.runner.go_on()
 
     def told_refused(self, name: str, text: str, address: tuple[str, int] | None = None) -> None:
         """Handle the refusal of a peer. When no peer may let this node in, the process ends with that text.

@@ -24,6 +24,7 @@ class Member(SyncObjCore):
         self.snapshot_entries = snapshot_entries
         self.send, self.now = callbacks.send, callbacks.clock.now
         self.want_tick, self.want_sync = callbacks.want_tick, callbacks.want_sync
+        self.want_advance = callbacks.want_advance or callbacks.want_tick
         self.members: Members = log.latest.members
         self.overrides_leader = False
         self.applying_s = 0.0  # how long the present tick applied entries

@@ -1,9 +1,9 @@
 """Raft for one member, without IO: owns the parts, and passes each message to its handler.
 
-The runner calls `receive`, `synced` and `tick`; messages leave through `Callbacks.send`. Nothing here waits, opens a
-socket, starts a thread or reads a clock other than the one it was given. The parts know `Member` and `Progress`, and
-those below them in this order: disk_health, newer_formats, election, read_index, snapshots, snapshot_transfer,
-replication, member_changes.
+The runner calls `receive`, `synced`, `advance` and `tick`; messages leave through `Callbacks.send`. Nothing here waits,
+opens a socket, starts a thread or reads a clock other than the one it was given. The parts know `Member` and
+`Progress`, and those below them in this order: disk_health, newer_formats, election, read_index, snapshots,
+snapshot_transfer, replication, member_changes.
 """
 
 import logging
@@ -35,6 +35,7 @@ PENDING_BYTES = 64 << 20
 APPLIED_S = 0.002  # in one turn, but for the last entry
 # A member that is so many entries behind, as after a start, serves few clients: it applies more in one turn.
 BEHIND, BEHIND_S, BEHIND_SLICES = 64, 0.004, 4
+SHORT_BYTES = 512  # of an entry with one usual write
 _PAST_DUE_S = 0.001  # pysyncobj sends its heartbeats when their time is over, not when it comes
 
 Handler = Callable[[str, Message], None]
@@ -64,6 +65,7 @@ class Raft:
         self.machine, self.callbacks = machine, callbacks
         self.pending: dict[int, tuple[int, int, Committed]] = {}  # index -> (term, bytes, callback)
         self.pending_bytes = 0
+        self.is_called: Callable[[], bool] = bool  # whether another member waits for the answer to a call
         self._level = machine.level()  # that the callbacks know
         self._prepared = 0  # index of the last large entry that was decoded ahead
         self._known_leader: str | None = None  # likewise
@@ -78,8 +80,8 @@ class Raft:
             log.committed = snapshot.index
         member = self.member = Member(member_id, log, callbacks, timing or Timing(), snapshot_entries)
         member.on_committed, member.on_role = self._apply_committed, self._role_changed
-        member.outgoing = lambda peer, message: self.replication.send(peer, message)
         self._make_parts(member, store)
+        member.outgoing = self.replication.send
         log.on_members = self._use_members
         self._use_members()
         if snapshot is not None:
@@ -139,7 +141,7 @@ class Raft:
         member.log.add(entry, index, term)
         self.pending[index] = (term, size, committed)
         self.pending_bytes += size
-        member.want_tick()
+        member.want_advance()
         return index
 
     def _give_up_pending(self) -> None:
@@ -152,9 +154,10 @@ class Raft:
     def _apply_committed(self) -> None:
         """Apply what is committed, as far as a turn goes, up to the first entry that a newer release wrote.
 
-        A leader tells the others first, so that all members apply it at the same time.
+        A leader tells the others first, so that all members apply it at the same time. But one short entry takes it no
+        longer to apply than to tell: then its own clients come first, unless another member waits for it.
         """
-        if self.member.leading:
+        if self.member.leading and (self.is_called() or not self._has_little_to_apply):
             self.replication.broadcast()
             self.callbacks.flush()
         began = self.member.now()
@@ -163,6 +166,12 @@ class Raft:
         if (level := self.machine.level()) != self._level:
             self._level = level
             self.callbacks.on_members()  # Nodes that do not know that level are disconnected.
+
+    @property
+    def _has_little_to_apply(self) -> bool:
+        index = self.member.commit_index
+        waiting = self.pending.get(index)
+        return waiting is not None and waiting[1] <= SHORT_BYTES and index == self.member.applied_index + 1
 
     def _apply_some(self) -> None:
         """A slice of the log, or less if that takes long: a short command may move many services."""
@@ -298,35 +307,42 @@ class Raft:
             self.replication.count_acks()
 
     def tick(self) -> None:
-        """Do what is due. Call it after messages, proposals and syncs, and at the latest at `next_deadline`."""
+        """Do all that is due. Call it when the member wants it or is not steady, at the latest at `next_deadline`."""
         member = self.member
-        if member.alone:
-            member.count_own_disk(member.log.durable)
-        member.applying_s = 0.0
         self.disk.look()
         self.election.tick()
-        if member.leading or self._has_work:
-            member.run_tick()
+        self.advance(is_due=member.leading or member.campaigns or member.compaction_due)
         member.overrides_leader = False
         if member.leading:
-            self.replication.broadcast()
-            self.read_index.flush()
             self.transfer.tick()
             self.progress.resend_stalled()
-        if member.log.wal.seq > member.log.wal.synced:
-            member.want_sync()
         if member.leader != self._known_leader:
             self._known_leader = member.leader
             self.callbacks.on_change()
-        more_to_free = member.log.free_some()
-        if more_to_free or (member.applied_index < member.commit_index and not self.newer.stopped):
-            member.want_tick()  # One bounded slice is applied in each tick.
+        if member.log.free_some():
+            member.want_tick()
 
-    @property
-    def _has_work(self) -> bool:
-        """Whether pysyncobj's tick would do anything while this member does not lead; mostly it would not."""
-        member = self.member
-        return member.campaigns or member.commit_index > member.applied_index or member.compaction_due
+    def advance(self, *, is_due: bool = False) -> None:
+        """Commit, apply, send and write entries: the part of a tick that each write needs.
+
+        `is_due`: pysyncobj has to tick, whether an entry moves or not.
+        """
+        member, replication = self.member, self.replication
+        if member.alone:
+            member.count_own_disk(member.log.durable)
+            is_due |= member.leading
+        member.applying_s = 0.0
+        if is_due or replication.may_commit or member.commit_index > member.applied_index:
+            replication.may_commit = False
+            member.run_tick()
+            if member.applied_index < member.commit_index and not self.newer.stopped:
+                member.want_advance()  # One bounded slice is applied in each turn.
+        if member.leading:
+            replication.broadcast()
+            self.read_index.flush()
+        self.callbacks.flush()  # before the disk thread wakes, which would wait for the interpreter meanwhile
+        if member.log.wal.seq > member.log.wal.synced:
+            member.want_sync()
 
     def close(self) -> None:
         """Tell all callers that wait that no tick will come any more, and close open files."""
@@ -344,14 +360,23 @@ class Raft:
         return due if due > now + _PAST_DUE_S else now + heartbeat_s / 2
 
     @property
+    def is_steady(self) -> bool:
+        """Whether nothing but entries is under way, so that `advance` does all that a tick would do before its time."""
+        return self.member.leader == self._known_leader and self.election.at_rest
+
+    @property
+    def can_advance(self) -> bool:
+        """Whether a message or a sync may have left something to commit or to apply."""
+        member = self.member
+        if member.leading:
+            return self.replication.may_commit or member.alone
+        return member.commit_index > member.applied_index and not self.newer.stopped
+
+    @property
     def at_rest(self) -> bool:
-        """Whether a tick would find nothing to do before `next_deadline`: all is applied and sent."""
+        """Whether no entry and no read is under way: all is durable, applied and sent."""
         member, commit = self.member, self.member.commit_index
-        if member.leader != self._known_leader:
-            return False
-        if member.applied_index != commit and not self.newer.stopped:
-            return False
-        if not self.election.at_rest:
+        if not self.is_steady or (member.applied_index != commit and not self.newer.stopped):
             return False
         if not member.leading:
             return True  # What it was sent is on its way to the disk already, and answered when it is there.

@@ -61,7 +61,7 @@ class ReadIndex:
         else:
             self._waiting.append((self.stamp(), member.commit_index, answer))
             self._want_ping = True
-            member.want_tick()
+            member.want_advance()
 
     def flush(self) -> None:
         """Send one ping to each voter, for all reads that were asked since the last tick."""

@@ -41,12 +41,12 @@ class Replication:
         self.member, self.progress, self.election = member, progress, election
         self.read_index, self.transfer, self.disk = read_index, transfer, disk
         self.votes: set[tuple[int, str]] = set()
+        self.may_commit = False  # An ack beyond the commit index counts, and pysyncobj has not looked since.
         self.appended_at = 0.0  # when the last append left
         self._follows_up = False  # It had entries, so that the next one is due soon.
         self._answering = 0  # stamp of the append that is being handled
         self._ack_cap: int | None = None  # what the append in hand verified, plus one
         self._retry_at: int | None = None  # where a rejected append should begin instead
-        self._quiet = False  # the append in hand was made by this member itself: no ack
         self._verified: tuple[int, int] = (0, 0)  # (term, index): log known equal to the leader's up to there
 
     # -- connections -----------------------------------------------------------------------------------------------
@@ -120,8 +120,6 @@ class Replication:
         return sent
 
     def _send_ack(self, peer: str, message: dict[str, Any]) -> bool:
-        if self._quiet:
-            return True
         following, success, reset = message["next_node_idx"], message["success"], message["reset"]
         if success and self._ack_cap is not None:
             following = min(following, self._ack_cap)
@@ -220,6 +218,7 @@ class Replication:
             counted = (term, min(following, limit))
             if peer == only or (only is None and counted > follower.counted):
                 follower.counted = counted
+                self.may_commit |= counted[1] - 1 > self.member.commit_index
                 self.member.deliver_ack(peer, counted[1], success=True)
 
     # -- appends, on a follower ------------------------------------------------------------------------------------
@@ -287,11 +286,4 @@ class Replication:
         if term != member.term or member.leading:
             return
         self.election.heard_leader()
-        commit = min(commit, self._verified_in(term), log.last)
-        if commit <= member.commit_index:
-            return
-        append = {"type": "append_entries", "term": term, "commit_index": commit, "entries": []}
-        append.update(prevLogIdx=log.last, prevLogTerm=log.term_at(log.last))
-        self._quiet = True
-        member.deliver(peer, append)
-        self._quiet = False
+        member.commit_to(min(commit, self._verified_in(term), log.last))

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from typing import Any
 
 from pysyncobj.config import SERIALIZER_STATE
@@ -25,6 +26,16 @@ LAGGING = 2
 # To copy the state takes about as long as a turn of the event loop may last. So a snapshot waits for a turn in which
 # little was applied, but not for more than so many turns.
 POSTPONED, LITTLE_S = 8, 0.001
+
+
+@lru_cache(maxsize=16)
+def _shift(last: int, many: int, turn: float) -> int:
+    """How much later than `many` after the last snapshot the next comes; earlier if below 0; at most half of it.
+
+    So who comes first among the members writes at multiples of `many`, and the others evenly between.
+    """
+    off = round(turn * many - last) % many
+    return off if 2 * off <= many else off - many
 
 
 class Snapshotter:
@@ -92,24 +103,16 @@ class Snapshotter:
             return True
         if member.applied_index != member.commit_index and applied <= many * LAGGING:
             return False
-        if applied > many + self._shift(self.durable_index, many):
+        if applied > many + _shift(self.durable_index, many, self._turn):
             return True
         effort = self.machine.effort()
-        if effort - self._effort <= many + self._shift(self._effort, many):
+        if effort - self._effort <= many + _shift(self._effort, many, self._turn):
             return False
         return 2 * member.log.size_bytes >= self._size_bytes and self._has_its_turn(effort, many)
 
     def _has_its_turn(self, effort: int, many: int) -> bool:
         """Of each `many` commands every member has an equal part in which it may begin to write."""
         return (effort - round(self._turn * many)) % many * self._members < many
-
-    def _shift(self, last: int, many: int) -> int:
-        """How much later than `many` after the last one the next comes; earlier if below 0; at most half of it.
-
-        So who comes first among the members writes at multiples of `many`, and the others evenly between.
-        """
-        off = round(self._turn * many - last) % many
-        return off if 2 * off <= many else off - many
 
     @property
     def log_is_large(self) -> bool:

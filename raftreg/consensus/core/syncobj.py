@@ -149,6 +149,7 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
     on_committed: Callable[[], None]
     on_role: Callable[[int, int], None]
     _SyncObj__raftLeader: Peer | None
+    _SyncObj__raftCommitIndex: int
 
     def __init__(
         self,
@@ -161,6 +162,7 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
         snapshot_entries: int,
     ) -> None:
         self.role = FOLLOWER
+        self.leading = False  # whether this member considers itself the leader
         # The disk of a single voter: it votes and acknowledges like a peer, once things are durable.
         self.shadow = Peer(member_id + "~disk")
         voters = [Peer(other) for other in sorted(others)]
@@ -185,7 +187,7 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
         return self._outlet
 
     def _role_changed(self, old: int, new: int) -> None:
-        self.role = new
+        self.role, self.leading = new, new == LEADER
         self.on_role(old, new)
 
     def _peer(self, member: str) -> Peer:
@@ -203,17 +205,12 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
     @property
     def commit_index(self) -> int:
         """The last entry that this member knows to be committed."""
-        return self._SyncObj__raftCommitIndex  # type: ignore[no-any-return]
+        return self._SyncObj__raftCommitIndex
 
     @property
     def applied_index(self) -> int:
         """The last entry that the state machine has applied."""
         return self._SyncObj__raftLastApplied  # type: ignore[no-any-return]
-
-    @property
-    def leading(self) -> bool:
-        """Whether this member considers itself the leader."""
-        return self.role == LEADER
 
     @property
     def leader(self) -> str | None:
@@ -272,17 +269,18 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
     # -- messages to pysyncobj -------------------------------------------------------------------------------------
     def deliver(self, member: str, message: dict[str, Any]) -> None:
         """Pass a message in pysyncobj's form."""
-        self._outlet._onMessageReceived(self._peer(member), message)
+        self._SyncObj__onMessageReceived(self._peers.get(member) or self._peer(member), message)
 
     def deliver_ack(self, member: str, following: int, *, reset: bool = False, success: bool = False) -> None:
         """Pass an acknowledgement. One that succeeds never moves the next index back, as pysyncobj would.
 
         One that neither succeeds nor resets counts as a sign of life alone, for the check of the quorum.
         """
-        before = self.next_index(member)
+        next_indexes = self._SyncObj__raftNextIndex
+        before = next_indexes.get(member, 0)
         ack = {"type": "next_node_idx", "next_node_idx": following, "reset": reset, "success": success}
         self.deliver(member, ack)
-        if success and not reset and self.next_index(member) < before:
+        if success and not reset and next_indexes.get(member, 0) < before:
             self.set_next_index(member, before)
 
     def adopt_term(self, member: str, term: int) -> None:
@@ -336,6 +334,11 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
         applied = self._SyncObj__raftLastApplied
         return self._SyncObj__getEntries(applied + 1, self._SyncObj__raftCommitIndex - applied)
 
+    def commit_to(self, index: int) -> None:
+        """Take the leader's word that this member's entries are committed up to an index."""
+        if index > self._SyncObj__raftCommitIndex:
+            self._SyncObj__raftCommitIndex = index
+
     def note_applied(self) -> None:
         """The state machine applied one more entry."""
         self._SyncObj__raftLastApplied += 1
@@ -356,6 +359,8 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
         if start is None or start < entries[0][1]:
             return []
         position = start - entries[0][1]
+        if count == 1 or position + 1 >= len(entries):  # as mostly: one entry needs no bound
+            return entries[position : position + 1] if count != 0 else []
         bounded: Sequence[Entry] = self._log[position : None if count is None else position + count]
         return bounded
 

@@ -181,6 +181,9 @@ class Connection(asyncio.Protocol):
                     self._channel = self._owner.accept(self, data)
             if self._channel is not None:
                 data = self._decrypt(self._channel, data)
+            if self.live and (message := self._decoder.whole(data)) is not None:
+                self._deliver([message])
+                return
             self._decoder.feed(data)
             if not self.live and not self._greet():
                 return
@@ -248,10 +251,8 @@ class Connection(asyncio.Protocol):
 
     def flush(self) -> None:
         """Write the queued frames."""
-        writes = [b"".join(self._out)] if self._out_bytes < LARGE_BYTES else short_joined(self._out)
-        self._out.clear()
-        self._out_bytes = 0
-        for data in writes:
+        out, size, self._out, self._out_bytes = self._out, self._out_bytes, [], 0
+        for data in (b"".join(out),) if size < LARGE_BYTES else short_joined(out):
             self._write_now(data)
 
     def ping(self) -> None:

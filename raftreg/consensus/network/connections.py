@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol, TypeVar
 
@@ -103,6 +104,7 @@ class Connections:
         self._heard: dict[str, float] = {}  # when members that are not connected last sent something
         self._rivals: dict[str, tuple[str, float]] = {}  # member -> nonce of a second process, when it came
         self._unflushed: list[Connection] = []
+        self._large_ones: deque[Connection] = deque()  # that have much to write
         # The last large message of this turn, and its frame in pieces. Mostly all members get the same one.
         self._large: tuple[Sequence[Any], list[bytes]] | None = None
         self._last_number = 0
@@ -324,14 +326,20 @@ class Connections:
 
     def flush(self) -> None:
         """Write the queued frames of all connections, but large ones of one connection in each turn of the loop."""
-        connections, self._unflushed, self._large = self._unflushed, [], None
-        large = [connection for connection in connections if connection.queued_bytes >= LARGE_BYTES]
-        for connection in connections:
-            if connection not in large[1:]:
-                connection.flush()
-        if len(large) > 1:
-            asyncio.get_running_loop().call_soon(self.flush)
-            self._unflushed += large[1:]
+        if self._unflushed:
+            connections, self._unflushed, self._large = self._unflushed, [], None
+            for connection in connections:
+                if connection.queued_bytes < LARGE_BYTES:
+                    connection.flush()
+                else:
+                    self._large_ones.append(connection)
+                    if len(self._large_ones) == 1:
+                        asyncio.get_running_loop().call_soon(self._flush_large)
+
+    def _flush_large(self) -> None:
+        self._large_ones.popleft().flush()
+        if self._large_ones:
+            asyncio.get_running_loop().call_soon(self._flush_large)
 
     # Inside.
 

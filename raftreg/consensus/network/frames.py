@@ -22,6 +22,7 @@ _LENGTH = struct.Struct(">I")
 # HTTP on the Raft port. As lengths these are far above any limit.
 _HTTP_BEGINS = (b"HTTP", b"GET ", b"HEAD", b"PUT ", b"POST")
 _TLS_BEGINS = b"\x16\x03"
+_SHORT_BYTES = 1 << 16
 
 
 class ProtocolError(RaftregError):
@@ -38,7 +39,12 @@ def frame_pieces(message: Sequence[Any]) -> list[bytes]:
 
     Raises TypeError or ValueError for what msgpack does not take, and ValueError if it is too long.
     """
-    first, *others = pieces_of(message) if _is_large(message) else (msgpack.packb(message),)
+    if _is_large(message):
+        first, *others = pieces_of(message)
+    else:
+        first, others = msgpack.packb(message), []
+        if len(first) <= _SHORT_BYTES:
+            return [_LENGTH.pack(len(first)) + first]
     size = len(first) + sum(map(len, others))
     if size > MESSAGE_LIMIT_BYTES:
         raise ValueError(f"message of {size} bytes, at most {MESSAGE_LIMIT_BYTES} fit into a frame")
@@ -86,6 +92,15 @@ class FrameDecoder:
         # new memory for 4 MB may take 10 ms.
         self._large: mmap.mmap | None = None
         self._filled = 0
+
+    def whole(self, data: bytes) -> list[Any] | None:
+        """Return the message if the bytes that were read are exactly one short frame, as mostly. Else `feed` them."""
+        length = len(data) - _LENGTH.size
+        if self._rest or self._large is not None or not 0 < length <= _SHORT_BYTES:
+            return None
+        if length > self.limit or _LENGTH.unpack_from(data)[0] != length:
+            return None
+        return decode_body(data[_LENGTH.size :])
 
     def feed(self, data: bytes) -> None:
         """Add bytes that were read."""

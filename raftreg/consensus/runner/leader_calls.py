@@ -55,6 +55,7 @@ class LeaderCalls:
         self._reads: dict[int, tuple[str, asyncio.Future[int]]] = {}
         self._calls: dict[int, tuple[str, asyncio.Future[bytes]]] = {}
         self._serving: set[asyncio.Task[None]] = set()
+        raft.is_called = lambda: bool(self._serving)
         self.handlers = {
             m.REQUEST_READ_INDEX: self._answer_read,
             m.READ_INDEX: self._on_read_index,

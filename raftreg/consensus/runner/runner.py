@@ -1,7 +1,8 @@
 """Drives `Raft` on the event loop: with its log, its worker threads, one tick a turn and one timer.
 
-Messages, proposals, syncs and timers ask for a tick, which comes once, at the end of the loop's turn. An exception
-inside a turn is a broken invariant: the process must end (`on_fatal`), it never logs that and goes on.
+Messages, proposals, syncs and timers ask for a tick, or for its part that moves entries. That comes once, at the end of
+the loop's turn. An exception inside a turn is a broken invariant: the process must end (`on_fatal`), it never logs that
+and goes on.
 """
 
 import asyncio
@@ -105,7 +106,8 @@ class RaftRunner:
         self._has_room, self._guarded, self._on_fatal = has_room, guarded, on_fatal
         self.applied = AppliedWaiters()
         self.disk_full, self._lack = False, ""  # why nothing can be made durable, for people
-        self._ticking = self._closed = False
+        self._ticking = self._wants_tick = self._closed = False
+        self._is_congested = False  # the connection to a member, at the last turn
         self._has_appended = False  # a large entry, in this turn: to send it takes as long
         self._seen: tuple[int, str | None] = (0, None)
         self._timer: asyncio.Handle | None = None
@@ -152,6 +154,7 @@ class RaftRunner:
                 rest=self._jobs.rest,
                 want_tick=self.want_tick,
                 want_sync=wal.kick,
+                want_advance=self._want_turn,
             )
             timing, entries = settings.timing, settings.snapshot_entries
             return Raft(member_id, genesis, wal, records, store, machine, callbacks, timing, entries, lost)
@@ -164,6 +167,16 @@ class RaftRunner:
     # -- the turn --------------------------------------------------------------------------------------------------
     def want_tick(self) -> None:
         """Tick at the end of this turn of the loop."""
+        self._wants_tick = True
+        self._want_turn()
+
+    def go_on(self) -> None:
+        """Do at the end of this turn of the loop what messages or a sync left to do."""
+        raft = self.raft
+        if raft.can_advance or not raft.is_steady or self._is_congested:
+            self._want_turn()
+
+    def _want_turn(self) -> None:
         if not self._ticking:
             self._ticking = True
             self.loop.call_soon(self._guarded, self._turn)
@@ -180,9 +193,17 @@ class RaftRunner:
         if (late_s := self.loop.time() - self._timer_due_s) > _HELD_UP_S:
             self._timer_due_s = inf
             raft.election.held_up(late_s)
-        raft.tick()
+        if self._wants_tick or not raft.is_steady:
+            self._wants_tick = False
+            raft.tick()
+        else:
+            raft.advance()
+            if not raft.is_steady:  # It has found that no majority answers.
+                self.want_tick()
         self.applied.reached(raft.member.applied_index)
-        if congested := raft.progress.congested:
+        congested = raft.progress.congested if raft.member.leading else ()
+        self._is_congested = bool(congested)
+        if congested:
             raft.replication.relieve({member for member in congested if self._has_room(member)})
         self._set_timer(raft.next_deadline())
 
@@ -202,9 +223,8 @@ class RaftRunner:
         self.want_tick()
 
     def _synced(self, seq: int) -> None:
-        self._guarded(lambda: self.raft.synced(seq))
-        if not self.raft.at_rest:
-            self.want_tick()
+        self._guarded(partial(self.raft.synced, seq))
+        self.go_on()
 
     def _changed(self) -> None:
         raft = self.raft

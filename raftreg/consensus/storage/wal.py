@@ -166,23 +166,21 @@ class Wal:
 
     def _take(self) -> _Batch:
         """Take the next batch: all buffered records up to BATCH_BYTES, but at least one."""
-        count = 0
-        size = 0
-        for record, _ in self._buffer:
-            size += len(record) + RECORD_OVERHEAD_BYTES
-            if size > BATCH_BYTES and count:
-                size -= len(record) + RECORD_OVERHEAD_BYTES
+        records: list[bytes | LargeRecord] = []
+        size = first = top = 0
+        for record, index in self._buffer:
+            longer = size + len(record) + RECORD_OVERHEAD_BYTES
+            if longer > BATCH_BYTES and records:
                 break
-            count += 1
-        taken = self._buffer[:count]
-        del self._buffer[:count]
-        indexes = [index for _, index in taken if index]
+            records.append(record)
+            size, first, top = longer, first or index, max(top, index)
+        del self._buffer[: len(records)]
         return _Batch(
-            records=[record for record, _ in taken],
+            records=records,
             seq=self.seq - len(self._buffer),
             size=size,
-            first_entry_index=indexes[0] if indexes else 0,
-            top=max(indexes, default=0),
+            first_entry_index=first,
+            top=top,
             preamble=self._preamble() if self._segments.is_full(size + BATCH_HEADER_BYTES) else None,
         )
 
@@ -273,11 +271,12 @@ class Wal:
                 failure = segments.cut_back() or error
             self._loop.call_soon_threadsafe(self._finished, failure)
             return
-        self._loop.call_soon_threadsafe(self._finished, None)
         if not self._buffer:
             # Only recovery uses the mark. A full or failing disk shows itself at the next batch.
             with suppress(OSError):
                 segments.mark()
+        # Last, so that the loop does not have to share the interpreter with this thread when it wakes.
+        self._loop.call_soon_threadsafe(self._finished, None)
 
     def _drop(self) -> None:
         assert self._loop is not None

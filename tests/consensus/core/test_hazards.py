@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftreg.consensus import messages as m
-from raftreg.consensus.core.raft import APPLIED_S
+from raftreg.consensus.core.raft import APPLIED_S, SHORT_BYTES
 from raftreg.errors import Fatal, NewerFormat, NotLeader, Overloaded
 from raftreg.runtime.packing import LARGE_BYTES
 from tests.consensus.worlds import CLUSTER, FakeClock, Host, MemoryLog, app
@@ -410,12 +410,18 @@ def test_a_large_entry_is_decoded_in_a_turn_of_its_own(host: Host) -> None:
     assert [(1, 1), (1, 3)] == turns
 
 
-def test_a_leader_passes_a_commit_on_before_it_applies_it(
-    host: Host, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("data", "is_called", "told_first"),
+    [(bytes(SHORT_BYTES + 1), False, True), (b"x", True, True), (b"x", False, False)],
+    ids=["long", "awaited", "short"],
+)
+def test_a_leader_passes_a_commit_on_in_the_turn_in_which_it_applies_it(
+    host: Host, monkeypatch: pytest.MonkeyPatch, data: bytes, is_called: bool, told_first: bool
 ) -> None:
-    """So all members apply it at the same time. Each is told once."""
+    """Before it applies it, unless that takes little and no member waits. Each is told once."""
     host.lead().settle()
-    host.propose(b"x")
+    host.raft.is_called = lambda: is_called
+    host.propose(data)
     host.raft.tick()
     host.sync()
     host.sent.clear()
@@ -423,5 +429,5 @@ def test_a_leader_passes_a_commit_on_before_it_applies_it(
     monkeypatch.setattr(host.machine, "apply", lambda index, data: told.append(host.kinds()))
     host.ack("b")
     host.raft.tick()
-    assert [[m.COMMIT, m.COMMIT]] == told
+    assert [[m.COMMIT, m.COMMIT] if told_first else []] == told
     assert [m.COMMIT, m.COMMIT] == host.kinds()
