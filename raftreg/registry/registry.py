@@ -63,6 +63,7 @@ class Registry:
         self._tracer = tracer
         self._writer = Writer(consensus, self._changes, write_timeout_s, self._time_ms, clock.now)
         self._writer.result_of, replica.on_applied = replica.state.result_of, self._writer.note_applied
+        replica.watch.is_writing = lambda: self._writer.in_flight > 0
         self._messenger = Messenger(self._changes, write_timeout_s)
         self.membership = Membership(consensus, self._messenger, write_timeout_s)
         self._reader = Reader(consensus, replica, self._changes, clock, read_timeout_s)

@@ -11,9 +11,9 @@ next ones. Thousands of them delay neither heartbeats nor writes.
 """
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
-from raftreg.runtime.turns import Wake, spread
+from raftreg.runtime.turns import Wake, fan_out
 from raftreg.state import Topic
 from raftreg.state.changes import TREE
 from raftreg.state.tombstones import as_name
@@ -21,6 +21,7 @@ from raftreg.state.tombstones import as_name
 KEY = "kv"
 UNDER = "kv-under"
 WOKEN = 4  # waiters in a turn of the loop: their answers take 1 ms, and writes pass between them
+BETWEEN_RESTS = 2 * WOKEN
 
 
 class Waiter:
@@ -41,6 +42,7 @@ class Watches:
         self._prefix_lengths: dict[int, int] = {}  # bytes -> how many prefixes of that length are watched
         self._due: deque[Waiter] = deque()  # to be woken, in the order in which their topics changed
         self._is_waking = False  # and a later turn of the loop goes on with them
+        self.is_writing: Callable[[], bool] = bool  # whether writes are in flight at this node
 
     def __len__(self) -> int:
         """Return how many topics are watched."""
@@ -110,7 +112,7 @@ class Watches:
         """Wake some waiters now, and the others in the next turns of the loop."""
         if self._due and not self._is_waking:
             self._is_waking = True
-            spread(self._wake_due(), WOKEN)
+            fan_out(self._wake_due(), WOKEN, BETWEEN_RESTS, self.is_writing)
 
     def _wake_due(self) -> Iterator[None]:
         while self._due:

@@ -11,7 +11,7 @@ from raftreg.clock import stopwatch
 T = TypeVar("T")
 
 _OTHER_WORK_S: Final = 0.0001  # that a turn of the loop takes without the step of a job
-_REST_S: Final = 0.001
+_REST_S: Final = 0.002
 _RESTS_FOR_S: Final = 0.05
 ANSWERS: Final = 6  # answers per turn: they take less than 1 ms
 REQUESTS: Final = 16  # usual requests per turn: they take 1 ms
@@ -36,6 +36,27 @@ def spread(steps: Iterator[object], at_once: int = ANSWERS, rest_s: float = 0.0)
         else:
             loop.call_soon(spread, steps, at_once)
         return
+
+
+def fan_out(
+    answers: Iterator[object], at_once: int, between_rests: int, is_writing: Callable[[], bool]
+) -> None:
+    """Spread the answers to many clients like `spread`, and rest after so many of them while others write.
+
+    Without rests the node and these clients take all processors of a small machine. Each step of a write then waits
+    for a time slice of the system, and the p99 of writes is four times as long.
+    """
+
+    def go_on(unrested: int) -> None:
+        if sum(1 for _ in islice(answers, at_once)) < at_once:
+            return
+        loop, unrested = asyncio.get_running_loop(), unrested + at_once
+        if unrested >= between_rests and is_writing():
+            loop.call_later(_REST_S, go_on, 0)
+        else:
+            loop.call_soon(go_on, unrested)
+
+    go_on(0)
 
 
 class Wake(asyncio.Future[None]):

@@ -2,10 +2,11 @@
 
 import asyncio
 from itertools import count
+from unittest import mock
 
 import pytest
 
-from raftreg.runtime.turns import TurnAdmission, Turns, spread
+from raftreg.runtime.turns import TurnAdmission, Turns, fan_out, spread
 
 
 def test_so_many_steps_are_taken_in_a_turn() -> None:
@@ -68,7 +69,7 @@ def test_callers_beyond_a_turns_measure_go_on_in_the_next_in_their_order() -> No
     assert [[0, 1, 2], [3, 4, 5], [6, 7, 9], [9, 9]] == asyncio.run(scenario())
 
 
-@pytest.mark.parametrize(("other_work_s", "steps"), [(0.0, 200), (0.0002, 35)])
+@pytest.mark.parametrize(("other_work_s", "steps"), [(0.0, 200), (0.0002, 20)])
 def test_long_jobs_rest_while_the_loop_has_other_work(other_work_s: float, steps: int) -> None:
     """Alone they get all turns of the loop."""
 
@@ -97,3 +98,29 @@ def test_a_job_that_fails_tells_who_waits_and_the_others_go_on() -> None:
         assert next(steps) == 6
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("is_writing", "rests_after"), [(True, [8, 16]), (False, [])])
+def test_answers_to_many_clients_rest_only_while_others_write(is_writing, rests_after):
+    """All are answered, in their order."""
+
+    async def main():
+        loop, answered, rests, done = asyncio.get_running_loop(), [], [], asyncio.Event()
+        call_later = loop.call_later
+
+        def rest(*arguments):
+            rests.append(len(answered))
+            return call_later(*arguments)
+
+        def answers():
+            for number in range(22):
+                yield answered.append(number)
+            done.set()
+
+        with mock.patch.object(loop, "call_later", rest):
+            fan_out(answers(), 4, 8, lambda: is_writing)
+            assert 4 == len(answered)
+            await done.wait()
+        assert (list(range(22)), rests_after) == (answered, rests)
+
+    asyncio.run(main())

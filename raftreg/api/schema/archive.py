@@ -32,6 +32,7 @@ MAGIC: Final = b"raftreg state\0"
 _VERSION: Final = 1
 _LEVEL: Final = 1
 _PIECE: Final = 256 * 1024  # bytes: to copy more at once keeps the event loop waiting for the interpreter
+_DEFLATED: Final = 64 * 1024  # bytes between two rests, which leave the processor to writes
 _GZIP_HEAD: Final = 10  # bytes
 _FLAGS, _EXTRA = 3, 0x04  # a byte of the header, and its bit for an extra field
 # Deflate, an extra field, no time, fastest, any system; then the lengths of all extra fields and of this one.
@@ -81,13 +82,19 @@ class _Gzip:
         self._pieces: list[bytes] = []
         self._digest = hashlib.sha256()
         self._deflate = zlib.compressobj(_LEVEL, zlib.DEFLATED, -zlib.MAX_WBITS)
-        self._crc = self._size = 0
+        self._crc = self._size = self._unrested = 0
 
     def write(self, data: bytes) -> None:
         """Compress the next part of the content."""
         self._crc = zlib.crc32(data, self._crc)
         self._size += len(data)
-        self._keep(self._deflate.compress(data))
+        for begin in range(0, len(data), _DEFLATED):
+            if self._unrested >= _DEFLATED:
+                self._unrested = 0
+                rest()
+            part = memoryview(data)[begin : begin + _DEFLATED]
+            self._unrested += len(part)
+            self._keep(self._deflate.compress(part))
 
     def finish(self) -> list[bytes]:
         """End the file and return all of it."""

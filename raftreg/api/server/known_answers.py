@@ -123,6 +123,7 @@ def known_answers(registry: Registry, access: Access | None, metrics: Metrics) -
     known = KnownAnswers()
     if access is not None:
         access.on_change(known.clear)
+    known.waits.is_writing = lambda: registry.writes_in_flight > 0
     registry.on_topics(lambda topics: known.clear() if EVERYTHING in topics else None, keys=False)
     metrics.shared_waits = lambda: known.waits.members
     return known

@@ -9,9 +9,10 @@ from collections.abc import Callable
 from typing import Final
 
 from raftreg.registry.repeats import Freshness, ReadMode
-from raftreg.runtime.turns import spread
+from raftreg.runtime.turns import fan_out
 
 AT_ONCE: Final = 4  # answers in a turn of the loop. More are not faster, and a write waits for several turns.
+BETWEEN_RESTS: Final = 24  # answers, which take about a millisecond
 
 
 class SharedWaits:
@@ -20,6 +21,7 @@ class SharedWaits:
     def __init__(self) -> None:
         self.open: dict[bytes, SharedWait] = {}
         self.members = 0  # requests that wait with another one
+        self.is_writing: Callable[[], bool] = bool  # whether writes are in flight at this node
 
 
 class SharedWait:
@@ -102,4 +104,6 @@ class SharedWait:
         members, self._members = deque(self._members), {}
         self._waits.members -= len(members)
         # Each member goes when it has its answer: to free thousands of closed connections at once takes too long.
-        spread((members.popleft()(self) for _ in range(len(members))), AT_ONCE)
+        answers = (members.popleft()(self) for _ in range(len(members)))
+        if members:
+            fan_out(answers, AT_ONCE, BETWEEN_RESTS, self._waits.is_writing)
