@@ -170,10 +170,6 @@ class FakeNode:
         """Whether somebody was elected."""
         return self.cluster.leader is not None
 
-    def is_leader(self) -> bool:
-        """As the status says."""
-        return self.status().role == "leader"
-
     def is_removed(self) -> bool:
         """As the test says."""
         return self.removed

@@ -218,10 +218,6 @@ class Consensus(Protocol):
         """Whether `status` names a leader, at a small part of its cost."""
         ...
 
-    def is_leader(self) -> bool:
-        """Whether `status` has the role "leader", at a small part of its cost."""
-        ...
-
     def is_removed(self) -> bool:
         """Whether `status` says removed, at a small part of its cost."""
         ...

@@ -112,10 +112,6 @@ class LocalConsensus:
         """Itself, while it runs."""
         return self._running
 
-    def is_leader(self) -> bool:
-        """While it runs."""
-        return self.status().role == "leader"
-
     def is_removed(self) -> bool:
         """Return False: no other node could remove this one."""
         return False

@@ -154,8 +154,8 @@ class Raft:
     def _apply_committed(self) -> None:
         """Apply what is committed, as far as a turn goes, up to the first entry that a newer release wrote.
 
-        A leader tells the others first, so that all members apply it at the same time. But one short entry takes it no
-        longer to apply than to tell: then its own clients come first, unless another member waits for it.
+        A leader tells the others first, so that all members apply it at the same time. One short entry is mostly
+        applied within 0.1 ms. Then the leader's own clients come first, unless another member waits for an answer.
         """
         if self.member.leading and (self.is_called() or not self._has_little_to_apply):
             self.replication.broadcast()
@@ -286,6 +286,7 @@ class Raft:
         member.load_snapshot(clear=clear)
         if member.applied_index != snapshot.index:
             raise Fatal("pysyncobj did not take the snapshot")
+        member.commit_to(snapshot.index)  # pysyncobj leaves it below what is applied.
         self._use_members()
 
     # -- driven from outside ---------------------------------------------------------------------------------------

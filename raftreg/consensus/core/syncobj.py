@@ -335,7 +335,7 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
         return self._SyncObj__getEntries(applied + 1, self._SyncObj__raftCommitIndex - applied)
 
     def commit_to(self, index: int) -> None:
-        """Take the leader's word that this member's entries are committed up to an index."""
+        """Note that this member's entries are committed up to an index, as its leader or a snapshot says."""
         if index > self._SyncObj__raftCommitIndex:
             self._SyncObj__raftCommitIndex = index
 
@@ -344,7 +344,7 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
         self._SyncObj__raftLastApplied += 1
 
     def _SyncObj__applyLogEntries(self) -> bool:  # pysyncobj's name
-        if self._SyncObj__raftCommitIndex != self._SyncObj__raftLastApplied:
+        if self._SyncObj__raftCommitIndex > self._SyncObj__raftLastApplied:
             self.on_committed()
         return False  # There is nothing to send.
 
@@ -356,11 +356,11 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
     ) -> Sequence[Entry]:  # pysyncobj's name
         """Entries from an index on, a slice of bounded size: `size` is larger than that (see the settings above)."""
         entries = self._log.entries
-        if start is None or start < entries[0][1]:
+        if start is None or start < entries[0][1] or (count is not None and count <= 0):
             return []
         position = start - entries[0][1]
         if count == 1 or position + 1 >= len(entries):  # as mostly: one entry needs no bound
-            return entries[position : position + 1] if count != 0 else []
+            return entries[position : position + 1]
         bounded: Sequence[Entry] = self._log[position : None if count is None else position + count]
         return bounded
 

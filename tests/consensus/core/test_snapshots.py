@@ -7,6 +7,7 @@ from pathlib import Path
 import msgpack
 import pytest
 
+from raftreg.consensus import messages as m
 from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.storage import snapshot_files as snapshots
 from raftreg.errors import Damaged, StartRefused
@@ -347,3 +348,32 @@ def test_a_member_catches_up_though_the_leader_goes_on(
         member.sync()
     assert {} == leader.raft.transfer.active
     assert leader.raft.member.commit_index - member.raft.member.applied_index < 20
+
+
+@pytest.mark.parametrize("behind", [19, 3])
+def test_a_member_that_leads_after_a_snapshot_commits_nothing_alone(tmp_path, clock, behind):
+    """It won an election before the former leader told it a commit index at or above the snapshot."""
+    leader, member = Host(tmp_path / "a", clock, "a", snapshot_entries=20), Host(tmp_path / "c", clock, "c")
+    leader.lead().settle()
+    while not (index := leader.raft.snapshotter.durable_index):
+        leader.propose(b"x")
+        leader.sync()
+        leader.settle()
+    member.append("a", 1, 1, 0, [(app(b"x"), 1)] * (index - behind - 1), commit=index - behind)
+    member.raft.tick()
+    leader.raft.transfer.begin("c")
+    for _ in range(5):
+        for sender, receiver, kind in ((leader, member, m.INSTALL_SNAPSHOT), (member, leader, m.CHUNK_ACK)):
+            sent, sender.sent = sender.sent, []
+            for message in (message for _, message in sent if message[0] == kind):
+                receiver.raft.receive(sender.member, message)
+            receiver.sync()
+    assert index == member.raft.member.applied_index
+    member.lead()
+    outcomes = [member.propose(b"alone") for _ in range(8)]
+    member.raft.tick()
+    assert ([[]] * 8, index, index) == (
+        outcomes,
+        member.raft.member.applied_index,
+        member.raft.member.commit_index,
+    )
