@@ -1,9 +1,9 @@
 """The registry on behalf of a token: the one place where rights are checked."""
 
 import asyncio
-import dataclasses
 import hashlib
 from collections.abc import Collection, Coroutine, Hashable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from msgspec.structs import replace
@@ -213,23 +213,19 @@ class GuardedRegistry(Registry):
         seen = answer.encodings.get(caller.rights)
         if not isinstance(seen, _Seen):
             seen = await self._see(shown, answer)
+        # Requests without a token are equal too if they come from different clients, which are counted apart.
+        repeat = answer.repeat if caller.secret else None
         if seen.lacks:
-            self._access.missing.note(caller.who, caller.accessor, seen.lacks)
+            note = partial(self._access.missing.note, caller.who, caller.accessor, seen.lacks)
+            note()
+            if repeat is not None:
+                repeat.note = note
             _tell_hidden(seen.lacks, hides=bool(answer.value) and not seen.answer.value)
         if shown.refuses and seen.answer.value is None and answer.value is not None:
             raise Denied(seen.lacks[0])
-        if (
-            answer.known_leader
-            and not answer.last_contact_ms
-            and (caller.has_token or not seen.answer.filtered)
-        ):
-            return seen.answer
-        return dataclasses.replace(
-            seen.answer,
-            known_leader=answer.known_leader,
-            last_contact_ms=answer.last_contact_ms,
-            filtered=seen.answer.filtered and caller.has_token,
-        )
+        visible, filtered = seen.answer, seen.answer.filtered and caller.has_token
+        contact = answer.known_leader, answer.last_contact_ms
+        return Answer(visible.index, visible.value, *contact, visible.encodings, filtered, repeat)
 
     async def _see(self, shown: Shown, answer: Answer[Any]) -> _Seen:
         """Judge an answer, and keep the result with it for all tokens with the same rights."""

@@ -1,5 +1,6 @@
 """Counts and times requests for Prometheus."""
 
+from collections.abc import Callable
 from functools import partial
 
 from raftreg.api.dispatch import Answerer
@@ -44,6 +45,13 @@ def measured(answer: Answerer, metrics: Metrics, clock: Clock) -> Answerer:
         count(*labels, None if waits else clock.now() - began)
         if response.repeat is not None:
             response.count = (lambda _: count(*labels, None)) if waits else partial(count, *labels)
+            if response.repeat.note is not None:
+                response.count = partial(_count_and_note, response.count, response.repeat.note)
         return response
 
     return answer_and_count
+
+
+def _count_and_note(count: Callable[[float], object], note: Callable[[], None], seconds: float) -> None:
+    count(seconds)
+    note()

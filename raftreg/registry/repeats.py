@@ -44,7 +44,7 @@ class RepeatableRead:
     only for those that waited with it.
     """
 
-    __slots__ = ("_freshness", "_index", "_query", "_seen", "_state", "lasts", "mode")
+    __slots__ = ("_freshness", "_index", "_query", "_seen", "_state", "lasts", "mode", "note")
 
     def __init__(
         self,
@@ -62,6 +62,9 @@ class RepeatableRead:
         self._seen = state.index  # the newest state that was found to give this answer
         self.mode = mode
         self.lasts = lasts
+        self.note: Callable[[], None] | None = (
+            None  # to be called for each request that gets the answer again
+        )
 
     def is_current(self) -> bool:
         """Return whether the local copy still gives the answer. A change of other records does not end that."""

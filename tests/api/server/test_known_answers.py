@@ -16,11 +16,11 @@ from raftreg.api.server import known_answers as module
 from raftreg.api.server.listener import Listener
 from raftreg.clock import SystemClock
 from raftreg.commands import CheckUpdate, KVDelete, KVSet, Register
-from raftreg.commands.acl import AclModeSet, TokenPut
+from raftreg.commands.acl import AclModeSet, PolicyPut, TokenPut
 from raftreg.commands.cluster import LevelRaise
 from raftreg.config.clients import ClientLimits
 from raftreg.model import Check, Node, Service
-from raftreg.model.acl import MANAGEMENT, AclToken
+from raftreg.model.acl import MANAGEMENT, AclPolicy, AclToken
 from raftreg.runtime.metrics import Metrics
 from raftreg.versions import LEVEL_MAX
 from tests.api.local_api import until
@@ -241,6 +241,39 @@ def test_a_cluster_that_is_closed_sends_no_known_answer():
         for door in (leader, follower):
             assert b" 403 Forbidden" in await door.ask(question)
             assert (await door.teach(of_admin)).endswith(b"treasure")
+
+    run(scenario)
+
+
+def test_a_filtered_answer_is_known_for_its_token_until_the_rights_change():
+    """Each request counts what the token lacks. Clients without a token are counted apart, so they get none."""
+
+    def policy(rules, *, is_new):
+        return PolicyPut(AclPolicy("c" * 36, "some", rules=rules), is_new=is_new)
+
+    async def scenario(cluster, leader, follower):
+        for command in (
+            LevelRaise(LEVEL_MAX),
+            KVSet("a/open", b""),
+            KVSet("a/secret", b""),
+            policy('key "a/open" { policy = "read" }', is_new=True),
+            TokenPut(AclToken("a" * 36, ADMIN, "some", ("c" * 36,)), is_new=True),
+            TokenPut(AclToken("b" * 36, "d" * 36, "admin", (MANAGEMENT,)), is_new=True),
+            AclModeSet("deny"),
+        ):
+            await leader.registry.write(command)
+        question, of_nobody = get("/v1/kv/a?keys", f"X-Consul-Token: {ADMIN}"), get("/v1/kv/a?keys")
+        for door in (leader, follower):
+            answer = await door.teach(question)
+            assert answer.endswith(b'["a/open"]')
+            assert answer == await door.ask(question) == await door.ask(question, door.other)
+            assert [5] == [row.count for row in door.access.missing.rows()]
+            for _ in range(3):
+                assert b"a/open" not in await door.ask(of_nobody)
+            assert door.answers.find(of_nobody) is None
+        await leader.registry.write(policy('key "a/secret" { policy = "read" }', is_new=False))
+        for door in (leader, follower):
+            assert (await door.ask(question)).endswith(b'["a/secret"]')
 
     run(scenario)
 
