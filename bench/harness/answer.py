@@ -42,6 +42,10 @@ README_ROWS = (
     _row(
         "Memory of a node with 1,000 services", "resources / 10,000 keys, 1,000 services / memory of a node"
     ),
+    _row(
+        "Memory of a node with 10,000 services and 100,000 keys",
+        "resources / 100,000 keys, 10,000 services / memory of a node",
+    ),
 )
 PERFORMANCE_ROWS = (
     _row("One client, a write at the leader, p99", "writes / 1 client, leader / p99"),

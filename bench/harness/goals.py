@@ -45,6 +45,7 @@ GOALS = (
     Goal("writes", "64 clients, leader", "rate", BEST, 1.25, with_grpc=True),
     Goal("writes", "64 clients, follower", "rate", BEST, 1.25, with_grpc=True),
     Goal("registrations", "catalog, leader", "rate", BEST, 1.25),
+    Goal("registrations", "catalog, follower", "rate", BEST, 1.25),
     Goal("registrations", "agent, leader", "rate", "consul", 15.0),
     Goal("reads", "key, default, leader", "rate", "consul", 1.0),
     Goal("reads", "key, default, follower", "rate", "consul", 2.0),

@@ -27,14 +27,14 @@ class Failover(Workload):
         self._drawn: dict[str, dict[str, Any]] = {}
 
     def run(self, target: Target, seed: int) -> list[Figure]:
-        """Kills, then vanished hosts. Consul as shipped, which takes 15 s, is hit once in a quick run."""
+        """Kills, then vanished hosts. Consul as shipped, which takes 15 s, is hit less often."""
         figures = self._gaps(target, seed)
         with started(target.tuned()) as tuned:
             return figures + (self._gaps(tuned, seed) if tuned is not None else [])
 
     def _gaps(self, target: Target, seed: int) -> list[Figure]:
         figures = []
-        times = self.scope.choose(1 if target.name == "consul" else 5, 20)
+        times = self.scope.choose(1, 5) if target.name == "consul" else self.scope.choose(5, 20)
         for case, name in CASES.items():
             found = outages(target, name, times, seed)
             self._drawn.update([drawn(target, name, found)])
