@@ -176,7 +176,7 @@ class Server:
 
     def leads(self) -> bool:
         """Return whether this node leads the cluster now."""
-        return self._consensus is not None and self._consensus.is_leader()
+        return self._consensus is not None and self._consensus.status().role == "leader"
 
     async def __aexit__(self, *_: object) -> None:
         await self._parts.aclose()

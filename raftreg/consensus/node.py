@@ -311,7 +311,7 @@ class RaftNode:
         return known_leader(self.runner.raft, self.settings, self.clock.now()) is not None
 
     def is_leader(self) -> bool:
-        """See `Consensus.is_leader`."""
+        """Return whether `status` has the role "leader", at a small part of its cost."""
         return self.runner is not None and self._wires is not None and self.runner.raft.member.leading
 
     def is_removed(self) -> bool:

@@ -35,7 +35,7 @@ class AclDuty:
     async def step(self) -> float:
         """Create the first token, raise the mode, and remove tokens whose time is over."""
         registry, acl = self._registry, self._registry.state.acl
-        if not registry.consensus.is_leader():
+        if not registry.is_leader():
             return _FOLLOWS_S
         lacks_token = self.secret is not None and self.secret not in acl.accessors
         lacks_mode = stricter(acl.mode, self._mode) != acl.mode

@@ -62,7 +62,7 @@ class CheckDuty:
         query = CheckById(heartbeat.node, heartbeat.check_id)
         # A deposed leader that does not know it yet must not accept a heartbeat, which its successor would not know.
         check = (await self._registry.read(query)).value
-        if not self._registry.consensus.is_leader():
+        if not self._registry.is_leader():
             raise NotLeader("this node does not lead any more")
         if check is None or check.probe is None or check.probe.kind != "ttl":
             raise no_ttl(heartbeat.check_id)
@@ -91,7 +91,7 @@ class CheckDuty:
 
     async def step(self) -> float:
         """Apply all due deadlines. Return the seconds until the next one."""
-        if not self._registry.consensus.is_leader():
+        if not self._registry.is_leader():
             self._rest()
             return _IDLE_S
         now = self._clock.now()

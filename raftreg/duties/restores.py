@@ -32,7 +32,7 @@ class RestoreDuty:
         """Check whether the current restore, if any, has advanced."""
         now = self._registry.clock.now()
         progress = self._registry.local(RestoreProgress()).value
-        if progress != self._seen or not self._registry.consensus.is_leader():
+        if progress != self._seen or not self._registry.is_leader():
             self._seen, self._since = progress, now
         elif progress is not None and now - self._since >= ABANDONED_AFTER_S:
             log.warning("a restore was never finished: dropping its %d parts", progress[1])

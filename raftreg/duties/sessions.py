@@ -106,14 +106,14 @@ class SessionDuty:
 
     async def step(self) -> float:
         """End all due sessions and lock delays. Return the seconds until the next step."""
-        if not self._registry.consensus.is_leader():
+        if not self._registry.is_leader():
             self._rest()
             return _IDLE_S
         if not self._leading or (self._keeper is not None and not self._keeps()):
             self._rest()
             self._leading = self._all_dirty = True
         await self._look()
-        if not self._registry.consensus.is_leader():
+        if not self._registry.is_leader():
             return 0.0
         if self._sessions and self._keeper is None:
             await self._keep()

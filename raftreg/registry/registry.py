@@ -52,6 +52,8 @@ class Registry:
         tracer: Tracer | None = None,
     ) -> None:
         self.consensus = consensus
+        # Whether this node leads. The protocol has no short way to tell that, but a `RaftNode` has.
+        self.is_leader: Callable[[], bool] = getattr(consensus, "is_leader", self._has_role_of_leader)
         self.state = replica.state  # to be read, never changed
         self.clock = clock
         self.node_name = node_name
@@ -118,6 +120,9 @@ class Registry:
             text = f"Request too large: {size} bytes in the log, max size: {COMMAND_BYTES_MAX} bytes"
             raise Refused(413, text)
         return pieces
+
+    def _has_role_of_leader(self) -> bool:
+        return self.consensus.status().role == "leader"
 
     def commit_times(self) -> list[float]:
         """Return the seconds until a majority had each entry that this node proposed since the last call."""

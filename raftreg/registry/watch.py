@@ -7,7 +7,7 @@ prefix of that key. Prefixes are of bytes, as in the table of keys: one may end 
 notification costs one lookup for each topic. For a key it costs one more for each length that watched prefixes have.
 
 Each woken query has an answer to make. So only some are woken in one turn of the event loop, and the others in the
-next ones. Thousands of them delay neither heartbeats nor writes.
+next ones. Thousands of them delay neither heartbeats nor writes, nor the few that a later change wakes.
 """
 
 from collections import deque
@@ -21,7 +21,8 @@ from raftreg.state.tombstones import as_name
 KEY = "kv"
 UNDER = "kv-under"
 WOKEN = 4  # waiters in a turn of the loop: their answers take 1 ms, and writes pass between them
-BETWEEN_RESTS = 2 * WOKEN
+BETWEEN_RESTS = 3 * WOKEN
+MANY = 100  # waiters of one change: there is no rest while fewer wait for their turn
 
 
 class Waiter:
@@ -40,7 +41,8 @@ class Watches:
     def __init__(self) -> None:
         self._waiters: dict[Topic, set[Waiter]] = {}
         self._prefix_lengths: dict[int, int] = {}  # bytes -> how many prefixes of that length are watched
-        self._due: deque[Waiter] = deque()  # to be woken, in the order in which their topics changed
+        self._fresh: deque[Waiter] = deque()  # to be woken for the change in hand
+        self._due: deque[deque[Waiter]] = deque()  # to be woken, by change; the changes take turns
         self._is_waking = False  # and a later turn of the loop goes on with them
         self.is_writing: Callable[[], bool] = bool  # whether writes are in flight at this node
 
@@ -106,17 +108,27 @@ class Watches:
         waiters = self._waiters.get(topic)
         if waiters is not None:
             self._forget(topic)
-            self._due.extend(waiters)
+            self._fresh.extend(waiters)
 
     def _begin(self) -> None:
         """Wake some waiters now, and the others in the next turns of the loop."""
-        if self._due and not self._is_waking:
+        if not self._fresh:
+            return
+        self._due.append(self._fresh)
+        self._fresh = deque()
+        if not self._is_waking:
             self._is_waking = True
-            fan_out(self._wake_due(), WOKEN, BETWEEN_RESTS, self.is_writing)
+            fan_out(self._wake_due(), WOKEN, BETWEEN_RESTS, self._may_rest)
+
+    def _may_rest(self) -> bool:
+        return self.is_writing() and min(map(len, self._due), default=0) >= MANY
 
     def _wake_due(self) -> Iterator[None]:
         while self._due:
-            waiter = self._due.popleft()
+            waiters = self._due.popleft()
+            waiter = waiters.popleft()
+            if waiters:
+                self._due.append(waiters)
             self.remove(waiter)
             waiter.future.end()
             yield

@@ -13,6 +13,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from types import MappingProxyType
 from typing import Final, cast
 
@@ -241,7 +242,9 @@ class Writer:
             attempts.give_up(STOPPING)
             return
         loop = asyncio.get_running_loop()
-        self._under_way[attempts] = loop.create_task(self._run(attempts)), loop.time() + self._timeout_s
+        task = loop.create_task(self._run(attempts))
+        task.add_done_callback(partial(self._ended, attempts, attempts.open))  # also if it never begins
+        self._under_way[attempts] = task, loop.time() + self._timeout_s
         if self._timer is None:
             self._timer = loop.call_later(self._timeout_s, self._time_out)
 
@@ -258,7 +261,6 @@ class Writer:
 
     async def _run(self, attempts: Attempts) -> None:
         """Try one batch until each of its writes has its outcome."""
-        batch = attempts.open
         try:
             while attempts.open:
                 await self._attempt(attempts)
@@ -269,10 +271,11 @@ class Writer:
         except BaseException:
             attempts.give_up(STOPPING)
             raise
-        finally:
-            del self._under_way[attempts]
-            self._commands_in_flight -= len(batch)
-            self._bytes_in_flight -= sum([len(write.data) for write in batch])
+
+    def _ended(self, attempts: Attempts, batch: list[PendingWrite], _: object) -> None:
+        del self._under_way[attempts]
+        self._commands_in_flight -= len(batch)
+        self._bytes_in_flight -= sum([len(write.data) for write in batch])
 
     async def _attempt(self, attempts: Attempts) -> None:
         """Propose the open writes, or send them to the leader. Those that stay open need another attempt."""

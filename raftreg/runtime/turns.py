@@ -39,9 +39,9 @@ def spread(steps: Iterator[object], at_once: int = ANSWERS, rest_s: float = 0.0)
 
 
 def fan_out(
-    answers: Iterator[object], at_once: int, between_rests: int, is_writing: Callable[[], bool]
+    answers: Iterator[object], at_once: int, between_rests: int, may_rest: Callable[[], bool]
 ) -> None:
-    """Spread the answers to many clients like `spread`, and rest after so many of them while others write.
+    """Spread the answers to many clients over turns of the running loop, with rests if `may_rest`: while others write.
 
     Without rests the node and these clients take all processors of a small machine. Each step of a write then waits
     for a time slice of the system, and the p99 of writes is four times as long.
@@ -51,7 +51,7 @@ def fan_out(
         if sum(1 for _ in islice(answers, at_once)) < at_once:
             return
         loop, unrested = asyncio.get_running_loop(), unrested + at_once
-        if unrested >= between_rests and is_writing():
+        if unrested >= between_rests and may_rest():
             loop.call_later(_REST_S, go_on, 0)
         else:
             loop.call_soon(go_on, unrested)

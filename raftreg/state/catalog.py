@@ -21,9 +21,8 @@ from raftreg.structs import MutableStruct
 
 _FEW: Final = 500  # instances, whose rows take a quarter of a millisecond
 CHECK_CHANGES_MAX: Final = 4_096  # a reader that missed more reads all checks, in pages
-_found_by: Final = attrgetter(
-    "name", "tags", "extra"
-)  # what the lookups of a service without Connect depend on
+# The fields by which lookups find a service without Connect.
+_found_by: Final = attrgetter("name", "tags", "extra")
 ServiceIds = dict[str, list[str]]  # the ids of a service's instances in order, by folded node name
 ServiceRow = tuple[str, int, Sequence[Instance]]  # name, index of the last change, instances by node and id
 

@@ -48,8 +48,9 @@ PREPARED: Topic = ("prepared", "")
 ACL: Topic = ("acl", "")
 
 
-# Returns the form of a node or service name that lookups use. It is no function of ours: each write calls it ten times.
-fold = str.lower
+def fold(name: str) -> str:
+    """Return the form of a node or service name that lookups use."""
+    return name.lower()
 
 
 class Applied(MutableStruct):

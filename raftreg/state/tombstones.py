@@ -9,8 +9,8 @@ from raftreg.runtime.garbage import untracked
 from raftreg.state.ordered import OrderedKeys, pairs_of
 
 TOMBSTONES_MAX = 16_384  # per table
-_FEW = 512  # up to so many names are added and removed one by one
-_RUNS_MAX = 32  # A lookup asks each of them.
+_FEW = 2048  # up to so many names are hashed, which takes a millisecond
+_RUNS_MAX = 8  # A lookup asks each of them. Of so many in a full table, one has few names left.
 
 
 class _Run:
@@ -76,12 +76,24 @@ class Tombstones:
         self._drop_oldest(self._size + len(kept) - self._size_max)
         if len(kept) < len(names):
             self.floor = index
-        if len(kept) <= _FEW or len(self._runs) == _RUNS_MAX:
-            self.bury_all(kept, index)
+        self._size += len(kept)
+        if len(kept) <= _FEW:
+            self._index_of.update(zip(kept, repeat(index)))
+            self._order.add_all(kept)
             return
+        if len(self._runs) == _RUNS_MAX:
+            self._dissolve(min(self._runs, key=lambda run: len(run.names)))
         self._runs.append(_Run(kept))
         self._index_of[self._runs[-1]] = index
-        self._size += len(kept)
+
+    def _dissolve(self, run: _Run) -> None:
+        """Put the names of a run in its place, each by itself."""
+        later = []
+        while (row := self._index_of.popitem())[0] is not run:
+            later.append(row)
+        self._index_of.update(chain(zip(run.names, repeat(row[1])), reversed(later)))
+        self._order.add_all(run.names)
+        self._runs.remove(run)
 
     def _drop_oldest(self, count: int) -> None:
         """Fold so many tombstones into the floor."""

@@ -8,6 +8,7 @@ import types
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pysyncobj.serializer
 import pysyncobj.syncobj
@@ -94,6 +95,24 @@ def test_a_machine_that_stands_still_for_a_while_costs_no_leader(tmp_path: Path)
             await asyncio.sleep(0.1)
         after = (await trio.leader()).status()
         assert (before.id, before.term) == (after.id, after.term)
+
+    with_trio(tmp_path, scenario)
+
+
+def test_a_leader_ticks_while_each_turn_is_long_and_has_a_write(tmp_path: Path) -> None:
+    """Its timer is overdue in each turn then. Without ticks it would not notice that its disk hangs."""
+
+    async def scenario(trio: Trio) -> None:
+        await trio.start()
+        leader = await trio.leader()
+        assert [leader] == [node for node in trio.nodes.values() if node.is_leader()]
+        raft = leader.runner.raft
+        with mock.patch.object(raft, "tick", wraps=raft.tick) as tick:
+            for _ in range(4):
+                raft.propose(b"x", lambda result, known: None)
+                time.sleep(0.09)  # noqa: ASYNC251
+                await asyncio.sleep(0)
+        assert tick.call_count >= 3
 
     with_trio(tmp_path, scenario)
 

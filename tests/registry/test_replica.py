@@ -1,8 +1,9 @@
-"""Large log entries are decoded ahead of their turn, to the same end."""
+"""How a replica applies log entries, and whom it tells."""
 
 import pytest
 
-from raftreg.commands import KVSet, WriteRequest, encode_batch, encode_request
+from raftreg.commands import KVSet, Register, WriteRequest, encode_batch, encode_request
+from raftreg.model import Node
 from raftreg.registry.replica import Replica
 from raftreg.runtime.packing import LARGE_BYTES
 from raftreg.state import State
@@ -22,3 +23,15 @@ def test_an_entry_that_was_decoded_ahead_is_applied_as_any(data: bytes) -> None:
         ahead.prepare(index, memoryview(decoded))
         assert results == ahead.apply(7, memoryview(data))
         assert usual.state.digest() == ahead.state.digest()
+
+
+def test_a_listener_without_keys_hears_of_entries_that_change_more():
+    """With all their topics."""
+    replica, of_all, of_some = Replica(State()), [], []
+    replica.on_topics(of_all.append)
+    replica.on_topics(of_some.append, keys=False)
+    entries = [KVSet("a", b"")], [KVSet("b", b""), Register("n", Node("n", "", "10.0.0.1"))]
+    for index, commands in enumerate(entries, 1):
+        requests = [WriteRequest(bytes((index, place)), 0, one) for place, one in enumerate(commands)]
+        replica.apply(index, encode_batch(list(map(encode_request, requests))))
+    assert (2, of_all[1:]) == (len(of_all), of_some)

@@ -27,7 +27,7 @@ class Member(SyncObjCore):
         self.want_advance = callbacks.want_advance or callbacks.want_tick
         self.members: Members = log.latest.members
         self.overrides_leader = False
-        self.applying_s = 0.0  # how long the present tick applied entries
+        self.applying_s = 0.0  # how long the present turn applied entries
         self.broadcast_last = self.commit_sent = -1  # the last entry and the commit index that all were sent
         self._received: MembersEntry | None = None  # the newest committed member set that another node sent
         self._held: deque[tuple[int, str | None, Any]] = deque()  # (record number, to whom, message)

@@ -64,7 +64,7 @@ class ReadIndex:
             member.want_advance()
 
     def flush(self) -> None:
-        """Send one ping to each voter, for all reads that were asked since the last tick."""
+        """Send one ping to each voter, for all reads that were asked since the last call."""
         if not self._want_ping:
             return
         self._want_ping = False

@@ -105,7 +105,7 @@ class TcpTransport:
         return self._exchange.send(member_id, message)
 
     def flush(self) -> None:
-        """Write what `send` took in this turn now, not at its end."""
+        """Write what `send` took in this turn now, not at its end. Large messages follow in the next turns."""
         self._exchange.flush()
 
     def has_room(self, member_id: str) -> bool:

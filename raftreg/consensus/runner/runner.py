@@ -191,7 +191,7 @@ class RaftRunner:
             return
         raft = self.raft
         if (late_s := self.loop.time() - self._timer_due_s) > _HELD_UP_S:
-            self._timer_due_s = inf
+            self._timer_due_s, self._wants_tick = inf, True  # The timer is replaced before it has fired.
             raft.election.held_up(late_s)
         if self._wants_tick or not raft.is_steady:
             self._wants_tick = False

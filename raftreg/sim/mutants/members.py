@@ -132,9 +132,9 @@ def _leader_writes_itself_out(patches: Patches) -> None:
         return changes.append(members, committed)
 
     def use_anyhow(raft: Raft) -> None:
-        role, raft.member.role = raft.member.role, 0
+        leading, raft.member.leading = raft.member.leading, False
         use_members(raft)
-        raft.member.role = role
+        raft.member.leading = leading
 
     patches.put(MemberChanges, "begin", begin_anyhow)
     patches.put(Raft, "_use_members", use_anyhow)

@@ -299,6 +299,21 @@ def test_who_votes_for_another_does_not_campaign(host: Host) -> None:
     assert "V" not in host.kinds()
 
 
+def test_a_write_needs_no_tick_and_two_steps_of_the_leader(host: Host) -> None:
+    """One sends it, one commits it. Its own sync, and an ack beyond the majority, leave nothing to do."""
+    raft = host.lead().settle().raft
+    outcome = host.propose(b"x")
+    raft.advance()
+    host.sync()
+    assert (raft.is_steady, raft.can_advance, outcome) == (True, False, [])
+    host.ack("b")
+    assert raft.can_advance
+    raft.advance()
+    assert [b"x"] == host.machine.applied
+    host.ack("c")
+    assert (raft.at_rest, raft.can_advance) == (True, False)
+
+
 def test_a_leader_is_at_rest_only_when_everybody_was_told(host: Host) -> None:
     """A turn is skipped only if a tick would do nothing: not while something waits for disk, majority or members."""
     host.lead().settle()

@@ -74,6 +74,16 @@ def test_random_bytes_give_messages_or_a_protocol_error(data: bytes) -> None:
     assert all(type(message) is list for message in messages)
 
 
+def test_only_one_whole_frame_needs_no_buffer() -> None:
+    """Not a part of one, not two, and none behind the part of another."""
+    decoder, frame = FrameDecoder(), encode_frame(["x", 1])
+    assert [["x", 1], None, None, None] == [
+        decoder.whole(data) for data in (frame, frame[:-1], frame * 2, b"")
+    ]
+    decoder.feed(frame[:2])
+    assert decoder.whole(frame) is None
+
+
 def test_long_frame_is_refused_by_its_length() -> None:
     """A frame above the limit is an error when its first four bytes are there; the limit can be raised."""
     decoder = FrameDecoder()
