@@ -179,7 +179,7 @@ def watching_members(checks: MemberChecks) -> Iterator[None]:
     """Within the context, report every use of a configuration by a node to the checks."""
     role_changed: Any = Raft._role_changed
     use_members: Any = Raft._use_members
-    tick: Any = Raft.tick
+    advance: Any = Raft.advance
     apply: Any = Raft._apply
 
     def watched_role(raft: Raft, old: int, new: int) -> None:
@@ -191,9 +191,9 @@ def watching_members(checks: MemberChecks) -> Iterator[None]:
         use_members(raft)
         checks.uses(raft)
 
-    def watched_tick(raft: Raft) -> None:
+    def watched_advance(raft: Raft, *, is_due: bool = False) -> None:
         before = int(raft.member.commit_index)
-        tick(raft)
+        advance(raft, is_due=is_due)
         checks.ticked(raft, before)
 
     def watched_apply(raft: Raft, command: bytes) -> None:
@@ -206,7 +206,7 @@ def watching_members(checks: MemberChecks) -> Iterator[None]:
     patches = Patches()
     patches.put(Raft, "_role_changed", watched_role)
     patches.put(Raft, "_use_members", watched_use)
-    patches.put(Raft, "tick", watched_tick)
+    patches.put(Raft, "advance", watched_advance)
     patches.put(Raft, "_apply", watched_apply)
     with patches:
         yield

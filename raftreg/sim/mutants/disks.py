@@ -43,15 +43,15 @@ def _leader_counts_undurable(patches: Patches) -> None:
 @mutant("single-voter-undurable", "single")
 def _single_voter(patches: Patches) -> None:
     """A node alone commits what is not on its disk yet."""
-    original = Raft.tick
+    original = Raft.advance
 
-    def tick(raft: Raft) -> None:
+    def advance(raft: Raft, *, is_due: bool = False) -> None:
         journal = raft.member.log
         durable, journal.durable = journal.durable, journal.last
-        original(raft)
+        original(raft, is_due=is_due)
         journal.durable = durable
 
-    patches.put(Raft, "tick", tick)
+    patches.put(Raft, "advance", advance)
 
 
 @mutant("single-voter-votes-early", "single")
