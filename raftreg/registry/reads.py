@@ -19,7 +19,7 @@ from raftreg.registry.leader_changes import LeaderChanges
 from raftreg.registry.read_rounds import ReadRounds
 from raftreg.registry.repeats import ReadMode, RepeatableRead
 from raftreg.registry.replica import EVERY_COMMAND, Replica
-from raftreg.registry.standing import check_not_removed
+from raftreg.registry.standing import REMOVED_LOOK_S, check_not_removed
 from raftreg.registry.watch import Waiter
 from raftreg.runtime.turns import Wake
 from raftreg.state import EVERYTHING, Found, StateQuery
@@ -47,6 +47,7 @@ class Reader:
         }
         self._contact: tuple[float, bool, float] = (float("-inf"), False, 0.0)
         self._leased = False  # whether the lease served the last read: most likely it serves the next too
+        self._is_looking = False  # whether a timer runs for `_look_for_removal`
         self.stopping = False
         replica.on_topics(lambda topics: self._answers.forget() if EVERYTHING in topics else None, keys=False)
 
@@ -133,7 +134,7 @@ class Reader:
     async def _block(self, query: "StateQuery[T]", options: ReadOptions) -> tuple[Found[T], Encodings]:
         """Wait until the index of the query is above `options.index`, or for `options.wait_s`.
 
-        Return the result then.
+        Return the result then. Raises Removed if this node is removed meanwhile, unless the read is stale.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + options.wait_s
@@ -147,6 +148,9 @@ class Reader:
                 if result[0].index > options.index or self.stopping:
                     return result
                 del result  # as in `read`
+                if options.mode != "stale":
+                    check_not_removed(self._consensus)
+                    self._look_later()
                 waiter = self._watch.register(topics)
                 try:
                     if not await self._woken(waiter, deadline):
@@ -156,6 +160,19 @@ class Reader:
         finally:
             if sharing is not None:
                 sharing.end()
+
+    def _look_later(self) -> None:
+        if not self._is_looking:
+            self._is_looking = True
+            asyncio.get_running_loop().call_later(REMOVED_LOOK_S, self._look_for_removal)
+
+    def _look_for_removal(self) -> None:
+        """Wake the blocked reads of a removed node, because no entry will. They all share one timer."""
+        self._is_looking = False
+        if self._consensus.is_removed():
+            self._watch.notify_all()
+        elif len(self._watch):
+            self._look_later()
 
     async def _woken(self, waiter: Waiter, deadline: float) -> bool:
         """Return whether the waiter was woken before the deadline, which is on the loop's clock."""

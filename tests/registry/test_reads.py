@@ -236,6 +236,26 @@ def test_reads_in_flight_at_a_node_that_is_removed_end_soon(leads_still: bool) -
     run(scenario)
 
 
+def test_blocked_reads_at_a_node_that_is_removed_end_soon() -> None:
+    """No change will come, so the client must ask another node. A stale read takes the copy as it is, and waits on."""
+
+    async def scenario(cluster: FakeCluster) -> None:
+        registry = cluster.registry("b", timeout_s=LONG_S)
+        index = (await cluster.registry("a").write(KVSet("k", b"1"))).index
+        reading, stale = (
+            asyncio.create_task(registry.read(KVGet("k"), ReadOptions(mode, index=index, wait_s=LONG_S)))
+            for mode in ("default", "stale")
+        )
+        await asyncio.sleep(2 * SHORT_S)
+        assert not reading.done()
+        cluster.nodes["b"].removed = True
+        with pytest.raises(Removed):
+            await asyncio.wait_for(reading, 5.0)
+        assert stale.cancel()
+
+    run(scenario)
+
+
 def test_kept_encodings_are_bounded() -> None:
     """Encodings of large answers are dropped rather than kept without limit."""
 
