@@ -2,7 +2,8 @@
 
 The rules are those of Go's ServeMux, which clients of Consul know. A path is cleaned first, and the client is
 redirected to the clean one. `/a` redirects to `/a/` if only `/a/` exists. Cleaning applies to the path as the client
-sent it: escaped slashes and dots belong to names, which may have any character.
+sent it: escaped slashes and dots belong to names, which may have any character. Plain ones do so only if a
+service or check has exactly that name.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -11,6 +12,7 @@ from posixpath import normpath
 
 from raftreg.api import entrance
 from raftreg.api.context import ApiContext, Handler
+from raftreg.api.endpoints.agent.plain_names import is_registered
 from raftreg.api.errors import FAILED_READ_HEADERS, failure_response, unexpected_response
 from raftreg.api.message import QueryString, Request, Response, encode_path, escapes_are_valid
 from raftreg.api.origins import refusals
@@ -119,8 +121,10 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Ans
         raw_path = request.raw_path
         if not escapes_are_valid(raw_path):
             return refused(request, text_response(400, "invalid URL escape"))
-        found = router.find(request.path) if clean_path(raw_path) == raw_path else None
-        if found is None:
+        found = router.find(request.path)
+        if found is None or (
+            clean_path(raw_path) != raw_path and not await is_registered(context, found[0].path, found[1])
+        ):
             target = router.redirect(raw_path)
             return refused(request, Response(404)) if target is None else _moved(request, target)
         route, request.rest = found

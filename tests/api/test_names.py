@@ -137,3 +137,26 @@ def test_ids_of_the_own_records_are_refused() -> None:
         assert before == await node.rows("/v1/health/service/consul")
 
     run(scenario)
+
+
+@pytest.mark.parametrize("name", ["/dubbo/org.x.Y/providers", "http://host/a", "a/../b"])
+def test_service_whose_client_does_not_escape_slashes(name: str) -> None:
+    """Most clients send slashes as they are. Such a path names what is registered, and else redirects as before."""
+
+    async def scenario(node: Node) -> None:
+        body = {"Name": name, "Port": 1, "Check": {"TTL": "60s"}}
+        assert 200 == (await node.put("/v1/agent/service/register", body)).status
+        assert 200 == (await node.put(f"/v1/agent/check/pass/service:{name}")).status
+        for place in ("catalog/service", "health/service", "health/checks"):
+            assert 1 == len(await node.rows(f"/v1/{place}/{name}")), place
+        for place in ("service", "health/service/id", "health/service/name"):
+            assert 200 == (await node.get(f"/v1/agent/{place}/{name}")).status, place
+        assert 301 == (await node.get(f"/v1//agent/service/{name}")).status
+        assert 301 == (await node.put(f"/v1/kv/{name}")).status
+        assert 200 == (await node.put(f"/v1/agent/service/maintenance/{name}?enable=true")).status
+        assert 200 == (await node.put(f"/v1/agent/check/deregister/service:{name}")).status
+        assert 200 == (await node.put(f"/v1/agent/service/deregister/{name}")).status
+        assert {} == await node.table("/v1/agent/services")
+        assert 301 == (await node.get(f"/v1/health/service/{name}")).status
+
+    run(scenario)
