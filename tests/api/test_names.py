@@ -160,3 +160,28 @@ def test_service_whose_client_does_not_escape_slashes(name: str) -> None:
         assert 301 == (await node.get(f"/v1/health/service/{name}")).status
 
     run(scenario)
+
+
+@pytest.mark.parametrize("name", ["x" * 70_000, "ü" * 11_000], ids=["plain", "escaped"])
+def test_names_that_fit_into_no_path_are_refused(name: str) -> None:
+    """No request could name them again, since a request line has at most 64 KiB."""
+    host = {"Node": "x", "Address": "10.0.0.1"}
+    bodies = [
+        ("agent/service/register", {"Name": name, "ID": "web"}),
+        ("agent/service/register", {"Name": "web", "ID": name}),
+        ("agent/check/register", {"Name": name, "TTL": "10s"}),
+        ("catalog/register", host | {"Node": name}),
+        ("catalog/register", host | {"Service": {"Service": name}}),
+        ("catalog/register", host | {"Check": {"CheckID": name}}),
+        ("config", {"Kind": "service-defaults", "Name": name}),
+        ("txn", [{"KV": {"Verb": "set", "Key": name}}]),
+    ]
+
+    async def scenario(node: Node) -> None:
+        for path, body in bodies:
+            reply = await node.put(f"/v1/{path}", body)
+            assert (4, True) == (reply.status // 100, "too long for a path" in reply.text), path
+        assert 200 == (await node.put("/v1/txn", [{"KV": {"Verb": "delete", "Key": name}}])).status
+        assert 200 == (await node.put("/v1/agent/service/register", {"Name": "x" * 60_000})).status
+
+    run(scenario)

@@ -6,6 +6,7 @@ from raftreg.api.context import ApiContext
 from raftreg.api.message import Request, Response
 from raftreg.api.request_options import parse_options, parse_unsigned, read, write_in_body_datacenter
 from raftreg.api.responses import answer_response, index_headers, json_response, rows_response, text_response
+from raftreg.api.schema.catalog import check_length
 from raftreg.api.schema.config_effects import warnings_of
 from raftreg.api.schema.config_entry import KINDS, ShapeError, plain_name, take
 from raftreg.api.schema.config_rules import normalized
@@ -57,6 +58,7 @@ def _entry(body: bytes) -> ConfigEntry:
     name = next(
         (str(given) for key, given in value.items() if plain_name(key) == "name" and given is not None), ""
     )
+    check_length(name)
     rest = {
         key: inner
         for key, inner in value.items()

@@ -19,7 +19,14 @@ from raftreg.api.request_options import (
     write,
 )
 from raftreg.api.responses import json_response, local_rows_response
-from raftreg.api.schema.catalog import Body, check_record, check_uuid, node_extra, service_record
+from raftreg.api.schema.catalog import (
+    Body,
+    check_length,
+    check_record,
+    check_uuid,
+    node_extra,
+    service_record,
+)
 from raftreg.api.schema.catalog_fields import HEALTH_CHECK, LOCALITY, NODE_SERVICE
 from raftreg.api.schema.decode import (
     BASE64,
@@ -235,6 +242,8 @@ def _kv(body: Body) -> TxnOperation:
     verb, key = body.get("Verb", ""), body.get("Key", "")
     if not key and verb != "delete-tree":
         raise Refused(409, "Must provide key")
+    if verb in ("set", "cas", "lock"):
+        check_length(key)
     operand = KVOperand(
         key,
         value=body.get("Value", b""),

@@ -6,6 +6,7 @@ from typing import Final
 from raftreg.api.schema.catalog import (
     SERVICE_FIELDS,
     Body,
+    check_length,
     is_any_address,
     main_port,
     metadata_mistake,
@@ -146,6 +147,8 @@ def service_of(body: Body, node: str) -> tuple[Service, list[Body]]:
     name = body.get("Name", "")
     if not name:
         raise Refused(400, "Missing service name")
+    check_length(name)
+    check_length(body.get("ID", ""))
     if is_any_address(body.get("Address", "")):
         raise Refused(400, "Invalid service address")
     _check_weights(body.get("Weights"))
@@ -216,6 +219,7 @@ def _checks_of(body: Body) -> list[Body]:
 
 
 def _check(body: Body, node: str, *, check_id: str, name: str, service_id: str) -> Check:
+    check_length(check_id)
     kind = probe_kind(body)
     return Check(
         node=node,

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Mapping
 from typing import Any, Final
+from urllib.parse import quote
 
 from raftreg.api.schema.catalog_fields import ADDRESSES as ADDRESSES
 from raftreg.api.schema.catalog_fields import CONNECT as CONNECT
@@ -21,6 +22,8 @@ from raftreg.model import BESIDE_DEFINITION, Check, Node, Service, Weights
 _UUID_LENGTH: Final = 36
 _UUID_HYPHENS: Final = (8, 13, 18, 23)
 _HEX: Final = frozenset("0123456789abcdefABCDEF")
+NAME_MAX: Final = 65_000  # bytes of an escaped name: with its route it fits into a request line of 64 KiB
+_ESCAPED_MAX: Final = 12  # bytes of one escaped character
 
 _OBJECTS: Final = frozenset({"Proxy", "Connect", "MeshGateway", "Expose", "Locality"})
 _OF_SERVICES: Final = dict.fromkeys(
@@ -37,6 +40,7 @@ def register_command(body: Body) -> Register:
     node_name = body.get("Node", "")
     if not node_name:
         raise Refused(500, "Must provide node")
+    check_length(node_name)
     skip = body.get("SkipNodeUpdate", False)
     if not body.get("Address") and not skip:
         raise Refused(500, "Must provide address if SkipNodeUpdate is not set")
@@ -61,6 +65,12 @@ def deregister_command(body: Body) -> Deregister:
     if not body.get("Node"):
         raise Refused(500, "Must provide node")
     return Deregister(body["Node"], body.get("ServiceID") or None, body.get("CheckID") or None)
+
+
+def check_length(name: str) -> None:
+    """Raise Refused (400) for a name or an id that no request could have in its path."""
+    if len(name) * _ESCAPED_MAX > NAME_MAX and (len(name) > NAME_MAX or len(quote(name)) > NAME_MAX):
+        raise Refused(400, f"A name, ID or key is too long for a path (limit: {NAME_MAX} bytes when escaped)")
 
 
 def is_any_address(address: str) -> bool:
@@ -132,6 +142,8 @@ def service_record(node_name: str, body: Body) -> Service:
         raise Refused(500, "Invalid service address")
     if not name:
         raise Refused(500, "failed inserting service: failed inserting service: object missing primary index")
+    check_length(service_id)
+    check_length(name)
     wrong = proxy_mistake(body)
     if wrong:
         raise Refused(500, wrong)
@@ -163,6 +175,7 @@ def check_record(node_name: str, body: Body) -> Check:
     if not check_id:
         text = f'failed inserting check: failed inserting check: object missing primary index on node "{node_name}"'
         raise Refused(500, text)
+    check_length(check_id)
     tags = body.get("ServiceTags")
     return Check(
         node=node_name,
