@@ -138,6 +138,8 @@ def test_proxy_that_hides_the_hosts_is_told_what_it_replaces() -> None:
             {"HTTP": "http://10.7.7.7/", "Header": {"host": ["web"]}},
         ),
         ({"TCP": "localhost:80"}, {"TCP": "10.7.7.7:80"}),
+        ({"TCP": ":80"}, {"TCP": "10.7.7.7:80"}),
+        ({"H2PING": ":443"}, {"H2PING": "10.7.7.7:443", "TLSServerName": "localhost"}),
         ({"TCP": "[::1]:80"}, {"TCP": "10.7.7.7:80"}),
         ({"UDP": "127.0.0.1:53"}, {"UDP": "10.7.7.7:53"}),
         ({"GRPC": "localhost:50051/health"}, {"GRPC": "10.7.7.7:50051/health"}),

@@ -42,6 +42,8 @@ def _aimed(check: Check, host: str) -> Options:
     for name, is_certified in uses_tls.items():
         target, slash, service = str(options.get(name, "")).partition("/")
         former, colon, port = target.rpartition(":")
+        if colon and not former:  # `:80` means localhost, as in Go
+            former = "localhost"
         if _is_localhost(former.strip("[]")):
             aimed = {name: f"{host}{colon}{port}{slash}{service}"}
             return aimed | _certified(options, former) if is_certified else aimed
