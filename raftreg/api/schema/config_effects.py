@@ -29,6 +29,7 @@ def warnings_of(kind: str, body: Mapping[str, Any]) -> list[str]:
     found = dict.fromkeys(
         f"{field}.{idle} has no effect" if idle != field else f"{field} has no effect"
         for field, value in body.items()
+        if field != "Meta"
         for idle in _idle(field, value)
     )
     if kind == "proxy-defaults" and set(body.get("Config") or ()) - {"protocol"}:

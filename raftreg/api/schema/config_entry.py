@@ -114,7 +114,7 @@ _LINKED = Fields(
     {"Name": ""},
 )
 
-KINDS: Final[Mapping[str, Fields]] = {
+_OWN_FIELDS: Final[Mapping[str, Fields]] = {
     "service-defaults": Fields(
         {"Protocol": _TEXT, "MeshGateway": _GATEWAY, "Expose": _EXPOSE, "ExternalSNI": _TEXT},
         {"Protocol": "", "MeshGateway": {}, "Expose": {}},
@@ -147,6 +147,9 @@ KINDS: Final[Mapping[str, Fields]] = {
         {"TLS": {"Enabled": False}, "Listeners": None},
     ),
     "terminating-gateway": Fields({"Services": Many(_LINKED)}, {"Services": None}),
+}
+KINDS: Final[Mapping[str, Fields]] = {
+    kind: Fields({**own.fields, "Meta": ByName(_TEXT)}, own.always) for kind, own in _OWN_FIELDS.items()
 }
 
 

@@ -271,3 +271,16 @@ def test_removal_on_a_condition() -> None:
         assert 404 == (await node.get(target)).status
 
     run(scenario)
+
+
+@pytest.mark.parametrize("meta", [None, {}, {"Namespace": "shop"}], ids=str)
+def test_every_entry_may_have_meta(meta: dict[str, str] | None) -> None:
+    """It is shown again unless it is null or empty, and its keys are not taken for fields."""
+
+    async def scenario(node: Node) -> None:
+        for kind in ("service-defaults", "proxy-defaults", "service-router", "service-resolver"):
+            reply = await node.put("/v1/config", {"Kind": kind, "Name": "global", "Meta": meta})
+            assert (200, False) == (reply.status, "Warning" in reply.headers), reply
+            assert [meta or None] == [row.get("Meta") for row in await node.rows(f"/v1/config/{kind}")]
+
+    run(scenario)
