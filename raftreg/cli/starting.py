@@ -2,6 +2,7 @@
 
 import gc
 import os
+import signal
 import sys
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -18,6 +19,7 @@ _CONFIG = "config"
 
 def run_node(file: Path | None, flags: Mapping[str, str | None], *, in_dev: bool) -> NoReturn:
     """Run a node in this process, and exit when it stops. `flags` are texts by the names of settings."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the node takes it as a request to reload
     raise_open_files()  # Settings depend on it.
     read = partial(load, flags, dict(os.environ), file, in_dev=in_dev)
     configuration = read()

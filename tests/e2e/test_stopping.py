@@ -1,9 +1,13 @@
 """SIGTERM: a node that is told to stop hands over and finishes what it has begun."""
 
 import asyncio
+import os
 import signal
 import socket
+import subprocess
+import sys
 import time
+from pathlib import Path
 
 from tests.e2e.cluster import Cluster, finish_get, start_get, start_put, wait_until
 from tests.e2e.load import Record, Writer
@@ -36,6 +40,17 @@ def test_other_signals_do_not_end_a_node(cluster: Cluster) -> None:
     wait_until("lines in the log", lambda: node.log.read_text().count(" changes nothing: ") == 2)
     wait_until("a reload", lambda: "reloaded (SIGHUP): nothing changed" in node.log.read_text())
     assert 200 == node.get("/readyz").status
+
+
+def test_sighup_does_not_end_a_node_that_starts(tmp_path: Path) -> None:
+    """This one waits for its configuration in a pipe, and lives on to refuse what it gets."""
+    file = tmp_path / "node.toml"
+    os.mkfifo(file)
+    with subprocess.Popen([sys.executable, "-m", "raftreg", "agent", "--config", str(file)]) as process:
+        with file.open("wb", buffering=0) as pipe:
+            pipe.write(b"no-such-setting = 1")
+            process.send_signal(signal.SIGHUP)
+        assert 2 == process.wait(30)
 
 
 def test_writers_of_the_other_nodes_see_no_error_while_the_leader_stops(cluster: Cluster) -> None:
