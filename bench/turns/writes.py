@@ -99,7 +99,7 @@ def _fail_check(bench: Bench) -> Action:
     leader = bench.cluster.leader()
     node, check = {"Node": "leaned-on", "Address": "10.4.0.2"}, {"CheckID": "alive", "Name": "alive"}
     leader.put("/v1/catalog/register", json.dumps(node | {"Check": check | {"Status": "passing"}}).encode())
-    create = Call("PUT", "/v1/session/create", json.dumps({"Node": node["Node"], "Checks": ["alive"]}))
+    create = Call("PUT", "/v1/session/create", json.dumps({"Node": node["Node"], "NodeChecks": ["alive"]}))
     fill(_address(leader), repeat(create, bench.sizes.sessions))
     return _put("/v1/catalog/register", node | {"Check": check | {"Status": "critical"}})
 
