@@ -95,12 +95,14 @@ def _end_session(bench: Bench) -> Action:
 
 
 def _fail_check(bench: Bench) -> Action:
-    """All these sessions end."""
+    """All these sessions end, and half of them hold a lock."""
     leader = bench.cluster.leader()
     node, check = {"Node": "leaned-on", "Address": "10.4.0.2"}, {"CheckID": "alive", "Name": "alive"}
     leader.put("/v1/catalog/register", json.dumps(node | {"Check": check | {"Status": "passing"}}).encode())
     create = Call("PUT", "/v1/session/create", json.dumps({"Node": node["Node"], "NodeChecks": ["alive"]}))
     fill(_address(leader), repeat(create, bench.sizes.sessions))
+    holders = [session["ID"] for session in leader.get("/v1/session/node/leaned-on").json()[::2]]
+    fill(_address(leader), (Call("PUT", f"/v1/kv/held/{one}?acquire={one}") for one in holders))
     return _put("/v1/catalog/register", node | {"Check": check | {"Status": "critical"}})
 
 

@@ -66,6 +66,7 @@ class SessionDuty:
         """Note changed sessions and lock delays, and wake the duty."""
         if not self._leading:
             return
+        is_changed = False
         for topic in topics:
             if topic[0] not in _KINDS:
                 continue
@@ -79,6 +80,8 @@ class SessionDuty:
                 self._all_dirty = True
             else:
                 continue
+            is_changed = True
+        if is_changed:
             self._wake()
 
     async def on_renewal(self, caller: str, payload: object) -> object:

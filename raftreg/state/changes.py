@@ -31,7 +31,7 @@ FIELDS: Final = {
 }
 RESET: Final[Change] = ("reset", SET)
 
-TOPICS_MAX: Final = 1000  # records of a kind that one command changes; more of them get one topic together
+TOPICS_MAX: Final = 500  # records of a kind that one command changes; more of them get one topic together
 EVERYTHING: Topic = ("*", "")  # the state was replaced as a whole
 TREE = "kv-tree"  # ("kv-tree", prefix): one command changed or deleted many keys with that prefix
 NODES: Topic = ("nodes", "")

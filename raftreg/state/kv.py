@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from functools import partial
-from itertools import takewhile
+from itertools import chain, takewhile
 
 from msgspec.structs import replace
 
@@ -97,9 +97,9 @@ class KVTable:
         self._replace(changes, name, replace(old, value=command.value, flags=command.flags, session=None))
         return True
 
-    def end_locks(self, changes: Changes, session_id: str, *, delete: bool) -> list[bytes]:
-        """Release, or delete, all keys that a session holds. Return their names in order."""
-        names = sorted(self.held.pop(session_id, ()))
+    def end_locks(self, changes: Changes, session_id: str, *others: str, delete: bool) -> list[bytes]:
+        """Release, or delete, all keys that the sessions hold. Return their names in order."""
+        names = sorted(chain.from_iterable([self.held.pop(one, ()) for one in (session_id, *others)]))
         if not names:
             return names
         index, records = changes.index, changes.records

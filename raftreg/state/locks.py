@@ -4,6 +4,7 @@ A command either raises Refused before it changes anything, or is applied as a w
 one of their checks end within the same command. So no state shows a session without its node or check.
 """
 
+from collections import defaultdict
 from typing import Final
 
 from msgspec.structs import replace
@@ -84,8 +85,8 @@ def expire(core: Core, changes: Changes, command: SessionExpire) -> bool:
 def end_bereft(core: Core, changes: Changes) -> None:
     """End the sessions that depend on nodes and checks which the command removed or turned critical so far."""
     for node_name, check_id in changes.lost:
-        for session in core.sessions.leaning_on(node_name, check_id):
-            _end(core, changes, session)
+        if sessions := core.sessions.leaning_on(node_name, check_id):
+            _end(core, changes, *sessions)
     changes.lost.clear()
 
 
@@ -118,13 +119,22 @@ def end_delays(core: Core, changes: Changes, command: LockDelaysEnd) -> int:
     return ended
 
 
-def _end(core: Core, changes: Changes, session: Session) -> None:
-    """Remove the session with its locks and prepared queries."""
-    core.sessions.drop(changes, session)
-    core.prepared.end_session(changes, session.id)
-    if session.id not in core.kv.held:
-        return
-    names = core.kv.end_locks(changes, session.id, delete=session.behavior == "delete")
-    delay_ns = min(session.lock_delay_ns, LOCK_DELAY_NS_MAX)
+def _end(core: Core, changes: Changes, *sessions: Session) -> None:
+    """Remove the sessions with their locks and prepared queries."""
+    core.sessions.drop_all(changes, sessions)
+    releasing: dict[int, list[str]] = defaultdict(list)  # by their lock delay
+    for session in sessions:
+        core.prepared.end_session(changes, session.id)
+        if session.id not in core.kv.held:
+            continue
+        if session.behavior == "delete":  # one after the other, which is the order of their tombstones
+            _delay(core, changes, core.kv.end_locks(changes, session.id, delete=True), session.lock_delay_ns)
+        else:
+            releasing[session.lock_delay_ns].append(session.id)
+    for delay_ns, ids in releasing.items():
+        _delay(core, changes, core.kv.end_locks(changes, *ids, delete=False), delay_ns)
+
+
+def _delay(core: Core, changes: Changes, names: list[bytes], delay_ns: int) -> None:
     if delay_ns > 0:
-        core.sessions.begin_delays(changes, names, delay_ns)
+        core.sessions.begin_delays(changes, names, min(delay_ns, LOCK_DELAY_NS_MAX))

@@ -1,6 +1,8 @@
 """The tables of sessions and lock delays. `locks` decides which writes are allowed."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
+from itertools import groupby
+from operator import attrgetter
 from typing import TypeVar
 
 from raftreg.model import Session
@@ -18,6 +20,8 @@ from raftreg.state.tombstones import as_text
 from raftreg.structs import FrozenStruct
 
 Key = TypeVar("Key")
+
+_depends_on = attrgetter("node", "checks", "node_checks", "service_checks")
 
 
 class LockDelay(FrozenStruct, frozen=True):
@@ -82,13 +86,22 @@ class SessionTable:
 
     def drop(self, changes: Changes, session: Session) -> None:
         """Remove a session."""
-        del self.sessions[session.id]
-        place = fold(session.node)
-        _discard(self._on_node, place, session.id)
-        for check_id in set(session.check_ids()):
-            _discard(self._on_check, (place, check_id), session.id)
-        changes.records.append(("session", DELETE, session.id, session.name, session.node))
-        self._touch(changes, session.id)
+        self.drop_all(changes, (session,))
+
+    def drop_all(self, changes: Changes, sessions: Sequence[Session]) -> None:
+        """Remove sessions. Thousands may end with one node, and most of them depend on the same checks."""
+        for _, group in groupby(sessions, _depends_on):
+            alike = list(group)
+            ids, place = [session.id for session in alike], fold(alike[0].node)
+            for session_id in ids:
+                del self.sessions[session_id]
+            _discard(self._on_node, place, ids)
+            for check_id in set(alike[0].check_ids()):
+                _discard(self._on_check, (place, check_id), ids)
+            self.changed = changes.index
+            changes.records += [("session", DELETE, one.id, one.name, one.node) for one in alike]
+            changes.touch(SESSIONS)
+            changes.topics |= {("session", session_id): None for session_id in ids}
 
     def begin_delays(self, changes: Changes, names: Collection[bytes], delay_ns: int) -> None:
         """Begin the lock delays of keys."""
@@ -127,8 +140,8 @@ class SessionTable:
         changes.touch(("lock-delay", as_text(name)))
 
 
-def _discard(ids_of: dict[Key, set[str]], key: Key, session_id: str) -> None:
+def _discard(ids_of: dict[Key, set[str]], key: Key, gone: Iterable[str]) -> None:
     ids = ids_of[key]
-    ids.remove(session_id)
+    ids.difference_update(gone)
     if not ids:
         del ids_of[key]
