@@ -40,9 +40,6 @@ README_ROWS = (
     _row("Reads of a key a second", "reads / key, default, leader / rate"),
     _row("Without writes after `kill -9` of the leader", "failover / kill -9 / gap p50"),
     _row(
-        "Memory of a node with 1,000 services", "resources / 10,000 keys, 1,000 services / memory of a node"
-    ),
-    _row(
         "Memory of a node with 10,000 services and 100,000 keys",
         "resources / 100,000 keys, 10,000 services / memory of a node",
     ),
