@@ -135,11 +135,13 @@ class TurnAdmission:
 class Turns:
     """Runs long jobs on the event loop: one step of one job in each turn, all jobs in turn.
 
-    While the loop has other work too, the jobs rest between steps. So clients, other nodes and the disk get the
-    processor in time, and a write does not wait for a large read.
+    While the loop has other work too, the jobs rest after each `between_rests` steps. So clients, other nodes and the
+    disk get the processor in time, and a write does not wait for a large read.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, between_rests: int = 1) -> None:
+        self._between_rests = between_rests
+        self._steps = 0
         self._jobs: deque[tuple[Callable[[], bool], asyncio.Future[None]]] = deque()
         self._ended = 0.0  # when the latest step ended
         self._has_rested = True
@@ -160,7 +162,8 @@ class Turns:
             self._rests_until = now + _RESTS_FOR_S
         self._step()
         self._ended = loop.time()
-        self._has_rested = self._ended < self._rests_until
+        self._steps += 1
+        self._has_rested = self._ended < self._rests_until and self._steps % self._between_rests == 0
         if self._jobs and self._has_rested:
             loop.call_later(_REST_S, self._next)
         elif self._jobs:

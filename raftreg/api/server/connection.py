@@ -57,18 +57,18 @@ class HttpConnections(Server):
         heads: Heads,
         shortcut: Shortcut,
         prefixes: tuple[str, ...],
-        turns: Turns,
+        turns_for: Callable[[Sequence[bytes]], Turns],
         per_address_max: int | None,
         known: KnownAnswers,
         **options: Any,
     ) -> None:
         """`shortcut` returns the whole answer to a request whose target begins with one of `prefixes`.
 
-        It is bytes, or pieces that are sent in `turns`. `per_address_max` limits the connections of one client address.
-        `known` has the answers for equal requests.
+        It is bytes, or pieces that are sent in the turns that `turns_for` returns for them. `per_address_max` limits
+        the connections of one client address. `known` has the answers for equal requests.
         """
         super().__init__(handler, **options)
-        self.turns = turns
+        self.turns_for = turns_for
         self.per_address_max = per_address_max
         self.known = known
         self.of_addresses: Counter[str] = Counter()
@@ -389,8 +389,9 @@ class HttpConnection(RequestHandler):
 
     async def _send_pieces(self, pieces: Sequence[bytes]) -> None:
         """Write a large answer as fast as the client accepts it and other work allows."""
+        turns = self._server.turns_for(pieces)
         for piece in pieces:
-            await self._server.turns.run(partial(self._write, piece))
+            await turns.run(partial(self._write, piece))
             await self._drain_helper()
 
     def _write(self, piece: bytes) -> bool:

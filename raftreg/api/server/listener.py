@@ -38,6 +38,8 @@ GZIP_MIN = 256  # bytes of body below which compression costs more than it saves
 _GZIP_LEVEL = 1
 # Bytes of a body whose compressed form is cached for other clients.
 _GZIP_KEPT_MAX = 256 * 1024
+_MEDIUM_MAX = 1024 * 1024  # bytes of an answer that is sent with few rests: about 1,400 instances
+_MEDIUM_BETWEEN_RESTS = 64  # pieces. With more, writes wait longer than beside small answers.
 _KEEPALIVE_S = 120.0
 BODY_PAUSE_S = 30.0  # allowed between two pieces of a body
 _CLOSING_LOOK_S = 0.02
@@ -90,7 +92,7 @@ class Listener:
         self._https = https
         self._web: web.Server | None = None
         self._server: asyncio.Server | None = None
-        self._turns = Turns()
+        self._turns, self._medium_turns = Turns(), Turns(_MEDIUM_BETWEEN_RESTS)
         self._reading: set[asyncio.Task[Any]] = set()  # handlers that wait for more of a body
         self._streaming: set[asyncio.Task[Any]] = set()  # handlers with an endless answer
 
@@ -104,7 +106,7 @@ class Listener:
             ),
             self._shortcut,
             self._eager,
-            self._turns,
+            self._turns_for,
             self._connections_max,
             self._known,
             handler_cancellation=True,
@@ -263,18 +265,21 @@ class Listener:
         except Exception as error:  # a bug in a handler fails this request only
             return unexpected_response(request, error), None
 
+    def _turns_for(self, pieces: Sequence[bytes]) -> Turns:
+        """Return the turns in which an answer is sent. A rest after each piece allows only 500 pieces a second."""
+        return self._medium_turns if sum(map(len, pieces)) <= _MEDIUM_MAX else self._turns
+
     async def _send_pieces(
         self, incoming: web.BaseRequest, response: Response, pieces: Sequence[bytes]
     ) -> web.StreamResponse:
         """Send a complete body as fast as the client accepts it."""
         outgoing = web.StreamResponse(status=response.status, headers=response.headers)
         outgoing.content_length = sum(map(len, pieces))
+        turns = self._turns_for(pieces)
         try:
             await outgoing.prepare(incoming)
             for piece in pieces:
-                await self._turns.run(
-                    _no_step
-                )  # With a fast client, `write` never waits, so others need a turn.
+                await turns.run(_no_step)  # With a fast client, `write` never waits, so others need a turn.
                 await outgoing.write(piece)
             await outgoing.write_eof()
         except ConnectionError:

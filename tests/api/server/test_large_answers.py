@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
+from unittest import mock
 
 import pytest
 
@@ -53,3 +54,37 @@ def test_a_large_answer_goes_out_in_pieces_and_whole(wait: Callable[[], Awaitabl
         await listener.stop(1.0)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(("piece_bytes", "is_sent"), [(20_000, True), (30_000, False)])
+def test_an_answer_of_up_to_one_mib_waits_for_few_rests(piece_bytes: int, is_sent: bool) -> None:
+    """The loop has other work, so larger answers to two clients rest after each of their pieces."""
+    pieces = [bytes([number]) * piece_bytes for number in range(50)]
+
+    async def answer(request: Request) -> Response:
+        return Response(200, pieces=pieces)
+
+    async def main() -> bool:
+        loop, listener = asyncio.get_running_loop(), await listening(EVERYTHING, answer)
+        request, now = said(b"GET", b"/large", HOST), loop.time()
+
+        async def other_work(count: int) -> None:
+            nonlocal now
+            for _ in range(count):
+                now += 0.0002
+                await asyncio.sleep(0)
+
+        with mock.patch.object(loop, "time", side_effect=lambda: now):
+            wires = [await known(listener, request) for _ in range(2)]
+            await other_work(2000)
+            for wire in wires:
+                wire.answers = b""
+                wire.say(request)
+            await other_work(400)
+            is_whole = all(wire.answers.endswith(pieces[-1]) for wire in wires)
+            await other_work(2000)
+        assert all(wire.answers.endswith(b"".join(pieces)) for wire in wires)
+        await listener.stop(1.0)
+        return is_whole
+
+    assert is_sent == asyncio.run(main())
