@@ -20,7 +20,7 @@ PROTOCOL_MIN = 1
 PROTOCOL_MAX = 1
 
 LEVEL_MIN = 1  # the lowest level of a cluster in which this release can be a member
-LEVEL_MAX = 5
+LEVEL_MAX = 6
 
 STANDBYS = 2  # member sets with learners that are never promoted
 # An id and an address identify one instance, whose record moves with the sessions that depend on its checks. Nodes and
@@ -31,6 +31,7 @@ TOKENS = 4  # tokens, policies, roles, and the mode of access control
 TIMES = 5  # the time in each log entry, and since when checks have their status and locks their holder
 ENCRYPTION = 5  # nodes with a cluster key speak TLS, and answer nothing else
 LOGINS = 5  # auth methods, binding rules, and tokens from logins
+PRECONDITIONS = 6  # a write names the ACL state that authorized it, and is rejected if that has changed
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9
