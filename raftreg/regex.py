@@ -8,11 +8,19 @@ from functools import lru_cache
 from typing import Any, Final
 
 from raftreg.errors import Refused
+from raftreg.patterns import late_pattern
 
 _KEPT_MAX: Final = 128  # compiled expressions; the library keeps as many
 # Without these limits RE2 takes seconds and gigabytes for `x{0,1000}`, repeated, before it refuses it.
 _LENGTH_MAX: Final = 512  # characters
 _MEMORY_MAX: Final = 256 * 1024  # bytes of each compiled expression
+# Limits for new expressions. Each Unicode class and every thousand repetitions take milliseconds to compile.
+CLASSES_MAX: Final = 8
+REPETITIONS_MAX: Final = 2000
+# Characters of a text times instructions of an expression. RE2 takes up to 10 ns for each.
+SEARCH_COST_MAX: Final = 2_000_000
+_CALL_COST: Final = 500  # of any search
+_REPETITION: Final = late_pattern(r"\{(?:[0-9]+,)?([0-9]{1,9}),?\}")
 # What the library says of a mistake, and what Go says.
 _GO_TEXTS: Final = {
     "bad repetition operator": "invalid nested repetition operator",
@@ -39,6 +47,11 @@ class Pattern:
 
     def __init__(self, text: str) -> None:
         self._compiled = _compile(text)
+        self.size: int = self._compiled.programsize  # instructions
+
+    def cost(self, text: str) -> int:
+        """Return an upper bound for the work of a search, to compare with SEARCH_COST_MAX."""
+        return _CALL_COST + len(text) * self.size
 
     def search(self, text: str) -> bool:
         """Whether the expression matches anywhere in `text`."""
@@ -52,11 +65,28 @@ class Captures:
         self._compiled = _compile(text)
 
     def search(self, text: str) -> tuple[str, ...] | None:
-        """The first match and its groups ("" for one that took no part), or None."""
+        """The first match and its groups ("" for one that took no part), or None.
+
+        Raises PatternError if the text is too long for so large an expression.
+        """
+        if len(text) * self._compiled.programsize > SEARCH_COST_MAX:
+            limit = SEARCH_COST_MAX // self._compiled.programsize
+            raise PatternError(f"text too long for this regular expression (limit: {limit} characters)")
         match = self._compiled.search(_encode(text))
         if match is None:
             return None
         return tuple(part.decode("utf-8", "surrogatepass") for part in (match[0], *match.groups(b"")))
+
+
+def check_complexity(*texts: str) -> None:
+    """Raise PatternError if these expressions together would take too long to compile. For new input only."""
+    plain = [text.replace("\\\\", "_") for text in texts]
+    if sum(text.count("\\p") + text.count("\\P") for text in plain) > CLASSES_MAX:
+        raise PatternError(f"expression too large: too many Unicode classes (limit: {CLASSES_MAX})")
+    counts = [int(count) for text in plain for count in _REPETITION.findall(text)]
+    # The library rejects a single count above 1,000 with its own message.
+    if sum(min(count, 1000) for count in counts) > REPETITIONS_MAX:
+        raise PatternError(f"expression too large: too many repetitions (limit: {REPETITIONS_MAX} in total)")
 
 
 def _encode(text: str) -> bytes:

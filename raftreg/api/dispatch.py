@@ -11,20 +11,33 @@ from html import escape
 from posixpath import normpath
 
 from raftreg.api import entrance
+from raftreg.api.admission import SMALL_BODY, admit
 from raftreg.api.context import ApiContext, Handler
 from raftreg.api.endpoints.agent.plain_names import is_registered
 from raftreg.api.errors import FAILED_READ_HEADERS, failure_response, unexpected_response
-from raftreg.api.message import QueryString, Request, Response, encode_path, escapes_are_valid
+from raftreg.api.message import (
+    DISCOVERY,
+    PARAMETERS_MAX,
+    QueryString,
+    Request,
+    Response,
+    encode_path,
+    escapes_are_valid,
+)
 from raftreg.api.origins import refusals
 from raftreg.api.refusal_hints import explain
 from raftreg.api.responses import text_response
-from raftreg.api.routes import BODY_SETTING, NAMED, ROUTES, Route
+from raftreg.api.routes import BODY_SETTING, NAMED, OPEN, ROUTES, SMALL_BODY_MAX, Route
+from raftreg.api.schema import json_limits
+from raftreg.api.schema.catalog import NAME_MAX
+from raftreg.api.schema.json_text import TOO_DEEP
 from raftreg.api.scopes import check_scope
 from raftreg.errors import Denied, RaftregError, Refused
 
 Answerer = Callable[[Request], Awaitable[Response]]
 _VERSION_BYTES = len("/v1/")
-UNKNOWN_BODY_MAX = 1024 * 1024  # bytes of a body for a path without a route
+_DISCOVERY_VALUES_MAX = 32_768  # Envoy lists its extensions, and the name of every service that it uses
+UNKNOWN_BODY_MAX = SMALL_BODY_MAX  # bytes of a body for a path without a route
 
 
 class Router:
@@ -50,6 +63,7 @@ class Router:
             and prefix not in self._ends
             and not any(other != prefix and other.startswith(prefix) for other in self._below)
         }
+        self._prefix_max = max(map(len, self._below), default=0)
         self._depth_max = max((prefix.count("/") for prefix in self._below), default=0)
 
     def find(self, path: str) -> tuple[Route, str] | None:
@@ -85,7 +99,7 @@ class Router:
 
         A service may have the id `register`, like a route.
         """
-        end = path.rfind("/")
+        end = path.rfind("/", 0, self._prefix_max)
         while end >= 0:
             route = self._below.get(path[: end + 1])
             if route is not None and "GET" in route.methods:
@@ -132,6 +146,11 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Ans
         try:
             if request.failure is not None:
                 raise request.failure
+            if (
+                len(request.body) > json_limits.SMALL_BYTES
+                or len(raw_path) + len(request.query.text) >= PARAMETERS_MAX
+            ):
+                await _check_limits(context, request, route)
             check_scope(context, request)
             if handler is not None:
                 if request.query and request.method == "GET":
@@ -142,9 +161,7 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Ans
                 return response
             response = await _without_handler(context, router, request, route)
         except RaftregError as error:
-            response = failure_response(error)
-            if isinstance(error, Denied) and route.guard == NAMED:
-                response.body = f"{error.text}: Missing {error.named}".encode("utf-8", "surrogateescape")
+            response = _failure(route, error)
         except Exception as error:  # a bug in a handler fails this request only
             response = unexpected_response(request, error)
         if route.failed_reads_carry_index and response.status in (403, 500) and request.method == "GET":
@@ -155,6 +172,53 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Ans
     return answer
 
 
+def _failure(route: Route, error: RaftregError) -> Response:
+    response = failure_response(error)
+    if isinstance(error, Denied) and route.guard == NAMED:
+        response.body = f"{error.text}: Missing {error.named}".encode("utf-8", "surrogateescape")
+    return response
+
+
+async def _check_limits(context: ApiContext, request: Request, route: Route) -> None:
+    """Raise Refused for a request that is too large for any handler, or too large for its token."""
+    if request.query.is_truncated:
+        raise Refused(400, f"Too many query parameters (limit: {PARAMETERS_MAX})")
+    # Keys have their own check, which lets clients read and delete what earlier releases stored.
+    if len(request.rest) > NAME_MAX and not route.path.startswith("/v1/kv/"):
+        raise Refused(400, f"A name or ID is too long for a path (limit: {NAME_MAX} bytes when escaped)")
+    if len(request.body) > SMALL_BODY and request.method in route.methods:
+        await admit(context, request, route, len(request.body))
+    if route.path.startswith(DISCOVERY) and not json_limits.check_text(
+        request.body, _DISCOVERY_VALUES_MAX, _DISCOVERY_VALUES_MAX // 4
+    ):
+        raise Refused(400, f"Bad request: {TOO_DEEP}")
+
+
+def create_admission(
+    context: ApiContext, routes: Iterable[Route] = ROUTES
+) -> Callable[[Request, int], Awaitable[Response | None]]:
+    """Return the function that gets a request and the size of its unread body. It returns a rejection, or None."""
+    router, refusal = Router(routes), refusals(context.allowed_hosts)
+
+    async def rejection(request: Request, size: int) -> Response | None:
+        foreign = refusal(request)
+        if foreign is not None:
+            return text_response(403, foreign)
+        found = router.find(request.path)
+        if found is None:
+            return None
+        route, request.rest = found
+        try:
+            await admit(context, request, route, size)
+        except RaftregError as error:
+            response = _failure(route, error)
+            explain(context, request, response)
+            return response
+        return None
+
+    return rejection
+
+
 def body_limit(routes: Iterable[Route] = ROUTES) -> Callable[[str], tuple[int, str]]:
     """Return a function from a decoded path to the body size limit of its route, and the name of that limit."""
     router = Router(routes)
@@ -163,7 +227,8 @@ def body_limit(routes: Iterable[Route] = ROUTES) -> Callable[[str], tuple[int, s
         found = router.find(path)
         if found is None:
             return UNKNOWN_BODY_MAX, BODY_SETTING
-        return found[0].body_max, found[0].body_setting
+        route = found[0]
+        return SMALL_BODY_MAX if route.guard == OPEN else route.body_max, route.body_setting
 
     return limit
 

@@ -30,7 +30,8 @@ REQUEST_ID = istr("X-Request-Id")
 _READING = frozenset({"GET", "HEAD", "OPTIONS"})
 DISCOVERY = "/v3/discovery:"  # begins the paths by which Envoy asks, and waits
 _ID = re.compile(r"[A-Za-z0-9._:/+=@-]{1,128}")  # what a log and a header may have of an id
-_HEX = frozenset("0123456789abcdefABCDEF")
+_BAD_ESCAPE = re.compile(r"%(?![0-9a-fA-F]{2})")
+PARAMETERS_MAX = 256  # of a query string
 
 
 def decode_percent(text: str) -> str:
@@ -47,13 +48,7 @@ def encode_path(path: str) -> str:
 
 def escapes_are_valid(text: str) -> bool:
     """Return whether two hexadecimal digits follow each %."""
-    position = text.find("%")
-    while position >= 0:
-        pair = text[position + 1 : position + 3]
-        if len(pair) != 2 or pair[0] not in _HEX or pair[1] not in _HEX:
-            return False
-        position = text.find("%", position + 3)
-    return True
+    return "%" not in text or _BAD_ESCAPE.search(text) is None
 
 
 class QueryString:
@@ -77,13 +72,19 @@ class QueryString:
     @classmethod
     def _parse(cls, text: str) -> "QueryString":
         pairs = []
-        for part in text.replace(";", "&").split("&"):
+        for part in text.replace(";", "&").split("&", PARAMETERS_MAX)[:PARAMETERS_MAX]:
             if not part:
                 continue
             name, _, value = part.partition("=")
             if escapes_are_valid(name) and escapes_are_valid(value):
                 pairs.append((_decode_parameter(name), _decode_parameter(value)))
         return cls(pairs, text)
+
+    @property
+    def is_truncated(self) -> bool:
+        """Whether the text has more than PARAMETERS_MAX parameters. The others were not parsed."""
+        text = self.text
+        return len(text) >= PARAMETERS_MAX and text.count("&") + text.count(";") >= PARAMETERS_MAX
 
     def __bool__(self) -> bool:
         """Return whether the request has any parameter."""

@@ -13,12 +13,14 @@ from typing import Final, Literal, TypeVar
 
 from msgspec.structs import replace
 
+from raftreg.access.guard import GuardedRegistry
 from raftreg.api.context import ApiContext
 from raftreg.api.message import QueryString as HttpQuery
 from raftreg.api.message import Request
-from raftreg.commands import Command, Ok
+from raftreg.commands import Command, Ok, SessionDestroy
+from raftreg.commands.prepared_queries import QueryDelete, QueryPut
 from raftreg.durations import parse_duration
-from raftreg.errors import Refused
+from raftreg.errors import Denied, Refused
 from raftreg.registry import Answer, ReadOptions
 from raftreg.registry.timing import WriteTiming
 from raftreg.runtime.packing import LARGE_BYTES
@@ -122,7 +124,7 @@ def _parse_wait(text: str) -> float:
 
 def _check_cache_control(text: str) -> None:
     """Refuse (400) an age that is no number. raftreg does not use the ages themselves: see `cached`."""
-    for part in text.split(","):
+    for part in text.split(",", 32)[:32]:
         name, given, value = part.strip().partition("=")
         if given and name in ("max-age", "stale-if-error") and not _INTEGER.fullmatch(value):
             raise Refused(400, "Invalid Cache-Control header.")
@@ -208,9 +210,23 @@ async def write_in_body_datacenter(context: ApiContext, request: Request, comman
     request.timing = WriteTiming(request.span)
     if len(request.body) >= LARGE_BYTES:  # To parse it took milliseconds, and to encode it takes as many.
         await asyncio.sleep(0)
-    return await context.registry.write(
-        command, request_id=request_id(request, command), timing=request.timing
-    )
+    registry, identity = context.registry, request_id(request, command)
+    if isinstance(registry, GuardedRegistry) and not registry.caller.rights.writable:
+        return await _without_permissions(registry, command)
+    return await registry.write(command, request_id=identity, timing=request.timing)
+
+
+async def _without_permissions(registry: GuardedRegistry, command: Command) -> Ok:
+    """Keep the command of a token that may write nothing out of the Raft log.
+
+    Some commands need no specific permission: those for a prepared query without a name, or for a missing record.
+    """
+    await registry.authorize(command)
+    if isinstance(command, SessionDestroy):  # It was authorized, so there is no such session.
+        return Ok(registry.state.index, True)
+    missing = "query:write" if isinstance(command, QueryPut | QueryDelete) else "any write permission"
+    registry.note_missing((missing,))
+    raise Denied(missing, missing)
 
 
 def request_id(request: Request, command: Command) -> bytes | None:

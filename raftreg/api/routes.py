@@ -45,7 +45,10 @@ from raftreg.api.endpoints.overview import sessions as session_times
 from raftreg.api.endpoints.overview import targets as scrape_targets
 from raftreg.structs import FrozenStruct
 
-BODY_MAX = 16 * 1024 * 1024  # bytes, for routes without a limit of their own
+BODY_MAX = 4 * 1024 * 1024  # bytes, for routes without a limit of their own
+SMALL_BODY_MAX = 64 * 1024  # bytes, for routes that need no token, and for methods that take no body
+_DISCOVERY_BODY_MAX = 1024 * 1024
+_ACL_BODY_MAX = 128 * 1024
 BODY_SETTING = "http_body_max_size"
 # Requests for these paths are answered without a task if their handler does not have to wait (`server.eager`).
 # These handlers enter no timeout and no task group before their first wait, and return no stream.
@@ -118,7 +121,10 @@ ROUTES: tuple[Route, ...] = (
     Route("/v1/status/peers", OPEN, {"GET": status.get_peers}),
     Route("/v1/raftreg/status", "agent", {"GET": cluster_status.get_cluster_status}),
     Route("/v1/raftreg/targets", REGISTRY, {"GET": scrape_targets.get_targets}),
-    *(Route(path, REGISTRY, {"POST": handler}) for path, handler in discovery.PATHS.items()),
+    *(
+        Route(path, REGISTRY, {"POST": handler}, body_max=_DISCOVERY_BODY_MAX)
+        for path, handler in discovery.PATHS.items()
+    ),
     Route("/v1/raftreg/doctor", "operator", {"GET": doctor.get_doctor}),
     Route("/v1/raftreg/members", "operator", {"GET": members.get_members}),
     Route("/v1/raftreg/members/add", "operator", {"POST": members.post_add}),
@@ -177,12 +183,17 @@ ROUTES: tuple[Route, ...] = (
     _listed("/v1/exported-services", absent.no_rows),
     _listed("/v1/imported-services", absent.no_rows),
     Route(
-        "/v1/query", REGISTRY, {"GET": query.get_list, "POST": query.create}, failed_reads_carry_index=True
+        "/v1/query",
+        REGISTRY,
+        {"GET": query.get_list, "POST": query.create},
+        failed_reads_carry_index=True,
+        body_max=SMALL_BODY_MAX,
     ),
     Route(
         "/v1/query/{id...}",
         REGISTRY,
         {"GET": query.get_one, "PUT": query.put, "DELETE": query.delete},
+        body_max=SMALL_BODY_MAX,
         failed_reads_carry_index=True,
         allows_options=False,
     ),
@@ -200,7 +211,7 @@ ROUTES: tuple[Route, ...] = (
         failed_reads_carry_index=True,
         allows_options=False,
     ),
-    Route("/v1/session/create", REGISTRY, {"PUT": session.create}),
+    Route("/v1/session/create", REGISTRY, {"PUT": session.create}, body_max=SMALL_BODY_MAX),
     Route("/v1/session/destroy/{id...}", REGISTRY, {"PUT": session.destroy}),
     Route("/v1/session/renew/{id...}", REGISTRY, {"PUT": session.renew}),
     Route("/v1/session/info/{id...}", REGISTRY, {"GET": session.get_info}, failed_reads_carry_index=True),
@@ -233,8 +244,8 @@ ROUTES: tuple[Route, ...] = (
     Route(
         "/v1/coordinate/node/{node...}", REGISTRY, {"GET": coordinate.get_node}, failed_reads_carry_index=True
     ),
-    Route("/v1/coordinate/update", REGISTRY, {"PUT": coordinate.put_update}),
-    Route("/v1/config", REGISTRY, {"PUT": config.put}),
+    Route("/v1/coordinate/update", REGISTRY, {"PUT": coordinate.put_update}, body_max=SMALL_BODY_MAX),
+    Route("/v1/config", REGISTRY, {"PUT": config.put}, body_max=kv.VALUE_MAX),
     Route("/v1/config/{kind...}", REGISTRY, {"GET": config.get, "DELETE": config.delete}),
     Route("/v1/operator/raft/configuration", "operator", {"GET": operator.get_raft_configuration}),
     Route("/v1/operator/raft/peer", "operator", {"DELETE": operator.delete_raft_peer}),
@@ -255,7 +266,14 @@ ROUTES: tuple[Route, ...] = (
     Route("/v1/agent/connect/{path...}", OPEN, absent.MESH),
     Route("/v1/discovery-chain/{name...}", OPEN, absent.MESH),
     *(
-        Route(f"/v1/acl/{path}", guard, methods, failed_reads_carry_index=True, filters=True)
+        Route(
+            f"/v1/acl/{path}",
+            guard,
+            methods,
+            failed_reads_carry_index=True,
+            filters=True,
+            body_max=_ACL_BODY_MAX,
+        )
         for path, (guard, methods) in acl.PATHS.items()
     ),
     Route("/v1/raftreg/acl", OPEN, {"GET": cluster.get_summary}),

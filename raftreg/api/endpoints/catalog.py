@@ -1,7 +1,8 @@
 """/v1/catalog: nodes, services and checks, from registrations through the catalog and through agents."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import repeat
 from operator import itemgetter
 
 from msgspec.structs import replace
@@ -9,7 +10,7 @@ from msgspec.structs import replace
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.near import near_variant, nearest, wanted_near
 from raftreg.api.filter import Filter, Struct, compile_filter, selectors
-from raftreg.api.large import LEFT_OUT, LIST, OBJECT, Frame
+from raftreg.api.large import LEFT_OUT, LIST, OBJECT, ROWS_MAX, Frame
 from raftreg.api.message import Request, Response
 from raftreg.api.request_options import (
     RequestOptions,
@@ -33,6 +34,7 @@ from raftreg.state.host_queries import AllInstances
 from raftreg.state.queries import Nodes, NodeServices, ServiceNodes, ServiceTags
 
 _SERVICES_AT_ONCE = 32
+_ROW_COST = 4000  # filter cost that takes about as long as encoding one row
 
 
 async def register(context: ApiContext, request: Request) -> Response:
@@ -104,7 +106,7 @@ async def get_nodes(context: ApiContext, request: Request) -> Response:
         return shown(wanted, node_json(node, context.datacenter)) if has_pairs(node.meta, meta) else LEFT_OUT
 
     rows = partial(nearest, context, near, answer.value, lambda node: node, row)
-    return rows_response(options, answer, rows, variant=(meta, near_variant(context, near)))
+    return rows_response(options, answer, metered(wanted, rows), variant=(meta, near_variant(context, near)))
 
 
 async def get_services(context: ApiContext, request: Request) -> Response:
@@ -137,7 +139,7 @@ async def _filtered_services(
         for name in sorted(tags):
             yield name, sorted(tags[name])
 
-    response = rows_response(options, answer, rows, frame=OBJECT, variant=meta)
+    response = rows_response(options, answer, metered(wanted, rows), frame=OBJECT, variant=meta)
     response.headers.update(headers)
     return response
 
@@ -168,7 +170,9 @@ async def _service_list(
         return LEFT_OUT
 
     rows = partial(nearest, context, near, answer.value, itemgetter(0), row)
-    response = rows_response(options, answer, rows, variant=(tags, meta, near_variant(context, near)))
+    response = rows_response(
+        options, answer, metered(wanted, rows), variant=(tags, meta, near_variant(context, near))
+    )
     response.headers.update(headers)
     return response
 
@@ -198,7 +202,7 @@ async def _node(context: ApiContext, request: Request, absent: object, frame: Fr
             yield shown_as(service.id, wanted, row) if frame is OBJECT else shown(wanted, row)
 
     within = replace(frame, before={"Node": node_json(node, context.datacenter)}, name="Services")
-    return rows_response(options, answer, rows, frame=within, variant=request.path)
+    return rows_response(options, answer, metered(wanted, rows), frame=within, variant=request.path)
 
 
 def required(request: Request, what: str) -> str:
@@ -212,6 +216,21 @@ def row_filter(context: ApiContext, options: RequestOptions, schema: Struct) -> 
     """Return the filter of the request, or None. Raises Refused (500) for a wrong one, or for another datacenter."""
     check_datacenter(context, options.datacenter)
     return compile_filter(options.filter, schema) if options.filter else None
+
+
+def metered(wanted: Filter | None, rows: Callable[[], Iterable[object]]) -> Callable[[], Iterable[object]]:
+    """Return `rows` with LEFT_OUT added for the work of the filter, so that an expensive one gets smaller batches."""
+    if wanted is None:
+        return rows
+
+    def padded() -> Iterator[object]:
+        cost = wanted.cost
+        for row in rows():
+            yield row
+            count, cost.total = divmod(cost.total, _ROW_COST)
+            yield from repeat(LEFT_OUT, min(count, 2 * ROWS_MAX))
+
+    return padded
 
 
 def shown(wanted: Filter | None, row: Json) -> object:

@@ -7,7 +7,7 @@ answer is made from the id of its last event, as in Consul.
 
 import asyncio
 from base64 import b64encode
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -19,8 +19,8 @@ from raftreg.api.responses import FILTERED, JSON_TYPE, json_bytes, json_response
 from raftreg.api.schema.views import Json
 from raftreg.commands.cluster import FireEvent
 from raftreg.errors import Refused
-from raftreg.model import Event, Service
-from raftreg.regex import Pattern, PatternError
+from raftreg.model import Event
+from raftreg.regex import SEARCH_COST_MAX, Pattern, PatternError, check_complexity
 from raftreg.registry import Answer, ReadOptions
 from raftreg.state.cluster_queries import RecentEvents
 
@@ -56,6 +56,7 @@ def _check(event: Event) -> None:
     for what, text in filters.items():
         try:
             if text:
+                check_complexity(text)
                 Pattern(text)
         except PatternError as error:
             raise Refused(500, f"Invalid {what} filter: {error}") from None
@@ -76,7 +77,7 @@ async def get_list(context: ApiContext, request: Request) -> Response:
     deadline = loop.time() + options.read.wait_s
     answer = await _read(context, 0, 0.0)
     while True:
-        events = _meant_for(context, answer.value, name)
+        events = await _meant_for(context, answer.value, name)
         index = _index(events)
         left_s = deadline - loop.time()
         if options.read.index != index or left_s <= 0 or context.registry.stopping:
@@ -91,26 +92,44 @@ async def _read(context: ApiContext, index: int, wait_s: float) -> Answer[tuple[
     return await context.registry.read(RecentEvents(), replace(options, index=index, wait_s=wait_s))
 
 
-def _meant_for(context: ApiContext, events: Sequence[Event], name: str) -> list[Event]:
-    services = local_services(context)
+async def _meant_for(context: ApiContext, events: Sequence[Event], name: str) -> list[Event]:
+    """Return the events whose filters match this node. Yields to the event loop between regular expressions."""
+    tags: dict[str, set[str]] = {}
+    if any(event.service_filter for event in events):
+        for service in local_services(context):
+            tags.setdefault(service.name, set()).update(service.tags or ())
     return [
         event
         for event in events
-        if name in ("", event.name) and _is_meant(event, context.node_name, services)
+        if name in ("", event.name) and await _is_meant(event, context.node_name, tags)
     ]
 
 
-def _is_meant(event: Event, node_name: str, services: Sequence[Service]) -> bool:
-    if event.node_filter and not Pattern(event.node_filter).search(node_name):
+async def _is_meant(event: Event, node_name: str, tags: Mapping[str, set[str]]) -> bool:
+    """`tags` has the tags of this node's services, by their names."""
+    if event.node_filter and not await _matching(event.node_filter, (node_name,)):
         return False
     if not event.service_filter:
         return True
-    wanted = Pattern(event.service_filter)
-    tag = Pattern(event.tag_filter) if event.tag_filter else None
-    return any(
-        wanted.search(service.name) and (tag is None or any(tag.search(one) for one in service.tags or ()))
-        for service in services
-    )
+    names = await _matching(event.service_filter, tags)
+    if not event.tag_filter:
+        return bool(names)
+    return bool(await _matching(event.tag_filter, (tag for name in names for tag in tags[name])))
+
+
+async def _matching(expression: str, texts: Iterable[str]) -> list[str]:
+    """Return the texts that match. One that would take too long to search does not."""
+    await asyncio.sleep(0)
+    pattern, found, spent = Pattern(expression), [], 0
+    for text in texts:
+        cost = pattern.cost(text)
+        if cost <= SEARCH_COST_MAX and pattern.search(text):
+            found.append(text)
+        spent += cost
+        if spent >= SEARCH_COST_MAX // 2:
+            spent = 0
+            await asyncio.sleep(0)
+    return found
 
 
 def _index(events: Sequence[Event]) -> int:

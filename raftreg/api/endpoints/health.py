@@ -5,7 +5,7 @@ from functools import partial
 from operator import itemgetter
 
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.catalog import node_meta, required, row_filter, shown, wanted_tags
+from raftreg.api.endpoints.catalog import metered, node_meta, required, row_filter, shown, wanted_tags
 from raftreg.api.endpoints.near import near_variant, nearest, wanted_near
 from raftreg.api.filter import selectors
 from raftreg.api.large import LEFT_OUT
@@ -55,7 +55,7 @@ async def _checks(
         return shown(wanted, check_json(pair[1])) if has_pairs(pair[0].meta, meta) else LEFT_OUT
 
     rows = partial(nearest, context, near, answer.value, itemgetter(0), row)
-    return rows_response(options, answer, rows, variant=(meta, near_variant(context, near)))
+    return rows_response(options, answer, metered(wanted, rows), variant=(meta, near_variant(context, near)))
 
 
 async def get_service(context: ApiContext, request: Request) -> Response:
@@ -86,7 +86,7 @@ async def _instances(
 
     rows = partial(nearest, context, near, answer.value, itemgetter(0), row)
     response = rows_response(
-        options, answer, rows, variant=(passing, tags, meta, near_variant(context, near))
+        options, answer, metered(wanted, rows), variant=(passing, tags, meta, near_variant(context, near))
     )
     response.headers.update(headers)
     return response

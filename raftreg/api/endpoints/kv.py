@@ -13,6 +13,7 @@ from raftreg.api.request_options import (
     write,
 )
 from raftreg.api.responses import answer_response, index_headers, rows_response, written_response
+from raftreg.api.schema.catalog import check_length
 from raftreg.commands import KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock
 from raftreg.errors import Refused
 from raftreg.model import KVEntry
@@ -20,6 +21,7 @@ from raftreg.state.locks import lookup_error
 from raftreg.state.queries import KVGet, KVKeys, KVList
 
 VALUE_MAX = 512 * 1024  # bytes
+_SHORT = 4096  # characters of a key that needs no length check
 # A value may hold a page with a script: a browser must not run it as if it were the registry's.
 _RAW_HEADERS = {
     "Content-Type": "text/plain",
@@ -31,6 +33,8 @@ _RAW_HEADERS = {
 async def get_key(context: ApiContext, request: Request) -> Response:
     """GET /v1/kv/KEY: return one entry; `recurse`: all below a prefix; `keys`: their names; `raw`: the value alone."""
     options = parse_options(context, request)
+    if len(request.rest) > _SHORT:
+        _check_key(context, request.rest)
     if "keys" in request.query:
         return await _get_keys(context, request, options)
     if "recurse" in request.query:
@@ -65,6 +69,8 @@ async def put_key(context: ApiContext, request: Request) -> Response:
     """PUT /v1/kv/KEY: store the body; with `cas` on a condition, with `acquire` and `release` under the key's lock."""
     if not request.rest:
         raise Refused(400, "Missing key name")
+    if len(request.rest) > _SHORT:
+        check_length(request.rest)
     query = request.query
     if not query:
         return written_response(await write(context, request, KVSet(request.rest, request.body)))
@@ -79,6 +85,7 @@ async def put_key(context: ApiContext, request: Request) -> Response:
 async def delete_key(context: ApiContext, request: Request) -> Response:
     """DELETE /v1/kv/KEY: remove one key, with `cas` on a condition, with `recurse` all below a prefix."""
     _check_conflicts(request, ("recurse", "cas"))
+    _check_key(context, request.rest)
     if "recurse" in request.query:
         return written_response(await write(context, request, KVDeleteTree(request.rest)))
     if not request.rest:
@@ -100,6 +107,16 @@ def entry_json(entry: KVEntry) -> dict[str, object]:
     shown["CreateIndex"] = entry.create_index
     shown["ModifyIndex"] = entry.modify_index
     return shown
+
+
+def _check_key(context: ApiContext, key: str) -> None:
+    """Raise Refused (400) for a key that is too long, unless an earlier release stored it."""
+    try:
+        check_length(key)
+    except Refused:
+        registry = context.registry
+        if not registry.may("key", "read", key) or registry.whole.local(KVGet(key)).value is None:
+            raise
 
 
 def _check_conflicts(request: Request, names: tuple[str, ...]) -> None:

@@ -25,7 +25,7 @@ from raftreg.api.responses import (
     rows_response,
     written_response,
 )
-from raftreg.api.schema.query import query_body, query_of
+from raftreg.api.schema.query import check_name, query_body, query_of
 from raftreg.api.schema.views import (
     Json,
     check_json,
@@ -134,6 +134,7 @@ async def execute(context: ApiContext, request: Request) -> Response:
 async def explain(context: ApiContext, request: Request) -> Response:
     """GET /v1/query/ID-or-name/explain: return the query for a name, with its template filled in."""
     options = _at_once(parse_options(context, request))
+    check_name(request.rest)
     answer = await read(context, options, PreparedQueryFor(request.rest))
     query = _filled_in(answer.value, request.rest)
     shown = {"Query": prepared_query_json(query), **_freshness(options, answer)}
@@ -144,6 +145,7 @@ async def explain(context: ApiContext, request: Request) -> Response:
 
 async def _meant(context: ApiContext, options: RequestOptions, id_or_name: str) -> PreparedQuery:
     check_datacenter(context, options.datacenter)
+    check_name(id_or_name)
     answer = await context.registry.whole.read(PreparedQueryFor(id_or_name), options.read)
     return _filled_in(answer.value, id_or_name)
 

@@ -9,7 +9,8 @@ from raftreg.api.message import Request, Response
 from raftreg.api.request_options import check_datacenter, parse_options, read, write
 from raftreg.api.responses import answer_response, json_response, rows_response, written_response
 from raftreg.api.schema.catalog import Body
-from raftreg.api.schema.decode import ANY, NAMESPACE, PARTITION, STRING, STRINGS, ListOf, Object, decode_body
+from raftreg.api.schema.catalog_fields import CHECKS_MAX
+from raftreg.api.schema.decode import ANY, NAMESPACE, PARTITION, STRING, ListOf, Object, decode_body
 from raftreg.api.schema.json_text import parse_json
 from raftreg.api.schema.views import session_json
 from raftreg.commands import Ok, SessionCreate, SessionDestroy
@@ -37,11 +38,12 @@ SESSION: Final = Object(
         "LockDelay": ANY,
         "Behavior": STRING,
         "TTL": STRING,
-        "Checks": ListOf(STRING, "[]types.CheckID"),
-        "NodeChecks": STRINGS,
+        "Checks": ListOf(STRING, "[]types.CheckID", CHECKS_MAX),
+        "NodeChecks": ListOf(STRING, length_max=CHECKS_MAX),
         "ServiceChecks": ListOf(
             Object("ServiceCheck", {"ID": STRING, "Namespace": STRING}, strict=False),
             "[]structs.ServiceCheck",
+            CHECKS_MAX,
         ),
         "Namespace": NAMESPACE,
         "Partition": PARTITION,

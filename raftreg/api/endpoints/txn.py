@@ -22,6 +22,7 @@ from raftreg.api.responses import json_response, local_rows_response
 from raftreg.api.schema.catalog import (
     Body,
     check_length,
+    check_node_size,
     check_record,
     check_uuid,
     node_extra,
@@ -271,6 +272,9 @@ def _node(body: Body) -> TxnOperation:
         modify_index=_index(given),
         extra=node_extra(given),
     )
+    if verb in ("set", "cas"):
+        check_length(node.name)
+        check_node_size(node)
     return TxnOperation(verb, node=node)
 
 

@@ -4,7 +4,8 @@
 
 What is guaranteed
     * For any text, `compile_filter` returns a `Filter` or raises `FilterError`, and nothing else.
-    * Evaluation takes time linear in the size of the row for any expression, regular expressions included.
+    * Evaluation takes time linear in the size of the row for any expression, regular expressions included. It
+      stops with `FilterLimitError` if one row costs too much.
 
 What is not
     * This package knows no endpoint: the caller gives a `Struct` with the selectors and the kind of each.
@@ -17,7 +18,7 @@ Spec: https://developer.hashicorp.com/consul/api-docs/features/filtering; regula
 
 from raftreg.api.filter.compiler import Filter, compile_filter
 from raftreg.api.filter.schema import BOOL, INT, STRING, Kind, ListField, MapField, Struct
-from raftreg.api.filter.syntax import FILTER_REFUSED, FilterError, FilterSyntaxError
+from raftreg.api.filter.syntax import FILTER_REFUSED, FilterError, FilterLimitError, FilterSyntaxError
 
 __all__ = [
     "BOOL",
@@ -26,6 +27,7 @@ __all__ = [
     "STRING",
     "Filter",
     "FilterError",
+    "FilterLimitError",
     "FilterSyntaxError",
     "Kind",
     "ListField",

@@ -9,6 +9,10 @@ The value that a selector finds decides as follows:
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from msgspec import field
 
 from raftreg.api.filter.schema import (
     Kind,
@@ -20,11 +24,18 @@ from raftreg.api.filter.schema import (
     operators_of,
     subfield,
 )
-from raftreg.api.filter.syntax import And, Expression, FilterError, Match, Not, Or, parse
-from raftreg.regex import Pattern, PatternError
+from raftreg.api.filter.syntax import And, Expression, FilterError, FilterLimitError, Match, Not, Or, parse
+from raftreg.regex import SEARCH_COST_MAX, Pattern, PatternError, check_complexity
 from raftreg.structs import FrozenStruct
 
 Predicate = Callable[[object], bool]
+
+LENGTH_MAX: Final = 8192  # characters
+COMPARISONS_MAX: Final = 128
+PATTERNS_MAX: Final = 16
+PATTERNS_SIZE_MAX: Final = 10_000  # instructions of all regular expressions together
+ROW_COST_MAX: Final = SEARCH_COST_MAX
+_STEP_COST: Final = 100  # of one comparison, which takes about a microsecond
 
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False"})
@@ -39,49 +50,110 @@ _TRUE_WHEN_ABSENT: frozenset[Operator] = frozenset(
 )
 
 
+class FilterCost:
+    """Counts the work of one filter, in the unit of `Pattern.cost`, and stops it at a limit for each row."""
+
+    __slots__ = ("patterns", "row", "size", "total")
+
+    def __init__(self, patterns: list[str] | None = None) -> None:
+        """`patterns` collects the regular expressions of a filter whose size is limited."""
+        self.patterns = patterns
+        self.size = 0  # instructions of these expressions
+        self.row = 0
+        self.total = 0  # of the rows since the last pause
+
+    def add(self, cost: int) -> None:
+        """Count work that is about to be done. Raises FilterLimitError if it is too much for one row."""
+        self.row += cost
+        if self.row > ROW_COST_MAX:
+            limit = f"{ROW_COST_MAX // _STEP_COST} comparisons for one row, or as much work in searches"
+            raise FilterLimitError(f"the filter is too expensive for these results (limit: {limit})")
+
+    def pattern(self, raw: str) -> Pattern:
+        """Compile one more regular expression of the filter."""
+        if self.patterns is None:
+            return _pattern(raw)
+        self.patterns.append(raw)
+        if len(self.patterns) > PATTERNS_MAX:
+            raise FilterLimitError(f"too many regular expressions (limit: {PATTERNS_MAX})")
+        try:
+            check_complexity(*self.patterns)
+        except PatternError as error:
+            raise FilterLimitError(f"regular {error}") from None
+        pattern = _pattern(raw)
+        self.size += pattern.size
+        if self.size > PATTERNS_SIZE_MAX:
+            raise FilterLimitError(f"regular expressions too large (limit: {PATTERNS_SIZE_MAX} instructions)")
+        return pattern
+
+
 class Filter(FrozenStruct, frozen=True):
     """A checked expression."""
 
     text: str
     predicate: Predicate
+    cost: FilterCost = field(default_factory=FilterCost)
+    row_cost: int = 0  # of its comparisons outside of lists
 
     def matches(self, row: object) -> bool:
-        """Return whether the filter accepts the JSON-shaped row."""
-        return self.predicate(row)
+        """Return whether the filter accepts the JSON-shaped row. Raises FilterLimitError if that costs too much."""
+        cost = self.cost
+        cost.row = 0
+        is_accepted = self.predicate(row)
+        cost.total += cost.row + self.row_cost
+        return is_accepted
 
     def select(self, rows: Sequence[dict[str, object]]) -> list[dict[str, object]]:
         """Return the rows that the filter accepts, in their order."""
-        return [row for row in rows if self.predicate(row)]
+        return [row for row in rows if self.matches(row)]
 
 
-def compile_filter(text: str, schema: Struct) -> Filter:
-    """Return a filter for rows of that schema. Raises FilterError for any mistake in the text."""
-    return Filter(text, _compile(parse(text), schema))
+def compile_filter(text: str, schema: Struct, *, is_stored: bool = False) -> Filter:
+    """Return a filter for rows of that schema. Raises FilterError for any mistake in the text.
+
+    With `is_stored` its size is not limited, because an earlier release may have accepted it.
+    """
+    if not is_stored and len(text) > LENGTH_MAX:
+        raise FilterLimitError(f"the filter has {len(text)} characters (limit: {LENGTH_MAX})")
+    tree = parse(text, None if is_stored else COMPARISONS_MAX)
+    cost = FilterCost(None if is_stored else [])
+    return Filter(text, _compile(tree, schema, cost), cost, _size(tree) * _STEP_COST)
 
 
-def _compile(expression: Expression, schema: Struct) -> Predicate:
+def _size(expression: Expression) -> int:
+    """Return the number of nodes in a tree."""
+    match expression:
+        case Match():
+            return 1
+        case Not(operand):
+            return 1 + _size(operand)
+        case And(operands) | Or(operands):
+            return 1 + sum(map(_size, operands))
+
+
+def _compile(expression: Expression, schema: Struct, cost: FilterCost) -> Predicate:
     """The predicate of a tree; the recursion is as deep as the parser lets expressions nest."""
     match expression:
         case Match():
-            return _compile_match(expression, schema)
+            return _compile_match(expression, schema, cost)
         case Not(operand):
-            inner = _compile(operand, schema)
+            inner = _compile(operand, schema, cost)
             return lambda row: not inner(row)
         case And(operands):
-            parts = [_compile(operand, schema) for operand in operands]
+            parts = [_compile(operand, schema, cost) for operand in operands]
             return lambda row: all(part(row) for part in parts)
         case Or(operands):
-            parts = [_compile(operand, schema) for operand in operands]
+            parts = [_compile(operand, schema, cost) for operand in operands]
             return lambda row: any(part(row) for part in parts)
 
 
-def _compile_match(match: Match, schema: Struct) -> Predicate:
+def _compile_match(match: Match, schema: Struct, cost: FilterCost) -> Predicate:
     kind = _resolve(match.selector, schema)
     name = ".".join(match.selector)
     if match.operator not in operators_of(kind):
         raise FilterError(f"Invalid match operator {_quote(match.operator)} for selector {_quote(name)}")
-    test = _test(match, kind, name)
-    return _at(match.selector, schema, test, match.operator in _TRUE_WHEN_ABSENT)
+    test = _test(match, kind, name, cost)
+    return _at(match.selector, schema, test, match.operator in _TRUE_WHEN_ABSENT, cost)
 
 
 def _resolve(selector: tuple[str, ...], schema: Struct) -> Kind:
@@ -95,18 +167,29 @@ def _resolve(selector: tuple[str, ...], schema: Struct) -> Kind:
     return kind
 
 
-def _at(selector: tuple[str, ...], kind: Kind, test: Predicate, when_absent: bool) -> Predicate:
+def _at(
+    selector: tuple[str, ...], kind: Kind, test: Predicate, when_absent: bool, cost: FilterCost
+) -> Predicate:
     """Return a predicate that applies `test` to the selected part of a value of `kind`."""
     if not selector:
         return test
     if isinstance(kind, ListField):
-        each = _at(selector, kind.element, test, when_absent)
-        return lambda rows: any(each(row) for row in _list(rows))
+        each = _at(selector, kind.element, test, when_absent, cost)
+
+        def of_any(value: object) -> bool:
+            rows = _list(value)
+            cost.add(len(rows) * _STEP_COST)
+            return any(map(each, rows))
+
+        return of_any
     inner = subfield(kind, selector[0])
     if inner is None:
         raise FilterError(f"Selector {_quote('.'.join(selector))} is not valid")
     return _field(
-        selector[0], _at(selector[1:], inner, test, when_absent), isinstance(kind, MapField), when_absent
+        selector[0],
+        _at(selector[1:], inner, test, when_absent, cost),
+        isinstance(kind, MapField),
+        when_absent,
     )
 
 
@@ -122,30 +205,48 @@ def _field(name: str, inner: Predicate, in_map: bool, when_absent: bool) -> Pred
     return of_map if in_map else of_struct
 
 
-def _test(match: Match, kind: Kind, name: str) -> Predicate:
+def _test(match: Match, kind: Kind, name: str, cost: FilterCost) -> Predicate:
     """Return the comparison of a selected value. None stands for the zero value of its kind."""
     positive = _NEGATED.get(match.operator)
     if positive is not None:
-        test = _positive_test(Match(match.selector, positive, match.value), kind, name)
+        test = _positive_test(Match(match.selector, positive, match.value), kind, name, cost)
         return lambda value: not test(value)
-    return _positive_test(match, kind, name)
+    return _positive_test(match, kind, name, cost)
 
 
-def _positive_test(match: Match, kind: Kind, name: str) -> Predicate:
+def _positive_test(match: Match, kind: Kind, name: str, cost: FilterCost) -> Predicate:
     if match.operator == "Is Empty":
         return lambda value: not value
     raw = match.value or ""
     if match.operator == "Matches":
-        pattern = _pattern(raw)
-        return lambda value: pattern.search(value if isinstance(value, str) else "")
+        return partial(_search, cost.pattern(raw), cost)
     if match.operator == "In" and isinstance(kind, ScalarField):
-        return lambda value: raw in (value if isinstance(value, str) else "")
+        return partial(_has_text, raw, cost)
     element = kind.element if isinstance(kind, ListField) else kind
     wanted = _coerce(raw, element, name)
     if match.operator == "In":
-        return lambda value: isinstance(value, Mapping | list | tuple) and wanted in value
+        return partial(_has_element, wanted, cost)
     zero = type(wanted)()
     return lambda value: (zero if value is None else value) == wanted
+
+
+def _search(pattern: Pattern, cost: FilterCost, value: object) -> bool:
+    text = value if isinstance(value, str) else ""
+    cost.add(pattern.cost(text))
+    return pattern.search(text)
+
+
+def _has_text(wanted: str, cost: FilterCost, value: object) -> bool:
+    text = value if isinstance(value, str) else ""
+    cost.add(len(text) // 4)
+    return wanted in text
+
+
+def _has_element(wanted: object, cost: FilterCost, value: object) -> bool:
+    if not isinstance(value, Mapping | list | tuple):
+        return False
+    cost.add(2 * len(value))
+    return wanted in value
 
 
 def _coerce(raw: str, kind: Kind, name: str) -> str | int | bool:

@@ -73,6 +73,14 @@ class FilterSyntaxError(FilterError):
     """The expression does not parse."""
 
 
+class FilterLimitError(FilterError):
+    """The expression is too large, or too expensive to evaluate."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__(why)
+        self.status = 400
+
+
 class Match(FrozenStruct, frozen=True):
     """One comparison. `value` is the raw text to compare with, None for the tests of emptiness."""
 
@@ -102,9 +110,9 @@ class Or(FrozenStruct, frozen=True):
 Expression = Match | Not | And | Or
 
 
-def parse(text: str) -> Expression:
-    """Parse an expression into its tree. Raises FilterError for other text."""
-    parser = _Parser(text)
+def parse(text: str, comparisons_max: int | None = None) -> Expression:
+    """Parse an expression into its tree. Raises FilterError for other text, or for too many comparisons."""
+    parser = _Parser(text, comparisons_max)
     parser.take(_SPACE)
     expression = parser.expression(0)
     parser.take(_SPACE)
@@ -119,9 +127,10 @@ class _Parser:
     Each method consumes from there the element that it is named after, or raises FilterError.
     """
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, comparisons_max: int | None) -> None:
         self.text = text
         self.at = 0
+        self._comparisons, self._comparisons_max = 0, comparisons_max
 
     def error(self, at: int | None = None, why: str = "no match found") -> FilterSyntaxError:
         """Return an error at an offset. Line, column and offset are counted as in Consul's parser."""
@@ -169,7 +178,7 @@ class _Parser:
         if not self.text.startswith("(", self.at):
             return self.comparison()
         if depth >= NESTING_MAX:
-            raise self.error(why="expression is nested too deeply")
+            raise self.error(why=f"expression is nested too deeply (limit: {NESTING_MAX} levels)")
         self.at += 1
         self.take(_SPACE)
         inner = self.expression(depth + 1)
@@ -180,6 +189,9 @@ class _Parser:
         return inner
 
     def comparison(self) -> Expression:
+        if self._comparisons == self._comparisons_max:
+            raise FilterLimitError(f"too many comparisons (limit: {self._comparisons_max})")
+        self._comparisons += 1
         here = self.at
         selector = self.selector()
         if selector is not None:

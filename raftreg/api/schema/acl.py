@@ -36,15 +36,19 @@ _NS: Final = 10**9
 _TIME: Final = late_pattern(r"([^.Z+]+)(?:\.([0-9]{1,9})[0-9]*)?(Z|[+-][0-9]{2}:[0-9]{2})")
 
 _OF_ALL: Final = {"Namespace": NAMESPACE, "Partition": PARTITION, "CreateIndex": UINT, "ModifyIndex": UINT}
-_LINKS: Final = ListOf(Object("ACLLink", {"ID": STRING, "Name": STRING}), "[]structs.ACLLink")
+LINKS_MAX: Final = 128  # policies, roles or identities of one kind: every node merges their rules
+_LINKS: Final = ListOf(Object("ACLLink", {"ID": STRING, "Name": STRING}), "[]structs.ACLLink", LINKS_MAX)
 _VARIABLES: Final = Object("ACLTemplatedPolicyVariables", {"Name": STRING})
 _IDENTITIES: Final = {
     "ServiceIdentities": ListOf(
         Object("ACLServiceIdentity", {"ServiceName": STRING, "Datacenters": STRINGS}),
         "[]structs.ACLServiceIdentity",
+        LINKS_MAX,
     ),
     "NodeIdentities": ListOf(
-        Object("ACLNodeIdentity", {"NodeName": STRING, "Datacenter": STRING}), "[]structs.ACLNodeIdentity"
+        Object("ACLNodeIdentity", {"NodeName": STRING, "Datacenter": STRING}),
+        "[]structs.ACLNodeIdentity",
+        LINKS_MAX,
     ),
     "TemplatedPolicies": ListOf(
         Object(
@@ -57,6 +61,7 @@ _IDENTITIES: Final = {
             },
         ),
         "[]structs.ACLTemplatedPolicy",
+        LINKS_MAX,
     ),
 }
 TOKEN: Final = Object(

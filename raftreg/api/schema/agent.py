@@ -6,7 +6,9 @@ from typing import Final
 from raftreg.api.schema.catalog import (
     SERVICE_FIELDS,
     Body,
+    check_copies,
     check_length,
+    check_tags,
     is_any_address,
     main_port,
     metadata_mistake,
@@ -16,6 +18,7 @@ from raftreg.api.schema.catalog import (
     service_weights,
     tagged_addresses,
 )
+from raftreg.api.schema.catalog_fields import CHECKS_MAX
 from raftreg.api.schema.decode import (
     BOOL,
     INT,
@@ -125,7 +128,7 @@ SERVICE_DEFINITION = Object(
         **SERVICE_FIELDS,
         "Name": STRING,
         "Check": _CHECK_TYPE,
-        "Checks": ListOf(_CHECK_TYPE, "structs.CheckTypes"),
+        "Checks": ListOf(_CHECK_TYPE, "structs.CheckTypes", CHECKS_MAX),
         "Token": STRING,
     },
     {"enable_tag_override": "EnableTagOverride", "tagged_addresses": "TaggedAddresses"},
@@ -160,6 +163,7 @@ def service_of(body: Body, node: str) -> tuple[Service, list[Body]]:
         raise Refused(400, wrong)
     checks = _checks_of(body)
     tags = body.get("Tags")
+    check_tags(tags)
     address, port = body.get("Address", ""), main_port(body)
     service = Service(
         node=node,
@@ -179,6 +183,7 @@ def service_of(body: Body, node: str) -> tuple[Service, list[Body]]:
 
 def service_checks(service: Service, definitions: list[Body]) -> tuple[Check, ...]:
     """Return the checks of a service. Several checks get numbers in their ids."""
+    check_copies(len(definitions), service.node, service)
     checks = []
     for number, body in enumerate(definitions, start=1):
         default_id = f"service:{service.id}" + (f":{number}" if len(definitions) > 1 else "")

@@ -1,7 +1,7 @@
 """Parses the bodies of catalog requests into commands and records."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -24,6 +24,11 @@ _UUID_HYPHENS: Final = (8, 13, 18, 23)
 _HEX: Final = frozenset("0123456789abcdefABCDEF")
 NAME_MAX: Final = 65_000  # bytes of an escaped name: with its route it fits into a request line of 64 KiB
 _ESCAPED_MAX: Final = 12  # bytes of one escaped character
+# Responses and snapshots repeat a node for each of its services, and a service's name and tags for each of its checks.
+TAGS_SIZE_MAX: Final = 64 * 1024  # characters of all tags of a service
+NODE_SIZE_MAX: Final = 64 * 1024  # characters of the addresses and metadata of a node
+COPIES_SIZE_MAX: Final = 1024 * 1024  # characters that the checks of one registration repeat
+_ENTRY_SIZE: Final = 8  # counted for each tag, so that empty ones count too
 
 _OBJECTS: Final = frozenset({"Proxy", "Connect", "MeshGateway", "Expose", "Locality"})
 _OF_SERVICES: Final = dict.fromkeys(
@@ -56,6 +61,8 @@ def register_command(body: Body) -> Register:
     )
     service = service_record(node_name, body["Service"]) if "Service" in body else None
     given = [*body.get("Checks", ()), *([body["Check"]] if "Check" in body else ())]
+    check_node_size(node)
+    check_copies(len(given), node_name, service)
     checks = tuple(check_record(node_name, check) for check in given)
     return Register(node_name, node, service, checks)
 
@@ -69,8 +76,43 @@ def deregister_command(body: Body) -> Deregister:
 
 def check_length(name: str) -> None:
     """Raise Refused (400) for a name or an id that no request could have in its path."""
-    if len(name) * _ESCAPED_MAX > NAME_MAX and (len(name) > NAME_MAX or len(quote(name)) > NAME_MAX):
+    if len(name) * _ESCAPED_MAX > NAME_MAX and (
+        len(name) > NAME_MAX or len(quote(name, errors="replace")) > NAME_MAX
+    ):
         raise Refused(400, f"A name, ID or key is too long for a path (limit: {NAME_MAX} bytes when escaped)")
+
+
+def check_tags(tags: Iterable[str] | None) -> None:
+    """Raise Refused (413) if the tags of a service are too large together."""
+    if tags and _size(tags) > TAGS_SIZE_MAX:
+        raise Refused(413, f"Request too large: the tags of a service (limit: {TAGS_SIZE_MAX} characters)")
+
+
+def check_node_size(node: Node) -> None:
+    """Raise Refused (413) if the addresses and the metadata of a node are too large together."""
+    size = len(node.address) + (len(str(node.extra)) if node.extra else 0)
+    for pairs in (node.meta, node.tagged_addresses):
+        if pairs:
+            size += _size(pairs) + _size(pairs.values())
+    if size > NODE_SIZE_MAX:
+        what = "the addresses and metadata of a node"
+        raise Refused(413, f"Request too large: {what} (limit: {NODE_SIZE_MAX} characters)")
+
+
+def check_copies(checks: int, node_name: str, service: Service | None) -> None:
+    """Raise Refused (413) if that many checks would repeat too much of their node and service."""
+    if checks < 2:
+        return
+    size = len(node_name)
+    if service is not None:
+        size += len(service.id) + len(service.name) + _size(service.tags or ())
+    if checks * size > COPIES_SIZE_MAX:
+        what = f"{checks} checks each repeat {size} characters of names and tags"
+        raise Refused(413, f"Request too large: {what} (limit: {COPIES_SIZE_MAX} in total)")
+
+
+def _size(texts: Iterable[str]) -> int:
+    return sum(len(text) + _ENTRY_SIZE for text in texts)
 
 
 def is_any_address(address: str) -> bool:
@@ -152,6 +194,7 @@ def service_record(node_name: str, body: Body) -> Service:
         where = f"node {node_name} and serviceID {service_id or name}"
         raise Refused(500, f"failed inserting service: Invalid Service Meta for {where}: {wrong}")
     tags = body.get("Tags")
+    check_tags(tags)
     return Service(
         node=node_name,
         id=service_id or name,

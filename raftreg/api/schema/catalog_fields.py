@@ -16,6 +16,7 @@ from raftreg.api.schema.decode import (
     Shape,
 )
 
+CHECKS_MAX = 512  # in one registration
 WEIGHTS = Object("Weights", {"Passing": INT, "Warning": INT})
 ADDRESSES = MapOf(
     Object("ServiceAddress", {"Address": STRING, "Port": INT}), "map[string]structs.ServiceAddress"
@@ -62,7 +63,7 @@ SERVICE_FIELDS: dict[str, Shape] = {
     "TaggedAddresses": ADDRESSES,
     "Meta": STRING_MAP,
     "Port": INT,
-    "Ports": ListOf(_PORT, "structs.ServicePorts"),
+    "Ports": ListOf(_PORT, "structs.ServicePorts", 256),
     "SocketPath": STRING,
     "Weights": WEIGHTS,
     "EnableTagOverride": BOOL,
@@ -145,7 +146,7 @@ REGISTER = Object(
         "NodeMeta": STRING_MAP,
         "Service": NODE_SERVICE,
         "Check": HEALTH_CHECK,
-        "Checks": ListOf(HEALTH_CHECK, "structs.HealthChecks"),
+        "Checks": ListOf(HEALTH_CHECK, "structs.HealthChecks", CHECKS_MAX),
         "SkipNodeUpdate": BOOL,
         "Locality": LOCALITY,
         "PeerName": STRING,

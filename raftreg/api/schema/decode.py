@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal
 
+from raftreg.api.schema import json_limits
 from raftreg.api.schema.json_text import TOO_DEEP, DecodeError, Number, as_float, parse_json
 from raftreg.durations import parse_duration
 from raftreg.errors import Refused
@@ -27,7 +28,7 @@ _NOT_BASE64 = late_pattern("[^A-Za-z0-9+/]")
 _SURROGATE = late_pattern("[\ud800-\udfff]")
 _INT64_MAX: Final = 2**63 - 1
 _UINT64_MAX: Final = 2**64 - 1
-DEPTH_MAX: Final = 256  # levels of free JSON; Python's own limit differs between releases
+DEPTH_MAX: Final = json_limits.DEPTH_MAX
 
 
 class _Mismatch(Exception):
@@ -55,10 +56,11 @@ class Scalar(FrozenStruct, frozen=True):
 
 
 class ListOf(FrozenStruct, frozen=True):
-    """An array."""
+    """An array. As the field of an object, it may have `length_max` elements."""
 
     element: "Shape"
     name: str = "[]string"
+    length_max: int = json_limits.ENTRIES_MAX
 
 
 class MapOf(FrozenStruct, frozen=True):
@@ -169,6 +171,9 @@ def _object(value: object, shape: Object) -> dict[str, object]:
             if shape.strict:
                 raise DecodeError(f'json: unknown field "{_clean(given)}"')
         elif inner is not None:
+            expected = fields[name]
+            if type(expected) is ListOf and type(inner) is list and len(inner) > expected.length_max:
+                raise json_limits.too_long(name, len(inner), expected.length_max)
             try:
                 result[name] = _value(inner, shape.fields[name])
             except _Mismatch as mismatch:
@@ -333,7 +338,11 @@ def _clean(text: str) -> str:
     """Replace halves of surrogate pairs, which JSON escapes may contain."""
     if text.isascii():  # Python knows this without a scan.
         return text
-    return _SURROGATE.sub("\ufffd", text)
+    try:
+        text.encode()  # twenty times as fast as the search
+    except UnicodeEncodeError:
+        return _SURROGATE.sub("\ufffd", text)
+    return text
 
 
 def _type_name(value: object) -> str:

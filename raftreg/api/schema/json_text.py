@@ -11,7 +11,9 @@ from typing import Final, NoReturn
 
 import msgspec
 
-TOO_DEEP: Final = "exceeded max depth"
+from raftreg.api.schema import json_limits
+
+TOO_DEEP: Final = f"exceeded max depth (limit: {json_limits.DEPTH_MAX} levels)"
 _BLANKS: Final = " \t\n\r"
 
 
@@ -26,7 +28,20 @@ class Number(float):
 
 
 def parse_json(body: bytes) -> object:
-    """Parse the first JSON value of the body. A number with a point or an exponent is a `Number`."""
+    """Parse the first JSON value of the body. A number with a point or an exponent is a `Number`.
+
+    Raises Refused (413) if the body exceeds a limit of `json_limits`.
+    """
+    if json_limits.is_plainly_small(body):
+        return _parse(body)
+    if not json_limits.check_text(body):
+        raise DecodeError(TOO_DEEP)
+    value = _parse(body)
+    json_limits.check_lengths(value)
+    return value
+
+
+def _parse(body: bytes) -> object:
     try:
         return _decode(body)
     except (msgspec.DecodeError, ValueError, RecursionError):
@@ -117,7 +132,7 @@ def _common_length(text: str, literal: str) -> int:
 def _innermost(text: str) -> str:
     """Return the bracket that is open at the end of `text`, without those in strings."""
     opened: list[str] = []
-    for bracket in re.findall(r'"(?:[^"\\]|\\.)*"|[\[\]{}]', text, re.S):
+    for bracket in re.findall(r"[\[\]{}]", json_limits.without_strings(text.encode()).decode()):
         if bracket in ("[", "{"):
             opened.append(bracket)
         elif bracket in ("]", "}") and opened:
@@ -134,17 +149,16 @@ def _character(character: str) -> str:
 
 _encode = msgspec.json.Encoder().encode
 _compact = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), check_circular=False).encode
-_indented = json.JSONEncoder(ensure_ascii=False, separators=(",", ": "), indent=4).encode
 
 
 def json_bytes(value: object, pretty: bool = False) -> bytes:
     """Encode `value` as JSON. Text that is not UTF-8 gets replacement characters, because JSON cannot carry it."""
-    if not pretty:
-        try:
-            return _encode(value)
-        except (TypeError, UnicodeEncodeError):  # a `Number`, or text that is not UTF-8
-            pass
-    text = _indented(value) if pretty else _compact(value)
+    if pretty:  # The standard library indents in Python, which is fifty times slower.
+        return msgspec.json.format(json_bytes(value), indent=4)
+    try:
+        return _encode(value)
+    except (TypeError, UnicodeEncodeError):  # a `Number`, or text that is not UTF-8
+        text = _compact(value)
     try:
         return text.encode()
     except UnicodeEncodeError:

@@ -18,9 +18,11 @@ from raftreg.api.schema.decode import (
 from raftreg.durations import parse_duration
 from raftreg.errors import Refused
 from raftreg.model import PreparedQuery, ServiceQuery, Template, query_templates
+from raftreg.regex import PatternError, check_complexity
 
 _HIDDEN_TOKEN: Final = "<hidden>"
 _UUID_LENGTH: Final = 36
+NAME_MAX: Final = 1024  # characters: a lookup tries every prefix of a name, and a template may repeat it
 
 _TARGET = Object(
     "QueryFailoverTarget",
@@ -73,6 +75,12 @@ def query_body(body: bytes) -> Body:
     return decode_body(body, PREPARED_QUERY)
 
 
+def check_name(name: str) -> None:
+    """Raise Refused (400) if the name of a prepared query is too long."""
+    if len(name) > NAME_MAX:
+        raise Refused(400, f"The name of a prepared query is too long (limit: {NAME_MAX} characters)")
+
+
 def query_of(body: Body, query_id: str) -> PreparedQuery:
     """Return the prepared query of a body, under this id. Raises Refused (500) for mistakes."""
     template = body.get("Template") or {}
@@ -87,11 +95,17 @@ def query_of(body: Body, query_id: str) -> PreparedQuery:
         ),
         dns_ttl=(body.get("DNS") or {}).get("TTL", ""),
     )
+    check_name(query.name)
     why = _mistake(query)
     if why:
         raise Refused(500, f"Invalid prepared query: {why}")
     if query.session and len(query.session) != _UUID_LENGTH:
         raise Refused(500, "invalid session: index error: UUID must be 36 characters")
+    if query.template.type:
+        try:
+            check_complexity(query.template.regexp)
+        except PatternError as error:
+            raise Refused(500, f"failed compiling template: Bad Regexp: {error}") from None
     query_templates.check(query)
     return query
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 HEAD_S = 30.0  # time for a whole head
-HEAD_BYTES_MAX = 1024 * 1024  # of all headers together
+HEAD_BYTES_MAX = 256 * 1024  # of all headers together
 
 
 class HeadLimit:

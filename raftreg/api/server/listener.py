@@ -15,19 +15,21 @@ from functools import lru_cache, partial
 from typing import Any
 
 from raftreg.api.direct_writes import DirectWrites
-from raftreg.api.errors import unexpected_response
+from raftreg.api.errors import failure_response, unexpected_response
 from raftreg.api.message import REQUEST_ID, ClientConnection, QueryString, Request, Response, decode_percent
 from raftreg.api.responses import text_response
-from raftreg.api.routes import BODY_MAX, EAGER_BODY_MAX
+from raftreg.api.routes import EAGER_BODY_MAX
 from raftreg.api.server import aiohttp_server as web
+from raftreg.api.server.bodies import Admit, Bodies
+from raftreg.api.server.bodies import BodyLimit as BodyLimit
 from raftreg.api.server.connection import Answer, HttpConnections
 from raftreg.api.server.eager import Pending, begin
 from raftreg.api.server.https_port import HttpsPort
 from raftreg.api.server.known_answers import KnownAnswer, KnownAnswers
 from raftreg.api.server.known_heads import Heads, Plain
 from raftreg.api.server.whole_response import WHOLE_MAX, Whole, head, one_piece
+from raftreg.errors import RaftregError
 from raftreg.runtime.memory import FreedInSteps
-from raftreg.runtime.packing import LARGE_BYTES
 from raftreg.runtime.turns import Turns
 
 log = logging.getLogger(__name__)
@@ -35,6 +37,7 @@ _server_log = log.getChild("http")  # for aiohttp's own messages
 
 LINE_MAX = 64 * 1024  # bytes of the request line and of a header, because keys may be long
 GZIP_MIN = 256  # bytes of body below which compression costs more than it saves
+_GZIP_MAX = 1024 * 1024  # bytes of body that the event loop compresses in one step
 _GZIP_LEVEL = 1
 # Bytes of a body whose compressed form is cached for other clients.
 _GZIP_KEPT_MAX = 256 * 1024
@@ -49,8 +52,6 @@ _POLICY = "X-Consul-Default-ACL-Policy"
 _LINES = f"Server: {_SERVER}\r\n"
 _LINES_BELOW_V1 = {policy: f"{_LINES}{_POLICY}: {policy}\r\n" for policy in ("allow", "deny")}
 _COMPRESSED_TYPE = "application/x-gzip"  # compressed already
-
-BodyLimit = Callable[[str], tuple[int, str]]
 
 
 class Listener:
@@ -70,6 +71,7 @@ class Listener:
         on_refusal: Callable[[Request, Response], object] | None = None,
         known: KnownAnswers | None = None,
         writes: DirectWrites | None = None,
+        admit: Admit | None = None,
     ) -> None:
         """`answer` gets every request. `body_limit` returns the body size limit for a decoded path.
 
@@ -77,7 +79,7 @@ class Listener:
         any task, see `raftreg.api.server.eager`. `policy` returns what holds where no rule of access control decides:
         allow or deny. `connections_max` limits the connections of one client address. `on_refusal` gets requests that
         are refused before `answer` would get them. `known` keeps answers for equal requests; the caller clears it.
-        `writes` answers usual writes without `answer`.
+        `writes` answers usual writes without `answer`. `admit` may reject a request before its body is read.
         """
         self._answer = answer
         self._eager = eager
@@ -87,7 +89,7 @@ class Listener:
         self._known = KnownAnswers() if known is None else known
         self._keeps_answers = known is not None
         self._writes = writes
-        self._body_limit = body_limit
+        self._bodies = Bodies(body_limit, admit)
         self._address = host, port
         self._https = https
         self._web: web.Server | None = None
@@ -213,17 +215,16 @@ class Listener:
         refusal = self._too_many(incoming, request) or _refusal(incoming)
         if refusal is not None:
             return self._refuse(incoming, request, refusal)
-        if incoming.body_exists:
-            task = asyncio.current_task()
-            assert task is not None
-            self._reading.add(task)
+        if not incoming.body_exists:
+            response, pieces = await self._answered(request)
+        else:
             try:
                 refusal = await self._read_body(incoming, request)
+                if refusal is not None:
+                    return self._refuse(incoming, request, refusal)
+                response, pieces = await self._answered(request)
             finally:
-                self._reading.discard(task)
-            if refusal is not None:
-                return self._refuse(incoming, request, refusal)
-        response, pieces = await self._answered(request)
+                self._bodies.release(request)
         _sign(request, response, self._policy())
         if response.stream is not None:
             return await self._stream(incoming, response, response.stream)
@@ -231,6 +232,16 @@ class Listener:
             return await self._send_pieces(incoming, response, pieces)
         # This server never changes the protocol, but aiohttp's parser may have switched already.
         return _outgoing(incoming, request, response, is_last="Upgrade" in incoming.headers)
+
+    async def _read_body(self, incoming: web.BaseRequest, request: Request) -> Response | None:
+        """Read the body into the request, or return the response that rejects it."""
+        task = asyncio.current_task()
+        assert task is not None
+        self._reading.add(task)
+        try:
+            return await self._bodies.read(incoming, request, BODY_PAUSE_S)
+        finally:
+            self._reading.discard(task)
 
     def _too_many(self, incoming: web.BaseRequest, request: Request) -> Response | None:
         """Return the refusal of a request on a connection beyond the limit, else None."""
@@ -262,6 +273,8 @@ class Listener:
             response.headers["Content-Encoding"] = "gzip"
         try:
             return response, await response.large.complete(self._turns, compressed=compressed)
+        except RaftregError as error:  # for example a filter that is too expensive for a row
+            return failure_response(error), None
         except Exception as error:  # a bug in a handler fails this request only
             return unexpected_response(request, error), None
 
@@ -311,39 +324,6 @@ class Listener:
         finally:
             self._streaming.discard(task)
         return outgoing
-
-    async def _read_body(self, incoming: web.BaseRequest, request: Request) -> Response | None:
-        """Read the body into the request, or return a refusal. It reads no more than the limit."""
-        limit, setting = self._body_limit(request.path)
-        declared = incoming.content_length
-        if declared is not None and declared > limit:
-            return _too_large(declared, limit, setting)
-        if "Expect" in incoming.headers and incoming.transport is not None:
-            incoming.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-        content = incoming.content
-        if content.is_eof():  # the whole body came with the head, as for most requests
-            request.body = content.read_nowait()
-            return None if len(request.body) <= limit else _too_large(len(request.body), limit, setting)
-        chunks: list[bytes] = []
-        size = 0
-        loop = asyncio.get_running_loop()
-        try:
-            async with asyncio.timeout(BODY_PAUSE_S) as patience:
-                async for chunk in content.iter_any():
-                    size += len(chunk)
-                    if size > limit:
-                        return _too_large(size, limit, setting)
-                    chunks.append(chunk)
-                    patience.reschedule(loop.time() + BODY_PAUSE_S)
-        except TimeoutError:
-            return text_response(408, f"nothing more of the body came for {BODY_PAUSE_S:g} s")
-        if size <= BODY_MAX:
-            request.body = b"".join(chunks)
-            if size >= LARGE_BYTES:  # To put it together took milliseconds, and to parse it takes as many.
-                await asyncio.sleep(0)
-        else:
-            request.parts = chunks
-        return None
 
 
 def _is_worth_a_line(record: logging.LogRecord) -> bool:
@@ -395,12 +375,6 @@ def _refusal(incoming: web.BaseRequest) -> Response | None:
     return None
 
 
-def _too_large(size: int, limit: int, setting: str) -> Response:
-    return text_response(
-        413, f"Request body({size} bytes) too large, max size: {limit} bytes. See {setting}."
-    )
-
-
 def _sign(request: Request, response: Response, policy: str) -> None:
     """Add the server's name, the id of the request, and below /v1 the ACL policy.
 
@@ -417,10 +391,10 @@ def _sign(request: Request, response: Response, policy: str) -> None:
 def _dressed(request: Request, response: Response) -> bytes:
     """Set the headers of a compressed body.
 
-    Return the body, gzipped if the client accepts that and it has at least GZIP_MIN bytes.
+    Return the body, gzipped if the client accepts that and it has between GZIP_MIN and _GZIP_MAX bytes.
     """
     headers, body = response.headers, response.body
-    if len(body) >= GZIP_MIN and headers.get("Content-Type") != _COMPRESSED_TYPE:
+    if GZIP_MIN <= len(body) <= _GZIP_MAX and headers.get("Content-Type") != _COMPRESSED_TYPE:
         headers["Vary"] = "Accept-Encoding"
         if _accepts_gzip(request.headers.get("Accept-Encoding", "")):
             body = _compressed(body) if len(body) <= _GZIP_KEPT_MAX else _compress(body)
@@ -458,7 +432,7 @@ _compressed = lru_cache(maxsize=16)(_compress)  # a thousand clients may get the
 
 def _accepts_gzip(accepted: str) -> bool:
     """Return whether an Accept-Encoding header names gzip, with a quality above zero."""
-    for part in accepted.split(","):
+    for part in accepted.split(",", 32)[:32]:
         coding, _, quality = part.partition(";")
         if coding.strip().lower() == "gzip":
             return quality.replace(" ", "").lower() not in ("q=0", "q=0.0", "q=0.00", "q=0.000")

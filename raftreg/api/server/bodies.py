@@ -1,0 +1,137 @@
+"""Reads request bodies, with limits on their size, on the time to send them, and on the memory of all together."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from raftreg.api.admission import SMALL_BODY
+from raftreg.api.message import Request, Response
+from raftreg.api.responses import text_response
+from raftreg.api.routes import BODY_MAX, SMALL_BODY_MAX
+from raftreg.api.server import aiohttp_server as web
+from raftreg.runtime.packing import LARGE_BYTES
+
+BODY_S = 30.0  # time for a body, plus one second for each BYTES_PER_S that arrived
+BYTES_PER_S: Final = 128 * 1024
+IN_FLIGHT_MAX = 64 * 1024 * 1024  # bytes of all bodies, until their responses are ready
+# Bytes of each body that do not count. Clients without permissions cannot send more, so they cannot use up the budget.
+UNCOUNTED: Final = 128 * 1024
+_JOINED: Final = 256  # chunks after which small ones are joined, because each has its own overhead
+
+BodyLimit = Callable[[str], tuple[int, str]]
+# Gets a request without its body, and the size of the body. Returns the response that rejects it, or None.
+Admit = Callable[[Request, int], Awaitable[Response | None]]
+
+
+class Bodies:
+    """The request bodies of one listener."""
+
+    def __init__(self, limit: BodyLimit, admit: Admit | None) -> None:
+        self._limit, self._admit = limit, admit
+        self._counted: dict[int, int] = {}  # bytes, by the id() of the request
+        self._total = 0
+        self._restoring: int | None = None  # the id() of the one request that may exceed BODY_MAX
+
+    def release(self, request: Request) -> None:
+        """Return the memory of a request to the budget."""
+        self._total -= self._counted.pop(id(request), 0)
+        if self._restoring == id(request):
+            self._restoring = None
+
+    async def read(self, incoming: web.BaseRequest, request: Request, pause_s: float) -> Response | None:
+        """Read the body into the request, or return the response that rejects it. Call `release` in either case."""
+        limit, setting = self._limit(request.path)
+        if request.method not in ("PUT", "POST"):
+            limit = min(limit, SMALL_BODY_MAX)
+        declared, content = incoming.content_length, incoming.content
+        if declared is not None and declared > limit:
+            return _too_large(declared, limit, setting)
+        is_complete = content.is_eof()  # The whole body came with the head, as for most requests.
+        if not is_complete and declared is not None and declared > SMALL_BODY:
+            rejection = await self._admitted(request, declared)
+            if rejection is not None:
+                return rejection
+        if "Expect" in incoming.headers and incoming.transport is not None:
+            incoming.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+        if is_complete:
+            request.body = content.read_nowait()
+            return None if len(request.body) <= limit else _too_large(len(request.body), limit, setting)
+        return await self._read_chunks(incoming, request, (limit, setting), pause_s)
+
+    async def _admitted(self, request: Request, size: int) -> Response | None:
+        return None if self._admit is None else await self._admit(request, size)
+
+    async def _read_chunks(
+        self, incoming: web.BaseRequest, request: Request, limit: tuple[int, str], pause_s: float
+    ) -> Response | None:
+        loop = asyncio.get_running_loop()
+        chunks: list[bytes] = []
+        size, began, joined = 0, loop.time(), 0
+        while True:
+            allowed_s = BODY_S + size / BYTES_PER_S
+            left_s = began + allowed_s - loop.time()
+            try:
+                async with asyncio.timeout(min(pause_s, left_s)):
+                    chunk = await incoming.content.readany()
+            except TimeoutError:
+                return _too_slow(pause_s if pause_s <= left_s else None)
+            if not chunk:
+                break
+            before, size = size, size + len(chunk)
+            if size > limit[0]:
+                return _too_large(size, *limit)
+            # Without a Content-Length, the size becomes known only now.
+            if incoming.content_length is None and (
+                before <= SMALL_BODY < size or before <= UNCOUNTED < size
+            ):
+                rejection = await self._admitted(request, size)
+                if rejection is not None:
+                    return rejection
+            if size > UNCOUNTED and not self._reserve(request, size):
+                return _too_many(is_snapshot=size > BODY_MAX)
+            chunks.append(chunk)
+            if len(chunks) - joined >= _JOINED:
+                if sum(map(len, chunks[joined:])) < LARGE_BYTES:
+                    chunks[joined:] = [b"".join(chunks[joined:])]
+                joined = len(chunks)
+        if size > BODY_MAX:
+            request.parts = chunks
+            return None
+        request.body = b"".join(chunks)
+        if size >= LARGE_BYTES:  # Joining took milliseconds, and parsing will too.
+            await asyncio.sleep(0)
+        return None
+
+    def _reserve(self, request: Request, size: int) -> bool:
+        """Count a body that has grown to `size`. Return False if there is no room for it."""
+        key = id(request)
+        if size > BODY_MAX:  # a snapshot
+            if self._restoring is None:
+                self._restoring = key
+            return self._restoring == key
+        more = size - UNCOUNTED - self._counted.get(key, 0)
+        if self._total + more > IN_FLIGHT_MAX:
+            return False
+        self._total += more
+        self._counted[key] = size - UNCOUNTED
+        return True
+
+
+def _too_large(size: int, limit: int, setting: str) -> Response:
+    return text_response(
+        413, f"Request body({size} bytes) too large, max size: {limit} bytes. See {setting}."
+    )
+
+
+def _too_slow(pause_s: float | None) -> Response:
+    if pause_s is not None:
+        return text_response(408, f"nothing more of the body came for {pause_s:g} s")
+    limit = f"{BODY_S:g} s, plus 1 s for every {BYTES_PER_S // 1024} KiB"
+    return text_response(408, f"the request body was sent too slowly (limit: {limit})")
+
+
+def _too_many(*, is_snapshot: bool) -> Response:
+    limit = "one snapshot at a time" if is_snapshot else f"{IN_FLIGHT_MAX} bytes"
+    response = text_response(503, f"too many large request bodies in flight (limit: {limit}): retry later")
+    response.headers["Retry-After"] = "1"
+    return response
