@@ -89,7 +89,7 @@ def _check(context: ApiContext, guard: GuardedRegistry, request: Request, route:
             _deny(guard, "key", "write")
     else:
         resources = next((needed for prefix, needed in _WRITTEN if path.startswith(prefix)), None)
-        if not rights.writable or (resources is not None and rights.writable.isdisjoint(resources)):
+        if not rights.writes_some or (resources is not None and rights.writes_some.isdisjoint(resources)):
             _deny(guard, "query" if resources is None else resources[0], "write")
 
 

@@ -37,7 +37,7 @@ from raftreg.errors import Denied, RaftregError, Refused
 Answerer = Callable[[Request], Awaitable[Response]]
 _VERSION_BYTES = len("/v1/")
 _DISCOVERY_VALUES_MAX = 32_768  # Envoy lists its extensions, and the name of every service that it uses
-UNKNOWN_BODY_MAX = SMALL_BODY_MAX  # bytes of a body for a path without a route
+UNKNOWN_BODY_MAX = 128 * 1024  # bytes of a body for a path without a route
 
 
 class Router:

@@ -208,25 +208,16 @@ async def write(context: ApiContext, request: Request, command: Command) -> Ok:
 async def write_in_body_datacenter(context: ApiContext, request: Request, command: Command) -> Ok:
     """Write for requests that name the datacenter in their body. Their `?dc` is ignored, as in Consul."""
     request.timing = WriteTiming(request.span)
+    registry = context.registry
+    if isinstance(registry, GuardedRegistry) and not registry.caller.rights.writes_some:
+        result = await _without_permissions(registry, command)
+        if result is not None:
+            return result
     if len(request.body) >= LARGE_BYTES:  # To parse it took milliseconds, and to encode it takes as many.
         await asyncio.sleep(0)
-    registry, identity = context.registry, request_id(request, command)
-    if isinstance(registry, GuardedRegistry) and not registry.caller.rights.writable:
-        return await _without_permissions(registry, command)
-    return await registry.write(command, request_id=identity, timing=request.timing)
-
-
-async def _without_permissions(registry: GuardedRegistry, command: Command) -> Ok:
-    """Keep the command of a token that may write nothing out of the Raft log.
-
-    Some commands need no specific permission: those for a prepared query without a name, or for a missing record.
-    """
-    await registry.authorize(command)
-    if isinstance(command, SessionDestroy):  # It was authorized, so there is no such session.
-        return Ok(registry.state.index, True)
-    missing = "query:write" if isinstance(command, QueryPut | QueryDelete) else "any write permission"
-    registry.note_missing((missing,))
-    raise Denied(missing, missing)
+    return await context.registry.write(
+        command, request_id=request_id(request, command), timing=request.timing
+    )
 
 
 def request_id(request: Request, command: Command) -> bytes | None:
@@ -239,6 +230,24 @@ def request_id(request: Request, command: Command) -> bytes | None:
         digest.update(part.encode("utf-8", "surrogateescape") + b"\0")
     digest.update(request.body)
     return digest.digest()[:16]
+
+
+async def _without_permissions(registry: GuardedRegistry, command: Command) -> Ok | None:
+    """Keep the command of a token that may write nothing out of the Raft log. Return its result, or raise Refused.
+
+    Some commands need no specific permission: those for a prepared query without a name, or for a missing record.
+    Return None for the one exception: as in Consul, the ID of a query without a name is enough to delete it.
+    """
+    await registry.authorize(command)
+    if isinstance(command, SessionDestroy):  # It was authorized, so there is no such session.
+        return Ok(registry.state.index, True)
+    if isinstance(command, QueryDelete):
+        if command.id in registry.state.prepared.queries:
+            return None
+        raise Refused(500, f"Cannot modify non-existent prepared query: '{command.id}'")
+    missing = "query:write" if isinstance(command, QueryPut) else "any write permission"
+    registry.note_missing((missing,))
+    raise Denied(missing, missing)
 
 
 _TRUE: Final = frozenset({"1", "t", "T", "TRUE", "true", "True"})

@@ -28,6 +28,7 @@ _NOT_BASE64 = late_pattern("[^A-Za-z0-9+/]")
 _SURROGATE = late_pattern("[\ud800-\udfff]")
 _INT64_MAX: Final = 2**63 - 1
 _UINT64_MAX: Final = 2**64 - 1
+_DURATION_MAX: Final = 64  # characters
 DEPTH_MAX: Final = json_limits.DEPTH_MAX
 
 
@@ -303,6 +304,8 @@ def _base64(text: str) -> bytes:
 def _duration(value: object) -> float:
     """Return seconds, from a text in Go's syntax or a number of nanoseconds."""
     if isinstance(value, str):
+        if len(value) > _DURATION_MAX:
+            raise DecodeError(f"time: invalid duration (limit: {_DURATION_MAX} characters)")
         try:
             return parse_duration(value)
         except ValueError as error:

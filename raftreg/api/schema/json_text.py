@@ -76,7 +76,7 @@ def as_float(number: int | float) -> float:
     try:
         return float(number)
     except OverflowError:
-        return math.copysign(math.inf, number)
+        return math.inf if number > 0 else -math.inf
 
 
 _decode = msgspec.json.Decoder(float_hook=_number).decode

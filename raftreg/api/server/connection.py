@@ -27,6 +27,7 @@ from msgspec.structs import replace
 
 from raftreg.api.server.aiohttp_server import KNOWN_RELEASES, LACKING, RequestHandler, Server, StreamReader
 from raftreg.api.server.eager import Pending, later
+from raftreg.api.server.go_compat import Activity, RepeatedHeaders, close_when_answered, is_blocking
 from raftreg.api.server.head_limit import HeadLimit
 from raftreg.api.server.known_answers import USUAL, KnownAnswers
 from raftreg.api.server.known_heads import Heads, Plain, escaped
@@ -92,26 +93,15 @@ class HttpConnection(RequestHandler):
     """One connection, with the limits and the bypass that the module describes."""
 
     __slots__ = (
-        "_address",
-        "_answering",
-        "_asked",
-        "_body",
-        "_head",
-        "_held",
-        "_is_late",
-        "_joined",
-        "_owned",
-        "_position",
-        "_repeats",
-        "_server",
-        "is_surplus",
-    )
+        "_address", "_answering", "_asked", "_body", "_head", "_held", "_is_late", "_joined", "_owned", "_position",
+        "_renamer", "_repeats", "_server", "is_surplus",
+    )  # fmt: skip
 
     def __init__(self, manager: HttpConnections, *, loop: asyncio.AbstractEventLoop, **options: Any) -> None:
         super().__init__(manager, loop=loop, **options)
         self._server = manager
         self._body: StreamReader | None = None  # the body of the latest request
-        self._head = HeadLimit()
+        self._head, self._renamer = HeadLimit(), RepeatedHeaders()
         # Of aiohttp's parser: how many bytes of a body it still expects, or _UNKNOWN.
         self._position = _UNKNOWN if LACKING else _AT_BEGINNING
         # A request that bypasses aiohttp and has to wait: for a change, or in a task.
@@ -178,6 +168,7 @@ class HttpConnection(RequestHandler):
             data = escaped(data)
         requests = self._request_count
         in_body = not self._body_is_complete()
+        data = self._renamer.rename(data, may_begin=not (in_body or self._head.size or self._messages))
         super().data_received(data)
         if self._position != _UNKNOWN:
             self._note_position(data, self._request_count - requests)
@@ -458,6 +449,19 @@ class HttpConnection(RequestHandler):
         if self._owned is None or not self._owned.outlives(self._give_up):
             self._give_up()
         super().connection_lost(exc)
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Keep the connection open until the requests of a client that closed its sending side are answered."""
+        return self.transport is not None and close_when_answered(self.transport, self._activity)
+
+    def _activity(self) -> Activity:
+        current = self._current_request
+        if self._joined or self._owned or (current is not None and is_blocking(current.raw_path)):
+            return "blocking"
+        if self._held or self._answering is not None or self._asked is not None:
+            return "handling"
+        is_cut_short = not self._body_is_complete() and not self._reading_paused
+        return "idle" if is_cut_short or (self._waiter is not None and not self._messages) else "handling"
 
     def _body_is_complete(self) -> bool:
         """Return whether the next bytes belong to a head."""

@@ -1,0 +1,86 @@
+"""Accepts what Go's HTTP server accepts and aiohttp does not: repeated headers and half-closed connections."""
+
+import asyncio
+import re
+from collections.abc import Callable
+from typing import Final, Literal
+
+# aiohttp's parser rejects a second one of these. It still rejects a second Content-Length, Transfer-Encoding or Host.
+_SINGLE: Final = re.compile(
+    rb"\n(content-(?:type|location|range)|etag|max-forwards|server|user-agent):", re.IGNORECASE
+)
+_REQUEST_LINE: Final = re.compile(rb"(?:\r\n)*[A-Z]+(?: |\Z)")
+_HEAD_END: Final = b"\r\n\r\n"
+_KEPT: Final = 20  # bytes of the previous chunk, in which a header's name may begin
+_SUFFIX: Final = b"-Repeated"
+
+# A client that closed its connection cannot be told from one that closed only its sending side, so both get this long.
+RESPONSE_S = 5.0
+BLOCKING_S = 2.0  # for blocking queries, which clients often abandon
+_ENDLESS: Final = ("/v1/agent/monitor", "/v1/raftreg/events", "/v3/")
+_POLL_S_MIN: Final = 0.001
+_POLL_S_MAX: Final = 0.25
+
+Activity = Literal["idle", "handling", "blocking"]
+
+
+class RepeatedHeaders:
+    """Renames repeated headers before the parser sees them. The first one counts, as in Go."""
+
+    __slots__ = ("_previous", "_seen")
+
+    def __init__(self) -> None:
+        self._previous = b""  # the end of the previous chunk, while a head is incomplete
+        self._seen: tuple[bytes, ...] = ()
+
+    def rename(self, data: bytes, *, may_begin: bool) -> bytes:
+        """Return the next bytes of a connection for the parser. `may_begin` says that they cannot belong to a body."""
+        previous = self._previous
+        if not previous:
+            if not may_begin or _REQUEST_LINE.match(data) is None:
+                return data
+            self._seen = ()
+        text = previous + data
+        end = text.find(_HEAD_END)
+        self._previous = text[-_KEPT:] if end < 0 else b""
+        parts, start = [], len(previous)
+        for found in _SINGLE.finditer(text, 0, len(text) if end < 0 else end):
+            colon, name = found.end() - 1, found[1].lower()
+            if colon < len(previous):
+                continue
+            if name in self._seen:
+                parts.append(text[start:colon])
+                start = colon
+            else:
+                self._seen += (name,)
+        return _SUFFIX.join((*parts, text[start:])) if parts else data
+
+
+def is_blocking(target: str) -> bool:
+    """Return whether a request with this target may wait for minutes."""
+    return "index=" in target or "hash=" in target or target.startswith(_ENDLESS)
+
+
+def close_when_answered(transport: asyncio.Transport, activity: Callable[[], Activity]) -> bool:
+    """Handle the end of a client's input. Return whether the connection stays open for outstanding responses."""
+    if (
+        activity() == "idle" or transport.get_extra_info("sslcontext") is not None
+    ):  # asyncio's TLS always closes
+        return False
+    loop = asyncio.get_running_loop()
+    loop.call_later(_POLL_S_MIN, _poll, transport, activity, loop.time(), _POLL_S_MIN)
+    return True
+
+
+def _poll(
+    transport: asyncio.Transport, activity: Callable[[], Activity], since: float, pause_s: float
+) -> None:
+    if transport.is_closing():
+        return
+    loop, found = asyncio.get_running_loop(), activity()
+    if transport.get_write_buffer_size():  # The client is still there, or it would have reset the connection.
+        since = loop.time()
+    if found == "idle" or loop.time() - since > (BLOCKING_S if found == "blocking" else RESPONSE_S):
+        transport.close()
+    else:
+        loop.call_later(pause_s, _poll, transport, activity, since, min(2 * pause_s, _POLL_S_MAX))

@@ -1,0 +1,32 @@
+"""A short run of `python -m bench.fuzz_limits`."""
+
+import json
+import re
+from pathlib import Path
+
+from bench.extreme_requests import ExtremeRequests, _bodies, _places
+from bench.fuzz_limits import run
+
+
+def test_extreme_requests_do_not_harm_a_cluster(tmp_path: Path) -> None:
+    """The timing is wan, so that a busy test machine causes no election."""
+    report = run(tmp_path, seed=1, seconds=6.0, timing="wan")
+    assert [] == report.problems
+    assert {200, 403} <= set(report.statuses)
+
+
+def test_requests_follow_from_the_seed() -> None:
+    """A finding can be repeated."""
+    first, second = ExtremeRequests(7, "127.0.0.1:9"), ExtremeRequests(7, "127.0.0.1:9")
+    assert all(first.one() == second.one() for _ in range(10))
+
+
+def test_health_checks_probe_only_the_given_address() -> None:
+    """The targets of checks are never inflated."""
+    bodies = _bodies("web", "127.0.0.1:9")
+    checked = [bodies["/v1/agent/service/register"], bodies["/v1/agent/check/register"]]
+    targets = re.findall(r'"(?:HTTP|TCP|UDP|GRPC|H2PING)": "([^"]*)"', json.dumps(checked))
+    assert {"http://127.0.0.1:9/"} == set(targets)
+    paths = [path for route in checked for body in route for _, _, path in _places(body)]
+    assert ".Checks.0.Interval" in paths
+    assert [] == [path for path in paths if "HTTP" in path or "Sidecar" in path]
