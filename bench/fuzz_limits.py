@@ -38,6 +38,7 @@ TOKENS: Final = {
 _READ: Final = "".join(f'{kind}_prefix "" {{ policy = "read" }}\n' for kind in ("key", "node", "service"))
 _STREAMS: Final = ("/v1/agent/monitor", "/v1/raftreg/events")
 _TIMEOUT_S: Final = 60.0
+_REQUESTS_MIN: Final = 30  # also on a slow machine
 _SHOWN: Final = 25
 
 
@@ -99,7 +100,7 @@ def _fuzz(cluster: Cluster, requests: ExtremeRequests, seed: int, seconds: float
     nodes, chance = cluster.running(), random.Random(seed)
     term, end, number = _status(nodes[0])["Term"], time.monotonic() + seconds, 0
     with ThreadPoolExecutor(16) as pool:
-        while time.monotonic() < end:
+        while time.monotonic() < end or number < _REQUESTS_MIN:
             made, port, number = requests.one(), chance.choice(nodes).http, number + 1
             for node in nodes:
                 turn_of(node)
