@@ -188,7 +188,7 @@ class ExtremeRequests:
             made.chunk_size = 1 if len(made.body) < 100_000 else 4096
             made.changes.append(f"chunks of {made.chunk_size}")
         if chance.random() < 0.04:
-            made.copies = 16
+            made.copies = 16 if len(made.body) > 100_000 else 64
         return made
 
     def _next_route(self, bodies: dict[str, list[Any]]) -> tuple[Route, str]:

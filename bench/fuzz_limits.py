@@ -99,7 +99,7 @@ def _fuzz(cluster: Cluster, requests: ExtremeRequests, seed: int, seconds: float
     """Send one request at a time, so that each finding has one cause."""
     nodes, chance = cluster.running(), random.Random(seed)
     term, end, number = _status(nodes[0])["Term"], time.monotonic() + seconds, 0
-    with ThreadPoolExecutor(16) as pool:
+    with ThreadPoolExecutor(64) as pool:
         while time.monotonic() < end or number < _REQUESTS_MIN:
             made, port, number = requests.one(), chance.choice(nodes).http, number + 1
             for node in nodes:

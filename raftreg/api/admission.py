@@ -1,23 +1,28 @@
-"""Rejects requests that cannot be authorized, before their body is read or parsed.
+"""Admission control: rejects unauthorized requests before their body is read or parsed, and paces expensive ones.
 
-This is a coarse check: it asks whether the token has any permission that the route could accept. The registry still
-authorizes each command. Small bodies skip it, so that their errors come in the same order as in Consul.
+The authorization is a coarse check: it asks whether the token has any permission that the route could accept. The
+registry still authorizes each command. Small bodies skip it, so that their errors come in the same order as in Consul.
 """
 
+import asyncio
 from contextlib import suppress
 from typing import Final
 
 from raftreg.access import Access
 from raftreg.access.guard import GuardedRegistry
 from raftreg.access.missing import KNOWN_TOKEN
-from raftreg.api.context import ApiContext
-from raftreg.api.message import DISCOVERY, Request
+from raftreg.api.context import ApiContext, Handler
+from raftreg.api.message import DISCOVERY, Request, Response
 from raftreg.api.routes import NAMED, OPEN, REGISTRY, Route
+from raftreg.clock import stopwatch
 from raftreg.errors import Denied, NoLeader, Refused
 
 SMALL_BODY: Final = 2048  # bytes that are parsed for any client
 # Envoy describes itself in up to about 60 KiB, and is served an empty configuration if it may read nothing.
 _ANONYMOUS_DISCOVERY_MAX: Final = 128 * 1024
+_CHEAP_BYTES: Final = 1024  # of a body or a target that takes less than a millisecond to parse
+_BUDGET_S: Final = 0.002  # after which no more expensive requests begin in one event loop iteration
+_WITH_PATTERNS: Final = ("/v1/event/", "/v1/query", "/v1/config")
 _CATALOG: Final = ("service", "node")
 _TRANSACTED: Final = ("key", *_CATALOG)
 # By the beginning of a path: the resources of which a write there needs at least one. Other paths accept any.
@@ -28,6 +33,39 @@ _WRITTEN: Final = (
     ("/v1/coordinate/", ("node",)),
     ("/v1/config", ("service", "operator", "mesh")),
 )
+
+
+def is_expensive(request: Request) -> bool:
+    """Return whether parsing the request may take milliseconds: it is large, or may have regular expressions."""
+    path, query = request.raw_path, request.query
+    if len(request.body) > _CHEAP_BYTES and not path.startswith("/v1/kv/"):
+        return True
+    if len(path) + len(query.text) > _CHEAP_BYTES:
+        return True
+    return "matches" in query.get("filter") or (
+        not request.is_read and request.path.startswith(_WITH_PATTERNS)
+    )
+
+
+class Pacer:
+    """Spreads expensive requests over event loop iterations, so that many at once cannot delay Raft heartbeats."""
+
+    def __init__(self) -> None:
+        self._queue = asyncio.Lock()
+        self._began: float | None = None  # when the first one began in this iteration
+
+    async def run(self, handler: Handler, context: ApiContext, request: Request) -> Response:
+        """Call the handler in an iteration that has time left."""
+        async with self._queue:
+            while self._began is not None and stopwatch() - self._began > _BUDGET_S:  # noqa: ASYNC110
+                await asyncio.sleep(0)
+            if self._began is None:
+                self._began = stopwatch()
+                asyncio.get_running_loop().call_soon(self._reset)
+        return await handler(context, request)
+
+    def _reset(self) -> None:
+        self._began = None
 
 
 async def admit(context: ApiContext, request: Request, route: Route, size: int) -> None:
@@ -47,7 +85,7 @@ async def admit(context: ApiContext, request: Request, route: Route, size: int) 
     if secret and secret not in access.acl.accessors:
         await access.find_token(secret)
     try:
-        _check(context, _enter(access, request, route), request, route, size)
+        _check(context, access, request, route, size)
     except Denied:
         changed = access.acl.changed
         if access.registry.consensus.has_leader():
@@ -55,8 +93,7 @@ async def admit(context: ApiContext, request: Request, route: Route, size: int) 
                 await access.catch_up()
         if access.acl.changed == changed:
             raise
-        if access.mode != "off":
-            _check(context, _enter(access, request, route), request, route, size)
+        _check(context, access, request, route, size)
 
 
 def _enter(access: Access, request: Request, route: Route) -> GuardedRegistry:
@@ -67,8 +104,11 @@ def _enter(access: Access, request: Request, route: Route) -> GuardedRegistry:
         raise Refused(route.unknown_token, refused.text) from None
 
 
-def _check(context: ApiContext, guard: GuardedRegistry, request: Request, route: Route, size: int) -> None:
+def _check(context: ApiContext, access: Access, request: Request, route: Route, size: int) -> None:
     """Raise Denied if no body could make the request succeed."""
+    if access.mode == "off":
+        return
+    guard = _enter(access, request, route)
     path, rights = route.path, guard.caller.rights
     if path.startswith(DISCOVERY):
         if size > _ANONYMOUS_DISCOVERY_MAX and not rights.reads_any("service"):

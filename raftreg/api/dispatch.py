@@ -7,11 +7,12 @@ service or check has exactly that name.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from html import escape
 from posixpath import normpath
 
 from raftreg.api import entrance
-from raftreg.api.admission import SMALL_BODY, admit
+from raftreg.api.admission import SMALL_BODY, Pacer, admit, is_expensive
 from raftreg.api.context import ApiContext, Handler
 from raftreg.api.endpoints.agent.plain_names import is_registered
 from raftreg.api.errors import FAILED_READ_HEADERS, failure_response, unexpected_response
@@ -125,7 +126,7 @@ def clean_path(path: str) -> str:
 
 def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Answerer:
     """Return the function that answers every request. It raises only Fatal and cancellation."""
-    router = Router(routes)
+    router, pacer = Router(routes), Pacer()
     refusal, refused = refusals(context.allowed_hosts), context.hints.refused
 
     async def answer(request: Request) -> Response:
@@ -146,15 +147,16 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Ans
         try:
             if request.failure is not None:
                 raise request.failure
-            if (
-                len(request.body) > json_limits.SMALL_BYTES
-                or len(raw_path) + len(request.query.text) >= PARAMETERS_MAX
-            ):
+            if len(request.body) > SMALL_BODY or len(raw_path) + len(request.query.text) >= PARAMETERS_MAX:
                 await _check_limits(context, request, route)
             check_scope(context, request)
             if handler is not None:
                 if request.query and request.method == "GET":
                     handler = _selecting(route, request.query, handler)
+                if route.path.startswith(DISCOVERY):
+                    handler = partial(_discover, handler)
+                if is_expensive(request):
+                    handler = partial(pacer.run, handler)
                 response = await entrance.answer(context, request, route, handler)
                 if request.timing is not None:
                     response.headers["Server-Timing"] = str(request.timing)
@@ -188,10 +190,13 @@ async def _check_limits(context: ApiContext, request: Request, route: Route) -> 
         raise Refused(400, f"A name or ID is too long for a path (limit: {NAME_MAX} bytes when escaped)")
     if len(request.body) > SMALL_BODY and request.method in route.methods:
         await admit(context, request, route, len(request.body))
-    if route.path.startswith(DISCOVERY) and not json_limits.check_text(
-        request.body, _DISCOVERY_VALUES_MAX, _DISCOVERY_VALUES_MAX // 4
-    ):
+
+
+async def _discover(handler: Handler, context: ApiContext, request: Request) -> Response:
+    """Apply JSON limits to a discovery request, whose handler has its own parser."""
+    if not json_limits.check_text(request.body, _DISCOVERY_VALUES_MAX, _DISCOVERY_VALUES_MAX // 4):
         raise Refused(400, f"Bad request: {TOO_DEEP}")
+    return await handler(context, request)
 
 
 def create_admission(

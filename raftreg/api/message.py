@@ -31,6 +31,7 @@ _READING = frozenset({"GET", "HEAD", "OPTIONS"})
 DISCOVERY = "/v3/discovery:"  # begins the paths by which Envoy asks, and waits
 _ID = re.compile(r"[A-Za-z0-9._:/+=@-]{1,128}")  # what a log and a header may have of an id
 _BAD_ESCAPE = re.compile(r"%(?![0-9a-fA-F]{2})")
+_LONG = 256  # bytes of a path or a parameter
 PARAMETERS_MAX = 256  # of a query string
 
 
@@ -38,7 +39,12 @@ def decode_percent(text: str) -> str:
     """Resolve each %XX in `text`. Bytes that are not UTF-8 become surrogates."""
     if "%" not in text:
         return text
-    return unquote_to_bytes(text.encode("utf-8", "surrogateescape")).decode("utf-8", "surrogateescape")
+    raw = text.encode("utf-8", "surrogateescape")
+    if len(raw) > _LONG and escapes_are_valid(text):  # The codec is ten times as fast for many escapes.
+        raw = raw.replace(b"\\", b"\\\\").replace(b"%", b"\\x").decode("unicode_escape").encode("latin-1")
+    else:
+        raw = unquote_to_bytes(raw)
+    return raw.decode("utf-8", "surrogateescape")
 
 
 def encode_path(path: str) -> str:

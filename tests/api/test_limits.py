@@ -1,11 +1,16 @@
 """Requests beyond a documented limit are rejected with a message that names it, and those within it work."""
 
+import asyncio
 import json
-from urllib.parse import quote
+import random
+from itertools import count
+from urllib.parse import quote, unquote
 
 import pytest
 
+from raftreg.api import admission
 from raftreg.api.filter import FilterLimitError, compile_filter, selectors
+from raftreg.api.message import decode_percent
 from raftreg.api.schema.json_text import parse_json
 from raftreg.commands import KVSet
 from tests.api.in_process import Node, run
@@ -146,3 +151,25 @@ def test_an_expensive_filter_gets_smaller_batches() -> None:
         assert "" == (await node.get(filtered("Node == a", 128))).text, "the listener completes this body"
 
     run(scenario)
+
+
+def test_expensive_requests_do_not_share_an_iteration(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With a clock by which each takes a second, other work runs between them. Cheap requests do not wait."""
+    monkeypatch.setattr(admission, "stopwatch", count().__next__)
+
+    async def scenario(node: Node) -> None:
+        slow = [asyncio.ensure_future(node.get(filtered("Node matches `(`", 1))) for _ in range(10)]
+        cheap = asyncio.ensure_future(node.get("/v1/kv/"))
+        await asyncio.sleep(0)
+        assert (1, True) == (sum(task.done() for task in slow), cheap.done())
+        assert {500} == {reply.status for reply in await asyncio.gather(*slow)}
+
+    run(scenario)
+
+
+def test_long_paths_decode_like_short_ones() -> None:
+    """They use a faster method."""
+    chance = random.Random(1)
+    for _ in range(50):
+        text = "".join(chance.choices(("%5C", "%25", "\\", "x41", "%ff", "%C3%A4", "ä", "\\u", "%00"), k=200))
+        assert unquote(text, errors="surrogateescape") == decode_percent(text)
