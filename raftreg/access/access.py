@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from raftreg.access.agent_tokens import AgentTokens
+from raftreg.access.conditional import OpenRegistry
 from raftreg.access.guard import UNKNOWN, GuardedRegistry, StrangersRegistry
 from raftreg.access.last_known import last_known
 from raftreg.access.missing import MissingRights
@@ -37,7 +38,7 @@ from raftreg.model.acl_rules import (
 from raftreg.model.acl_templates import identity_rules
 from raftreg.registry import ReadOptions, Registry
 from raftreg.state import Topic
-from raftreg.state.acl import AclTable
+from raftreg.state.acl import AclTable, token_topic
 from raftreg.state.acl_queries import AclList
 from raftreg.state.cluster_queries import Nothing
 from raftreg.state.queries import ServiceNodes
@@ -72,6 +73,7 @@ class AclCaller(FrozenStruct, frozen=True):
     expires_ns: int
     open: frozenset[str]  # resources of which everything may be read, and nothing is missing
     has_token: bool  # also if the node has one for requests without
+    version: int = 0  # see `AclTable.version_of`
 
 
 class Access:
@@ -104,13 +106,18 @@ class Access:
         self.is_in_doubt = False  # whether this node cannot know the tables before it has caught up
         self._settling: asyncio.Task[None] | None = None
         self._starts_until = 0.0
+        self.generation = 0  # counts the changes after which a request may be judged differently
+        self.open = OpenRegistry(registry, self)  # for clients while the mode is off
         registry.on_topics(self._on_topics)
+        registry.standing.on_caught_up.append(self._on_caught_up)
 
     def _on_topics(self, topics: Sequence[Topic]) -> None:
         """Forget all callers if anything of access control changed."""
         acl = self.registry.state.acl
         if self._seen != (acl, acl.changed) and (self.is_settled or acl.changed >= self.acl.changed):
             self._use(acl)
+            if token_topic("") in topics:
+                self.registry.recheck_blocking_queries()
 
     def _use(self, acl: AclTable) -> None:
         self.acl, self._seen = acl, (acl, acl.changed)
@@ -118,8 +125,9 @@ class Access:
         self._forget_callers()
 
     def _forget_callers(self) -> None:
-        self._of_tokens.clear()
-        self._of_clients.clear()
+        self.generation += 1
+        _drop(self._of_tokens)
+        _drop(self._of_clients)
         for callback in self._on_change:
             callback()
 
@@ -130,6 +138,9 @@ class Access:
     async def catch_up(self) -> None:
         """Wait until the copy has all that was acknowledged before the call. Raises NoLeader if that takes too long."""
         await self.registry.read(Nothing())
+        self._on_caught_up()
+
+    def _on_caught_up(self) -> None:
         if not self.is_settled:
             self.is_settled, self.is_in_doubt = True, False
             self._use(self.registry.state.acl)
@@ -171,8 +182,8 @@ class Access:
 
     @property
     def is_starting(self) -> bool:
-        """Whether this node has not caught up yet, and has looked for the leader for a moment only."""
-        return not self.is_settled and self._clock.now() < self._starts_until
+        """Whether this node has not caught up since it started, so that its state is incomplete."""
+        return not self.registry.standing.has_caught_up
 
     async def wait_settled(self) -> None:
         """Wait for a moment until this node has caught up for the first time, unless there is no leader any more."""
@@ -212,6 +223,7 @@ class Access:
     def forget(self) -> None:
         """Find the rights of all callers again, because a token of this node changed."""
         self._forget_callers()
+        self.registry.recheck_blocking_queries()
         for callback in self._on_forget:
             callback()
 
@@ -242,7 +254,7 @@ class Access:
         guard = known.get(key)
         if guard is None:
             if len(known) >= _GUARDS_MAX:
-                known.clear()
+                _drop(known)
             guard = known[key] = GuardedRegistry(self.registry, self, self.caller(secret, client))
         elif guard.caller.expires_ns:
             guard.refresh()
@@ -278,6 +290,7 @@ class Access:
             expires_ns=token.expires_ns,
             open=(strict or rights).open,
             has_token=token.accessor != ANONYMOUS,
+            version=acl.version_of(token),
         )
 
     def is_over(self, expires_ns: int) -> bool:
@@ -308,6 +321,12 @@ class Access:
 
     def _holds_here(self, record: AclPolicy | AclIdentity) -> bool:
         return not record.datacenters or self.registry.datacenter in record.datacenters
+
+
+def _drop(guards: dict[str, GuardedRegistry]) -> None:
+    for guard in guards.values():
+        guard.holder = None  # It refers to the guard, and the cycle would stay until a full collection.
+    guards.clear()
 
 
 def _parsed(name: str, rules: str) -> tuple[AclRule, ...]:

@@ -2,7 +2,7 @@
 
 import asyncio
 import hashlib
-from collections.abc import Collection, Coroutine, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
@@ -10,14 +10,18 @@ from msgspec.structs import replace
 
 from raftreg.access.changes import visible_parts
 from raftreg.access.commands import COMMANDS, LOOKS_UP, MESSAGES
+from raftreg.access.conditional import DEFAULT_READ, ConditionalRegistry
 from raftreg.access.judge import VERDICT, Judge, Need
+from raftreg.access.owners import owners_of, owners_of_message
 from raftreg.access.queries import QUERIES, Shown
 from raftreg.commands import Command, Ok
+from raftreg.commands.preconditions import Precondition
 from raftreg.commands.transactions import Transaction, TxnOutcome, decode_outcome, encode_outcome
 from raftreg.errors import Denied, Refused
 from raftreg.registry import Answer, ReadOptions, Registry
 from raftreg.registry.timing import WriteTiming
 from raftreg.state import Found, StateQuery
+from raftreg.state.acl import token_topic
 from raftreg.state.changes import Change
 from raftreg.state.cluster_queries import Nothing
 from raftreg.state.queries import KVGet
@@ -27,7 +31,7 @@ if TYPE_CHECKING:
     from raftreg.access.access import Access, AclCaller
 
 T = TypeVar("T")
-_DEFAULT_READ: Final = ReadOptions()
+_LAST_WAIT_S: Final = 1.0  # the shortest wait of a blocking query whose token is about to expire
 _AT_ONCE: Final = 2000  # rows to judge in one turn of the event loop, which takes some milliseconds
 _ROW_BYTES: Final = 8  # what a visible row costs, since the rows themselves are shared
 UNKNOWN: Final = "ACL not found"
@@ -44,18 +48,52 @@ class _Seen:
         self.answer, self.lacks = answer, tuple(map(str, lacks))
 
 
-class GuardedRegistry(Registry):
-    """A registry that refuses or hides what its caller has no right to. It consists of the parts of the whole one."""
+class _Permit:
+    """Ends a blocking query when its token is deleted, expires, or gets other permissions."""
+
+    __slots__ = ("_guard", "_rights", "topic")
+
+    def __init__(self, guard: "GuardedRegistry") -> None:
+        self._guard, self._rights = guard, guard.rights
+        self.topic = token_topic(guard.caller.accessor)
+
+    def is_current(self) -> bool:
+        try:
+            return self._guard.rights == self._rights
+        except Refused:
+            return False
+
+
+class _Unfiltered(Registry):
+    """The registry without permission checks, for a handler. Its reads fail once the request's token is gone."""
+
+    __slots__ = ("_guard",)
+
+    def __init__(self, whole: Registry, guard: "GuardedRegistry") -> None:
+        self.__dict__ = vars(whole)
+        self._guard = guard
+
+    async def read(self, query: "StateQuery[T]", options: ReadOptions = DEFAULT_READ) -> Answer[T]:
+        answer = await self._reader.read(query, self._guard.permitted(options))
+        self._guard.refresh()
+        return answer
+
+
+class GuardedRegistry(ConditionalRegistry):
+    """A registry that rejects or hides what its caller has no permission for.
+
+    Every decision uses the ACLs of the local state at that moment, so one that follows a read barrier is current.
+    """
 
     def __init__(self, whole: Registry, access: "Access", caller: "AclCaller") -> None:
-        vars(self).update(vars(whole))
-        self._whole, self._access, self.caller = whole, access, caller
-        self.holder: Any = None  # what a front door keeps with it
+        super().__init__(whole, access)
+        self.caller = caller
+        self._generation = access.generation
 
     @property
     def whole(self) -> Registry:
-        """The registry without the check of rights, for what an answer does not show."""
-        return self._whole
+        """The registry without permission checks, for data that a response does not show."""
+        return _Unfiltered(self._whole, self)
 
     @property
     def is_guarded(self) -> bool:
@@ -74,11 +112,22 @@ class GuardedRegistry(Registry):
 
     def refresh(self) -> None:
         """Take the present rights of the token. Raises Refused (403) if it does not exist any more."""
-        caller = self.caller
-        if caller.changed != self._access.acl.changed or self._access.is_over(caller.expires_ns):
-            self.caller = self._access.caller(caller.secret, caller.client, caller.kind)
+        caller, access = self.caller, self._access
+        if self._generation != access.generation or (caller.expires_ns and access.is_over(caller.expires_ns)):
+            self.caller = access.caller(caller.secret, caller.client, caller.kind)
+            self._generation = access.generation
+
+    def permitted(self, options: ReadOptions) -> ReadOptions:
+        """Return the options of a query that blocks no longer than the token keeps its permissions."""
+        if not options.index:
+            return options
+        permit, wait_s = _Permit(self), options.wait_s
+        if self.caller.expires_ns:
+            wait_s = min(wait_s, max(self.caller.expires_ns / 1e9 - self.clock.wall(), _LAST_WAIT_S))
+        return replace(options, permit=permit, wait_s=wait_s)
 
     def _judge(self) -> Judge:
+        self.refresh()
         return Judge(self.caller.rights, self.caller.strict)
 
     def _note(self, lacks: Collection[object]) -> None:
@@ -121,15 +170,26 @@ class GuardedRegistry(Registry):
 
     async def authorize(self, command: Command) -> None:
         """Raise Denied unless the token may write the command."""
+        await self._permit_write(command)
+
+    async def _permit_write(self, command: Command) -> Precondition:
         rule, judge = COMMANDS.get(type(command)), self._judge()
         if rule is None:
             raise Denied(_UNLISTED)
-        if type(command) in LOOKS_UP:  # What was written at another node a moment ago counts too.
-            await self._reader.read(Nothing(), _DEFAULT_READ)
+        looks_up = type(command) in LOOKS_UP
+        if looks_up:  # What was written at another node a moment ago counts too.
+            await self._reader.read(Nothing(), DEFAULT_READ)
+            judge = self._judge()
         try:
             rule(judge, self.state, command)
         finally:
             self._note(judge.lacks)
+        caller = self.caller
+        if looks_up:
+            return Precondition(
+                caller.accessor, caller.version, owners_of(self.state, caller.rights, command)
+            )
+        return Precondition(caller.accessor, caller.version)
 
     async def write(
         self,
@@ -138,25 +198,21 @@ class GuardedRegistry(Registry):
         request_id: bytes | None = None,
         as_leader: bool = False,
         timing: WriteTiming | None = None,
+        precondition: Precondition | None = None,
     ) -> Ok:
         """Replicate a command if the token may write it. See `Registry.write`."""
         if request_id is not None:  # The same request of another token is another one.
             request_id = hashlib.sha256(request_id + self.caller.accessor.encode()).digest()[:16]
-        try:
-            await self.authorize(command)
-        except Denied:  # A repeated request gets its first result, even if what gave the right is gone.
-            if request_id is None or not self.state.remembers(request_id):
-                raise
-        written = await self._whole.write(command, request_id=request_id, as_leader=as_leader, timing=timing)
+        written = await super().write(command, request_id=request_id, as_leader=as_leader, timing=timing)
         if type(command) is Transaction and isinstance(written.value, bytes) and written.value:
-            judge = self._judge()
+            # The write took effect, so its result is filtered by the permissions that allowed it.
+            judge = Judge(self.caller.rights, self.caller.strict)
             outcome, _ = await _judged(QUERIES[TransactionRead], judge, decode_outcome(written.value))
             self._note(judge.lacks)
             return Ok(written.index, encode_outcome(cast("TxnOutcome", outcome)))
         return written
 
-    async def tell_leader(self, kind: str, payload: object) -> object:
-        """Send a message to the leader if the token may do what it asks for."""
+    def _permit_message(self, kind: str, payload: object) -> Precondition:
         rule, judge = MESSAGES.get(kind), self._judge()
         if rule is None:
             raise Denied(_UNLISTED)
@@ -164,7 +220,9 @@ class GuardedRegistry(Registry):
             rule(judge, self.state, payload)
         finally:
             self._note(judge.lacks)
-        return await self._whole.tell_leader(kind, payload)
+        return Precondition(
+            self.caller.accessor, self.caller.version, owners_of_message(self.state, kind, payload)
+        )
 
     def _admitted(self, query: "StateQuery[Any]") -> tuple[Shown, Judge]:
         """Return how to judge the answer. Raises Denied if the token may not even ask."""
@@ -178,17 +236,20 @@ class GuardedRegistry(Registry):
                 self._note(judge.lacks)
         return shown, judge
 
-    def read(
-        self, query: "StateQuery[T]", options: ReadOptions = _DEFAULT_READ
-    ) -> Coroutine[Any, Any, Answer[T]]:
-        """Answer a query with what the token may see. A blocking read is judged by the rights at its end."""
+    async def read(self, query: "StateQuery[T]", options: ReadOptions = DEFAULT_READ) -> Answer[T]:
+        """Return what the token may see of a result, by its permissions after the read barrier and after any wait."""
         caller = self.caller
         if isinstance(query, KVGet) and caller.strict is None and caller.rights.level("key", query.key):
+            # The most frequent read needs no filtering.
             verdict = VERDICT.get()
             if verdict is not None:
                 verdict.note((str(Need("key", "read", query.key)),))
-            return self._reader.read(query, options)  # the most frequent read, at the least cost
-        return self._read(query, options)
+            answer = await self._reader.read(query, self.permitted(options) if options.index else options)
+            self.refresh()
+            if self.caller.rights is caller.rights:
+                return cast("Answer[T]", answer)
+            options = replace(options, index=0)
+        return await self._read(query, options)
 
     async def _read(self, query: "StateQuery[T]", options: ReadOptions) -> Answer[T]:
         shown = QUERIES.get(type(query))
@@ -196,17 +257,20 @@ class GuardedRegistry(Registry):
         if shown is None or shown.before is not None or shown.form == "inside":
             shown, judge = self._admitted(query)
             lacks = judge.lacks
-        if shown.by_service and not self.may("service", "read", cast("Any", query).name):
+        if shown.by_service and not await self._may_read_service(cast("Any", query).name, options):
             _tell_hidden((str(Need("service", "read", cast("Any", query).name)),), hides=True)
             return Answer(1, cast("T", ()), known_leader=False, filtered=True)
         if lacks or not shown.resources <= self.caller.open:
             options = replace(options, sharing=None)  # Each request counts.
-        answer = await self._reader.read(query, options)
+        admitted = self.caller
+        answer = await self._reader.read(query, self.permitted(options))
+        self.refresh()
+        if self.caller.rights is not admitted.rights:
+            return await self._read(query, replace(options, index=0))
         if lacks:
             answer.repeat = None  # Each request counts.
         if shown.row is None:
             return answer
-        self.refresh()  # The rights may have changed while it waited.
         caller = self.caller
         if shown.resources <= caller.open:
             return answer
@@ -226,6 +290,12 @@ class GuardedRegistry(Registry):
         visible, filtered = seen.answer, seen.answer.filtered and caller.has_token
         contact = answer.known_leader, answer.last_contact_ms
         return Answer(visible.index, visible.value, *contact, visible.encodings, filtered, repeat)
+
+    async def _may_read_service(self, name: str, options: ReadOptions) -> bool:
+        """Return whether the token may read the service. A lagging node may not know of the permission yet."""
+        if options.mode != "stale" and not self.caller.rights.level("service", name):
+            await self._reader.read(Nothing(), DEFAULT_READ)
+        return self.may("service", "read", name)
 
     async def _see(self, shown: Shown, answer: Answer[Any]) -> _Seen:
         """Judge an answer, and keep the result with it for all tokens with the same rights."""
@@ -266,19 +336,19 @@ class StrangersRegistry(GuardedRegistry):
     def __init__(self, whole: Registry, access: "Access", caller: "AclCaller", status: int) -> None:
         """`status` is that of the refusals. `caller` has no rights, but the node may answer in its name."""
         super().__init__(whole, access, caller)
-        self._refusal = Refused(status, UNKNOWN)
+        self._status = status
 
-    async def read(self, query: "StateQuery[T]", options: ReadOptions = _DEFAULT_READ) -> Answer[T]:
+    async def read(self, query: "StateQuery[T]", options: ReadOptions = DEFAULT_READ) -> Answer[T]:
         """Raise Refused."""
-        raise self._refusal
+        raise Refused(self._status, UNKNOWN)
 
     @property
     def accessor(self) -> str:
         """Raise Refused."""
-        raise self._refusal
+        raise Refused(self._status, UNKNOWN)
 
     def _judge(self) -> Judge:
-        raise self._refusal
+        raise Refused(self._status, UNKNOWN)
 
 
 async def _judged(shown: Shown, judge: Judge, value: Any) -> tuple[object, bool]:

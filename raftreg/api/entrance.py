@@ -1,9 +1,10 @@
 """Lets requests in: finds the token of each, and gives its handler the registry on behalf of that token.
 
-A copy that lags may not know yet that the cluster is closed, that a token exists, or what it may do. So this module
-refuses nothing, and writes nothing, before the copy has caught up.
+A lagging node may not know yet that ACLs are enabled, that a token exists or was deleted, or what it may do. The
+registry authorizes reads after their read barrier and writes at their position in the Raft log. For requests that do
+neither, this module catches up first.
 
-Without a leader a node decides by what it last knew.
+Without a leader, a node still reports on itself, by the ACLs that it last knew.
 """
 
 from typing import Final
@@ -11,14 +12,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.access import Access
+from raftreg.access.conditional import ConditionalRegistry
 from raftreg.access.missing import KNOWN_TOKEN
 from raftreg.api.context import ApiContext, CachedReads, Handler
 from raftreg.api.errors import NO_LEADER
 from raftreg.api.message import Request, Response
-from raftreg.api.routes import NAMED, OPEN, REGISTRY, Route
+from raftreg.api.routes import EAGER, NAMED, OPEN, REGISTRY, Route
+from raftreg.commands.preconditions import OUTDATED
 from raftreg.errors import Denied, NoLeader, Refused, Removed
 
 _OF_THIS_NODE: Final = frozenset({"agent", "node"})  # resources whose name is that of the node
+_RELOAD: Final = "/v1/agent/reload"
 
 
 async def answer(context: ApiContext, request: Request, route: Route, handler: Handler) -> Response:
@@ -29,18 +33,24 @@ async def answer(context: ApiContext, request: Request, route: Route, handler: H
     is_read = request.is_read
     if not access.is_settled:
         await _settle(access, route, is_read)
+    if not route.path.startswith(EAGER):
+        await _catch_up(access, request, route)
     if access.mode == "off":
-        response = await handler(context, request)
-        if access.mode == "off" or not is_read:
-            return response
-        # The cluster was closed while the handler waited, or before, which a node does not know when it starts.
+        try:
+            response = await handler(_with_registry(context, access.open), request)
+            if access.mode == "off" or not is_read:
+                return response
+        except Refused as refused:
+            if refused.text != OUTDATED:
+                raise
+        # ACLs were enabled while the handler waited, or before, which a lagging node did not know.
         request.query = request.query.without("index", "hash")  # It has waited already.
     secret = request.secret
     if secret:
         context.hints.warn_of_plain_token(request)
     if secret and secret not in access.acl.accessors:
         await _find_token(access, secret)
-    changed = access.acl.changed
+    generation = access.generation
     try:
         own = _admit(context, access, request, route, secret)
         if own.registry.expires:
@@ -52,9 +62,27 @@ async def answer(context: ApiContext, request: Request, route: Route, handler: H
     except Denied:
         if access.registry.consensus.has_leader():
             await access.catch_up()
-        if access.acl.changed == changed:
+        if access.generation == generation:
             raise
+    request.query = request.query.without("index", "hash")
     return await handler(_admit(context, access, request, route, secret), request)
+
+
+async def _catch_up(access: Access, request: Request, route: Route) -> None:
+    """Bring the ACLs up to date before a request whose handler may have no read barrier of its own.
+
+    Operations on the node or the cluster, and snapshots, need a leader's confirmation. The exceptions are those that
+    help a node to find a leader: a reload of its files, and anything at a node that has no cluster yet.
+    """
+    registry = access.registry
+    operates = route.guard == "acl:write" or (not request.is_read and route.guard not in (REGISTRY, NAMED))
+    if access.mode == "off":
+        if operates:
+            await registry.try_catch_up()
+    elif operates and route.path != _RELOAD and registry.consensus.status().role != "starting":
+        await access.catch_up()
+    elif operates or "stale" not in request.query:
+        await registry.try_catch_up()
 
 
 async def _settle(access: Access, route: Route, is_read: bool) -> None:
@@ -90,7 +118,7 @@ def _admit(context: ApiContext, access: Access, request: Request, route: Route, 
     For an unknown token the registry refuses every use, but the handler may refuse a malformed body before.
     """
     if access.mode == "off":
-        return context
+        return _with_registry(context, access.open)
     try:
         guard = access.enter(secret, "" if secret else request.peer or "")
     except Refused as refused:
@@ -104,7 +132,11 @@ def _admit(context: ApiContext, access: Access, request: Request, route: Route, 
             raise Denied("none: this path has no rule")
         right = right or ("read" if request.is_read else "write")
         guard.require(resource, right, context.node_name if resource in _OF_THIS_NODE else "")
-    if guard.holder is None:
-        guard.holder = replace(context, registry=guard, cached_reads=CachedReads())
-    own: ApiContext = guard.holder
+    return _with_registry(context, guard)
+
+
+def _with_registry(context: ApiContext, registry: ConditionalRegistry) -> ApiContext:
+    if registry.holder is None:
+        registry.holder = replace(context, registry=registry, cached_reads=CachedReads())
+    own: ApiContext = registry.holder
     return own

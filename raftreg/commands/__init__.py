@@ -21,6 +21,7 @@ from raftreg.commands.acl import ACL_SHAPES, AclCommand
 from raftreg.commands.acl_logins import LOGIN_SHAPES, LoginCommand
 from raftreg.commands.cluster import CLUSTER_SHAPES, LEVEL_RAISE, ClusterCommand, ConfigSet
 from raftreg.commands.codec import Shape, flag, free, many, optional, pair, raw, risen, text, unsigned
+from raftreg.commands.preconditions import Precondition, precondition_of
 from raftreg.commands.prepared_queries import QUERY_SHAPES, QueryCommand
 from raftreg.commands.quick import UNSIGNED, row_decoder
 from raftreg.commands.records import CHECK, NODE, SERVICE, SESSION
@@ -212,6 +213,7 @@ class WriteRequest(FrozenStruct, frozen=True):
     id: bytes  # 16 random bytes, or a digest of the client's Idempotency-Key
     after: int  # command index applied at the node of entry when it took the request
     command: Command
+    precondition: Precondition | None = None  # from the level `versions.PRECONDITIONS` on
 
 
 class Ok(FrozenStruct, frozen=True, gc=False):
@@ -278,10 +280,14 @@ LEVEL_OF: dict[type, int] = {
 # The quick way to write and read a command, where there is one (see `raftreg.commands.quick`).
 _encode = msgspec.msgpack.Encoder().encode
 _WRITERS = [shape.plan.write if shape.plan else None for shape in _COMMANDS]
+# By the first byte of the array, which has its length, and by the number of the command.
 _READERS = {
-    number: (row_decoder(bytes, UNSIGNED, int, shape.plan.type), shape.plan.read)
-    for number, shape in enumerate(_COMMANDS)
-    if shape.plan is not None and shape.plan.read is not None
+    0x94 + len(more): {
+        number: (row_decoder(bytes, UNSIGNED, int, shape.plan.type, *more), shape.plan.read)
+        for number, shape in enumerate(_COMMANDS)
+        if shape.plan is not None and shape.plan.read is not None
+    }
+    for more in ((), (Precondition,))
 }
 _BEGIN = bytes((codec.VERSION,))
 _decode_views = msgspec.msgpack.Decoder(list[int | memoryview]).decode
@@ -320,14 +326,14 @@ def request_pieces(request: WriteRequest) -> list[bytes]:
     number = _COMMAND_NUMBER[type(command)]
     if number in _NESTED:
         _check_nesting(command)
-    write = _WRITERS[number]
+    write, more = _WRITERS[number], () if request.precondition is None else (request.precondition,)
     if write is not None:
         try:
-            data = _encode((request.id, request.after, number, write(command)))
+            data = _encode((request.id, request.after, number, write(command), *more))
             return [_BEGIN + data] if len(data) < LARGE_BYTES else [_BEGIN, data]
         except (TypeError, ValueError, OverflowError):
             pass  # Text that is not UTF-8, or an error that `pack` words.
-    return [codec.pack((request.id, request.after, number, _COMMANDS[number].row(command)))]
+    return [codec.pack((request.id, request.after, number, _COMMANDS[number].row(command), *more))]
 
 
 def _check_nesting(command: Command) -> None:
@@ -343,7 +349,7 @@ def _check_nesting(command: Command) -> None:
 def _number_at(data: bytes) -> int:
     """Return the place of the command's number in an encoded request.
 
-    Four fields follow the version byte. The first two are the id, with its length in the fourth byte, and a number.
+    An array follows the version byte. It begins with the id, with its length in the fourth byte, and a number.
     """
     after = 4 + data[3]
     return after + _NUMBER_BYTES.get(data[after], 1)
@@ -380,17 +386,18 @@ def decode_request(data: bytes) -> WriteRequest:
     """Decode what `encode_request` wrote. Raises ValueError for any other bytes."""
     try:
         after_id = 4 + data[3]  # as in `_number_at`: most requests come here
-        decode, read = _READERS[data[after_id + _NUMBER_BYTES.get(data[after_id], 1)]]
+        decode, read = _READERS[data[1]][data[after_id + _NUMBER_BYTES.get(data[after_id], 1)]]
         if data[:1] == _BEGIN:
             # To copy a short request is cheaper than a view of it.
-            request_id, after, _, row = decode(data[1:] if len(data) < _SHORT else memoryview(data)[1:])
-            return WriteRequest(request_id, after, read(row))
+            fields = decode(data[1:] if len(data) < _SHORT else memoryview(data)[1:])
+            return WriteRequest(fields[0], fields[1], read(fields[3]), *fields[4:])
     except (IndexError, KeyError, ValueError, RecursionError):
         pass  # The slow way handles all bytes, and finds the words of an error.
     row = codec.unpack(data, "request")
-    if type(row) is not list or len(row) != 4:
-        raise ValueError("request: not an array of 4 fields")
-    return WriteRequest(raw(row[0]), unsigned(row[1]), _numbered(_COMMANDS, row[2], "command").record(row[3]))
+    if type(row) is not list or len(row) not in (4, 5):
+        raise ValueError("request: not an array of 4 or 5 fields")
+    identity, after, shape = raw(row[0]), unsigned(row[1]), _numbered(_COMMANDS, row[2], "command")
+    return WriteRequest(identity, after, shape.record(row[3]), *map(precondition_of, row[4:]))
 
 
 def encode_batch(requests: Sequence[bytes], time_ms: int | None = None) -> bytes:

@@ -2,12 +2,12 @@
 
 from collections.abc import Callable, Hashable, MutableMapping
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, Protocol, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from raftreg.registry.repeats import ReadMode as ReadMode
 from raftreg.registry.repeats import RepeatableRead, Sharing
-from raftreg.state import Found, State, StateQuery
+from raftreg.state import Found, State, StateQuery, Topic
 from raftreg.state.queries import Lasting
 from raftreg.structs import FrozenStruct
 
@@ -15,6 +15,19 @@ T = TypeVar("T")
 
 _ANSWERS_MAX = 1024  # distinct queries that are kept between two changes of the state
 _ENCODED_MAX = 32 * 1024 * 1024  # bytes of encodings that are kept between two changes of the state
+
+
+class Permit(Protocol):
+    """The permissions under which a query blocks. It stops blocking when they change."""
+
+    @property
+    def topic(self) -> Topic | None:
+        """The topic that changes with them. For other changes, see `Registry.recheck_blocking_queries`."""
+        ...
+
+    def is_current(self) -> bool:
+        """Return whether the permissions are still those of the start of the query."""
+        ...
 
 
 class ReadOptions(FrozenStruct, frozen=True):
@@ -31,6 +44,7 @@ class ReadOptions(FrozenStruct, frozen=True):
     max_stale_s: float | None = None
     min_index: int = 0
     sharing: Sharing | None = None
+    permit: Permit | None = None
 
 
 class Encodings:

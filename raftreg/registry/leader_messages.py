@@ -153,13 +153,17 @@ class Messenger:
         outcomes = await asyncio.gather(*(self._outcome(caller, *message) for message in messages))
         return _pack(outcomes)
 
+    async def handle(self, caller: str, kind: str, payload: object) -> object:
+        """On the leader: return the result of the handler for one message."""
+        handler = self._handlers.get(kind)
+        if handler is None:
+            raise Refused(500, f"the leader knows no messages of kind {kind!r}")
+        return await handler(caller, payload)
+
     async def _outcome(self, caller: str, kind: str, payload: object) -> list[object]:
         """Run the handler of one message. Return the outcome in its form on the wire."""
-        handler = self._handlers.get(kind)
         try:
-            if handler is None:
-                raise Refused(500, f"the leader knows no messages of kind {kind!r}")
-            return [_DONE, await handler(caller, payload)]
+            return [_DONE, await self.handle(caller, kind, payload)]
         except Refused as error:
             return [_REFUSED, error.status, error.text]
         except Overloaded as error:

@@ -9,10 +9,11 @@ from msgspec import field
 from raftreg.consensus import Consensus
 from raftreg.errors import NoLeader, Removed, copy_error
 from raftreg.registry.leader_changes import LeaderChanges
-from raftreg.registry.standing import REMOVED_LOOK_S, check_not_removed
+from raftreg.registry.standing import REMOVED_LOOK_S, Standing, check_not_removed
 from raftreg.runtime.turns import spread
 from raftreg.structs import MutableStruct
 
+CUT_OFF_WAIT_S = 1.0  # the timeout at a node that has been without a leader for the whole read timeout
 RIDERS = 32  # answers that are made already, per turn of the loop: they take less than 1 ms
 
 
@@ -50,8 +51,15 @@ def _tell(error: BaseException | None, reader: asyncio.Future[None]) -> None:
 class ReadRounds:
     """The rounds of default reads, or with `confirm` those of consistent reads; see `Consensus.read_index`."""
 
-    def __init__(self, consensus: Consensus, changes: LeaderChanges, confirm: bool, timeout_s: float) -> None:
-        self._consensus, self._changes = consensus, changes
+    def __init__(
+        self,
+        consensus: Consensus,
+        changes: LeaderChanges,
+        confirm: bool,
+        timeout_s: float,
+        standing: Standing | None = None,
+    ) -> None:
+        self._consensus, self._changes, self._standing = consensus, changes, standing
         self._confirm, self._timeout_s = confirm, timeout_s
         self._joining: _Round | None = None
         self._failed: list[_Round] = []  # one task pauses, then it tries again for all of them
@@ -75,9 +83,15 @@ class ReadRounds:
         """Return the round that the calls of this turn join."""
         if self._joining is None:
             loop = asyncio.get_running_loop()
-            self._joining = _Round(loop.time() + self._timeout_s)
+            self._joining = _Round(loop.time() + self._wait_s())
             loop.call_soon(self._begin)
         return self._joining
+
+    def _wait_s(self) -> float:
+        """Return the timeout of a new round. It counts from the loss of the leader, so lock holders learn in time."""
+        if self._standing is None or not self._standing.has_caught_up:
+            return self._timeout_s
+        return max(self._timeout_s - self._standing.leaderless_s(), min(self._timeout_s, CUT_OFF_WAIT_S))
 
     def _begin(self) -> None:
         joined, self._joining = self._joining, None
@@ -102,6 +116,8 @@ class ReadRounds:
                 error = self._too_late()
             except Exception as unexpected:  # of any kind: each reader needs an outcome
                 error = unexpected
+            if error is None and self._standing is not None:
+                self._standing.note_caught_up()
             for each in rounds:
                 each.end(error)
             return

@@ -4,7 +4,8 @@ A read first makes sure that the local copy is fresh enough (`_catch_up`), then 
 then waits for a topic of the query, and runs it again.
 
 A blocking read that was woken answers from the local copy: this node applied the change that woke it, and indexes
-only grow. One that timed out makes sure again, so that no node that was cut off answers "nothing changed".
+only grow. One that timed out makes sure again, so that no node that was cut off answers "nothing changed". One
+that is not stale fails once the node has had no leader for the read timeout: a lock holder learns of its loss that way.
 """
 
 import asyncio
@@ -13,13 +14,13 @@ from typing import TypeVar
 
 from raftreg.clock import Clock
 from raftreg.consensus import Consensus
-from raftreg.errors import Refused
+from raftreg.errors import NoLeader, Refused
 from raftreg.registry.answers import Answer, CurrentAnswers, Encodings, ReadOptions
 from raftreg.registry.leader_changes import LeaderChanges
 from raftreg.registry.read_rounds import ReadRounds
 from raftreg.registry.repeats import ReadMode, RepeatableRead
 from raftreg.registry.replica import EVERY_COMMAND, Replica
-from raftreg.registry.standing import REMOVED_LOOK_S, check_not_removed
+from raftreg.registry.standing import NOT_CAUGHT_UP, REMOVED_LOOK_S, Standing, check_not_removed
 from raftreg.registry.watch import Waiter
 from raftreg.runtime.turns import Wake
 from raftreg.state import EVERYTHING, Found, StateQuery
@@ -28,6 +29,7 @@ T = TypeVar("T")
 
 _CONTACT_AGE_S = 0.005  # how long stale reads reuse one look at the leader's last contact
 _CONTACT_MS_MAX = 2**31 - 1
+_ATTEMPT_S = 1.0  # how long `try_catch_up` waits
 
 
 class Reader:
@@ -42,9 +44,12 @@ class Reader:
         self._clock = clock
         self._timeout_s = timeout_s
         self._answers = CurrentAnswers(replica.state)
+        self.standing = Standing(consensus, clock, timeout_s)
         self._rounds = {
-            confirm: ReadRounds(consensus, changes, confirm, timeout_s) for confirm in (False, True)
+            confirm: ReadRounds(consensus, changes, confirm, timeout_s, self.standing)
+            for confirm in (False, True)
         }
+        self._is_unreachable = False  # whether the last `try_catch_up` failed
         self._contact: tuple[float, bool, float] = (float("-inf"), False, 0.0)
         self._leased = False  # whether the lease served the last read: most likely it serves the next too
         self._is_looking = False  # whether a timer runs for `_look_for_removal`
@@ -62,6 +67,8 @@ class Reader:
         stale = options.mode == "stale" and self._fresh_enough(options.max_stale_s)
         confirm = options.mode == "consistent"
         if stale:
+            if not self.standing.has_caught_up and not await self.try_catch_up():
+                raise NoLeader(NOT_CAUGHT_UP)
             found, encodings = self._answers.find(query)
         else:
             leased = None if confirm else self._find_leased(query)
@@ -73,6 +80,34 @@ class Reader:
                 await self._catch_up(confirm)
                 found, encodings = self._answers.find(query)
         return self._answer(query, options, found, encodings, stale=stale)
+
+    async def try_catch_up(self) -> bool:
+        """See `Registry.try_catch_up`."""
+        if self._consensus.read_index_now() is not None:
+            self.standing.note_caught_up()
+            self._is_unreachable = False
+            return True
+        if self._consensus.is_removed() or (self._is_unreachable and not self._consensus.has_leader()):
+            return False
+        # Not `asyncio.timeout`: the caller may be running outside of a task.
+        attempt = asyncio.ensure_future(self._succeeds_in_catching_up())
+        try:
+            done, _ = await asyncio.wait((attempt,), timeout=_ATTEMPT_S)
+        finally:
+            attempt.cancel()
+        self._is_unreachable = not (done and attempt.result())
+        return not self._is_unreachable
+
+    async def _succeeds_in_catching_up(self) -> bool:
+        try:
+            await self._catch_up(False)
+        except NoLeader:
+            return False
+        return True
+
+    def recheck(self) -> None:
+        """Make every blocking query look at its permit and at the state again."""
+        self._watch.notify_all()
 
     def _find_leased(self, query: "StateQuery[T]") -> tuple[Found[T], Encodings] | None:
         """Run the query on a leader with a lease. Return None on other nodes.
@@ -134,22 +169,26 @@ class Reader:
     async def _block(self, query: "StateQuery[T]", options: ReadOptions) -> tuple[Found[T], Encodings]:
         """Wait until the index of the query is above `options.index`, or for `options.wait_s`.
 
-        Return the result then. Raises Removed if this node is removed meanwhile, unless the read is stale.
+        Return the result then, or as soon as the permit is outdated. Unless the read is stale, raises NoLeader if this
+        node is removed or cut off meanwhile.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + options.wait_s
-        topics = query.topics()
+        topics, permit = query.topics(), options.permit
+        if permit is not None and permit.topic is not None:
+            topics = (*topics, permit.topic)
         sharing = options.sharing if not options.min_index and options.max_stale_s is None else None
         if sharing is not None:
             sharing.begin(self, options.mode, deadline)
         try:
             while True:
                 result = self._answers.find(query)
-                if result[0].index > options.index or self.stopping:
+                if result[0].index > options.index or self.stopping or (permit and not permit.is_current()):
                     return result
                 del result  # as in `read`
                 if options.mode != "stale":
                     check_not_removed(self._consensus)
+                    self.standing.check_not_cut_off()
                     self._look_later()
                 waiter = self._watch.register(topics)
                 try:
@@ -167,9 +206,9 @@ class Reader:
             asyncio.get_running_loop().call_later(REMOVED_LOOK_S, self._look_for_removal)
 
     def _look_for_removal(self) -> None:
-        """Wake the blocked reads of a removed node, because no entry will. They all share one timer."""
+        """Wake the blocking queries of a node that is removed or cut off, because no entry will. They share a timer."""
         self._is_looking = False
-        if self._consensus.is_removed():
+        if self._consensus.is_removed() or self.standing.is_cut_off():
             self._watch.notify_all()
         elif len(self._watch):
             self._look_later()
@@ -225,6 +264,7 @@ class Reader:
         Raises NoLeader if no leader gives a read index within the timeout, and Removed at once.
         """
         if not confirm and self._consensus.read_index_now() is not None:
+            self.standing.note_caught_up()
             return True
         check_not_removed(self._consensus)
         await self._rounds[confirm].make_sure()

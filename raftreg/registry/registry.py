@@ -2,10 +2,11 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Hashable, Sequence
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from raftreg.clock import Clock
 from raftreg.commands import Command, Failed, Ok, WriteRequest, request_pieces
+from raftreg.commands.preconditions import ACLS_OFF, OUTDATED, OUTDATED_STATUS, Precondition, precondition_of
 from raftreg.commands.transactions import Transaction
 from raftreg.consensus import Consensus
 from raftreg.errors import NoLeader, NotLeader, Refused
@@ -17,15 +18,17 @@ from raftreg.registry.leader_messages import MESSAGES, LeaderCall, Messenger
 from raftreg.registry.membership import Membership
 from raftreg.registry.reads import Reader
 from raftreg.registry.replica import Replica
-from raftreg.registry.standing import check_not_removed, standing_outside
+from raftreg.registry.standing import NOT_CAUGHT_UP, check_not_removed, standing_outside
 from raftreg.registry.timing import WriteTiming
 from raftreg.registry.writes import FORWARDED_WRITES, Writer
 from raftreg.state import Found, StateQuery, Topic
 from raftreg.state.changes import Change
+from raftreg.state.cluster_queries import Nothing
+from raftreg.state.preconditions import holds
 from raftreg.state.transactions import writes
 from raftreg.tracing import Span, Tracer
 from raftreg.tracing.calls import TRACED, unpack_traced
-from raftreg.versions import TIMES
+from raftreg.versions import PRECONDITIONS, TIMES
 
 T = TypeVar("T")
 
@@ -34,6 +37,7 @@ READY_TIMEOUT_S = 1.0
 COMMAND_BYTES_MAX = 4 * 1024 * 1024
 _REQUEST_ID_BYTES = 16
 _DEFAULT_READ = ReadOptions()
+_CONDITIONAL_CALL = "if"  # a message to the leader that wraps another: [precondition, kind, payload]
 
 
 class Registry:
@@ -69,6 +73,8 @@ class Registry:
         self._messenger = Messenger(self._changes, write_timeout_s)
         self.membership = Membership(consensus, self._messenger, write_timeout_s)
         self._reader = Reader(consensus, replica, self._changes, clock, read_timeout_s)
+        self.standing = self._reader.standing
+        self._messenger.on_call(_CONDITIONAL_CALL, self._on_conditional_call)
         consensus.on_change(self.recent.notify)
         consensus.serve_calls(self._serve)
 
@@ -79,6 +85,7 @@ class Registry:
         request_id: bytes | None = None,
         as_leader: bool = False,
         timing: WriteTiming | None = None,
+        precondition: Precondition | None = None,
     ) -> Ok:
         """Replicate a command; return its result once a majority has it on disk and this node applied it.
 
@@ -93,9 +100,9 @@ class Registry:
         With `as_leader` this node tries once, and raises NotLeader if it does not lead. A leader's decisions rest on
         what it alone knows. So its successor, which may know better, must not carry them out.
 
-        `timing` gets the time that each step took.
+        `timing` gets the time that each step took. A `precondition` needs the feature level PRECONDITIONS.
         """
-        pieces = self._encode(command, request_id)
+        pieces = self._encode(command, request_id, precondition)
         if len(pieces) > 1:
             await asyncio.sleep(0)
         data = b"".join(pieces)
@@ -105,15 +112,21 @@ class Registry:
         return result
 
     def begin_write(self, command: Command, ended: Ended, timing: WriteTiming) -> PendingWrite:
-        """Begin a write of which `ended` is told. Raises as `write`, but not what the write comes to."""
-        return self._writer.begin(b"".join(self._encode(command, None)), ended, timing=timing)
+        """Begin a write of which `ended` is told. Raises as `write`, but not what the write comes to.
 
-    def _encode(self, command: Command, request_id: bytes | None) -> list[bytes]:
+        It is for clients while ACLs are disabled, and fails with OUTDATED if they are enabled before it is applied.
+        """
+        precondition = ACLS_OFF if self.state.level >= PRECONDITIONS else None
+        return self._writer.begin(b"".join(self._encode(command, None, precondition)), ended, timing=timing)
+
+    def _encode(
+        self, command: Command, request_id: bytes | None, precondition: Precondition | None
+    ) -> list[bytes]:
         check_not_removed(self.consensus)
         refuse_too_new(command, self.state.level)
         identity = request_id if request_id is not None else self.clock.token(_REQUEST_ID_BYTES)
         try:
-            pieces = request_pieces(WriteRequest(identity, self.state.index, command))
+            pieces = request_pieces(WriteRequest(identity, self.state.index, command, precondition))
         except ValueError as error:
             raise Refused(400, str(error)) from None
         if (size := sum(map(len, pieces))) > COMMAND_BYTES_MAX:
@@ -142,8 +155,31 @@ class Registry:
 
         Raises NoLeader in mode default and consistent, if no leader confirms this copy within the read timeout. A
         removed node raises Removed at once. Raises Refused if `options.min_index` is not reached within that timeout.
+        A stale read raises NoLeader until this node has caught up once since it started.
         """
         return await self._reader.read(query, options)
+
+    async def try_catch_up(self) -> bool:
+        """Wait up to a second for all writes that were acknowledged before the call. Return whether they are applied.
+
+        It is for requests that must also work without a leader. After one failure it returns False without waiting,
+        until a leader is known again.
+        """
+        return await self._reader.try_catch_up()
+
+    async def check_complete(self) -> None:
+        """Raise Refused (503) unless this node is a member and has caught up once since it started.
+
+        It is for clients that act on what is missing from a result, such as proxies and Prometheus.
+        """
+        if not self.standing.has_caught_up:
+            await self.try_catch_up()
+        if self.consensus.is_removed() or not self.standing.has_caught_up:
+            raise Refused(503, standing_outside(self.consensus.status()) or NOT_CAUGHT_UP)
+
+    def recheck_blocking_queries(self) -> None:
+        """End the blocking queries whose permit is outdated."""
+        self._reader.recheck()
 
     def local(self, query: "StateQuery[T]") -> Found[T]:
         """Answer a query from the local copy as it is, at once. The answer may be old."""
@@ -160,6 +196,19 @@ class Registry:
         """
         check_not_removed(self.consensus)
         return await self._messenger.tell(kind, payload)
+
+    async def tell_leader_if(self, precondition: Precondition, kind: str, payload: object) -> object:
+        """Like `tell_leader`, but raise Refused with OUTDATED unless the precondition holds at the leader."""
+        return await self.tell_leader(_CONDITIONAL_CALL, (precondition, kind, payload))
+
+    async def _on_conditional_call(self, caller: str, message: object) -> object:
+        row, kind, payload = cast("tuple[object, str, object]", message)
+        if self.consensus.read_index_now() is None:
+            await self._reader.read(Nothing(), _DEFAULT_READ)
+        state = self.state
+        if not holds(precondition_of(row), state.acl, state.core, state.times.now):
+            raise Refused(OUTDATED_STATUS, OUTDATED)
+        return await self._messenger.handle(caller, kind, payload)
 
     def on_leader_call(self, kind: str, handler: LeaderCall) -> None:
         """Set the handler for messages of a kind: (calling node's name, payload) -> answer. It runs on the leader."""
@@ -185,6 +234,7 @@ class Registry:
             async with asyncio.timeout(READY_TIMEOUT_S):
                 index = await self.consensus.read_index()
                 await self.consensus.wait_applied(index)
+            self.standing.note_caught_up()
         except TimeoutError:
             status = self.consensus.status()
             if status.leader_name is None:

@@ -1,10 +1,59 @@
-"""Whether a node belongs to its cluster, in words for operators."""
+"""Whether a node belongs to its cluster and is in contact with it, in words for operators."""
 
+from collections.abc import Callable
+
+from raftreg.clock import Clock
 from raftreg.consensus import Consensus, Status
 from raftreg.consensus.cluster.bootstrap import what_to_run
-from raftreg.errors import Removed
+from raftreg.errors import NoLeader, Removed
 
 REMOVED_LOOK_S = 0.2  # how often reads and writes in flight look whether this node was removed
+
+
+NOT_CAUGHT_UP = "this node has not caught up with a leader since it started, so its data is incomplete"
+
+
+class Standing:
+    """Tracks how far the local state can be trusted.
+
+    A node that starts has applied only its last snapshot, or nothing at all. Its state may be far older than what it
+    served before, so it serves nothing until `has_caught_up`.
+    """
+
+    def __init__(self, consensus: Consensus, clock: Clock, timeout_s: float) -> None:
+        self._consensus, self._clock, self._timeout_s = consensus, clock, timeout_s
+        self.has_caught_up = False  # at least once since the start
+        self.on_caught_up: list[Callable[[], None]] = []  # called when that happens
+        self._leads = False
+        self._led_at = float("-inf")
+        consensus.on_change(self._on_change)
+
+    def note_caught_up(self) -> None:
+        """Record that a read barrier has completed."""
+        if not self.has_caught_up:
+            self.has_caught_up = True
+            for callback in self.on_caught_up:
+                callback()
+
+    def _on_change(self) -> None:
+        if self._leads:
+            self._led_at = self._clock.now()
+        self._leads = self._consensus.status().role == "leader"
+
+    def leaderless_s(self) -> float:
+        """Return the seconds since this node last led or heard from a leader, 0 while it has one."""
+        if self._consensus.has_leader() or self._leads:
+            return 0.0
+        return min(self._consensus.status().leader_contact_s, self._clock.now() - self._led_at)
+
+    def is_cut_off(self) -> bool:
+        """Return whether this node has had no leader for the read timeout."""
+        return self.leaderless_s() >= self._timeout_s
+
+    def check_not_cut_off(self) -> None:
+        """Raise NoLeader if this node has had no leader for the read timeout."""
+        if self.is_cut_off():
+            raise NoLeader(f"this node has had no leader for {self._timeout_s:g} s")
 
 
 def standing_outside(status: Status) -> str | None:

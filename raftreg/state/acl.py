@@ -3,6 +3,7 @@
 No clock is asked here: whether a token has expired is judged where a request comes in.
 """
 
+import hashlib
 from collections.abc import Iterable
 from copy import copy
 from typing import Final
@@ -42,7 +43,7 @@ from raftreg.model.acl import (
 )
 from raftreg.model.acl_templates import MANAGEMENT_RULES
 from raftreg.state.acl_logins import LoginTable
-from raftreg.state.changes import ACL, Changes
+from raftreg.state.changes import ACL, Changes, Topic
 
 _ANONYMOUS: Final = AclToken(ANONYMOUS, ANONYMOUS_SECRET, "Anonymous Token", create_index=1, modify_index=1)
 _MANAGEMENT: Final = AclPolicy(
@@ -83,6 +84,7 @@ class AclTable:
         self.accessors = {token.secret: token.accessor for token in self.tokens.values()}
         self.policy_ids = {policy.name: policy.id for policy in self.policies.values()}
         self.role_ids = {role.name: role.id for role in self.roles.values()}
+        self._versions: dict[str, int] = {}  # caches `version_of` until the next change
 
     def fork(self) -> "AclTable":
         """Return a copy that changes apart from this one. The records are shared."""
@@ -102,6 +104,21 @@ class AclTable:
         """Return the token with that secret, or None."""
         accessor = self.accessors.get(secret)
         return None if accessor is None else self.tokens[accessor]
+
+    def version_of(self, token: AclToken) -> int:
+        """Return a number that changes with the mode, the token, and any of its roles and policies.
+
+        Raft logs contain it in preconditions, so the formula must not change.
+        """
+        version = self._versions.get(token.accessor)
+        if version is None:
+            roles = [self.roles.get(role) for role in token.roles]
+            ids = (*token.policies, *(policy for role in roles if role for policy in role.policies))
+            records = (token, *roles, *map(self.policies.get, ids))
+            text = " ".join([self.mode, *(str(record.modify_index if record else 0) for record in records)])
+            digest = hashlib.blake2b(text.encode(), digest_size=8).digest()
+            version = self._versions[token.accessor] = int.from_bytes(digest)
+        return version
 
     def is_management(self, token: AclToken, without: str = "") -> bool:
         """Return whether a token grants everything, for good, also without that role. Those of logins end."""
@@ -151,7 +168,9 @@ class AclTable:
                     return True
                 result = found
         self.changed = changes.index
+        self._versions.clear()
         changes.touch(ACL)
+        changes.touch(_affected(command))
         return result
 
     def _apply_login(self, changes: Changes, command: LoginCommand) -> object:
@@ -289,6 +308,21 @@ class AclTable:
         self.bootstrapped = changes.index
         self.mode = stricter(self.mode, command.mode)
         return token.accessor
+
+
+def token_topic(accessor: str) -> Topic:
+    """Return the topic of changes to one token. The accessor "" stands for a change that may affect any token."""
+    return "token", accessor
+
+
+def _affected(command: AclCommand | LoginCommand) -> Topic:
+    match command:
+        case TokenPut(token=token) | Login(token=token):
+            return token_topic(token.accessor)
+        case TokenDelete(accessor=accessor):
+            return token_topic(accessor)
+        case _:
+            return token_topic("")
 
 
 def restored(current: AclTable, archived: AclTable, keeps: str | None) -> AclTable:

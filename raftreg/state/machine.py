@@ -59,6 +59,7 @@ from raftreg.commands.cluster import (
     RestoreChunk,
     RestoreCommit,
 )
+from raftreg.commands.preconditions import OUTDATED, OUTDATED_STATUS
 from raftreg.commands.prepared_queries import QueryDelete, QueryPut
 from raftreg.commands.transactions import Transaction
 from raftreg.errors import NewerFormat, Refused
@@ -66,6 +67,7 @@ from raftreg.state import acl, homes, loading, locks, registration, snapshot, tr
 from raftreg.state.changes import EVERYTHING, RESET, Applied, Changes
 from raftreg.state.debris import free_some
 from raftreg.state.events import Events
+from raftreg.state.preconditions import holds
 from raftreg.state.restore import RESERVE, Staged, check_current, staged_again
 from raftreg.state.results import RESULTS_MAX, Results
 from raftreg.state.tables import Core, Limits, Tables, empty
@@ -149,6 +151,8 @@ class State:
         result: Result
         if results.floor > request.after:
             result = Failed(index, 500, FORGOTTEN)
+        elif request.precondition and not holds(request.precondition, self.acl, self.core, changes.time):
+            result = Failed(index, OUTDATED_STATUS, OUTDATED)
         else:
             try:
                 value = self._carry_out(changes, request.command)

@@ -8,7 +8,7 @@ from typing import Final
 from msgspec import field
 
 from raftreg.config.dns import DOMAIN
-from raftreg.errors import RaftregError
+from raftreg.errors import RaftregError, Refused
 from raftreg.model import FAULTS
 from raftreg.registry import ReadOptions, Registry
 from raftreg.runtime.turns import spread
@@ -25,7 +25,9 @@ from raftreg.xds.rules import Chooser
 log = logging.getLogger(__name__)
 
 _LOCAL: Final = ReadOptions("stale")  # Traffic goes on without a leader.
-_LOOK_S: Final = 5.0  # between two looks whether a client still waits
+_LOOK_S: Final = (
+    1.0  # between checks whether clients still wait, keep their tokens, and should stay at this node
+)
 _REST: Final = 10.0  # pause after resources were made, as a multiple of the time that this took
 _EACH_S: Final = 0.003  # pause for each client that gets something: further changes then come together
 _REST_S_MAX: Final = 0.3
@@ -56,6 +58,17 @@ class _View(MutableStruct):
         return not self.held and not self.streams
 
 
+def check_connected(registry: Registry) -> None:
+    """Raise Refused (503) at a node that has lost the cluster, so that clients move to a node with current data."""
+    if registry.standing.is_cut_off():
+        raise Refused(503, "this node has lost contact with the cluster: use another node")
+
+
+def _circumstances(registry: Registry) -> tuple[object, ...]:
+    """Return what decides whether clients may stay. Clients with equal permissions but other tokens share a view."""
+    return registry.state.acl.changed, registry.consensus.is_removed(), registry.standing.is_cut_off()
+
+
 class Discovery:
     """The resources of one node. For the event loop's thread only."""
 
@@ -74,14 +87,21 @@ class Discovery:
         return view
 
     async def current(self, registry: Registry) -> Resources:
-        """Return the resources that the token of `registry` may see, from the present copy of the state."""
+        """Return the resources that the token of `registry` may see, from the present copy of the state.
+
+        Raises Refused (503) while the state of this node is incomplete.
+        """
+        await registry.check_complete()
         return await self._renewed(self._view(registry, JSON), registry, JSON)
 
     async def follow(self, registry: Registry, form: Form, changed: asyncio.Event) -> Resources:
         """Return the resources for a stream. `changed` is set once when there may be others, or other rights.
 
-        They are a little old while many clients follow, who then get several changes at once.
+        They are a little old while many clients follow, who then get several changes at once. Raises Refused (503)
+        if the client should use another node.
         """
+        await registry.check_complete()
+        check_connected(registry)
         view = self._view(registry, form)
         if view.resources is None or view.following is None or view.following.done():
             await self._renewed(view, registry, form)
@@ -147,7 +167,7 @@ class Discovery:
         """Make the resources again after each change while a client waits, and wake those that it concerns."""
         clock = registry.clock
         try:
-            rights, known = registry.rights, view.resources
+            rights, known, seen = registry.rights, view.resources, _circumstances(registry)
             while not view.is_idle and not registry.stopping and registry.rights == rights:
                 began = clock.now()
                 resources = await self._renewed(view, registry, form)
@@ -155,6 +175,8 @@ class Discovery:
                 if known is None or resources.serial != known.serial:
                     woken = self._wake_streams(view)
                 known = resources
+                if seen != (seen := _circumstances(registry)):
+                    self._wake_all(view)
                 for wanted, held in tuple(view.held.items()):
                     if resources.answer(wanted)[0] != held.version:
                         woken += held.clients
@@ -166,9 +188,12 @@ class Discovery:
         except RaftregError as error:  # The token is gone. Clients with another one go on.
             log.debug("the resources of a token are not followed any more: %s", error)
         finally:  # Those that still wait look for themselves.
-            self._wake_streams(view)
-            for wanted in tuple(view.held):
-                self._wake(view, wanted)
+            self._wake_all(view)
+
+    def _wake_all(self, view: _View) -> None:
+        self._wake_streams(view)
+        for wanted in tuple(view.held):
+            self._wake(view, wanted)
 
     @staticmethod
     def _wake_streams(view: _View) -> int:

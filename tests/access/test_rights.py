@@ -128,8 +128,8 @@ def test_a_stored_token_runs_its_query():
     run(scenario)
 
 
-def test_a_blocked_read_of_a_service_is_judged_at_its_end():
-    """By the rights of then: a token that is gone gets nothing."""
+def test_a_blocking_query_for_a_service_ends_when_its_permission_goes():
+    """It returns what the token may see then, which is nothing."""
 
     async def scenario(node: Node) -> None:
         guarded(node)
@@ -141,9 +141,7 @@ def test_a_blocked_read_of_a_service_is_judged_at_its_end():
         waiting = asyncio.ensure_future(ask(node, "GET", f"{path}?index={index}&wait=9s"))
         await asyncio.sleep(0.05)
         await grant(node, "")
-        assert not waiting.done()
-        await ask(node, "PUT", "/v1/agent/service/register", {"Name": "web", "Port": 1}, ADMIN)
-        assert [] == json.loads((await waiting).text)
+        assert [] == json.loads((await asyncio.wait_for(waiting, 5)).text)
 
     run(scenario)
 

@@ -46,6 +46,7 @@ def test_stale_read_answers_at_once_without_a_leader() -> None:
 
     async def scenario(cluster: FakeCluster) -> None:
         registry = cluster.registry("b")
+        await registry.read(KVGet("k"))
         cluster.elect(None)
         cluster.nodes["b"].leader_contact_s = 1.5
         answer = await registry.read(KVGet("k"), ReadOptions(mode="stale"))
@@ -71,6 +72,8 @@ def test_max_stale_falls_back_to_the_leader() -> None:
 
     async def scenario(cluster: FakeCluster) -> None:
         registry = cluster.registry("b")
+        await registry.read(KVGet("k"))
+        cluster.nodes["b"].read_indexes.clear()
         cluster.nodes["b"].leader_contact_s = 1.0
         assert (
             await registry.read(KVGet("k"), ReadOptions("stale", max_stale_s=2.0))

@@ -86,6 +86,7 @@ def test_a_removed_node_takes_nothing_more() -> None:
         cluster.registry("a").on_leader_call("kind", _answer)
         registry, node = cluster.registry("b"), cluster.nodes["b"]
         assert 1 == await registry.tell_leader("kind", 1)
+        await registry.read(KVGet("k"))
         node.removed = node.lags = True
         calls: list[Awaitable[object]] = [
             registry.write(KVSet("k", b"v")),

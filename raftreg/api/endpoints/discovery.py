@@ -17,6 +17,7 @@ from raftreg.errors import NoLeader, Refused
 from raftreg.registry import ReadOptions
 from raftreg.state.traffic import TrafficChange
 from raftreg.structs import MutableStruct
+from raftreg.xds.following import check_connected
 from raftreg.xds.pieces import TYPE_URLS, Kind
 from raftreg.xds.resources import LISTEN, Wanted, parse_listen
 
@@ -47,11 +48,16 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
     wanted = Wanted(kind, tuple(dict.fromkeys(asked.resource_names or ())), _listen_of(asked))
     registry, loop = context.registry, asyncio.get_running_loop()
     deadline = loop.time() + wait_s
+    await registry.check_complete()
     await registry.read(TrafficChange(), ReadOptions("stale"))  # refuses unknown tokens
     if not asked.version_info and registry.consensus.has_leader():
         with suppress(NoLeader):  # It was lost a moment ago. The copy of this node is better than no answer.
             await registry.read(TrafficChange())
     while True:
+        if (
+            asked.version_info
+        ):  # A client that has nothing is better served with old resources than with none.
+            check_connected(registry)
         version, body = (await context.discovery.current(registry)).answer(wanted)
         if version != asked.version_info:
             return Response(200, {"Content-Type": "application/json"}, body)
@@ -64,8 +70,10 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
 def _parse(request: Request) -> _Asked:
     try:
         return _decode(request.body or b"{}")
-    except (msgspec.DecodeError, ValueError) as error:
-        raise Refused(400, f"Bad request: this is no DiscoveryRequest in JSON: {error}") from None
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
+        raise Refused(
+            400, f"Bad request: the body is not a valid DiscoveryRequest in JSON: {error}"
+        ) from None
 
 
 def _parse_wait(request: Request) -> float:

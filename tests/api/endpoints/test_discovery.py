@@ -88,8 +88,8 @@ def test_a_fault_begins_and_ends_by_itself():
 @pytest.mark.parametrize(
     ("body", "headers", "text"),
     [
-        (b"[", {}, "no DiscoveryRequest"),
-        ({"version_info": 1}, {}, "no DiscoveryRequest"),
+        (b"[", {}, "not a valid DiscoveryRequest"),
+        ({"version_info": 1}, {}, "not a valid DiscoveryRequest"),
         ({}, {"x-envoy-expected-rq-timeout-ms": "soon"}, "no number of milliseconds"),
         ({"node": {"metadata": {"listen": "nowhere"}}}, {}, "node.metadata.listen"),
         ({"node": {"metadata": {"listen": "web.example:80"}}}, {}, "no IP address"),

@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Final
 
-from raftreg.access import Access
 from raftreg.api.context import ApiContext
 from raftreg.api.message import Request, Response
 from raftreg.errors import Refused
 from raftreg.runtime.logs import Tap
 
 LINES_MAX: Final = 512  # lines that wait for a slow client; further ones are counted and dropped
+_LOOK_S: Final = 1.0  # between checks of the token while nothing is logged
 _LEVELS: Final = {
     "trace": "debug",
     "debug": "debug",
@@ -26,22 +26,31 @@ async def get(context: ApiContext, request: Request) -> Response:
     """GET /v1/agent/monitor: stream log lines until the client disconnects.
 
     `loglevel` is the lowest level, info by default. With `logjson` the lines are JSON objects. The stream ends when the
-    mode of access control changes.
+    ACL mode changes, and when the token is deleted, expires or loses its permission.
     """
     given = request.query.get("loglevel")
     level = _LEVELS.get(given.lower()) if given else "info"
     if level is None:
         raise Refused(400, f"Bad request: Unknown log level: {given}")
     headers = {"Content-Type": "text/plain; charset=utf-8"}
-    return Response(200, headers, stream=_lines(context.access, level, as_json="logjson" in request.query))
+    return Response(200, headers, stream=_lines(context, level, as_json="logjson" in request.query))
 
 
-async def _lines(access: Access | None, level: str, *, as_json: bool) -> AsyncGenerator[bytes]:
+async def _lines(context: ApiContext, level: str, *, as_json: bool) -> AsyncGenerator[bytes]:
     """Yield line after line. The first piece is empty, and shows that the log is being read from now on."""
     loop = asyncio.get_running_loop()
     waiting: asyncio.Queue[str] = asyncio.Queue(LINES_MAX)
     dropped = 0
+    access = context.access
     mode = None if access is None else access.mode
+
+    def may_read() -> bool:
+        if access is not None and access.mode != mode:
+            return False
+        try:
+            return context.registry.may("agent", "read", context.node_name)
+        except Refused:  # The token is gone.
+            return False
 
     def keep(line: str) -> None:
         nonlocal dropped
@@ -57,9 +66,15 @@ async def _lines(access: Access | None, level: str, *, as_json: bool) -> AsyncGe
     with Tap(level, take, as_json=as_json):
         yield b""
         while True:
-            line = await waiting.get()
-            if access is not None and access.mode != mode:
+            try:
+                async with asyncio.timeout(_LOOK_S):
+                    line = await waiting.get()
+            except TimeoutError:
+                line = None
+            if not may_read():
                 return
+            if line is None:
+                continue
             if dropped:
                 yield f"[{dropped} lines were dropped: the client is too slow]\n".encode()
                 dropped = 0

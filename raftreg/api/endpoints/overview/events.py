@@ -30,6 +30,7 @@ async def get_events(context: ApiContext, request: Request) -> Response:
     """
     check_datacenter(context, request.query.get("dc"))
     wanted, recent = parse_filter(request.query), context.registry.recent
+    await context.registry.check_complete()
     given = request.headers.get("Last-Event-ID", "") or request.query.get("since")
     newest = context.registry.state.index
     since = _parse_since(given) if given else newest
@@ -96,7 +97,7 @@ class _EventReader:
         A client whose rights changed knows too much now, or too little, so it gets `reset`.
         """
         access = self._context.access
-        if access is not None and access.mode != self._mode:
+        if (access is not None and access.mode != self._mode) or self._registry.consensus.is_removed():
             return None
         if self._registry.rights != self._rights:
             self._use_rights()

@@ -26,8 +26,10 @@ _UNFIT: Final = re.compile("[^a-zA-Z0-9_]")  # characters that a label's name mu
 async def get_targets(context: ApiContext, request: Request) -> Response:
     """GET /v1/raftreg/targets: return the instances of `service` with each `tag`; without it, the nodes themselves.
 
-    It answers from this node's copy, because monitoring goes on without a leader.
+    It answers from this node's copy, because monitoring goes on without a leader. Until that copy is complete it
+    returns 503, after which Prometheus keeps the targets that it has.
     """
+    await context.registry.check_complete()
     options = parse_options(context, request)
     options = replace(options, read=replace(options.read, mode="stale"))
     name = request.query.get("service")

@@ -1,0 +1,145 @@
+"""Registries for clients, whose writes take effect only if the decision to accept them still holds in the Raft log."""
+
+import hashlib
+from abc import ABC, abstractmethod
+from collections.abc import Coroutine, Hashable
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from msgspec.structs import replace
+
+from raftreg.commands import Command, Failed, Ok, Result
+from raftreg.commands.preconditions import ACLS_OFF, OUTDATED, OUTDATED_STATUS, Precondition
+from raftreg.errors import Denied, Overloaded, Refused
+from raftreg.registry import Answer, ReadOptions, Registry
+from raftreg.registry.timing import WriteTiming
+from raftreg.state import StateQuery
+from raftreg.state.cluster_queries import Nothing
+from raftreg.versions import PRECONDITIONS, TOKENS
+
+if TYPE_CHECKING:
+    from raftreg.access.access import Access
+
+T = TypeVar("T")
+DEFAULT_READ: Final = ReadOptions()
+_ATTEMPTS_MAX: Final = 8
+_KEPT_CHANGING: Final = (
+    "the permissions of this request, or the records it replaces, kept changing: try again"
+)
+
+
+class ConditionalRegistry(Registry, ABC):
+    """A view of the registry that attaches a precondition to each write, and authorizes it again if that is outdated.
+
+    Below the feature level PRECONDITIONS, during a rolling upgrade, a read barrier before the decision takes its place.
+    """
+
+    def __init__(self, whole: Registry, access: "Access") -> None:
+        vars(self).update(vars(whole))
+        self._whole, self._access = whole, access
+        self.holder: Any = None  # for the HTTP layer, which caches its request context here
+
+    @abstractmethod
+    async def _permit_write(self, command: Command) -> Precondition:
+        """Return what the permission for the command depends on. Raises Refused if there is none."""
+
+    @abstractmethod
+    def _permit_message(self, kind: str, payload: object) -> Precondition:
+        """Like `_permit_write`, for a message to the leader."""
+
+    async def write(
+        self,
+        command: Command,
+        *,
+        request_id: bytes | None = None,
+        as_leader: bool = False,
+        timing: WriteTiming | None = None,
+        precondition: Precondition | None = None,
+    ) -> Ok:
+        """Replicate a command if the client may write it at its position in the Raft log. See `Registry.write`."""
+        state = self.state
+        for _ in range(_ATTEMPTS_MAX):
+            if TOKENS <= state.level < PRECONDITIONS:
+                await self._reader.read(Nothing(), DEFAULT_READ)
+            # The rejection is remembered under the request's ID, so each further attempt has the next ID of a chain.
+            while request_id is not None and _is_outdated(state.result_of(request_id)):
+                request_id = hashlib.sha256(request_id).digest()[:16]
+            try:
+                precondition = await self._permit_write(command)
+            except Denied:
+                # A repeated request gets its first result, even if what gave it the permission is gone.
+                first = None if request_id is None else state.result_of(request_id)
+                if first is None or _is_outdated(first):
+                    raise
+                if isinstance(first, Failed):
+                    raise Refused(first.status, first.text) from None
+                return first
+            try:
+                return await self._whole.write(
+                    command,
+                    request_id=request_id,
+                    as_leader=as_leader,
+                    timing=timing,
+                    precondition=precondition if state.level >= PRECONDITIONS else None,
+                )
+            except Refused as refused:
+                if refused.text != OUTDATED:
+                    raise
+        raise Overloaded(_KEPT_CHANGING)
+
+    async def tell_leader(self, kind: str, payload: object) -> object:
+        """Send a message to the leader if the client may do what it asks for, by the leader's state."""
+        for attempt in range(_ATTEMPTS_MAX):
+            if attempt or TOKENS <= self.state.level < PRECONDITIONS:
+                await self._reader.read(Nothing(), DEFAULT_READ)
+            precondition = self._permit_message(kind, payload)
+            if self.state.level < PRECONDITIONS:
+                return await self._whole.tell_leader(kind, payload)
+            try:
+                return await self._whole.tell_leader_if(precondition, kind, payload)
+            except Refused as refused:
+                if refused.text != OUTDATED:
+                    raise
+        raise Overloaded(_KEPT_CHANGING)
+
+
+def _is_outdated(result: Result | None) -> bool:
+    return isinstance(result, Failed) and result.text == OUTDATED
+
+
+class OpenRegistry(ConditionalRegistry):
+    """The registry for clients while ACLs are disabled. Once they are enabled, it raises Refused with OUTDATED.
+
+    It is also the permit of its blocking queries.
+    """
+
+    topic = None
+
+    def is_current(self) -> bool:
+        """Return whether ACLs are still disabled."""
+        return self._access.mode == "off"
+
+    def _precondition(self) -> Precondition:
+        if self._access.mode != "off":
+            raise Refused(OUTDATED_STATUS, OUTDATED)
+        return ACLS_OFF
+
+    async def _permit_write(self, command: Command) -> Precondition:
+        return self._precondition()
+
+    def _permit_message(self, kind: str, payload: object) -> Precondition:
+        return self._precondition()
+
+    @property
+    def rights(self) -> Hashable:
+        """None, as for the registry itself."""
+        self._precondition()
+        return None
+
+    def read(
+        self, query: "StateQuery[T]", options: ReadOptions = DEFAULT_READ
+    ) -> Coroutine[Any, Any, Answer[T]]:
+        """See `Registry.read`. A blocking query ends when ACLs are enabled."""
+        if options.index:
+            self._precondition()
+            options = replace(options, permit=self)
+        return self._reader.read(query, options)
