@@ -14,6 +14,7 @@ from raftreg.cli.credentials import find_token
 from raftreg.cli.options import token_file
 from raftreg.cli.tls_options import find_tls, tls_options
 from raftreg.verify.options import (
+    ALL_WORKLOADS,
     FAULTS,
     NODE_COUNTS,
     WAYS,
@@ -49,6 +50,7 @@ What the clients do (--workloads):
   bank         transfers and reads of all accounts by transactions    one moment? lost updates?
   locks        sessions take turns and write under the lock           exclusive? tokens growing?
   services     registrations, deregistrations, checks                 nobody dropped? right status?
+  tokens       ACL tokens deleted, then tried at every node           rejected? (with --http only if named)
 
 \b
 What is done to the nodes (--faults, all by default, or none):
@@ -77,6 +79,11 @@ def _names(known: tuple[str, ...]) -> Any:
     return parse
 
 
+def _workloads(context: click.Context, parameter: click.Parameter, text: str) -> tuple[str, ...] | None:
+    """Parse the names of workloads. Return None for `all`, whose meaning depends on the cluster."""
+    return None if text == "all" else tuple(_names(ALL_WORKLOADS)(context, parameter, text))
+
+
 @click.command(help=HELP, short_help="Test a cluster under load and faults, and give a verdict.")
 @click.option(
     "--nodes",
@@ -95,7 +102,7 @@ def _names(known: tuple[str, ...]) -> Any:
     "--workloads",
     metavar="NAME,...",
     default="all",
-    callback=_names(WORKLOADS),
+    callback=_workloads,
     help="Some of those above.  [all]",
 )
 @click.option(
@@ -187,7 +194,10 @@ def _options(given: dict[str, Any]) -> VerifyOptions:
     faults = given["faults"]
     if urls and not given["allow_faults"]:
         faults = ()
-    if not given["workloads"]:
+    workloads = given["workloads"]
+    if workloads is None:
+        workloads = WORKLOADS if urls else ALL_WORKLOADS
+    if not workloads:
         raise WrongUse("--workloads none: nothing would be looked at")
     report = None if given["no_report"] else given["report"]
     if report is not None and not os.access(report.absolute().parent, os.W_OK):
@@ -198,7 +208,7 @@ def _options(given: dict[str, Any]) -> VerifyOptions:
         nodes=int(given["nodes"]),
         urls=urls,
         faults=faults,
-        workloads=given["workloads"],
+        workloads=workloads,
         clients=given["clients"],
         rate=given["rate"],
         timeout_s=given["timeout"],

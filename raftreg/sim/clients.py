@@ -277,7 +277,7 @@ class Watcher:
         """Query the local copy, so that the answer is due at the moment of the change."""
         key, life = self.chance.choice(WATCHED_KEYS), f"{host.name}/{host.life.number}"
         first = registry.local(KVGet(key))
-        if first.value is None:
+        if first.value is None or not registry.standing.has_caught_up:
             return
         after = first.index
         for _ in range(3):

@@ -2,20 +2,24 @@
 
 from typing import TYPE_CHECKING
 
-from raftreg.commands import Command
+from raftreg.access import Access
+from raftreg.commands import Command, KVSet
 from raftreg.commands.acl import AclModeSet, TokenDelete, TokenPut
 from raftreg.commands.cluster import LevelRaise
 from raftreg.errors import NotApplied, OutcomeUnknown, Refused
 from raftreg.model.acl import MANAGEMENT, AclMode, AclToken, stricter
-from raftreg.registry import Registry
+from raftreg.registry import ReadOptions, Registry
 from raftreg.sim.overdue import TIMEOUT_S, in_time
 from raftreg.state.cluster_queries import Nothing
-from raftreg.versions import TOKENS
+from raftreg.state.queries import KVGet
+from raftreg.versions import PRECONDITIONS
 
 if TYPE_CHECKING:
     from raftreg.sim.cluster import Cluster
 
-_PAUSE_S = 0.1
+_PAUSE_S = 0.05
+_KEY = "written with a token"
+_RECENT = 3  # deleted tokens that are tried: a lagging host may still know these
 
 
 class TokenKeeper:
@@ -31,6 +35,7 @@ class TokenKeeper:
         self.mode: AclMode = "off"
         self.tokens: dict[str, bool] = {}
         self._count = 0
+        self._access: dict[str, Access] = {}  # by host, for its present process
         self._later()
 
     def _later(self) -> None:
@@ -46,12 +51,35 @@ class TokenKeeper:
             self.loop.soon(host.life, self._begin, host.registry)
 
     def _begin(self, registry: Registry) -> None:
-        self.loop.spawn(self._look(registry) if self.chance.random() < 0.6 else self._change(registry))
+        step = self.chance.choices((self._look, self._change, self._use_deleted), (3, 3, 4))[0]
+        self.loop.spawn(step(registry))
+
+    async def _use_deleted(self, registry: Registry) -> None:
+        """Write or read with a token whose deletion was acknowledged. That must fail, whatever the host knows."""
+        deleted = [secret for secret, exists in self.tokens.items() if not exists]
+        if self.mode == "off" or not deleted:
+            return
+        access = self._access.get(registry.node_name)
+        if access is None or access.registry is not registry:
+            access = self._access[registry.node_name] = Access(registry, registry.clock)
+        secret, is_write = self.chance.choice(deleted[-_RECENT:]), self.chance.random() < 0.5
+        if access.mode == "off" and not (is_write and registry.state.level >= PRECONDITIONS):
+            return  # For these requests, the HTTP layer looks at the mode again after a read barrier.
+        try:
+            view = access.open if access.mode == "off" else access.enter(secret, "")
+            options = ReadOptions(self.chance.choice(("default", "consistent")))
+            await (view.write(KVSet(_KEY, secret.encode())) if is_write else view.read(KVGet(_KEY), options))
+        except (NotApplied, OutcomeUnknown, Refused):
+            return
+        what = "a write" if is_write else "a read"
+        self.cluster.checks.violated(
+            "revocation", f"{registry.node_name} accepted {what} with the deleted {secret}"
+        )
 
     async def _change(self, registry: Registry) -> None:
         existing = [secret for secret, exists in self.tokens.items() if exists]
-        if registry.state.level < TOKENS:
-            await self._write(registry, LevelRaise(TOKENS))
+        if registry.state.level < PRECONDITIONS:
+            await self._write(registry, LevelRaise(PRECONDITIONS))
         elif self.chance.random() < 0.1:
             mode: AclMode = "deny" if self.mode == "allow" else "allow"
             if await self._write(registry, AclModeSet(mode, only_raises=True)):

@@ -55,6 +55,7 @@ class SharedRun:
     is_raftreg: bool = True
     lives: dict[str, int] = field(default_factory=dict)
     numbers: Iterator[int] = field(default_factory=lambda: itertools.count(1))
+    is_own: bool = False  # whether the run started the cluster, and may change its settings
 
     def connect(self, node: str, timeout_s: float) -> NodeConnection:
         """Return a new connection to a node, which connects when needed."""

@@ -69,6 +69,7 @@ async def drive(options: VerifyOptions, target: VerifyTarget, clock: Clock, tell
         record = RunRecord()
         prefix = f"{NAME_OF_RUNS}/{clock.uuid()[:8]}"
         world = SharedRun(target.nodes, clock, record, options.timeout_s, prefix, options.token, options.tls)
+        world.is_own = not options.urls
         absent = await wait_until_served(world, target, may_be_absent=bool(options.urls))
         world.nodes = {node: address for node, address in world.nodes.items() if node not in absent}
         product = await product_of(world)

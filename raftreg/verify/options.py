@@ -8,6 +8,8 @@ from raftreg.errors import RaftregError
 from raftreg.tls.client import ClientTls
 
 WORKLOADS = ("registers", "set", "bank", "locks", "services")
+# In a running cluster, `tokens` must be asked for by name: it creates ACL objects, which are outside the run's prefix.
+ALL_WORKLOADS = (*WORKLOADS, "tokens")
 _PORTS = {"http": 80, "https": 443}  # by scheme
 NODE_COUNTS = (3, 5)
 WAYS = ("pids", "systemd", "docker", "kubectl")  # ways to act on the nodes of a running cluster

@@ -7,7 +7,7 @@ from typing import Any
 from raftreg.checkers.history import Operation
 from raftreg.verify.drive import Run
 from raftreg.verify.faults import KINDS
-from raftreg.verify.options import WORKLOADS, VerifyOptions
+from raftreg.verify.options import ALL_WORKLOADS, WORKLOADS, VerifyOptions
 from raftreg.verify.staleness import Staleness
 from raftreg.verify.verdict import Verdict, VerdictKind
 
@@ -67,7 +67,7 @@ def replay_command(options: VerifyOptions) -> str:
     else:
         words.append(f"--nodes {options.nodes}")
     words.append(f"--seconds {options.seconds:g} --seed {options.seed}")
-    if options.workloads != WORKLOADS:
+    if options.workloads != (WORKLOADS if options.urls else ALL_WORKLOADS):
         words.append(f"--workloads {','.join(options.workloads)}")
     if options.faults != tuple(KINDS):
         words.append(f"--faults {','.join(options.faults) or 'none'}")

@@ -37,6 +37,7 @@ RULES = {
     "own writes": ("minimum-ignored", "partition"),
     "progress": ("hung-disk-leads-on", "hung"),
     "removed node commits": ("leader-writes-itself-out", "members-few"),
+    "revocation": ("preconditions-ignored", "tokens"),
     "set of the log": ("set-not-taken-back", "members-three"),
     "stale blocking read": ("waits-without-making-sure", "partition"),
     "stale read": ("follower-answers-early", "narrow"),

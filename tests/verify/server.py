@@ -73,6 +73,12 @@ class Cluster(Remote):
     def answer(self, node: str, method: str, path: str, query: dict[str, str], body: bytes) -> Reply:
         """One request."""
         store = self.store
+        if (
+            "token" in query
+            and query["token"] not in store.tokens
+            and not store.strikes("deleted-token-works")
+        ):
+            return 403, None
         if path.startswith("/v1/kv/"):
             return self._key(node, method, path.removeprefix("/v1/kv/"), query, body)
         words = path.removeprefix("/v1/").split("/")
@@ -80,6 +86,15 @@ class Cluster(Remote):
             case ["txn"]:
                 rows = store.transact(json.loads(body))
                 return (200, {"Results": rows}) if rows is not None else (409, {"Results": None})
+            case ["acl", "policy", *_]:
+                return 200, {"ID": "policy"}
+            case ["acl", "token"]:
+                secret = "secret-" + json.loads(body)["AccessorID"]
+                store.tokens.add(secret)
+                return 200, {"SecretID": secret}
+            case ["acl", "token", accessor]:
+                store.tokens.discard(f"secret-{accessor}")
+                return 200, True
             case ["session", "create"]:
                 return 200, {"ID": store.create_session()}
             case ["session", "destroy", session]:

@@ -45,6 +45,7 @@ class Store:
     before: dict[str, Entry] = field(default_factory=dict)  # each key as it was one change ago
     past: list[dict[str, Entry]] = field(default_factory=list)  # all keys, after each transaction that wrote
     sessions: set[str] = field(default_factory=set)
+    tokens: set[str] = field(default_factory=set)  # secrets
     services: dict[str, str] = field(default_factory=dict)  # instance -> service
     checks: dict[str, dict[str, Any]] = field(default_factory=dict)
     _turns: "count[int]" = field(default_factory=lambda: count(1))

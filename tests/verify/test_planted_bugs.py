@@ -3,7 +3,7 @@
 import pytest
 
 from raftreg.addresses import Address
-from raftreg.verify.options import WORKLOADS, VerifyOptions
+from raftreg.verify.options import ALL_WORKLOADS, VerifyOptions
 from raftreg.verify.report import page
 from raftreg.verify.run import Finished, verify
 from raftreg.verify.verdict import VerdictKind, all_passed
@@ -26,6 +26,7 @@ BUGS = {
     "stuck-fence": ("locks", "locks: fencing tokens"),
     "dropped-registration": ("services", "services: registrations"),
     "lost-status": ("services", "services: status of checks"),
+    "deleted-token-works": ("tokens", "tokens: a deleted token is rejected"),
     "nodes-differ": ("set", "cluster: all nodes hold the same"),
 }
 
@@ -42,7 +43,7 @@ def run(cluster: Cluster, *workloads: str, seconds: float = 0.5) -> Finished:
 def test_a_correct_cluster_passes_every_check(raftreg: bool) -> None:
     """There is evidence for each check, of raftreg and of any other server, and nothing is wrong."""
     for seconds in (1.5, 10.0):  # A busy machine gets few calls done, and a check may have no evidence.
-        finished = run(Cluster(raftreg=raftreg), *WORKLOADS, seconds=seconds)
+        finished = run(Cluster(raftreg=raftreg), *ALL_WORKLOADS, seconds=seconds)
         if all_passed(finished.verdicts):
             break
     assert [] == [each for each in finished.verdicts if each.outcome is not VerdictKind.PASS]

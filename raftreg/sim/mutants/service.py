@@ -6,6 +6,7 @@ from dataclasses import replace
 from itertools import count
 from typing import Any
 
+from raftreg.access import GuardedRegistry
 from raftreg.commands import KVLock, Result, decode_request, encode_batch, encode_request
 from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.members import APP
@@ -16,7 +17,7 @@ from raftreg.registry.replica import Replica
 from raftreg.registry.watch import Waiter, Watches
 from raftreg.sim.mutants.mutant import mutant
 from raftreg.sim.patches import Patches
-from raftreg.state import EVERYTHING, State, loading, restore
+from raftreg.state import EVERYTHING, State, loading, machine, restore
 from raftreg.state.changes import Changes
 from raftreg.state.kv import KVTable
 from raftreg.state.machine import Decoded
@@ -179,6 +180,18 @@ def _minimum_ignored(patches: Patches) -> None:
 def _restore_without_bump(patches: Patches) -> None:
     """A restored state has the indexes that it had when it was dumped."""
     patches.put(restore, "Loader", lambda limits, lift: loading.Loader(limits))
+
+
+@mutant("preconditions-ignored", "tokens")
+def _preconditions_ignored(patches: Patches) -> None:
+    """A write is applied although its token was deleted earlier in the Raft log."""
+    patches.put(machine, "holds", lambda *_: True)
+
+
+@mutant("authorized-before-the-barrier", "tokens")
+def _authorized_before_the_barrier(patches: Patches) -> None:
+    """A read keeps the permissions that the node knew before it caught up."""
+    patches.put(GuardedRegistry, "refresh", lambda guard: None)
 
 
 @mutant("lock-for-everybody", "locks")

@@ -8,6 +8,7 @@ from raftreg.verify.workloads.bank import Bank
 from raftreg.verify.workloads.locks import Locks
 from raftreg.verify.workloads.registers import Registers
 from raftreg.verify.workloads.services import Services
+from raftreg.verify.workloads.tokens import Tokens
 from raftreg.verify.workloads.unique import UniqueKeys
 from raftreg.verify.workloads.workload import Workload
 
@@ -19,4 +20,5 @@ BY_NAME: dict[str, type[Workload]] = {
     "bank": Bank,
     "locks": Locks,
     "services": Services,
+    "tokens": Tokens,
 }

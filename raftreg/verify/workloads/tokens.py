@@ -1,0 +1,115 @@
+"""Revocation: clients create ACL tokens, use them, delete them, and try them again at every node."""
+
+import json
+from dataclasses import replace
+
+from raftreg.checkers.history import Operation
+from raftreg.verify.caller import CallEnd, Caller, SharedRun
+from raftreg.verify.verdict import Verdict, empty, failed, passed
+from raftreg.verify.workloads.workload import FRESH_MODES, Workload, parameters
+
+CHECK = "tokens: a deleted token is rejected"
+LIVE_MAX = 4
+RECENT = 3  # deleted tokens that clients try: a lagging node may still know these
+
+
+class Tokens(Workload):
+    """Checks that no write and no default or consistent read succeeds after its token's deletion was acknowledged.
+
+    In a cluster that the run started, it enables ACLs with the default policy allow, so other workloads need no token.
+    """
+
+    name = "tokens"
+    share = 2
+
+    def __init__(self, world: SharedRun) -> None:
+        super().__init__(world)
+        self._admin = ""  # the secret of the management token, if this workload created it
+        self._policy = ""
+        self._live: list[tuple[str, str]] = []  # accessor and secret
+        self._deleted: list[tuple[str, Operation]] = []  # secret, and the acknowledged deletion
+        self._leftovers: set[str] = set()  # accessors of tokens that may exist
+        self._worked = self._rejected = 0
+        self._violations: list[tuple[Operation, Operation]] = []
+
+    async def prepare(self, caller: Caller) -> None:
+        """Enable ACLs in a cluster of the run's own, and create a policy for the keys of this workload."""
+        if self.world.is_own:
+            self._admin = _field(await caller.write("PUT", "/v1/acl/bootstrap?mode=allow"), "SecretID")
+        rules = f'key_prefix "{self.world.prefix}/tokens/" {{ policy = "write" }}'
+        policy = {"Name": self.world.prefix.replace("/", "-"), "Rules": rules}
+        self._policy = _field(await self._manage(caller, "PUT", "policy", policy), "ID")
+        if not self._policy:
+            self.missing = "cannot create a policy: this workload needs ACLs and a token with acl write"
+
+    async def step(self, caller: Caller) -> None:
+        """Create, use or delete a token, or try a deleted one."""
+        choice = caller.chance.random()
+        if not self._live or (choice < 0.1 and len(self._live) < LIVE_MAX):
+            await self._create(caller)
+        elif choice < 0.2:
+            await self._delete(caller)
+        elif choice < 0.4 or not self._deleted:
+            _, reply = await self._use(caller, caller.chance.choice(self._live)[1])
+            self._worked += reply.ok is True
+        else:
+            await self._try_deleted(caller, *caller.chance.choice(self._deleted[-RECENT:]))
+
+    async def clean(self, caller: Caller) -> None:
+        """Delete the remaining tokens and the policy."""
+        for accessor in sorted(self._leftovers):
+            await self._manage(caller, "DELETE", f"token/{accessor}")
+        await self._manage(caller, "DELETE", f"policy/{self._policy}")
+
+    async def _manage(self, caller: Caller, method: str, path: str, body: object = None) -> CallEnd:
+        query = f"?token={self._admin}" if self._admin else ""
+        return await caller.write(
+            method, f"/v1/acl/{path}{query}", json.dumps(body).encode() if body else b""
+        )
+
+    async def _create(self, caller: Caller) -> None:
+        accessor = self.world.clock.uuid()
+        self._leftovers.add(accessor)
+        token = {"AccessorID": accessor, "Description": self.world.prefix, "Policies": [{"ID": self._policy}]}
+        if secret := _field(await self._manage(caller, "PUT", "token", token), "SecretID"):
+            self._live.append((accessor, secret))
+
+    async def _delete(self, caller: Caller) -> None:
+        accessor, secret = self._live.pop(0)
+        reply = await self._manage(caller, "DELETE", f"token/{accessor}")
+        if reply.answer is not None and reply.answer.status == 200:
+            self._leftovers.discard(accessor)
+            deletion = reply.operation("delete token", accessor)
+            self._deleted = [*self._deleted[-RECENT:], (secret, deletion)]
+            await self._try_deleted(caller, secret, deletion)
+
+    async def _try_deleted(self, caller: Caller, secret: str, deletion: Operation) -> None:
+        kind, reply = await self._use(caller, secret)
+        if reply.ok:
+            use = reply.operation(f"{kind} at {reply.node}", deletion.key)
+            self._violations.append((deletion, replace(use, result="accepted")))
+        self._rejected += reply.ok is False
+
+    async def _use(self, caller: Caller, secret: str) -> tuple[str, CallEnd]:
+        """Read or write with a token at any node, also one that is paused or partitioned."""
+        path, node = f"/v1/kv/{self.world.prefix}/tokens/key", caller.chance.choice(list(self.world.nodes))
+        mode = caller.chance.choice(("write", *FRESH_MODES))
+        if mode == "write":
+            return mode, await caller.write("PUT", f"{path}?token={secret}", caller.value().encode(), node)
+        return f"{mode} read", await caller.read(path + parameters(mode, f"token={secret}"), node)
+
+    def verdicts(self) -> list[Verdict]:
+        """Check that tokens worked before their deletion, and never after it."""
+        if self._violations:
+            deletion, use = self._violations[0]
+            text = f"{len(self._violations)} times, first: a {use.kind} succeeded with the deleted token {use.key}"
+            return [failed(CHECK, text, (deletion, use))]
+        text = f"{self._worked:,} requests succeeded before a deletion, {self._rejected:,} were rejected after one"
+        return [passed(CHECK, text) if self._worked and self._rejected else empty(CHECK, text)]
+
+
+def _field(reply: CallEnd, name: str) -> str:
+    """Return a field of a successful response, or "" after any other outcome."""
+    if reply.answer is None or reply.answer.status != 200:
+        return ""
+    return str(json.loads(reply.answer.body)[name])

@@ -1,0 +1,305 @@
+"""A deleted token, or a permission that was taken away, stops working at once, also at a node that lags."""
+
+import asyncio
+import json
+from dataclasses import replace
+
+import pytest
+
+from raftreg.access import Access
+from raftreg.api import create_handler
+from raftreg.api.context import ApiContext
+from raftreg.api.message import QueryString, Request
+from raftreg.api.routes import OPEN, ROUTES
+from raftreg.commands import Deregister, KVSet, Register, WriteRequest, decode_request, encode_request
+from raftreg.commands.acl import AclModeSet, PolicyDelete, PolicyPut, RolePut, TokenDelete, TokenPut
+from raftreg.commands.cluster import LevelRaise
+from raftreg.commands.preconditions import ACLS_OFF, Precondition
+from raftreg.duties.checks import CheckDuty
+from raftreg.duties.heartbeats import TTL_CALL
+from raftreg.duties.own_node import OwnNodeDuty
+from raftreg.duties.renewals import RENEWAL_CALL
+from raftreg.duties.sessions import SessionDuty
+from raftreg.model import Service
+from raftreg.model.acl import MANAGEMENT, AclPolicy, AclRole, AclToken
+from raftreg.versions import LEVEL_MAX, PRECONDITIONS
+from tests.access.furnished import rule
+from tests.access.test_each_route import ROWS, by_guard, target_of
+from tests.api.in_process import NODE_ID
+from tests.api.trio import Member
+from tests.fake_cluster import FakeCluster
+
+ADMIN = "bbbbbbbb-2222-3333-4444-555555555555"
+SECRET, ACCESSOR = "cccccccc-2222-3333-4444-555555555555", "c" * 36
+KEYS = rule("key_prefix", "")
+
+
+class Pair:
+    """A leader, and the API of the follower n1."""
+
+    def __init__(self):
+        self.cluster = FakeCluster("leader", "n1")
+        for name in self.cluster.nodes:
+            self.cluster.nodes[name] = Member(self.cluster, name)
+        self.follower = self.cluster.nodes["n1"]
+        self.leader, self.registry = (self.cluster.registry(name, timeout_s=0.5) for name in ("leader", "n1"))
+        self.leader.on_leader_call(TTL_CALL, CheckDuty(self.leader, lambda: None).on_heartbeat)
+        self.leader.on_leader_call(RENEWAL_CALL, SessionDuty(self.leader, lambda: None).on_renewal)
+        clock = self.registry.clock
+        self.access = Access(self.registry, clock)
+        self.answer = create_handler(ApiContext(self.registry, clock, "n1", NODE_ID, access=self.access))
+
+    async def start(self, level):
+        await self.leader.write(LevelRaise(level))
+        await OwnNodeDuty(self.registry, node_id=NODE_ID, address="127.0.0.1", raft_port=8300).step()
+        await self.leader.write(TokenPut(AclToken("b" * 36, ADMIN, "admin", (MANAGEMENT,)), is_new=True))
+        await self.leader.write(KVSet("a/b", b"treasure"))
+        await self.access.catch_up()
+
+    async def enable(self, rules=None, **fields):
+        """Enable ACLs, with a token that has these rules, or all permissions."""
+        await self.leader.write(PolicyPut(AclPolicy("p", "p", rules=rules or ""), is_new=True))
+        token = AclToken(ACCESSOR, SECRET, "", (MANAGEMENT if rules is None else "p",))
+        await self.leader.write(TokenPut(replace(token, **fields), is_new=True))
+        await self.leader.write(AclModeSet("deny"))
+
+    def send(self, method, target, body=None, token=SECRET, **headers):
+        path, _, query = target.partition("?")
+        data = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body).encode()
+        headers |= {"X-Consul-Token": token} if token else {}
+        return asyncio.ensure_future(
+            self.answer(Request(method, path, path, QueryString.parse(query), headers, data))
+        )
+
+    async def after(self, command, *request, **options):
+        """The response to a request that arrives after the command was acknowledged, but before n1 applies it."""
+        self.follower.lags = True
+        await self.leader.write(command)
+        response = self.send(*request, **options)
+        await asyncio.sleep(0.02)
+        self.follower.lags = False
+        self.follower.catch_up()
+        return await response
+
+    def value(self, key):
+        entry = self.leader.state.kv.get(key)
+        return entry and entry.value
+
+
+def run(scenario, level=LEVEL_MAX):
+    async def main():
+        pair = Pair()
+        await pair.start(level)
+        await asyncio.wait_for(scenario(pair), 10)
+
+    asyncio.run(main())
+
+
+GUARDED = [f"{method} {route.path}" for route in ROUTES for method in route.methods if route.guard != OPEN]
+
+
+@pytest.mark.parametrize("name", [*GUARDED, "PUT /v1/raftreg/acl/mode"])
+def test_every_route_rejects_a_token_whose_deletion_the_node_has_not_applied(name):
+    async def scenario(pair):
+        await pair.enable()
+        for path, body in (
+            ("/v1/agent/service/register", {"Name": "web", "Check": {"TTL": "9s", "Status": "passing"}}),
+            ("/v1/agent/check/register", {"Name": "disk", "TTL": "9s", "Status": "passing"}),
+        ):
+            assert 200 == (await pair.send("PUT", path, body)).status
+        session = await pair.send("PUT", "/v1/session/create", {"TTL": "60s"})
+        query = await pair.send("POST", "/v1/query", {"Name": "q", "Service": {"Service": "web"}})
+        ids = {"session": json.loads(session.body)["ID"], "query": json.loads(query.body)["ID"]}
+        row, (method, path) = ROWS.get(name) or by_guard(name), name.split()
+        response = await pair.after(TokenDelete(ACCESSOR), method, target_of(path, row.target, ids), row.body)
+        assert response.status in (403, 500), response
+        assert b"ACL not found" in response.body
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("level", [PRECONDITIONS - 1, PRECONDITIONS])
+@pytest.mark.parametrize(
+    "command",
+    [
+        TokenDelete(ACCESSOR),
+        TokenPut(AclToken(ACCESSOR, SECRET, ""), is_new=False),
+        PolicyPut(AclPolicy("p", "p", rules=rule("key_prefix", "", "read")), is_new=False),
+        PolicyDelete("p"),
+    ],
+)
+def test_a_write_needs_its_permission_at_its_position_in_the_log(command, level):
+    async def scenario(pair):
+        await pair.enable(KEYS)
+        assert 403 == (await pair.after(command, "PUT", "/v1/kv/a/b", b"forged")).status
+        assert b"treasure" == pair.value("a/b")
+
+    run(scenario, level)
+
+
+def test_a_permission_that_came_through_a_role_goes_with_it():
+    async def scenario(pair):
+        await pair.enable(KEYS, policies=(), roles=("r",))
+        await pair.leader.write(RolePut(AclRole("r", "r", policies=("p",)), is_new=True))
+        assert 200 == (await pair.send("PUT", "/v1/kv/x", b"1")).status
+        assert (
+            403
+            == (await pair.after(RolePut(AclRole("r", "r"), is_new=False), "PUT", "/v1/kv/x", b"2")).status
+        )
+        assert b"1" == pair.value("x")
+
+    run(scenario)
+
+
+def test_a_write_that_is_still_allowed_after_a_change_is_applied_once():
+    async def scenario(pair):
+        await pair.enable(KEYS)
+        request, key = ("PUT", "/v1/kv/new?cas=0", b"1"), {"Idempotency-Key": "k"}
+        change = PolicyPut(AclPolicy("p", "p", rules=rule("key", "new")), is_new=False)
+        assert b"true" == (await pair.after(change, *request, **key)).body.strip()
+        assert b"true" == (await pair.send(*request, **key)).body.strip()
+
+    run(scenario)
+
+
+def test_a_change_to_another_token_costs_no_second_attempt():
+    async def scenario(pair):
+        await pair.enable(KEYS)
+        before = len(pair.cluster.log)
+        other = TokenPut(AclToken("d" * 36, "other", ""), is_new=True)
+        assert 200 == (await pair.after(other, "PUT", "/v1/kv/x", b"1")).status
+        assert before + 2 == len(pair.cluster.log)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("token", "status", "value"), [("", 403, b"treasure"), (ADMIN, 200, b"new")])
+def test_a_write_is_authorized_if_acls_are_enabled_before_it_is_applied(token, status, value):
+    async def scenario(pair):
+        assert status == (await pair.after(AclModeSet("deny"), "PUT", "/v1/kv/a/b", b"new", token)).status
+        assert value == pair.value("a/b")
+
+    run(scenario)
+
+
+def test_a_write_does_not_reach_a_record_that_got_another_owner_on_its_way():
+    async def scenario(pair):
+        await pair.enable(rule("service", "web"))
+        await pair.leader.write(Register("n1", service=Service("n1", "x", "web")))
+        pair.cluster.faults = ["hang"]
+        response = pair.send("PUT", "/v1/catalog/deregister", {"Node": "n1", "ServiceID": "x"})
+        await asyncio.sleep(0.02)
+        await pair.leader.write(Register("n1", service=Service("n1", "x", "db")))
+        pair.cluster.released.set()
+        assert 403 == (await response).status
+        assert "db" == pair.leader.state.catalog.host("n1").services["x"].name
+
+    run(scenario)
+
+
+def test_a_new_permission_for_a_service_counts_at_a_node_that_lags():
+    async def scenario(pair):
+        await pair.enable("")
+        await pair.leader.write(Register("n1", service=Service("n1", "web", "web")))
+        rules = rule("service", "web", "read") + rule("node", "n1", "read")
+        change = PolicyPut(AclPolicy("p", "p", rules=rules), is_new=False)
+        assert 1 == len(json.loads((await pair.after(change, "GET", "/v1/health/service/web")).body))
+
+    run(scenario)
+
+
+def test_without_a_leader_a_token_reads_stale_data_but_downloads_no_snapshot_and_operates_nothing():
+    async def scenario(pair):
+        await pair.enable()
+        pair.cluster.elect(None)
+        assert b"treasure" == (await pair.send("GET", "/v1/kv/a/b?stale&raw")).body
+        for request in (("GET", "/v1/snapshot?stale"), ("PUT", "/v1/agent/token/default", {"Token": SECRET})):
+            response = await pair.send(*request)
+            assert (500, b"No cluster leader") == (response.status, response.body)
+
+    run(scenario)
+
+
+WAITS = [
+    "/v1/kv/a/b?index=9999",
+    "/v1/kv/a/b?index=9999&stale",
+    "/v1/kv/a?recurse&index=9999",
+    "/v1/health/service/web?index=9999",
+    "/v1/catalog/nodes?index=9999",
+    "/v1/acl/tokens?index=9999",
+    "/v1/event/list?index=1",
+    "/v1/agent/service/web?hash={hash}",
+]
+
+
+async def waiting(pair, target, token=SECRET):
+    await pair.leader.write(Register("n1", service=Service("n1", "web", "web")))
+    shown = await pair.send("GET", "/v1/agent/service/web", token=token)
+    response = pair.send("GET", target.format(hash=shown.headers["X-Consul-ContentHash"]), token=token)
+    await asyncio.sleep(0.05)
+    assert not response.done()
+    return response
+
+
+@pytest.mark.parametrize("target", WAITS)
+def test_a_waiting_request_ends_when_its_token_is_deleted(target):
+    async def scenario(pair):
+        await pair.enable()
+        response = await waiting(pair, target)
+        await pair.leader.write(TokenPut(AclToken("d" * 36, "other", ""), is_new=True))
+        await asyncio.sleep(0.02)
+        assert not response.done(), "other tokens do not concern it"
+        await pair.leader.write(TokenDelete(ACCESSOR))
+        assert 403 == (await response).status
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("target", [target for target in WAITS if "/acl/" not in target])
+def test_a_waiting_request_without_a_token_ends_when_acls_are_enabled(target):
+    async def scenario(pair):
+        response = await waiting(pair, target, token="")
+        await pair.enable()
+        response = await response
+        assert response.status in (403, 404) or [] == json.loads(response.body)
+
+    run(scenario)
+
+
+def test_a_blocking_query_ends_when_its_permission_goes():
+    async def scenario(pair):
+        await pair.enable(KEYS + rule("service", "web"))
+        response = await waiting(pair, WAITS[0])
+        await pair.leader.write(PolicyDelete("p"))
+        assert 403 == (await response).status
+
+    run(scenario)
+
+
+def test_a_blocking_query_ends_when_its_token_expires():
+    async def scenario(pair):
+        await pair.enable(expires_ns=round((pair.registry.clock.wall() + 0.7) * 1e9))
+        assert 403 == (await (await waiting(pair, WAITS[0]))).status
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("target", ["/v1/agent/monitor", "/v1/raftreg/events"])
+def test_a_silent_stream_ends_when_its_token_is_deleted(target):
+    async def scenario(pair):
+        await pair.enable()
+        stream = (await pair.send("GET", target)).stream
+        await anext(stream)
+        await pair.leader.write(TokenDelete(ACCESSOR))
+        assert [] == [chunk async for chunk in stream]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("command", [KVSet("k", b"v"), KVSet("\udcff", b"v"), Deregister("n", "s")])
+@pytest.mark.parametrize(
+    "precondition", [None, ACLS_OFF, Precondition("a", 2**64 - 1, (("service", "n", "\udcff", "web>"),))]
+)
+def test_a_precondition_survives_encoding(command, precondition):
+    request = WriteRequest(b"i" * 16, 7, command, precondition)
+    assert request == decode_request(encode_request(request))
