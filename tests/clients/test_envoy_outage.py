@@ -45,7 +45,7 @@ def test_no_request_fails_when_all_nodes_stop_and_one_starts_before_the_others(t
                     node.wait()
                 nodes["n1"].start()
                 time.sleep(ALONE_S)
-                nodes.start()
+                nodes.start("n2", "n3")
                 _register(nodes, "web", second)
                 wait_until(
                     "Envoy follows the cluster again", lambda: sidecar.get("web")[1] == str(second), 60
