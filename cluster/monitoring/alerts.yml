@@ -10,6 +10,15 @@ groups:
           summary: The registry has no leader, so that no write succeeds.
           command: raftreg status
 
+      # Without targets there are no series, so the other alerts end or never fire.
+      - alert: RaftregTargetsAbsent
+        expr: absent(up{job="raftreg"})
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: Prometheus has no raftreg targets. The cluster may be down, and no other alert can fire.
+          command: raftreg status
+
       - alert: RaftregNodeDown
         expr: up{job="raftreg"} == 0
         for: 30s
@@ -56,6 +65,14 @@ groups:
         annotations:
           summary: No backup was made for a day.
           command: raftreg snapshot save backup.tgz
+
+      - alert: RaftregRemovalsHeld
+        expr: max(raftreg_removals_held) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: So many instances are silent that none is deregistered. Check the network.
+          command: raftreg doctor
 
       - alert: RaftregServiceCritical
         expr: max(raftreg_services{status="critical"}) > 0

@@ -19,7 +19,10 @@ tests:
       - {series: 'raftreg_raft_peer_lag_entries{peer="n2"}', values: 3x360}
       - {series: 'raftreg_backup_timestamp_seconds{instance="a"}', values: 1x360}
       - {series: 'raftreg_services{status="critical"}', values: 0x360}
+      - {series: 'raftreg_removals_held{instance="a"}', values: 0x360}
     alert_rule_test:
+      - {eval_time: 59m, alertname: RaftregTargetsAbsent}
+      - {eval_time: 59m, alertname: RaftregRemovalsHeld}
       - {eval_time: 59m, alertname: RaftregNoLeader}
       - {eval_time: 59m, alertname: RaftregNodeDown}
       - {eval_time: 59m, alertname: RaftregQuorumAtRisk}
@@ -66,6 +69,44 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               {summary: "The registry has no leader, so that no write succeeds.", command: raftreg status}
+
+  - name: Prometheus drops all targets while there is no leader
+    interval: 10s
+    input_series:
+      - {series: 'up{job="raftreg", instance="a", node="n1"}', values: 1x20 stale}
+      - {series: 'raftreg_raft_has_leader{job="raftreg", instance="a"}', values: 0x20 stale}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: RaftregTargetsAbsent}
+      - {eval_time: 5m, alertname: RaftregNoLeader}
+      - eval_time: 5m
+        alertname: RaftregTargetsAbsent
+        exp_alerts: &absent
+          - exp_labels: {severity: critical, job: raftreg}
+            exp_annotations:
+              summary: Prometheus has no raftreg targets. The cluster may be down, and no other alert can fire.
+              command: raftreg status
+
+  - name: No target was ever discovered
+    interval: 10s
+    input_series:
+      - {series: 'up{job="web", instance="w"}', values: 1x60}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RaftregTargetsAbsent, exp_alerts: *absent}
+
+  - name: Many instances are silent for five minutes
+    interval: 10s
+    input_series:
+      - {series: 'raftreg_removals_held{instance="a"}', values: 1x30 0x30}
+      - {series: 'raftreg_removals_held{instance="b"}', values: 1x30 0x30}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: RaftregRemovalsHeld
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: So many instances are silent that none is deregistered. Check the network.
+              command: raftreg doctor
+      - {eval_time: 7m, alertname: RaftregRemovalsHeld}
 
   - name: Nodes work, but badly
     interval: 10s

@@ -41,6 +41,8 @@ def explain(
     table.say(found["Summary"])
     if found.get("Fault"):
         table.say(f"  on purpose: {told(name, found['Fault'])}")
+    if found.get("RemovalsHeld"):
+        table.say(f"  in the cluster, {found['RemovalsHeld']['Text']}")
     for instance in found["Instances"]:
         _tell(instance)
 
@@ -49,6 +51,8 @@ def _tell(instance: dict[str, Any]) -> None:
     where = Address(instance["Address"], instance["Port"])
     since = f" since {instance['Since']}" if instance["Since"] else ""
     table.say(f"  {instance['ID']} at {where}, node {instance['Node']}: {instance['Verdict']}{since}")
+    if node := instance.get("RemovalWaitsFor"):
+        table.say(f"    not deregistered while node {node}, through which it was registered, is down")
     for reason in instance["Reasons"]:
         since = f" since {reason['Since']}" if reason["Since"] else ""
         table.say(

@@ -45,6 +45,17 @@ def parse_count(text: str) -> int:
     return int(text)
 
 
+def parse_percent(text: str) -> float | None:
+    """Parse a percentage such as `30%` into 30.0, and `off` into None. Raises ValueError with a text for the user."""
+    if text.lower() == "off":
+        return None
+    number = text.removesuffix("%").strip()
+    is_number = text.endswith("%") and number.isascii() and number.replace(".", "", 1).isdigit()
+    if not is_number or float(number) > 100:
+        raise ValueError(f'bad percentage "{text}": write one from 0% to 100%, such as 30%, or off')
+    return float(number)
+
+
 def one_of(*choices: str) -> Callable[[str], str]:
     """Return a parser that accepts only these words."""
 

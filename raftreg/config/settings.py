@@ -20,7 +20,7 @@ from raftreg.config.dns import (
     parse_service_ttls,
     parse_ttl,
 )
-from raftreg.config.parsers import one_of, parse_count, parse_path, parse_switch, parse_timeout
+from raftreg.config.parsers import one_of, parse_count, parse_path, parse_percent, parse_switch, parse_timeout
 from raftreg.patterns import late_pattern
 from raftreg.structs import FrozenStruct
 
@@ -427,6 +427,15 @@ SETTINGS: tuple[Setting, ...] = (
         "PEM file with certificates that HTTPS and gRPC checks trust besides the system's.",
         parse_path,
         metavar="FILE",
+        in_dev=True,
+    ),
+    Setting(
+        "hold-removals-above",
+        "Suspend DeregisterCriticalServiceAfter while more than this share of the instances, and at least 10, are "
+        "silent.",
+        parse_percent,
+        default="30%",
+        metavar="PERCENT|off",
         in_dev=True,
     ),
     Setting(

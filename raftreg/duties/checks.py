@@ -10,14 +10,18 @@ from raftreg.commands import CheckUpdate, Command, Deregister
 from raftreg.duties.aliases import Aliases, alias_status
 from raftreg.duties.deadlines import AT_ONCE_MAX
 from raftreg.duties.heartbeats import Heartbeat, checks_again, no_ttl
-from raftreg.duties.reaping import Reaping
+from raftreg.duties.reaping import Reaping, RemovalHolds
 from raftreg.duties.seen import CHANGED_MAX, ChecksSeen
 from raftreg.duties.ttl import TTLChecks, key_of
 from raftreg.errors import NotLeader, RaftregError, Refused
+from raftreg.model import Check
 from raftreg.registry import Registry
 from raftreg.state import Topic
 from raftreg.state.aliases import aliased
+from raftreg.state.outages import ends_silence, is_first_pass_in_outage
 from raftreg.state.queries import CheckById
+from raftreg.state.silence import HOLD_PERCENT
+from raftreg.versions import REMOVAL_HOLDS
 
 log = logging.getLogger(__name__)
 
@@ -35,12 +39,15 @@ class CheckDuty:
 
     name = "checks"
 
-    def __init__(self, registry: Registry, wake: Callable[[], None]) -> None:
+    def __init__(
+        self, registry: Registry, wake: Callable[[], None], hold_removals_above: float | None = HOLD_PERCENT
+    ) -> None:
         self._registry = registry
         self._clock = registry.clock
         self._wake = wake
         self._ttl = TTLChecks()
-        self._reaping = Reaping()
+        self.holds = RemovalHolds(registry, hold_removals_above)
+        self._reaping = Reaping(self.holds.last_held)
         self._aliases = Aliases()
         self._seen = ChecksSeen(registry)
         self._leading = False
@@ -56,7 +63,7 @@ class CheckDuty:
     async def on_heartbeat(self, caller: str, payload: object) -> object:
         """Handle a heartbeat that any node received: put the deadline off.
 
-        Only a change of the status goes into the log.
+        Only a change of the status, or of what `state.outages` records, goes into the Raft log.
         """
         heartbeat = Heartbeat.parse(payload)
         query = CheckById(heartbeat.node, heartbeat.check_id)
@@ -71,11 +78,21 @@ class CheckDuty:
             update = CheckUpdate(heartbeat.node, heartbeat.check_id, heartbeat.status, heartbeat.output)
         else:
             update = self._ttl.refresh(check, heartbeat.output, self._clock.now())
+            if update is None and self._changes_marks(check, heartbeat):
+                update = CheckUpdate(check.node, check.id, check.status, heartbeat.output, check.modify_index)
         if update is not None:
             written = await self._registry.write(update)
             if written.value is False and update.expected_modify_index is None:
                 raise no_ttl(heartbeat.check_id)
         return True
+
+    def _changes_marks(self, check: Check, heartbeat: Heartbeat) -> bool:
+        state = self._registry.state
+        if state.level < REMOVAL_HOLDS:
+            return False
+        if heartbeat.status == "critical":
+            return ends_silence(check, heartbeat.output)
+        return is_first_pass_in_outage(state.catalog, check, heartbeat.status)
 
     async def on_again(self, caller: str, payload: object) -> object:
         """Restart the deadlines of checks that a restarted instance registered again."""
@@ -115,6 +132,7 @@ class CheckDuty:
             self._leading = False
             self._ttl.clear()
             self._reaping.clear()
+            self.holds.clear()
             self._aliases.clear()
             self._seen.forget()
 
@@ -158,6 +176,7 @@ class CheckDuty:
         actions: list[Action] = []
         for key, update in self._ttl.take_due(now):
             actions.append((update, partial(self._ttl.retry, key, now)))
+        self.holds.observe(self._clock.now())
         for key, deregister in self._reaping.take_due(now):
             actions.append((deregister, partial(self._reaping.retry, key, now)))
         return actions

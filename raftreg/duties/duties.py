@@ -22,6 +22,7 @@ from raftreg.errors import NotApplied, OutcomeUnknown
 from raftreg.model.acl import AclMode
 from raftreg.registry import Registry
 from raftreg.state import Topic
+from raftreg.state.silence import HOLD_PERCENT
 
 log = logging.getLogger(__name__)
 
@@ -93,15 +94,18 @@ class Duties:
         acl: AclMode = "off",
         management_token: str | None = None,
         free_bytes: Callable[[], int | None] = lambda: None,
+        hold_removals_above: float | None = HOLD_PERCENT,
     ) -> None:
         """Create the duties without starting them. `lost_after_s` is the silence after which a node counts as lost.
 
         `rejoin`: replace wiped members without an operator. `admit`: add new nodes without one. `acl` and
         `management_token` are the settings of access control. `free_bytes` returns those of the disk.
+        `hold_removals_above` is that setting in percent, or None for off.
         """
         self._registry = registry
         workers = [DutyWorker() for _ in range(11)]
-        checks = CheckDuty(registry, workers[0].wake)
+        checks = CheckDuty(registry, workers[0].wake, hold_removals_above)
+        self.holds = checks.holds
         self.sessions = SessionDuty(registry, workers[1].wake)
         health = ServerHealthDuty(registry)
         self.cluster = ClusterDuty(registry)

@@ -41,6 +41,11 @@ def add_gauges(metrics: Metrics, registry: Registry, duties: Duties) -> None:
     metrics.add_counter(
         "sessions_expired", "Sessions that this node ended after their TTL.", lambda: duties.sessions.expired
     )
+    metrics.add_gauge(
+        "removals_held",
+        "1 while so many instances are silent that none is deregistered, else 0.",
+        lambda: duties.holds.current() is not None,
+    )
     changes = _LeaderChanges(registry)
     metrics.add_gauge(
         "raft_has_leader", "1 if this node knows a leader, else 0.", lambda: status().leader_name is not None

@@ -1,18 +1,89 @@
-"""Deregisters services that were critical for DeregisterCriticalServiceAfter. Pure: time is an argument."""
+"""Deregisters services that were critical for DeregisterCriticalServiceAfter, unless the fault may not be theirs."""
+
+import logging
+import math
+from collections import deque
+from collections.abc import Callable
+from typing import Final
 
 from raftreg.commands import Deregister
 from raftreg.duties.deadlines import AT_ONCE_MAX, Deadlines, Key
 from raftreg.duties.ttl import RETRY_S, key_of
 from raftreg.model import Check
+from raftreg.registry import Registry
+from raftreg.state.outages import Outage, outages_of, registration_node
+from raftreg.state.silence import RemovalHold
+
+log = logging.getLogger(__name__)
+
+_OUTAGES_MAX: Final = 64  # past outages of nodes that the leader remembers
+
+
+class RemovalHolds:
+    """Tracks the two conditions that suspend removals: many silent instances, and a failed registration node.
+
+    Both follow from the replicated state. Only the times at which they ended are local, and a new leader does not
+    need those, because it restarts every delay.
+    """
+
+    def __init__(self, registry: Registry, percent: float | None) -> None:
+        self._registry = registry
+        self._percent = percent
+        self._is_held = False
+        self._held_until = -math.inf
+        self._down: dict[str, Outage] = {}
+        self._outages_until: deque[tuple[str, Outage, float]] = deque(maxlen=_OUTAGES_MAX)
+
+    def clear(self) -> None:
+        """Forget the observations, because this node does not lead."""
+        self._is_held, self._held_until, self._down = False, -math.inf, {}
+        self._outages_until.clear()
+
+    def current(self) -> RemovalHold | None:
+        """Return the hold on all removals, or None. Works on any node."""
+        return self._registry.state.catalog.silence.hold(self._registry.clock.wall(), self._percent)
+
+    def observe(self, now: float) -> None:
+        """Note which conditions hold now, and which have ended since the last call."""
+        hold = self.current()
+        if hold is not None and not self._is_held:
+            log.warning("%s", hold.text)
+        elif hold is None and self._is_held:
+            log.info("DeregisterCriticalServiceAfter applies again: each check gets its full delay")
+        if hold is not None or self._is_held:
+            self._held_until = now
+        self._is_held = hold is not None
+        members = (peer.name for peer in self._registry.consensus.status().peers)
+        before, self._down = self._down, outages_of(self._registry.state.catalog, members)
+        for node, outage in before.items():
+            if self._down.get(node) != outage:
+                self._outages_until.append((node, outage, now))
+
+    def last_held(self, check: Check, now: float) -> float:
+        """Return the last time at which the removal of the check's service was suspended, or minus infinity."""
+        host = self._registry.state.catalog.host(check.node)
+        if host is None:
+            return self._held_until
+        node, since_ms = registration_node(host, check.service_id), host.since.get(check.id, 0)
+        if self._is_held or (node in self._down and self._down[node].explains(check, since_ms)):
+            return now
+        ends = [
+            end
+            for name, outage, end in self._outages_until
+            if name == node and outage.explains(check, since_ms)
+        ]
+        return max([self._held_until, *ends])
 
 
 class Reaping:
     """The deadline of each critical check for its service.
 
-    The time counts from when this leader first saw it critical.
+    The time counts from when this leader first saw it critical, or from the end of a hold: `last_held` gets a due
+    check and the time, as `RemovalHolds.last_held` does.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, last_held: Callable[[Check, float], float] = lambda check, now: -math.inf) -> None:
+        self._last_held = last_held
         self._deadlines = Deadlines()
         self._checks: dict[Key, Check] = {}
 
@@ -42,6 +113,11 @@ class Reaping:
         due = []
         for key in self._deadlines.take_due(now, AT_ONCE_MAX):
             check = self._checks[key]
+            assert check.probe is not None, "only checks with a delay have a deadline"
+            earliest = self._last_held(check, now) + check.probe.deregister_after_s
+            if earliest > now:
+                self._deadlines.set(key, earliest)
+                continue
             command = Deregister(
                 check.node,
                 service_id=check.service_id,

@@ -6,11 +6,11 @@ from raftreg.commands import CheckUpdate
 from raftreg.duties.deadlines import AT_ONCE_MAX, Deadlines, Key
 from raftreg.model import Check
 from raftreg.state.changes import fold
+from raftreg.state.outages import TTL_EXPIRED
 from raftreg.structs import MutableStruct
 
 OUTPUT_SYNC_S: Final = 300.0  # seconds until a changed output with the same status is written to the log
 RETRY_S: Final = 0.5
-_EXPIRED: Final = "TTL expired"
 
 
 class _Watched(MutableStruct):
@@ -43,7 +43,7 @@ class TTLChecks:
             return
         self._expiring.discard(key)
         self._watched[key] = _Watched(check, check.output)
-        if check.status == "critical" and check.output.startswith(_EXPIRED):
+        if check.status == "critical" and check.output.startswith(TTL_EXPIRED):
             self._deadlines.drop(key)
         else:
             self._deadlines.set(key, now + check.probe.ttl_s)
@@ -109,6 +109,6 @@ def key_of(check: Check) -> Key:
 
 def _expired(output: str) -> str:
     """Return the output of an expired check. It does not quote an earlier expiry."""
-    if not output or output.startswith(_EXPIRED):
-        return output or _EXPIRED
-    return f"{_EXPIRED} (last output before timeout follows): {output}"
+    if not output or output.startswith(TTL_EXPIRED):
+        return output or TTL_EXPIRED
+    return f"{TTL_EXPIRED} (last output before timeout follows): {output}"

@@ -11,7 +11,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from raftreg.commands import Register, Rehome
-from raftreg.model import OWN_HOST, SERF_HEALTH, Check, Service
+from raftreg.model import OWN_HOST, REGISTERED_AT, SERF_HEALTH, Check, Service
 from raftreg.state.catalog import Host
 from raftreg.state.changes import Changes, fold
 from raftreg.state.ids import MARK
@@ -47,10 +47,11 @@ def settle(core: Core, changes: Changes, host: Host, command: Register) -> tuple
     return host, _with_ids(host, command, service)
 
 
-def rehome(core: Core, changes: Changes, command: Rehome) -> int:
+def rehome(core: Core, changes: Changes, command: Rehome, *, marks: bool = False) -> int:
     """Move services that have an address of their own to another node. Return how many moved.
 
-    One command moves at most MOVED_MAX, so that it delays no node. The sender repeats it until none is left.
+    One command moves at most MOVED_MAX, so that it delays no node. The sender repeats it until none is left. With
+    `marks`, each service keeps the name of the node through which it was registered (see `outages`).
     """
     source, target = core.catalog.host(command.node), core.catalog.host(command.to)
     if source is None or target is None or source is target:
@@ -60,9 +61,18 @@ def rehome(core: Core, changes: Changes, command: Rehome) -> int:
     for service in services:
         name = _without(service.id, ending_of(source, service))
         service_id = _service_id(target, replace(service, id=name), is_known=True)
-        moved |= _move(core, changes, service, name, target, service_id)
+        record = _with_origin(core, service) if marks else service
+        moved |= _move(core, changes, record, name, target, service_id)
     _bring_sessions(core, changes, source.node.name, target, moved)
     return len(services)
+
+
+def _with_origin(core: Core, service: Service) -> Service:
+    """Return the service with the name of the node that it leaves, unless it names another node that still exists."""
+    extra = service.extra or {}
+    if REGISTERED_AT in extra and core.catalog.host(str(extra[REGISTERED_AT])) is not None:
+        return service
+    return replace(service, extra={**extra, REGISTERED_AT: service.node})
 
 
 def _some_to_move(core: Core, source: Host) -> list[Service]:

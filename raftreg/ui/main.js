@@ -52,7 +52,7 @@ const page = () => html`
       <button type="button" name="help" class="quiet" aria-label=${t.help} .onclick=${() => open(help)}>?</button>
     </header>
     ${members.draw()}
-    <main aria-busy=${String(isLoading)}>${fault ? notice() : api.hidden.count > 0 && hiddenNotice()} ${view.draw()}</main>
+    <main aria-busy=${String(isLoading)}>${fault ? notice() : api.hidden.count > 0 && hiddenNotice()} ${holdNotice()} ${view.draw()}</main>
     ${dialog}
   </div>`;
 
@@ -67,6 +67,13 @@ function notice() {
 const hiddenNotice = () => html`
   <p class="note">${api.token.get() ? t.tokenHides : t.noTokenHides}
     <button type="button" .onclick=${() => open(tokenField)}>${t.giveToken}</button></p>`;
+
+function holdNotice() {
+  const hold = members.removalsHeld();
+  // The cluster view shows it among its notes.
+  if (!hold || current === "cluster") return null;
+  return html`<p class="problem" role="status" data-removals-held>${t.note({ ID: "removals-held", Text: hold.Text, Values: hold })}</p>`;
+}
 
 function open(make) {
   dialog = make(t, (isChanged) => {

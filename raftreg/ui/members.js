@@ -23,11 +23,11 @@ export function memberStrip(t, refresh) {
     }
   }
 
-  /** Show what a message or an answer says. Messages do not say how far members are behind. */
+  /** Show what a message or an answer says. Messages do not say how far members are behind, or whether removals are held. */
   function take(news) {
     const lags = new Map(view.Members.map((member) => [member.Name, member.Lag]));
     isKnown = true;
-    view = { ...news, Members: news.Members.map((member) => ({ Lag: lags.get(member.Name), ...member })) };
+    view = { RemovalsHeld: view.RemovalsHeld, ...news, Members: news.Members.map((member) => ({ Lag: lags.get(member.Name), ...member })) };
     refresh();
   }
 
@@ -57,6 +57,7 @@ export function memberStrip(t, refresh) {
   return {
     load,
     take,
+    removalsHeld: () => view.RemovalsHeld,
     live() {
       isLive = true;
       hasFailed = false;

@@ -68,6 +68,13 @@ FAULTS = {
         "warning",
         planted(AppliedIndex=5000, Critical=[FACTS["Critical"][0] | {"Since": 100_000 - DAY_S - 1}]),
     ),
+    "removals-held": (
+        "warning",
+        [
+            replace(HEALTHY[0], facts=FACTS | {"RemovalsHeld": {"Text": "30 of 40 are silent"}}),
+            *planted(Node="n3")[1:],
+        ],
+    ),
     "busy": ("warning", planted(LateSeconds=0.2)),
 }
 

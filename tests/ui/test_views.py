@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
+from tests.cli.test_held_removals import silence
 from tests.dev_node import DevNode
 from tests.ui.chromium import needs_chromium
 from tests.ui.registry_client import RegistryClient
@@ -254,3 +255,17 @@ def test_many_tabs_of_one_browser_are_kept_up_to_date(page: Page, registry: Regi
     registry.register("tabs-a", "critical")
     for tab in tabs:
         expect(tab.locator("[data-service=tabs-a][data-state=critical]")).to_be_visible()
+
+
+@pytest.mark.parametrize(
+    ("locale", "text"),
+    [("en-GB", "10 of 10 instances are silent: none is deregistered"), ("zh-CN", "10 个实例中有 10 个失联")],
+)
+def test_held_removals_are_shown_above_each_view(browser: Browser, locale: str, text: str):
+    """Once per view, in the language of the browser."""
+    with DevNode() as node, browser.new_context(base_url=f"http://{node.address}", locale=locale) as context:
+        silence(node, 10)
+        page = context.new_page()
+        for path in ("/ui/", "/ui/service?name=web", "/ui/cluster"):
+            page.goto(path)
+            expect(page.get_by_text(text)).to_have_count(1)

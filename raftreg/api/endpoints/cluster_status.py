@@ -35,6 +35,8 @@ async def get_cluster_status(context: ApiContext, request: Request) -> Response:
         *(Note("open", text) for text in context.exposure),
         *(Note("certificate", text) for text in context.endings),
     ]
+    if (hold := context.removal_hold) is not None:
+        warnings.append(Note("removals-held", hold.text, hold.json()))
     document: dict[str, object] = {
         "Node": context.node_name,
         "NodeID": context.node_id,

@@ -157,7 +157,8 @@ def _few_files(reports: Reports) -> Iterator[Finding]:
 def _differing_settings(reports: Reports) -> Iterator[Finding]:
     answers = list(_answers(reports))
     for setting in sorted({name for _, facts in answers for name in facts["Settings"]}):
-        values = {name: facts["Settings"].get(setting, "") for name, facts in answers}
+        # A node of an older release may not have the setting.
+        values = {name: facts["Settings"][setting] for name, facts in answers if setting in facts["Settings"]}
         usual = Counter(values.values()).most_common(1)[0][0]
         for name, value in values.items():
             if value != usual:
@@ -268,6 +269,25 @@ def _ghosts(reports: Reports, after_s: float) -> Iterator[Finding]:
             )
 
 
+def _removals_held(reports: Reports) -> Iterator[Finding]:
+    # The leader's setting decides. Older releases do not send the field.
+    answers = sorted(
+        _answers(reports), key=lambda answer: (answer[0] == answer[1]["Leader"], answer[1]["AppliedIndex"])
+    )
+    hold = answers[-1][1].get("RemovalsHeld") if answers else None
+    if hold is not None:
+        yield Finding(
+            "removals-held",
+            "warning",
+            "",
+            hold["Text"],
+            "so many missed heartbeats or failed probes suggest a network fault, so DeregisterCriticalServiceAfter "
+            "is suspended",
+            "check the network between the instances and the nodes; remove instances that are gone with raftreg "
+            "services deregister",
+        )
+
+
 def _flapping(reports: Reports) -> Iterator[Finding]:
     for check in _latest(reports, "Flapping"):
         yield Finding(
@@ -320,6 +340,7 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "no-cluster-key": _keyless,
     "even-voters": _even_voters,
     "flapping": _flapping,
+    "removals-held": _removals_held,
     "name-resolution": _slow_names,
     "dns-port": _silent_dns,
     "busy": _busy,

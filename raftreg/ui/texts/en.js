@@ -74,6 +74,7 @@ export default {
   orderWaits: "The order has changed. It is updated when the pointer leaves the list.",
   noInstances: "No instance of this service is registered.",
   similar: "Similar names:",
+  removalWaits: (node) => `Not deregistered while node ${node}, through which it was registered, is down.`,
   injected: ({ Delay, Abort, Percent, Until }) =>
     `On purpose, ${number(Percent)}% of requests ${[Delay && `wait ${Delay}`, Abort && `get ${Abort}`].filter(Boolean).join(" and ")} until ${new Date(Until).toLocaleTimeString()}.`,
   isIn: (since) => `In: all checks ${since ? `have passed for ${since}` : "pass"}.`,

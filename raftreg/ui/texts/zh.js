@@ -75,6 +75,7 @@ export default {
   orderWaits: "顺序已变化，指针离开列表后更新。",
   noInstances: "此服务没有已注册的实例。",
   similar: "相似的名称：",
+  removalWaits: (node) => `此实例通过节点 ${node} 注册，该节点故障期间不会被注销。`,
   injected: ({ Delay, Abort, Percent, Until }) =>
     `故障注入：${number(Percent)}% 的请求${[Delay && `延迟 ${Delay}`, Abort && `返回 ${Abort}`].filter(Boolean).join("并")}，直到 ${new Date(Until).toLocaleTimeString()}。`,
   isIn: (since) => `可用：所有检查均通过${after(since)}。`,

@@ -72,6 +72,7 @@ export function service({ t, query, refresh, run }) {
     const host = own.Address || node.Address;
     const inMaintenance = isMaintained(instance);
     const isAsked = asked === id(instance);
+    const awaited = told.get(id(instance))?.RemovalWaitsFor;
     return keyed(id(instance), html`
       <li class="instance" data-instance=${own.ID} data-state=${state}>
         <div class="head">${mark(state, t.states[state])} <h2>${name(own.ID)}</h2>
@@ -87,6 +88,7 @@ export function service({ t, query, refresh, run }) {
           ${button("confirm", t.confirm, () => act(() => ((asked = null), api.deregister(node.Node, own.ID))), { isPrimary: true })}
           ${button("cancel", t.cancel, () => ((asked = null), refresh()))}</p>`}
         <p class="why">${sentence(instance)}</p>
+        ${awaited && html`<p class="note" data-removal-waits>${t.removalWaits(awaited)}</p>`}
         <ul class="checks">${instance.Checks.map((check) => checkRow(instance, check))}</ul>
         ${meta.length > 0 && html`<dl class="meta">${meta.map(([key, text]) => html`<div><dt>${name(key)}</dt><dd>${value(text)}</dd></div>`)}</dl>`}
       </li>`);
@@ -104,6 +106,7 @@ export function service({ t, query, refresh, run }) {
     },
     change(changes) {
       const nodes = new Set(instances?.map((instance) => instance.Node.Node));
+      for (const one of told.values()) if (one.RemovalWaitsFor) nodes.add(one.RemovalWaitsFor);
       const isNews = (change) => (change.Service ? change.Service.toLowerCase() === wanted.toLowerCase() : nodes.has(change.Node));
       return changes.some(isNews) ? view.load() : undefined;
     },

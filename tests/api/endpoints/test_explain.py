@@ -96,3 +96,24 @@ def test_a_write_tells_how_long_its_steps_took():
         assert "Server-Timing" not in (await node.get("/v1/kv/a")).headers
 
     run(scenario)
+
+
+def test_the_failed_node_that_delays_a_removal_is_named():
+    """Only for instances with a removal delay, and only while the node is down."""
+
+    async def scenario(node: Node) -> None:
+        async def awaited() -> list[str | None]:
+            found = (await node.get("/v1/raftreg/explain/web")).json
+            return [instance["RemovalWaitsFor"] for instance in found["Instances"]]
+
+        await node.registry.write(LevelRaise(LEVEL_MAX))
+        await _add(node, "1", "passing", probe=Probe("ttl", ttl_s=5.0, deregister_after_s=60.0))
+        await _add(node, "2", "passing", probe=Probe("ttl", ttl_s=5.0))
+        await node.registry.write(CheckUpdate("n1", "serfHealth", "critical", "lost"))
+        for check_id in ("c-1", "c-2"):
+            await node.registry.write(CheckUpdate("n1", check_id, "critical", "TTL expired"))
+        assert ["n1", None] == await awaited()
+        await node.registry.write(CheckUpdate("n1", "serfHealth", "passing", ""))
+        assert [None, None] == await awaited()
+
+    run(scenario)

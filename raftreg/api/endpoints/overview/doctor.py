@@ -56,6 +56,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "DNS": await _dns(context),
         "Critical": await _critical(context),
         "Flapping": await _flapping(context),
+        "RemovalsHeld": None if (hold := context.removal_hold) is None else hold.json(),
         "Time": round(clock.wall(), 3),  # the last, so that it is that of the answer
     }
     return json_response(document, pretty="pretty" in request.query)

@@ -16,6 +16,8 @@ from raftreg.durations import format_duration
 from raftreg.model import FAULTS, SERF_HEALTH, Check
 from raftreg.model.instances import state_of, weight
 from raftreg.runtime.turns import paced
+from raftreg.state.catalog import Catalog
+from raftreg.state.outages import TTL_EXPIRED, Outage, outages_of, registration_node
 from raftreg.state.overview import ReasonsRow, ServiceReasons
 from raftreg.state.queries import KVGet, ServiceTags
 from raftreg.xds.faults import faults_at
@@ -25,7 +27,6 @@ SIMILAR_MAX: Final = 5
 _ROWS_AT_ONCE: Final = 200  # instances in one turn, which take a millisecond or two
 _AT_ONCE: Final = 100  # names to compare in one turn, which takes some milliseconds
 _VERDICTS: Final = {"passing": "in", "warning": "warning", "critical": "out"}
-_EXPIRED: Final = "TTL expired"
 
 
 async def get_explain(context: ApiContext, request: Request) -> Response:
@@ -48,15 +49,39 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
         similar = await _similar(service_id if answer.value else name, known)
         return json_response({"Service": name, "Similar": similar}, pretty=options.pretty, status=404)
     shown, fault = rows[0][1].name, _fault(context, name)
-    instances = [_instance(row) async for row in paced(rows, _ROWS_AT_ONCE)]
+    catalog, hold = context.registry.state.catalog, context.removal_hold
+    outages = outages_of(catalog, (peer.name for peer in context.registry.consensus.status().peers))
+    instances = [
+        _instance(row) | {"RemovalWaitsFor": _awaited_node(catalog, outages, row)}
+        async for row in paced(rows, _ROWS_AT_ONCE)
+    ]
     before: Json = {"Service": shown, "Summary": await _summary(shown, instances), "Fault": fault}
-    return rows_response(
+    before["RemovalsHeld"] = None if hold is None else hold.json()
+    response = rows_response(
         options,
         answer,
         lambda: instances,
         frame=Frame(before=before, name="Instances"),
-        variant=(service_id, node, str(fault)),
+        variant=(service_id, node, str(fault), hold, tuple(outages.values())),
     )
+    # Holds, outages and faults change without a change of the service's index, so the response is not cached.
+    response.repeat = None
+    return response
+
+
+def _awaited_node(catalog: Catalog, outages: dict[str, Outage], row: ReasonsRow) -> str | None:
+    """Return the failed node whose outage keeps a critical instance from being deregistered, or None."""
+    node, service, checks, _, times = row
+    host = catalog.host(node.name) if outages else None
+    outage = None if host is None else outages.get(registration_node(host, service.id))
+    if outage is None:
+        return None
+    held = [
+        outage.explains(check, time or 0)
+        for check, time in zip(checks, times, strict=True)
+        if check.status == "critical" and check.service_id and check.probe and check.probe.deregister_after_s
+    ]
+    return outage.node if held and all(held) else None
 
 
 def _fault(context: ApiContext, name: str) -> Json | None:
@@ -162,6 +187,6 @@ def _cause(check: Check) -> tuple[str, str]:
         return "probe", f"{success}: {check.node} probes{every}"
     within = f"within {format_duration(probe.ttl_s)} of each other"
     path = f"PUT /v1/agent/check/pass/{check.id}"
-    if check.output.startswith(_EXPIRED) or check.modify_index == check.create_index:
+    if check.output.startswith(TTL_EXPIRED) or check.modify_index == check.create_index:
         return "missed-heartbeat", f"heartbeats of the program, {within}: {path}"
     return "heartbeat", f"the program reports this itself, and must report that it passes: {path}"

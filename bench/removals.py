@@ -1,0 +1,115 @@
+"""Checks on three real nodes that a network fault does not empty the registry. Takes about three minutes.
+
+    python -m bench.removals
+    python -m bench.removals --keep-leader
+
+30 of 40 instances stop their heartbeats, and the leader is killed. All must still be registered 70 s after their
+removal delay began, counted from the election. Then 28 resume: they must pass at once, and the other two must be
+removed after their full delay and within 80 s. The exit code is 1 if any of this does not hold.
+"""
+
+import argparse
+import json
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterable
+from pathlib import Path
+
+from bench.stopping import stoppable
+from tests.e2e.cluster import Cluster, Node, wait_until
+
+INSTANCES = 40
+SILENT = 30
+GONE = 2
+DELAY_S = 60
+HELD_S = 70
+REMOVED_WITHIN_S = 80
+SENTENCE = f"{SILENT} of {INSTANCES} instances are silent: none is deregistered"
+
+
+def register(node: Node, number: int) -> None:
+    check = {"TTL": "5s", "Status": "passing", "DeregisterCriticalServiceAfter": f"{DELAY_S}s"}
+    body = {"Name": "web", "ID": f"web-{number}", "Address": f"127.0.1.{number + 1}", "Check": check}
+    reply = node.put("/v1/agent/service/register", json.dumps(body).encode())
+    assert reply.status == 200, reply.text
+
+
+def send_heartbeats(node: Node, numbers: Iterable[int]) -> None:
+    for number in numbers:
+        reply = node.put(f"/v1/agent/check/pass/service:web-{number}")
+        if reply.status != 200:
+            print(f"  heartbeat of web-{number}: {reply.status} {reply.text}", flush=True)
+
+
+def count(node: Node, parameters: str = "") -> int:
+    return len(node.get(f"/v1/health/service/web{parameters}").json())
+
+
+def report(what: str, holds: bool) -> bool:
+    print(f"{'ok' if holds else 'FAILED'}: {what}", flush=True)
+    return holds
+
+
+def scenario(cluster: Cluster, node: Node, alive: set[int], *, kill_leader: bool) -> list[bool]:
+    """Run the phases. `alive` has the instances for which another thread sends heartbeats to `node`."""
+    alive -= set(range(SILENT))
+    wait_until("missed heartbeats", lambda: count(node, "?passing") == INSTANCES - SILENT)
+    if kill_leader:
+        leader = cluster.leader()
+        assert leader is not node, "the leader changed by itself: run this again"
+        leader.kill()
+        print(f"killed {leader.name}; {cluster.leader(other_than=leader.name).name} leads", flush=True)
+    time.sleep(HELD_S)
+    registered, nodes = count(node), cluster.running()
+    results = [
+        report(f"{registered} instances are registered after {HELD_S} s", registered == INSTANCES),
+        report(f'all nodes say "{SENTENCE}"', all(SENTENCE in one.status()["Warnings"] for one in nodes)),
+        report(
+            "the gauge is 1", all("\nraftreg_removals_held 1" in one.get("/metrics").text for one in nodes)
+        ),
+    ]
+    resumed_at = time.monotonic()
+    send_heartbeats(node, range(GONE, SILENT))
+    alive |= set(range(GONE, SILENT))
+    passing = count(node, "?passing")
+    results.append(report(f"{passing} pass after one heartbeat each", passing == INSTANCES - GONE))
+    while count(node) > INSTANCES - GONE and time.monotonic() - resumed_at < REMOVED_WITHIN_S:
+        time.sleep(0.5)
+    took_s, left = time.monotonic() - resumed_at, count(node)
+    in_time = left == INSTANCES - GONE and DELAY_S <= took_s <= REMOVED_WITHIN_S
+    return [*results, report(f"{left} are left after {took_s:.1f} s", in_time)]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--keep-leader", action="store_true", help="do not kill the leader")
+    parser.add_argument("--timing", choices=("lan", "wan"), default="lan", help="wan suits a busy machine")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as folder, Cluster(Path(folder), timing=options.timing) as cluster:
+        cluster.start()
+        nodes = [cluster.leader(), *cluster.followers()]
+        node = nodes[1]
+        for number in range(INSTANCES):
+            register(nodes[number % len(nodes)], number)
+        alive, done = set(range(INSTANCES)), threading.Event()
+
+        def keep_alive() -> None:
+            while not done.wait(1.0):
+                send_heartbeats(node, sorted(alive))
+
+        sender = threading.Thread(target=keep_alive)
+        sender.start()
+        try:
+            results = scenario(cluster, node, alive, kill_leader=not options.keep_leader)
+        finally:
+            done.set()
+            sender.join()
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(stoppable(main))
