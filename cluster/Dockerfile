@@ -6,7 +6,7 @@ FROM ${BASE} AS build
 COPY . /src
 # A virtual environment of its own: what a service installs beside raftreg cannot break it.
 RUN python -m venv --without-pip /opt/raftreg \
-    && pip --python /opt/raftreg/bin/python install --no-cache-dir /src
+    && pip --python /opt/raftreg/bin/python install --no-cache-dir '/src[xds]'
 
 FROM ${BASE}
 COPY --from=build /opt/raftreg /opt/raftreg

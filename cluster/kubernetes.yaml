@@ -131,9 +131,9 @@ spec:
             - name: RAFTREG_PEERS
               value: raftreg-0=raftreg-0.raftreg-nodes:8300,raftreg-1=raftreg-1.raftreg-nodes:8300,raftreg-2=raftreg-2.raftreg-nodes:8300
             - name: RAFTREG_ADMIT
-              value: auto
+              value: "auto"
             - name: RAFTREG_REJOIN
-              value: auto
+              value: "auto"
             - name: RAFTREG_CLUSTER_KEY_FILE
               value: /etc/raftreg/cluster.key
           ports:

@@ -20,13 +20,29 @@ resources:
 # Name one if your tool renders the chart without access to the cluster, as Argo CD does: each key would be a new one.
 clusterKeySecret: ""
 
-# Secret with a token as token, which nodes need to stop in order, and backups too, if access control is on. The token must
-# be a management token.
+# Secret with a management token as token. With ACLs enabled, nodes need it to stop in order, and backups too. If
+# settings.acl is allow or deny, the nodes create this token, which must be a UUID.
 tokenSecret: ""
+
+# Node settings by the names in docs/settings.md, such as timing: wan, acl: deny or https: 0.0.0.0:8501. The Service gets
+# the ports of http, https and xds. The chart itself sets node, data-dir, raft, peers, advertise and the cluster key.
+# admit and rejoin default to auto.
+settings: {}
+
+# More environment variables, volumes and mounts for the nodes, as in a pod. Use them for secrets and certificate files.
+env: []
+volumes: []
+volumeMounts: []
+
+# Secret with the CA of the nodes as ca.pem (raftreg tls ca show). Backups and Prometheus need it if settings.http is off.
+# They expect the name server.DC.consul in the certificate.
+caSecret: ""
 
 monitoring:
   # Let the Prometheus operator collect the metrics of all nodes.
   enabled: false
+  # Secret with a token as token, which needs only agent read. Defaults to tokenSecret.
+  tokenSecret: ""
 
 backup:
   # Save everything to a volume of its own, and try out each archive.

@@ -31,8 +31,8 @@ def parse_path(text: str) -> Path:
 
 
 def parse_switch(text: str) -> bool:
-    """Parse true or false (also 1 or 0). Raises ValueError with a text for the user."""
-    values = {"true": True, "1": True, "false": False, "0": False}
+    """Parse true or false (also 1 or 0, on or off). Raises ValueError with a text for the user."""
+    values = {"true": True, "1": True, "on": True, "false": False, "0": False, "off": False}
     if text.lower() not in values:
         raise ValueError(f'"{text}" is neither true nor false')
     return values[text.lower()]

@@ -13,8 +13,11 @@ from raftreg.checks.kinds import Ask
 from raftreg.checks.outcome import CheckOutcome
 from raftreg.checks.prober import Prober
 from raftreg.commands import CheckUpdate, Deregister, KVSet, Register, Rehome
-from raftreg.model import Probe
+from raftreg.commands.cluster import LevelRaise
+from raftreg.model import PASSED_AT, SERF_HEALTH, Check, Probe
 from raftreg.state.queries import CheckById
+from raftreg.state.silence import mark_of
+from raftreg.versions import REMOVAL_HOLDS
 from tests.checks.scenes import WEB, Scene, http_check, run
 
 
@@ -421,5 +424,21 @@ def test_without_checks_nothing_wakes_up() -> None:
         await scene.at(100)
         assert None is scene.prober._timer
         assert None is scene.registry.local(CheckById("n1", "a")).value
+
+    run(scenario)
+
+
+def test_the_first_success_while_the_registration_node_is_down_is_written() -> None:
+    """It shows that this node reaches the instance, so a later failure starts the removal delay."""
+
+    async def scenario(scene: Scene) -> None:
+        await scene.registry.write(LevelRaise(REMOVAL_HOLDS))
+        await scene.web(http_check("a", 1.0, status="passing", deregister_after_s=60), node="n2")
+        await scene.registry.write(Rehome("n2", "n1"))
+        await scene.register("n2", Check("n2", SERF_HEALTH, "serf", "critical"))
+        index = scene.registry.state.index
+        for time in range(1, 6):
+            await scene.at(time)
+        assert index + 1 == scene.registry.state.index == mark_of(scene.check("n1", "a"), PASSED_AT)
 
     run(scenario)

@@ -1,12 +1,13 @@
 """The Helm chart, as Helm and the schemas of Kubernetes judge it."""
 
 import base64
+import json
 import re
 import subprocess
 
 import pytest
 
-from raftreg.config.settings import parse_cluster_key
+from raftreg.config.settings import SETTINGS, parse_cluster_key
 from tests.clients.fetched import ROOT, needs, python_of
 from tests.deploy.api_server import HELM, ApiServer
 
@@ -21,6 +22,20 @@ for document in yaml.safe_load_all(sys.stdin):
         for version in sys.argv[1:]:
             kubernetes_validate.validate(document, version, strict=True)
         print(document["kind"])
+"""
+
+
+TO_JSON = "import json, sys, yaml; json.dump(list(yaml.safe_load_all(sys.stdin)), sys.stdout)"
+HTTPS_ONLY = """
+settings: {timing: wan, acl: deny, http: off, https: "0.0.0.0:8501", xds: "0.0.0.0:8502", admit: manual,
+  log-json: false, audit-rotate-bytes: 104857600, dns-recursors: [10.0.0.1, 10.0.0.2]}
+env: [{name: OTEL_SERVICE_NAME, value: registry}]
+volumes: [{name: tls, secret: {secretName: tls}}]
+volumeMounts: [{name: tls, mountPath: /tls}]
+tokenSecret: root
+caSecret: ca
+backup: {enabled: true}
+monitoring: {enabled: true, tokenSecret: metrics}
 """
 
 
@@ -65,7 +80,16 @@ def test_manifests_without_helm_are_those_of_the_chart():
 
 
 @needs("helm")
-@pytest.mark.parametrize("wrong", ["replicas=4", "replica=5", "storage.size=much", "backup.keep=0"])
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        "replicas=4",
+        "replica=5",
+        "storage.size=much",
+        "backup.keep=0",
+        "settings.http=off",
+    ],
+)
 def test_wrong_values_are_refused(wrong):
     """Before anything changes."""
     name = wrong.partition("=")[0].split(".")[0]
@@ -106,3 +130,75 @@ def test_cluster_key_is_made_once(tmp_path):
         server.helm("uninstall", "raftreg")
         server.helm("install", "raftreg", CHART)
         assert first == key()
+
+
+def by_kind(manifests):
+    """The first document of each kind."""
+    command = [python_of("kubernetes"), "-c", TO_JSON]
+    parsed = subprocess.run(command, input=manifests, capture_output=True, text=True, check=True).stdout
+    return {document["kind"]: document["spec"] for document in json.loads(parsed)[::-1] if "spec" in document}
+
+
+@needs("helm", "kubernetes")
+def test_values_set_node_settings(tmp_path):
+    """The node accepts each as it is rendered. Ports, probes, backups and metrics follow them."""
+    (tmp_path / "values.yaml").write_text(HTTPS_ONLY)
+    manifests = helm("template", "raftreg", CHART, "--values", tmp_path / "values.yaml")
+    command = [python_of("kubernetes"), "-c", JUDGE, VERSIONS[-1]]
+    subprocess.run(command, input=manifests, capture_output=True, text=True, check=True)
+    specs = by_kind(manifests)
+    (node,) = specs["StatefulSet"]["template"]["spec"]["containers"]
+    env = {variable["name"]: variable.get("value") for variable in node["env"]}
+    assert len(env) == len(node["env"])
+    parsers = {setting.name: (setting.parse, setting.variable) for setting in SETTINGS}
+    expected = {
+        "timing": "wan",
+        "acl": "deny",
+        "http": "off",
+        "admit": "manual",
+        "rejoin": "auto",
+        "log-json": False,
+    }
+    for name, value in (expected | {"audit-rotate-bytes": 104857600}).items():
+        parse, variable = parsers[name]
+        assert value == parse(env[variable])
+    assert ("10.0.0.1,10.0.0.2", "registry") == (env["RAFTREG_DNS_RECURSORS"], env["OTEL_SERVICE_NAME"])
+    assert "$(RAFTREG_HTTP_TOKEN)" == env["RAFTREG_ACL_MANAGEMENT_TOKEN"]
+    assert "https://127.0.0.1:8501" == env["RAFTREG_HTTP_ADDR"]
+    assert {"name": "tls", "mountPath": "/tls"} in node["volumeMounts"]
+    assert {"path": "/readyz", "port": "https", "scheme": "HTTPS"} == node["readinessProbe"]["httpGet"]
+    assert [8501, 8502, 53, 53] == [port["port"] for port in specs["Service"]["ports"]]
+    (backup,) = specs["CronJob"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
+    assert "https://raftreg:8501" == backup["env"][0]["value"]
+    (endpoint,) = specs["PodMonitor"]["podMetricsEndpoints"]
+    assert ("https", "metrics") == (endpoint["scheme"], endpoint["authorization"]["credentials"]["name"])
+
+
+@needs("helm", "kubernetes")
+def test_prometheus_gets_the_token_and_the_labels_of_dashboard_and_alerts():
+    """By default the operator names the job after the PodMonitor, and sets no label node."""
+    (endpoint,) = by_kind(render(f"tokenSecret=root,{EVERYTHING}"))["PodMonitor"]["podMetricsEndpoints"]
+    assert {"name": "root", "key": "token"} == endpoint["authorization"]["credentials"]
+    labels = {
+        rule["targetLabel"]: rule.get("replacement") or rule["sourceLabels"]
+        for rule in endpoint["relabelings"]
+    }
+    assert {"job": "raftreg", "node": ["__meta_kubernetes_pod_name"]} == labels
+
+
+@needs("helm")
+def test_settings_that_the_chart_manages_are_rejected():
+    """They would break the names by which the pods find each other."""
+    assert "peers" in helm("template", "raftreg", CHART, "--set", "settings.peers=x", code=1)
+
+
+@needs("helm")
+def test_values_of_an_older_release_render_the_same():
+    """After helm upgrade --reuse-values, newer values have no defaults."""
+    assert render("clusterKeySecret=k") == render("clusterKeySecret=k,settings=null,env=null")
+
+
+@needs("helm")
+def test_a_single_node_does_not_wait_for_others_to_stop():
+    """The cluster can never do without it."""
+    assert [False, True] == ["--to-stop" in render(f"replicas={count}") for count in (1, 3)]

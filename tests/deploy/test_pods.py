@@ -8,13 +8,12 @@ import pytest
 from tests.clients.fetched import needs, python_of
 from tests.deploy.engine import Engine, needs_engine
 from tests.deploy.pods import Pods
-from tests.deploy.test_chart import EVERYTHING, render
+from tests.deploy.test_chart import EVERYTHING, TO_JSON, render
 from tests.e2e.cluster import wait_until
 from tests.e2e.traffic import judged
 from tests.e2e.witness import acks_again, witnessed
 
 FIVE = [f"raftreg-{number}" for number in range(5)]
-TO_JSON = "import json, sys, yaml; json.dump(list(yaml.safe_load_all(sys.stdin)), sys.stdout)"
 
 
 @pytest.fixture

@@ -42,3 +42,37 @@ capabilities:
 {{- end }}
 {{- join "," $peers }}
 {{- end }}
+
+{{/* The value of a setting as text. YAML reads off as false, and Helm reads 104857600 as 1.048576e+08. */}}
+{{- define "raftreg.text" -}}
+{{- if kindIs "bool" . }}{{ ternary "true" "off" . }}
+{{- else if kindIs "float64" . }}{{ toJson . }}
+{{- else if kindIs "slice" . }}{{ join "," . }}
+{{- else if not (kindIs "invalid" .) }}{{ . }}
+{{- end }}
+{{- end }}
+
+{{/* The ports that are served, by setting, as JSON. "api" names the one for probes, backups and metrics. */}}
+{{- define "raftreg.ports" -}}
+{{- $ports := dict }}
+{{- range $name, $default := dict "http" "8500" "https" "off" "dns" "8600" "xds" "off" }}
+{{- $address := include "raftreg.text" (get ($.Values.settings | default dict) $name) | default $default | lower }}
+{{- if ne $address "off" }}
+{{- $_ := set $ports $name (splitList ":" $address | last) }}
+{{- end }}
+{{- end }}
+{{- if not $ports.http }}
+{{- if not $ports.https }}
+{{- fail "settings.http is off: set settings.https, such as 0.0.0.0:8501" }}
+{{- else if get .Values.settings "tls-client-ca-file" }}
+{{- fail "settings.http is off and settings.tls-client-ca-file is set: the kubelet's probes have no client certificate, so keep http on" }}
+{{- else if and (not .Values.caSecret) (or .Values.backup.enabled .Values.monitoring.enabled) }}
+{{- fail "settings.http is off: set caSecret, so that backups and Prometheus can verify the nodes" }}
+{{- end }}
+{{- end }}
+{{- set $ports "api" (ternary "http" "https" (hasKey $ports "http")) | toJson }}
+{{- end }}
+
+{{- define "raftreg.serverName" -}}
+server.{{ .Values.settings.dc | default "dc1" | toString | lower }}.consul
+{{- end }}

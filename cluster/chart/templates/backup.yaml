@@ -1,4 +1,5 @@
 {{- if .Values.backup.enabled }}
+{{- $ports := include "raftreg.ports" . | fromJson }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -22,7 +23,15 @@ spec:
               args: [snapshot, save, /backup/, --keep, {{ .Values.backup.keep | quote }}]
               env:
                 - name: RAFTREG_HTTP_ADDR
-                  value: {{ .Release.Name }}:8500
+                {{- if $ports.http }}
+                  value: {{ .Release.Name }}:{{ $ports.http }}
+                {{- else }}
+                  value: https://{{ .Release.Name }}:{{ $ports.https }}
+                - name: RAFTREG_CACERT
+                  value: /etc/raftreg/ca.pem
+                - name: RAFTREG_TLS_SERVER_NAME
+                  value: {{ include "raftreg.serverName" . }}
+                {{- end }}
                 {{- if .Values.tokenSecret }}
                 {{- include "raftreg.token" . | nindent 16 }}
                 {{- end }}
@@ -31,7 +40,17 @@ spec:
               volumeMounts:
                 - name: backup
                   mountPath: /backup
+                {{- if not $ports.http }}
+                - name: ca
+                  mountPath: /etc/raftreg
+                  readOnly: true
+                {{- end }}
           volumes:
+            {{- if not $ports.http }}
+            - name: ca
+              secret:
+                secretName: {{ .Values.caSecret }}
+            {{- end }}
             - name: backup
               persistentVolumeClaim:
                 claimName: {{ .Release.Name }}-backup

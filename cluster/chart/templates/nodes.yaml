@@ -1,3 +1,5 @@
+{{- $ports := include "raftreg.ports" . | fromJson }}
+{{- $settings := mergeOverwrite (dict "admit" "auto" "rejoin" "auto") (.Values.settings | default dict) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -50,41 +52,71 @@ spec:
             # These make the cluster. All others join them.
             - name: RAFTREG_PEERS
               value: {{ include "raftreg.peers" . }}
-            - name: RAFTREG_ADMIT
-              value: auto
-            - name: RAFTREG_REJOIN
-              value: auto
+            {{- range $name, $value := $settings }}
+            - name: RAFTREG_{{ $name | upper | replace "-" "_" }}
+              value: {{ include "raftreg.text" $value | quote }}
+            {{- end }}
             - name: RAFTREG_CLUSTER_KEY_FILE
               value: /etc/raftreg/cluster.key
             {{- if .Values.tokenSecret }}
             {{- include "raftreg.token" . | nindent 12 }}
+            {{- if has $settings.acl (list "allow" "deny") }}
+            - name: RAFTREG_ACL_MANAGEMENT_TOKEN
+              value: $(RAFTREG_HTTP_TOKEN)
+            {{- end }}
+            {{- end }}
+            {{- if not $ports.http }}
+            # Commands in the pod connect over loopback.
+            - name: RAFTREG_HTTP_ADDR
+              value: https://127.0.0.1:{{ $ports.https }}
+            - name: RAFTREG_HTTP_SSL_VERIFY
+              value: "false"
+            {{- else if ne $ports.http "8500" }}
+            - name: RAFTREG_HTTP_ADDR
+              value: 127.0.0.1:{{ $ports.http }}
+            {{- end }}
+            {{- with .Values.env }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
-            - name: http
-              containerPort: 8500
+            {{- range $name, $port := pick $ports "http" "https" "xds" }}
+            - name: {{ $name }}
+              containerPort: {{ $port }}
+            {{- end }}
             - name: raft
               containerPort: 8300
+            {{- with $ports.dns }}
             - name: dns
-              containerPort: 8600
+              containerPort: {{ . }}
               protocol: UDP
             - name: dns-tcp
-              containerPort: 8600
+              containerPort: {{ . }}
+            {{- end }}
           startupProbe:
             httpGet:
               path: /livez
-              port: http
+              port: {{ $ports.api }}
+              {{- if not $ports.http }}
+              scheme: HTTPS
+              {{- end }}
             periodSeconds: 2
             failureThreshold: 300
           livenessProbe:
             httpGet:
               path: /livez
-              port: http
+              port: {{ $ports.api }}
+              {{- if not $ports.http }}
+              scheme: HTTPS
+              {{- end }}
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
             httpGet:
               path: /readyz
-              port: http
+              port: {{ $ports.api }}
+              {{- if not $ports.http }}
+              scheme: HTTPS
+              {{- end }}
             periodSeconds: 2
             timeoutSeconds: 2
           lifecycle:
@@ -97,11 +129,13 @@ spec:
                   - -c
                   - |
                     sleep 2
+                    {{- if gt (int .Values.replicas) 1 }}
                     raftreg ready --to-stop --wait 1m || exit
                     case ",$RAFTREG_PEERS" in
                       *",$RAFTREG_NODE="*) ;;
                       *) raftreg operator raft remove "$RAFTREG_NODE" ;;
                     esac
+                    {{- end }}
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
@@ -112,11 +146,17 @@ spec:
             - name: cluster-key
               mountPath: /etc/raftreg
               readOnly: true
+            {{- with .Values.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         - name: cluster-key
           secret:
             secretName: {{ include "raftreg.keySecret" . }}
             defaultMode: 0440
+        {{- with .Values.volumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

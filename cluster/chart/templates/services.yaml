@@ -1,3 +1,4 @@
+{{- $ports := include "raftreg.ports" . | fromJson }}
 # For clients: any node that is ready answers.
 apiVersion: v1
 kind: Service
@@ -9,9 +10,12 @@ spec:
   selector:
     {{- include "raftreg.labels" . | nindent 4 }}
   ports:
-    - name: http
-      port: 8500
-      targetPort: http
+    {{- range $name, $port := pick $ports "http" "https" "xds" }}
+    - name: {{ $name }}
+      port: {{ $port }}
+      targetPort: {{ $name }}
+    {{- end }}
+    {{- if $ports.dns }}
     - name: dns
       port: 53
       targetPort: dns
@@ -19,6 +23,7 @@ spec:
     - name: dns-tcp
       port: 53
       targetPort: dns-tcp
+    {{- end }}
 ---
 # For the nodes: each finds the others by name, also while they are not ready.
 apiVersion: v1
