@@ -178,6 +178,7 @@ def _make_context(
         dns_port=config.dns.port if config.dns is not None else 0,
         raft_port=config.raft_advertise.port,
         register_address=config.register_address,
+        hold_removals_above=config.hold_removals_above,
         allowed_hosts=config.allowed_hosts,
         warnings=exposure(config.http, config.https),
         render_metrics=metrics.render,

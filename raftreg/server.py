@@ -212,6 +212,7 @@ class Server:
             raft_port=config.raft_advertise.port,
             rejoin=config.rejoin == "auto",
             admit=config.admit == "auto",
+            hold_removals_above=config.hold_removals_above,
             http_address=_advertised(config, config.http),
             https_address=_advertised(config, config.https_address),
             acl=access.least,

@@ -15,6 +15,7 @@ from raftreg.api.subsets import choose
 from raftreg.clock import Clock
 from raftreg.registry import Registry
 from raftreg.runtime.measurements import NodeSetup
+from raftreg.state.silence import HOLD_PERCENT, RemovalHold
 from raftreg.structs import FrozenStruct
 from raftreg.xds.following import Discovery
 
@@ -78,6 +79,12 @@ class ApiContext(FrozenStruct, frozen=True):
     reload: Callable[[str], Awaitable[Sequence[str]]] | None = None  # reads files again, returns refusals
     certificate: "ServedCertificate | None" = None  # for HTTPS
     setup: NodeSetup = field(default_factory=NodeSetup)
+    hold_removals_above: float | None = HOLD_PERCENT  # in percent; None: off
+
+    @property
+    def removal_hold(self) -> RemovalHold | None:
+        """Why DeregisterCriticalServiceAfter is suspended for all instances, or None."""
+        return self.registry.state.catalog.silence.hold(self.clock.wall(), self.hold_removals_above)
 
     @property
     def exposure(self) -> tuple[str, ...]:

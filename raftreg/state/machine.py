@@ -74,7 +74,7 @@ from raftreg.state.tables import Core, Limits, Tables, empty
 from raftreg.state.times import Times
 from raftreg.state.tombstones import TOMBSTONES_MAX
 from raftreg.structs import FrozenStruct
-from raftreg.versions import INSTANCES, LOGINS, TOKENS, closed_text
+from raftreg.versions import INSTANCES, LOGINS, REMOVAL_HOLDS, TOKENS, closed_text
 
 SessionCommand = (
     KVLock | KVUnlock | SessionCreate | SessionDestroy | SessionsKeep | SessionExpire | LockDelaysEnd
@@ -194,9 +194,11 @@ class State:
                     self.catalog, changes, command, with_sidecars=self.level >= INSTANCES
                 )
             case CheckUpdate():
-                return registration.update_check(self.catalog, changes, command)
+                return registration.update_check(
+                    self.catalog, changes, command, marks=self.level >= REMOVAL_HOLDS
+                )
             case Rehome() if self.level >= INSTANCES:
-                return homes.rehome(self.core, changes, command)
+                return homes.rehome(self.core, changes, command, marks=self.level >= REMOVAL_HOLDS)
             case Rehome():
                 return registration.rehome(self.catalog, changes, command)
             case FireEvent():

@@ -92,7 +92,8 @@ def flat_service_json(node: Node, service: Service, datacenter: str) -> Json:
 
 def check_json(check: Check) -> Json:
     """Return a check as the catalog shows it."""
-    definition = _copy(check.definition) or {}
+    # The definition of a check with a probe has only internal marks.
+    definition = _copy(check.definition if check.probe is None else None) or {}
     interval, timeout = definition.get("Interval", ""), definition.get("Timeout", "")
     if check.probe is not None:
         interval, timeout = _duration(check.probe.interval_s), _duration(check.probe.timeout_s)

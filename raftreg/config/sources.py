@@ -1,0 +1,160 @@
+"""Reads the values of settings from their sources: the configuration file, the environment, flags and secret files."""
+
+import os
+import stat
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+from raftreg.config.advice import did_you_mean
+from raftreg.config.settings import BY_NAME, SETTINGS, Setting
+from raftreg.errors import ConfigError
+from raftreg.text_files import read_text
+
+T = TypeVar("T")
+
+
+class GivenValue(NamedTuple):
+    """A value as text and its source, for messages."""
+
+    text: str
+    source: str
+
+
+def file_of(environ: Mapping[str, str]) -> Path | None:
+    return Path(environ["RAFTREG_CONFIG"]) if environ.get("RAFTREG_CONFIG") else None
+
+
+def given_values(
+    flags: Mapping[str, str | None], environ: Mapping[str, str], file: Path | None
+) -> dict[str, "GivenValue"]:
+    """Return the text of each setting that is given, from the source that overrides the others."""
+    file = file or file_of(environ)
+    given = {} if file is None else _from_file(file)
+    for setting in SETTINGS:
+        if setting.variable in environ:
+            given[setting.name] = GivenValue(environ[setting.variable], setting.variable)
+    for name, text in flags.items():
+        if text is not None:
+            given[name] = GivenValue(text, BY_NAME[name].flag)
+    return given
+
+
+class SettingValues:
+    """Parsed values by the name of the setting."""
+
+    def __init__(self, given: Mapping[str, GivenValue]) -> None:
+        self._given = given
+        self._parsed = {setting.name: self.parse(setting, given.get(setting.name)) for setting in SETTINGS}
+
+    @staticmethod
+    def parse(setting: Setting, given: GivenValue | None) -> object:
+        """Parse a text, or the default if none is given. Raises ConfigError with its source."""
+        if given is None:
+            return None if setting.default is None else setting.parse(setting.default)
+        if not given.text:
+            raise ConfigError(f"{given.source}: the value is empty")
+        try:
+            return setting.parse(given.text)
+        except ValueError as error:
+            raise ConfigError(f"{given.source}: {error}") from None
+
+    def optional(self, name: str, kind: type[T]) -> T | None:
+        """Return the value, or None if it was not given."""
+        value = self._parsed[name]
+        assert value is None or isinstance(value, kind)
+        return value
+
+    def get(self, name: str, kind: type[T]) -> T:
+        """Return the value. Raises ConfigError if it was not given and has no default."""
+        value = self.optional(name, kind)
+        if value is None:
+            setting = BY_NAME[name]
+            raise ConfigError(
+                f"{name} is missing: give {setting.flag} {setting.metavar} (or {setting.variable}, "
+                f"or {name} in the configuration file)"
+            )
+        return value
+
+    def is_given(self, name: str) -> bool:
+        """Return whether a source sets it, also to its default."""
+        return name in self._given
+
+    def source(self, name: str) -> str:
+        """Return the source of the value, for a message."""
+        given = self._given.get(name)
+        return BY_NAME[name].flag if given is None else given.source
+
+
+def _from_file(path: Path) -> dict[str, GivenValue]:
+    try:
+        text = read_text(path.expanduser())
+    except (OSError, RuntimeError) as error:
+        raise ConfigError(f"{path}: cannot be read: {getattr(error, 'strerror', None) or error}") from None
+    except ValueError as error:
+        raise ConfigError(f"{path}: {error}") from None
+    import tomllib  # a node without a file starts without it
+
+    try:
+        table = tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigError(f"{path}: is no valid TOML: {error}") from None
+    given: dict[str, GivenValue] = {}
+    for key, value in table.items():
+        source = f"{path}: {key}"
+        if key in BY_NAME and not BY_NAME[key].has_flag:
+            other = f"{key}-file or {BY_NAME[key].variable}"
+            raise ConfigError(f"{source}: keep the {key.rpartition('-')[2]} out of this file; give {other}")
+        if key not in BY_NAME:
+            raise ConfigError(f'{path}: unknown key "{key}"{did_you_mean(key, list(BY_NAME))}')
+        given[key] = GivenValue(_as_text(value, source), source)
+    return given
+
+
+def _as_text(value: object, source: str) -> str:
+    """Format a TOML value as on the command line. The peers may be a table."""
+    match value:
+        case bool():
+            return "true" if value else "false"
+        case str() | int() | float():
+            return str(value)
+        case dict():
+            return ",".join(f"{name}={address}" for name, address in value.items())
+        case list() if all(isinstance(item, str) for item in value):
+            return ",".join(value)
+    raise ConfigError(f"{source}: a text, a number, true or false is expected here")
+
+
+def read_secret(
+    values: SettingValues,
+    name: str,
+    kind: type[T],
+    parse: Callable[[str], T],
+    warnings: list[str],
+    maker: str,
+) -> T | None:
+    """Return a secret from the environment, or from the file that the setting `NAME-file` names."""
+    secret, what = values.optional(name, kind), name.replace("-", " ")
+    path = values.optional(f"{name}-file", Path)
+    if path is None:
+        return secret
+    source = values.source(f"{name}-file")
+    if secret is not None:
+        raise ConfigError(f"{source}: there is {BY_NAME[name].variable} as well; keep one of them")
+    try:
+        text = read_text(path)
+        mode = stat.S_IMODE(os.stat(path).st_mode)
+    except OSError as error:
+        raise ConfigError(
+            f"{source}: {path} cannot be read: {error.strerror} ({maker} {path} makes one)"
+        ) from None
+    except ValueError as error:
+        raise ConfigError(
+            f"{source}: {path} {error}, or make a new {what} with {maker.rstrip(' >')}"
+        ) from None
+    if mode & 0o027:  # A group may read it: Kubernetes hands out secrets that way.
+        warnings.append(f"the {what} {path} can be read by others (mode {mode:04o}): chmod 600 {path}")
+    try:
+        return parse(text)
+    except ValueError as error:
+        raise ConfigError(f"{source}: {path} is {error}") from None
