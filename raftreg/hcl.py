@@ -5,20 +5,21 @@ https://github.com/hashicorp/hcl/tree/hcl1
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 T = TypeVar("T")
 DEPTH_MAX: Final = 64
 _TOKENS: Final = re.compile(
     r"""(?P<blank>(?:\s|\#[^\n]*|//[^\n]*|/\*.*?\*/)+)
-    |(?P<heredoc><<-?[^\W\d]\w*\n)
+    |(?P<heredoc><<-?[^\W\d]\w*\r?\n)
     |(?P<text>"(?:[^"\\\n$]|\\.|\$\{[^}\n]*\}|\$(?!\{))*")
     |(?P<number>-?(?:0[xX][0-9a-fA-F]+|\d+(?:\.\d+)?(?:[eE][+-]?\d+)?)(?![\w.]))
     |(?P<word>[^\W\d][\w.-]*)
     |(?P<sign>[{}\[\]=,:])""",
     re.VERBOSE | re.DOTALL,
 )
+_LAST_LINE: Final = re.compile(r"^[ \t]*+(\w++)\r?$", re.MULTILINE)  # may end a heredoc
 _ESCAPE: Final = re.compile(r"\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([0-7]{3})|(.))")
 _LETTERS: Final = {"n": "\n", "t": "\t", "r": "\r", "a": "\a", "b": "\b", "f": "\f", "v": "\v"} | {
     sign: sign for sign in "\"\\/'"
@@ -34,10 +35,25 @@ class _Token(NamedTuple):
 def parse_hcl(text: str, *, labels: bool = False) -> dict[str, Any]:
     """Return the attributes and blocks of a file. A block that occurs more than once is a list of its objects.
 
-    With `labels`, the block `key "a" { ... }` is the object {"a": {...}}, and the last of equal attributes counts.
+    With `labels`, the block `key "a" { ... }` is the object {"a": {...}}, and a repeated attribute is a list too.
     Otherwise both are errors. Raises ValueError, with the line, for malformed HCL.
     """
-    return _Parser(_tokens(text), labels).members("end")
+    found: dict[str, Any] = _Parser(_tokens(text), labels, grouped).members("end")
+    return found
+
+
+def parse_members(text: str) -> tuple[tuple[str, Any], ...]:
+    """Parse HCL with labels. Every object is a tuple of its names and values in order, including repeated names."""
+    found: tuple[tuple[str, Any], ...] = _Parser(_tokens(text), True, tuple).members("end")
+    return found
+
+
+def grouped(members: Iterable[tuple[str, Any]]) -> dict[str, Any]:
+    """Return the members as a dictionary in which a repeated name has the list of its values."""
+    values: dict[str, list[Any]] = {}
+    for name, value in members:
+        values.setdefault(name, []).append(value)
+    return {name: found if len(found) > 1 else found[0] for name, found in values.items()}
 
 
 def _tokens(text: str) -> list[_Token]:
@@ -63,8 +79,8 @@ def _heredoc(text: str, start: re.Match[str], line: int) -> tuple[str, int]:
 
     `<<-` removes the common indent.
     """
-    word = start[0].lstrip("<-").rstrip("\n")
-    end = re.compile(rf"^[ \t]*{re.escape(word)}$", re.MULTILINE).search(text, start.end())
+    word = start[0].lstrip("<-").rstrip()
+    end = next((one for one in _LAST_LINE.finditer(text, start.end()) if one[1] == word), None)
     if end is None:
         _fail(line, f"the text that begins with <<{word} does not end with a line {word}")
     found = text[start.end() : end.start()]
@@ -76,8 +92,12 @@ def _heredoc(text: str, start: re.Match[str], line: int) -> tuple[str, int]:
 
 
 class _Parser:
-    def __init__(self, tokens: list[_Token], labels: bool) -> None:
+    def __init__(
+        self, tokens: list[_Token], labels: bool, build: Callable[[list[tuple[str, Any]]], Any]
+    ) -> None:
+        """`build` makes an object of its members."""
         self._tokens = tokens
+        self._build = build
         self._labels = labels
         self._next = 0
         self._depth = 0
@@ -94,39 +114,32 @@ class _Parser:
         self._next += is_there
         return is_there
 
-    def members(self, end: str) -> dict[str, Any]:
-        """Return names with their values, up to a closing brace or the end."""
-        found: dict[str, Any] = {}
-        blocks: set[str] = set()
+    def members(self, end: str) -> Any:
+        """Return the object that ends with a closing brace or with the file."""
+        found: list[tuple[str, Any]] = []
+        was_block: dict[str, bool] = {}
         while True:
             token = self._take()
             if token.text == end if token.kind == "sign" else token.kind == end:
-                return found
+                return self._build(found)
             if token.kind not in ("word", "text"):
                 _fail(token.line, f"a name is expected, not {token.text}")
-            name = token.text if token.kind == "word" else _unquoted(token)
+            name = _name(token)
             is_block = not self._takes("=", ":")
-            value = self._block(name) if is_block else self._value()
-            if name not in found:
-                found[name] = value
-                if is_block:
-                    blocks.add(name)
-            elif is_block and name in blocks:
-                found[name] = [*(found[name] if isinstance(found[name], list) else [found[name]]), value]
-            elif self._labels and not is_block and name not in blocks:
-                found[name] = value
-            else:
+            found.append((name, self._block(name) if is_block else self._value()))
+            if name in was_block and not (self._labels or (is_block and was_block[name])):
                 _fail(token.line, f"{name} is there twice")
+            was_block[name] = is_block
             self._takes(",")
 
-    def _block(self, name: str) -> dict[str, Any]:
+    def _block(self, name: str) -> Any:
         token = self._take()
-        if token.kind == "text" and self._labels:
-            return self._inside(token, lambda: {_unquoted(token): self._block(name)})
+        if token.kind in ("word", "text") and self._labels:
+            return self._inside(token, lambda: self._build([(_name(token), self._block(name))]))
         if token.kind == "text":
             _fail(token.line, f"{name} takes no label: write {name} {{ name = {token.text} ... }}")
         if token.text != "{" or token.kind != "sign":
-            _fail(token.line, f"= or {{ is expected behind {name}, not {token.text}")
+            _fail(token.line, f"= or {{ is expected after {name}, not {token.text}")
         return self._inside(token, lambda: self.members("}"))
 
     def _value(self) -> Any:
@@ -174,6 +187,10 @@ def _number(text: str) -> int | float:
     return float(text) if re.search("[.eE]", text) else int(text)
 
 
+def _name(token: _Token) -> str:
+    return token.text if token.kind == "word" else _unquoted(token)
+
+
 def _unquoted(token: _Token) -> str:
     def letter(found: re.Match[str]) -> str:
         code = found[1] or found[2] or found[3]
@@ -181,12 +198,15 @@ def _unquoted(token: _Token) -> str:
             number = int(code, 16) if code else int(found[4], 8)
             if number > 0x10FFFF or 0xD800 <= number < 0xE000:
                 _fail(token.line, f"{found[0]} is no character")
-            return chr(number)
+            is_byte = bool(found[1] or found[4]) and 0x80 <= number <= 0xFF
+            return chr(0xDC00 + number if is_byte else number)
         if found[5] not in _LETTERS:
             _fail(token.line, f"{found[0]} is no escape")
         return _LETTERS[found[5]]
 
-    return _ESCAPE.sub(letter, token.text[1:-1])
+    text, count = _ESCAPE.subn(letter, token.text[1:-1])
+    # As in Go, hexadecimal and octal escapes are bytes of UTF-8.
+    return text.encode("utf-8", "surrogateescape").decode("utf-8", "surrogateescape") if count else text
 
 
 def _fail(line: int, what: str) -> NoReturn:

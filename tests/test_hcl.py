@@ -96,3 +96,13 @@ def test_mistakes_name_the_line(text: str, said: str) -> None:
     with pytest.raises(ValueError, match=r"^line") as caught:
         parse_hcl(text)
     assert said == str(caught.value)
+
+
+def test_repeated_names_are_kept_with_labels() -> None:
+    """As blocks, as attributes, or mixed. Labels need no quotation marks."""
+    assert {"a": [1, 2, {"b": {"c": 3}}]} == parse_hcl("a = 1\na = 2\na b { c = 3 }", labels=True)
+
+
+def test_a_heredoc_may_have_windows_line_endings() -> None:
+    """A line that only resembles the last one belongs to the text."""
+    assert {"a": "EOFF\r\n", "b": 1} == parse_hcl("a = <<EOF\r\nEOFF\r\nEOF\r\nb = 1\r\n")

@@ -11,6 +11,8 @@ ANONYMOUS: Final = "00000000-0000-0000-0000-000000000002"  # accessor of the tok
 ANONYMOUS_SECRET: Final = "anonymous"
 MANAGEMENT: Final = "00000000-0000-0000-0000-000000000001"  # id of the policy that grants everything
 MANAGEMENT_NAME: Final = "global-management"
+READ_ONLY: Final = "00000000-0000-0000-0000-000000000002"  # id of the policy that may read everything
+READ_ONLY_NAME: Final = "builtin/global-read-only"
 
 
 class AclIdentity(FrozenStruct, frozen=True):

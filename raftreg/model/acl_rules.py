@@ -4,21 +4,24 @@
 
 The exact name beats a prefix, a longer prefix beats a shorter one, and without a rule the default counts. Where several
 rules name the same, deny beats write, write beats list, and list beats read. Names of nodes and services, and of
-queries, compare without regard to case, as in the catalog.
+queries, compare without regard to case, as in the catalog. So do the keywords, as in HCL 1.
 """
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 DENY, READ, LIST, WRITE = range(4)
 LEVELS: Final = {"deny": DENY, "read": READ, "list": LIST, "write": WRITE}
 NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
-PLAIN: Final = ("acl", "keyring", "operator")  # resources without names
+PLAIN: Final = ("acl", "keyring", "mesh", "operator")  # resources without names
 _CASED: Final = frozenset({"key", "event"})
 _PREFIX: Final = "_prefix"
-_DEPTH_MAX: Final = 64
+# Consul's resources for features that raftreg lacks, so that there is nothing to grant or deny.
+_ABSENT: Final = frozenset({"peering", "identity", "identity_prefix"})
+_SCOPES: Final = frozenset({"namespace", "partition"})
+_QUOTED_MAX: Final = 80  # characters of a value in an error
 
 
 class AclRule(NamedTuple):
@@ -34,61 +37,149 @@ class RulesError(ValueError):
     """The rules are malformed. The text is for clients, in words that they know."""
 
 
-@lru_cache(maxsize=4096)
 def parse_rules(text: str) -> tuple[AclRule, ...]:
-    """Parse the rules of a policy. Unknown resources are ignored. Raises RulesError."""
-    return tuple(_rules(_parsed(text)))
+    """Parse the rules of a new policy. Raises RulesError for anything that would not take effect as written.
+
+    The exception is an unknown resource that denies nothing. Consul accepts that too, and `unknown_words` reports it.
+    """
+    reader = _read(text)
+    if reader.errors:
+        raise RulesError(reader.errors[0])
+    return tuple(reader.rules)
+
+
+def stored_rules(text: str) -> tuple[AclRule, ...]:
+    """Parse the rules of a stored policy, which a less strict release may have accepted.
+
+    A rule with an invalid level denies. Raises RulesError only for a syntax error.
+    """
+    return tuple(_read(text).rules)
 
 
 def unknown_words(text: str) -> list[str]:
     """Return the resources in valid rules that raftreg does not know, so that they grant and deny nothing."""
-    return [word for word in _parsed(text) if word not in PLAIN and word.removesuffix(_PREFIX) not in NAMED]
+    return list(_read(text).unknown)
 
 
-def _parsed(text: str) -> Mapping[str, object]:
+class _Reader:
+    """Collects the rules of a policy, and an error for each part that is not a valid rule."""
+
+    def __init__(self, text: str) -> None:
+        self.rules: list[AclRule] = []
+        self.errors: list[str] = []
+        self.unknown: dict[str, None] = {}
+        plain: dict[str, list[object]] = {}
+        for given, value in _parsed(text):
+            word = given.lower()
+            if value is None:
+                continue
+            if word in PLAIN:
+                plain.setdefault(word, []).append(value)
+            elif word.removesuffix(_PREFIX) in NAMED:
+                self._named(word, value)
+            else:
+                self._unknown(given, value)
+        for word, values in plain.items():
+            self._add(word, "", [value for value in values if value != ""])
+
+    def _named(self, word: str, value: object) -> None:
+        for names in _elements(value):
+            if not isinstance(names, tuple):
+                self._malformed(f"{word} needs a name and a block")
+                continue
+            for name, blocks in names:
+                if blocks == [] or (name.lower() == "policy" and isinstance(blocks, str)):
+                    self._malformed(f"{word} needs a name and a block")
+                for block in _elements(blocks):
+                    self._block(word, name, block if isinstance(block, tuple) else [("policy", block)])
+
+    def _block(self, word: str, name: str, fields: Iterable[tuple[str, object]]) -> None:
+        levels = []
+        for field, value in fields:
+            if field.lower() == "policy":
+                levels.append(value)
+            elif field.lower() != "intentions" or not word.startswith("service"):
+                self._malformed(f"unknown field {_quoted(field)} in {word} {_quoted(name)}")
+            elif value not in ("", None):
+                self._level(f"{word} intentions", value)
+        if not levels:
+            self.errors.append(f'Invalid {word} policy: ""')
+        self._add(word, name, levels)
+
+    def _add(self, word: str, name: str, values: list[object]) -> None:
+        """Add one rule. If its level is repeated, deny wins, and otherwise the last one does."""
+        levels = [self._level(word, value) for value in values]
+        if not levels:
+            return
+        level = DENY if DENY in levels else levels[-1]
+        if DENY < level < max(levels):
+            self._malformed(f"{word} is given conflicting levels: keep one of them")
+        resource = word.removesuffix(_PREFIX)
+        self.rules.append(AclRule(resource, _folded(resource, name), word != resource, level))
+
+    def _level(self, word: str, given: object) -> int:
+        level = LEVELS.get(given.lower()) if isinstance(given, str) else None
+        if level is None or (level == LIST and word not in ("key", "key_prefix")):
+            self.errors.append(f"Invalid {word} policy: {_quoted(given)}")
+            return DENY
+        return level
+
+    def _unknown(self, given: str, value: object) -> None:
+        self.unknown[given] = None
+        scope = given.lower().removesuffix(_PREFIX)
+        if scope in _SCOPES:
+            self._malformed(f"{scope}s are not supported: move the rules out of the {given} block")
+        elif given.lower() not in _ABSENT and _denies(value):
+            known = f"use {', '.join(PLAIN)}, or one of {', '.join(NAMED)} with or without {_PREFIX}"
+            self._malformed(f"unknown resource {_quoted(given)}, so its deny rule would be ignored: {known}")
+
+    def _malformed(self, why: str) -> None:
+        self.errors.append(f"Failed to parse ACL rules: {why}")
+
+
+@lru_cache(maxsize=4096)
+def _read(text: str) -> _Reader:
+    return _Reader(text)
+
+
+def _parsed(text: str) -> Iterable[tuple[str, object]]:
+    """Parse HCL or JSON. Each object is a tuple of its members, so that repeated names are kept."""
+    from raftreg.hcl import parse_members  # here, so that nodes start sooner
+
     try:
-        if text.lstrip()[:1] != "{":
-            from raftreg.hcl import parse_hcl  # most clusters have no such rules
-
-            return parse_hcl(text, labels=True)
-        found = json.loads(text)
+        is_json = text.lstrip()[:1] == "{"
+        return json.loads(text, object_pairs_hook=tuple) if is_json else parse_members(text)
     except (ValueError, RecursionError) as error:
         raise RulesError(f"Failed to parse ACL rules: {error}") from None
-    if not isinstance(found, dict):
-        raise RulesError("Failed to parse ACL rules: an object is expected")
-    return found
 
 
-def _rules(found: Mapping[str, object]) -> Iterator[AclRule]:
-    for word, value in found.items():
-        resource = word.removesuffix(_PREFIX)
-        if word in PLAIN:
-            if value != "":
-                yield AclRule(word, "", False, _level(word, value))
-        elif resource in NAMED:
-            for name, block in _blocks(word, value):
-                level = _level(word, block.get("policy", "") if isinstance(block, Mapping) else block)
-                yield AclRule(resource, _folded(resource, name), word != resource, level)
+def _elements(value: object) -> Iterator[object]:
+    """Yield the elements of nested lists in order, or the value itself if it is not a list."""
+    pending = [value]
+    while pending:
+        one = pending.pop()
+        if isinstance(one, list):
+            pending += reversed(one)
+        else:
+            yield one
 
 
-def _blocks(word: str, value: object, depth: int = _DEPTH_MAX) -> Iterator[tuple[str, object]]:
-    """Yield names with their blocks. Blocks of the same word come as a list."""
-    if isinstance(value, Mapping):
-        for name, block in value.items():
-            for one in block if isinstance(block, list) else [block]:
-                yield name, one
-    elif isinstance(value, list) and depth:
-        for one in value:
-            yield from _blocks(word, one, depth - 1)
-    else:
-        raise RulesError(f"Failed to parse ACL rules: {word} needs a name and a block")
+def _denies(value: object) -> bool:
+    """Return whether the level deny occurs anywhere in a value."""
+    pending = [value]
+    while pending:
+        for one in _elements(pending.pop()):
+            if isinstance(one, tuple):
+                pending += (inner for _, inner in one)
+            elif isinstance(one, str) and one.strip().lower() == "deny":
+                return True
+    return False
 
 
-def _level(word: str, given: object) -> int:
-    level = LEVELS.get(given) if isinstance(given, str) else None
-    if level is None or (level == LIST and word not in ("key", "key_prefix")):
-        raise RulesError(f"Invalid {word} policy: {json.dumps(given)[:80]}")
-    return level
+def _quoted(value: object) -> str:
+    if isinstance(value, tuple | list):
+        return "an object" if isinstance(value, tuple) else "a list"
+    return json.dumps(value)[:_QUOTED_MAX]
 
 
 def _folded(resource: str, name: str) -> str:
@@ -111,12 +202,15 @@ def merge(rules: Iterable[AclRule]) -> Merged:
 class Rights:
     """The rights that merged rules give. `allows`: what no rule names is allowed, except for `acl`.
 
-    `open` has the resources of which everything may be read.
+    `open` has the resources of which every name may be read, `all_writable` those of which every name may be written.
+    Without a rule for `mesh`, the one for `operator` applies to it.
     """
 
     def __init__(self, rules: Merged, *, allows: bool) -> None:
         self._default = WRITE if allows else DENY
         self._exact = {(rule.resource, rule.name): rule.level for rule in rules if not rule.is_prefix}
+        if ("operator", "") in self._exact:
+            self._exact.setdefault(("mesh", ""), self._exact["operator", ""])
         self._prefixes: dict[str, dict[str, int]] = {}
         for rule in rules:
             if rule.is_prefix:
@@ -130,6 +224,8 @@ class Rights:
         self.open = frozenset(
             resource for resource in (*NAMED, *PLAIN) if resource not in closed and self._level(resource, "")
         ) - {resource for resource in NAMED if not self._at_prefix(resource, "")}
+        limited = {rule.resource for rule in rules if rule.level != WRITE}
+        self.all_writable = frozenset(one for one in NAMED if self._at_prefix(one, "") == WRITE) - limited
 
     def _level(self, resource: str, name: str) -> int:
         """Return the greatest access to a resource of that name."""
@@ -152,6 +248,11 @@ class Rights:
         """Return whether there is a name of which this resource may be read."""
         exact = (level for (kind, _), level in self._exact.items() if kind == resource)
         return any((self._default, *self._prefixes.get(resource, {}).values(), *exact))
+
+    def key_rules(self) -> list[tuple[str, bool]]:
+        """Return the prefixes (True) and keys (False) that have a rule."""
+        exact = [(name, False) for kind, name in self._exact if kind == "key"]
+        return [*exact, *((name, True) for name in self._prefixes.get("key", ()))]
 
     def readable_below(self, prefix: str) -> list[tuple[str, bool]]:
         """Return the prefixes (True) and keys (False) below a prefix that may be read by a rule of their own."""

@@ -1,8 +1,8 @@
-"""The rules that identities stand for, and those of the policy that grants everything."""
+"""The rules that identities stand for, and those of the built-in policies."""
 
 from typing import Final
 
-from raftreg.model.acl import AclIdentity
+from raftreg.model.acl import MANAGEMENT, READ_ONLY, READ_ONLY_NAME, AclIdentity, AclPolicy
 from raftreg.model.acl_rules import NAMED, PLAIN
 
 SERVICE_TEMPLATE, NODE_TEMPLATE = "builtin/service", "builtin/node"
@@ -27,12 +27,37 @@ agent_prefix "" { policy = "read" }
 node_prefix "" { policy = "read" }
 service_prefix "" { policy = "write" }
 """,
+    "builtin/nomad-client": """agent_prefix "" { policy = "read" }
+node_prefix "" { policy = "read" }
+service_prefix "" { policy = "write" }
+key_prefix "" { policy = "read" }
+""",
+    "builtin/api-gateway": """mesh = "read"
+node_prefix "" { policy = "read" }
+service_prefix "" { policy = "read" }
+service "{name}" { policy = "write" }
+""",
 }
 _KINDS: Final = {"service": SERVICE_TEMPLATE, "node": NODE_TEMPLATE}
+# Snapshots contain this text, so it must be the same in every release. `policy_rules` adds `mesh`.
 MANAGEMENT_RULES: Final = "".join(
-    [f'{word} = "write"\n' for word in PLAIN]
+    [f'{word} = "write"\n' for word in PLAIN if word != "mesh"]
     + [f'{word}_prefix "" {{ policy = "write" }}\n' for word in NAMED]
 )
+_ALL_RULES: Final = MANAGEMENT_RULES + 'mesh = "write"\n'
+READ_ONLY_POLICY: Final = AclPolicy(
+    READ_ONLY,
+    READ_ONLY_NAME,
+    "Grants read access to everything",
+    _ALL_RULES.replace('"write"', '"read"'),
+    create_index=1,
+    modify_index=1,
+)
+
+
+def policy_rules(policy: AclPolicy) -> str:
+    """Return the rules in force. The management policy also covers resources that are newer than its stored text."""
+    return _ALL_RULES if policy.id == MANAGEMENT else policy.rules
 
 
 def needs_name(template: str) -> bool:

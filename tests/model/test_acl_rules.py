@@ -1,9 +1,10 @@
 """Rules of access control: a set of them decides as a slow, obvious model does."""
 
 import json
+from random import Random
 
 import pytest
-from hypothesis import given
+from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from raftreg.model.acl_rules import (
@@ -15,6 +16,7 @@ from raftreg.model.acl_rules import (
     RulesError,
     merge,
     parse_rules,
+    stored_rules,
     unknown_words,
 )
 from raftreg.model.acl_templates import MANAGEMENT_RULES, TEMPLATES
@@ -90,6 +92,17 @@ def test_rules_may_be_json():
         ('key "" { }', "^Invalid key policy: "),
         ('operator = "all"', "^Invalid operator policy: "),
         ('key = "read"', "^Failed to parse ACL rules: key needs a name"),
+        ('key_prefix { policy = "deny" }', "key_prefix needs a name"),
+        ('{"key": {"a": []}}', "key needs a name"),
+        ('key_prefx "a" { policy = "deny" }', 'unknown resource "key_prefx", so its deny rule'),
+        ('{"rules": [{"key": {"a": {"policy": "DENY"}}}]}', 'unknown resource "rules"'),
+        ('namespace "a" { key "b" { policy = "read" } }', "namespaces are not supported"),
+        ('key "a" { policy = "write"\n key "b" { policy = "deny" } }', 'unknown field "key" in key "a"'),
+        ('service "a" { policy = "read", intentions = "all" }', "^Invalid service intentions policy"),
+        ('operator = "write"\noperator = "read"', "operator is given conflicting levels"),
+        ('Mesh = "all"', "^Invalid mesh policy"),
+        ("key " + "a " * 100 + "{}", "nested too deeply"),
+        pytest.param('{"key": ' + "[" * 100_000, "^Failed to parse ACL rules: ", id="deep JSON"),
     ],
 )
 def test_malformed_rules_are_refused(text, why):
@@ -114,3 +127,64 @@ def test_tokens_need_a_right_of_their_own():
 def test_templates_hold_valid_rules():
     """Each of them, with a name filled in."""
     assert all(parse_rules(text.replace("{name}", "web")) for text in TEMPLATES.values())
+
+
+def spelled(rows, chance):
+    """The rules in a random one of the spellings that HCL 1 accepts."""
+    is_json = chance.random() < 0.5
+
+    def cased(word):
+        return chance.choice((word, word.upper(), word.title()))
+
+    def label(name):
+        return name if name.isalpha() and not is_json and chance.random() < 0.5 else json.dumps(name)
+
+    def member(name, inner):
+        if is_json:
+            return f"{name}: " + chance.choice(("{%s}", "[{%s}]")) % inner
+        return f"{name} " + chance.choice(("{ %s }", "= { %s }", "= [{ %s }]")) % inner
+
+    parts, rows = [], chance.sample(rows, len(rows))
+    while rows:
+        kind, _, is_prefix, _ = rows[0]
+        alike = [row for row in rows if (row[0], row[2]) == (kind, is_prefix)]
+        together = alike[: chance.randint(1, len(alike))]
+        blocks = []
+        for row in together:
+            rows.remove(row)
+            level = f'{label(cased("policy"))} {":" if is_json else "="} "{cased(WORDS[row[3]])}"'
+            blocks.append(member(label(row[1]), level))
+        word = label(cased(kind + "_prefix" * is_prefix))
+        if not is_json and len(together) == 1 and chance.random() < 0.5:
+            parts.append(f"{word} {label(row[1])} {{ {level} }}")
+        else:
+            parts.append(member(word, ", ".join(blocks)))
+    return "{" + ", ".join(parts) + "}" if is_json else "\n".join(parts)
+
+
+@seed(30)
+@given(rules, st.integers(0, 2**32))
+def test_every_spelling_of_a_policy_has_the_same_rules(rows, number):
+    """JSON or HCL, blocks or assignments, repeated or grouped, in any case and order."""
+    expected = merge((kind, name if kind == "key" else name.lower(), *rest) for kind, name, *rest in rows)
+    text = spelled(rows, Random(number))
+    assert expected == merge(parse_rules(text)) == merge(stored_rules(text)), text
+
+
+@pytest.mark.parametrize(
+    ("text", "resource", "name", "level"),
+    [
+        ('operator = "deny"\noperator = "write"', "operator", "", DENY),
+        ('{"key": {"a": {"policy": "deny", "Policy": "write"}}}', "key", "a", DENY),
+        ('key "\\303\\244" { policy = "deny" }', "key", "\u00e4", DENY),
+        ('service a { policy = "read", intentions = "deny" }\npeering = "deny"', "service", "a", READ),
+        ('{"Key": null, "Operator": "", "Mesh": "read"}', "mesh", "", READ),
+        ('operator = "read"', "mesh", "", READ),
+        ('operator = "write"\nmesh = "deny"', "mesh", "", DENY),
+        ('operator = "deny"\nmesh = "write"', "mesh", "", WRITE),
+        ('mesh = "deny"', "operator", "", WRITE),
+    ],
+)
+def test_level_of_unusual_rules(text, resource, name, level):
+    """With the default allow."""
+    assert level == Rights(merge(parse_rules(text)), allows=True).level(resource, name)
