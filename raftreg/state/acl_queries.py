@@ -2,8 +2,9 @@
 
 from typing import Literal
 
-from raftreg.model.acl import AclPolicy, AclRole, AclToken
+from raftreg.model.acl import READ_ONLY, AclPolicy, AclRole, AclToken
 from raftreg.model.acl_logins import AuthMethod, BindingRule
+from raftreg.model.acl_templates import READ_ONLY_POLICY
 from raftreg.state.changes import ACL, Found, Topic
 from raftreg.state.machine import State
 from raftreg.structs import FrozenStruct
@@ -16,6 +17,9 @@ def _records(state: State, kind: AclKind) -> dict[str, AclRecord]:
     records: dict[str, AclRecord] = getattr(
         state.acl.logins if kind in ("methods", "rules") else state.acl, kind
     )
+    if kind == "policies" and READ_ONLY not in records:
+        # The first change of ACLs stores it, in a command that all releases can apply.
+        return {READ_ONLY: READ_ONLY_POLICY, **records}
     return records
 
 
@@ -33,13 +37,23 @@ class AclList(FrozenStruct, frozen=True):
 
 
 class AclGet(FrozenStruct, frozen=True):
-    """One record by its id, a token by its accessor, an auth method by its name, or None."""
+    """One record by its id, a token by its accessor, an auth method by its name, or None.
+
+    With `by_name`, `id` is the name of a policy or a role.
+    """
 
     kind: AclKind
     id: str
+    by_name: bool = False
 
     def topics(self) -> tuple[Topic, ...]:
         return (ACL,)
 
     def run(self, state: State) -> Found[AclRecord | None]:
-        return Found(state.acl.changed, _records(state, self.kind).get(self.id))
+        acl, key = state.acl, self.id
+        if self.by_name and self.kind == "roles":
+            key = acl.role_ids.get(key, "")
+        elif self.by_name:
+            is_unstored = key == READ_ONLY_POLICY.name and READ_ONLY not in acl.policies
+            key = READ_ONLY if is_unstored else acl.policy_ids.get(key, "")
+        return Found(acl.changed, _records(state, self.kind).get(key))

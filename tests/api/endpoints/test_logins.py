@@ -263,11 +263,11 @@ def test_other_types_are_refused_with_what_to_do():
             assert (501, True) == (reply.status, "JWTValidationPubKeys" in reply.text), kind
         texts = [
             (await ask(node, "PUT", "auth-method", {"Name": "x", "Type": "jwt", "Config": CONFIG} | one)).text
-            for one in ({"MaxTokenTTL": "1s"}, {"MaxTokenTTL": "25h"}, {"TokenNameFormat": "${value.x}"})
+            for one in ({"MaxTokenTTL": "1s"}, {"MaxTokenTTL": "900000h"}, {"TokenNameFormat": "${value.x}"})
         ]
         assert [
             "MaxTokenTTL 1s cannot be less than 1m0s",
-            "MaxTokenTTL 25h0m0s cannot be more than 24h0m0s",
+            "MaxTokenTTL 900000h0m0s cannot be more than 876000h0m0s",
         ] == texts[:2]
         assert "unknown variable accessed: value.x (known are auth_method_name" in texts[2]
 

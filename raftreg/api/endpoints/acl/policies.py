@@ -23,12 +23,13 @@ from raftreg.api.schema.acl import POLICY, VARIABLES, check_template, decoded, p
 from raftreg.api.schema.views import Json
 from raftreg.commands.acl import PolicyDelete, PolicyPut
 from raftreg.errors import Refused
-from raftreg.model.acl import MANAGEMENT, AclIdentity, AclPolicy
+from raftreg.model.acl import MANAGEMENT, MANAGEMENT_NAME, READ_ONLY, READ_ONLY_NAME, AclIdentity, AclPolicy
 from raftreg.model.acl_rules import RulesError, parse_rules, unknown_words
 from raftreg.model.acl_templates import TEMPLATES, identity_rules, needs_name
 
 RULES_MAX: Final = 16 * 1024  # bytes of rules: each node parses them in one turn of its event loop
 _NAME: Final = re.compile("[A-Za-z0-9_-]{1,128}")
+_BUILT_IN: Final = {MANAGEMENT: MANAGEMENT_NAME, READ_ONLY: READ_ONLY_NAME}
 _LOOKUP: Final = f"failed acl policy lookup: {MALFORMED}"
 
 
@@ -43,22 +44,24 @@ async def get_list(context: ApiContext, request: Request) -> Response:
 
 async def get_one(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/policy/ID: return a policy."""
+    if not request.rest:
+        raise Refused(400, "Bad request: Missing policy ID")
     if len(request.rest) != UUID_LENGTH:
         raise Refused(500, _LOOKUP)
     return await _shown(context, request, request.rest.lower())
 
 
 async def get_named(context: ApiContext, request: Request) -> Response:
-    """GET /v1/acl/policy/name/NAME: return a policy."""
-    return await _shown(context, request, context.registry.state.acl.policy_ids.get(request.rest, ""))
+    """GET /v1/acl/policy/name/NAME: return a policy. 404 for an unknown name."""
+    return await _shown(context, request, request.rest, by_name=True)
 
 
-async def _shown(context: ApiContext, request: Request, policy_id: str) -> Response:
+async def _shown(context: ApiContext, request: Request, key: str, *, by_name: bool = False) -> Response:
     options = parse_options(context, request)
-    answer = await found(context, options, "policies", policy_id, AclPolicy)
+    answer = await found(context, options, "policies", key, AclPolicy, by_name=by_name)
     policy = answer.value
     if policy is None:
-        return absent_response(options, answer)
+        return absent_response(options, answer, 404 if by_name else 403)
     return answer_response(options, answer, lambda: policy_json(policy), effective=False)
 
 
@@ -94,18 +97,19 @@ async def put(context: ApiContext, request: Request) -> Response:
 
 
 def _check(context: ApiContext, policy: AclPolicy) -> None:
-    """Raise Refused (500) for a malformed name or malformed rules, and for a change of the fixed policy."""
+    """Raise Refused (500) for a malformed name or malformed rules, and for a change of a built-in policy."""
     if not policy.name:
         raise Refused(500, "Invalid Policy: no Name is set")
-    if _NAME.fullmatch(policy.name) is None:
+    built_in = _BUILT_IN.get(policy.id)
+    if policy.name != built_in and _NAME.fullmatch(policy.name) is None:
         text = "Only alphanumeric characters, '-' and '_' are allowed"
         raise Refused(500, f"Invalid Policy: invalid Name. {text}")
-    if policy.id == MANAGEMENT:
-        if policy.rules != context.registry.state.acl.policies[MANAGEMENT].rules:
-            text = "Changing the Rules for the builtin global-management policy is not permitted"
+    if built_in:
+        if policy.rules != context.registry.state.acl.policies[policy.id].rules:
+            text = f"Changing the Rules for the builtin {built_in} policy is not permitted"
             raise Refused(500, text)
         if policy.datacenters:
-            text = "Changing the Datacenters of the builtin global-management policy is not permitted"
+            text = f"Changing the Datacenters of the builtin {built_in} policy is not permitted"
             raise Refused(500, text)
     size = len(policy.rules.encode("utf-8", "surrogateescape"))
     if size > RULES_MAX:
@@ -124,6 +128,8 @@ async def delete(context: ApiContext, request: Request) -> Response:
     await begin_change(context)
     if len(request.rest) != UUID_LENGTH:
         raise Refused(500, _LOOKUP)
+    if request.rest == READ_ONLY:
+        raise Refused(500, f"Delete operation not permitted on the builtin {READ_ONLY_NAME} policy")
     written = await write(context, request, PolicyDelete(request.rest.lower()))
     return json_response(written.value)
 

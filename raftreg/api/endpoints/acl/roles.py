@@ -43,12 +43,12 @@ async def get_one(context: ApiContext, request: Request) -> Response:
 
 async def get_named(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/role/name/NAME: return a role. 404 for an unknown one."""
-    return await _shown(context, request, context.registry.state.acl.role_ids.get(request.rest, ""))
+    return await _shown(context, request, request.rest, by_name=True)
 
 
-async def _shown(context: ApiContext, request: Request, role_id: str) -> Response:
+async def _shown(context: ApiContext, request: Request, key: str, *, by_name: bool = False) -> Response:
     options = parse_options(context, request)
-    answer = await found(context, options, "roles", role_id, AclRole)
+    answer = await found(context, options, "roles", key, AclRole, by_name=by_name)
     headers = index_headers(options, answer, effective=False)
     if answer.value is None:
         return Response(404, headers)

@@ -6,7 +6,10 @@ from raftreg.api.context import ApiContext, Handler
 from raftreg.api.message import Request, Response
 from raftreg.api.request_options import RequestOptions, parse_options, read
 from raftreg.api.responses import index_headers, text_response
+from raftreg.commands.acl import PolicyPut
 from raftreg.errors import Refused
+from raftreg.model.acl import READ_ONLY
+from raftreg.model.acl_templates import READ_ONLY_POLICY
 from raftreg.registry import Answer
 from raftreg.state.acl_queries import AclGet, AclKind, AclList, AclRecord
 
@@ -60,15 +63,21 @@ async def listed(
 
 
 async def found(
-    context: ApiContext, options: RequestOptions, kind: AclKind, key: str, record: type[Record]
+    context: ApiContext,
+    options: RequestOptions,
+    kind: AclKind,
+    key: str,
+    record: type[Record],
+    *,
+    by_name: bool = False,
 ) -> Answer[Record | None]:
-    """Return one record by its id, or None."""
-    return cast("Answer[Record | None]", await read(context, options, AclGet(kind, key)))
+    """Return one record by its id or name, or None."""
+    return cast("Answer[Record | None]", await read(context, options, AclGet(kind, key, by_name)))
 
 
-def absent_response(options: RequestOptions, answer: Answer[Any]) -> Response:
+def absent_response(options: RequestOptions, answer: Answer[Any], status: int = 403) -> Response:
     """Return the answer to a read of an unknown token or policy."""
-    response = text_response(403, NOT_FOUND)
+    response = text_response(status, NOT_FOUND)
     response.headers.update(index_headers(options, answer, effective=False))
     return response
 
@@ -81,6 +90,11 @@ def check_size(request: Request, what: str) -> None:
 
 
 async def begin_change(context: ApiContext) -> None:
-    """Refuse callers that may not change anything, before their mistakes are explained. Then catch up."""
+    """Refuse callers that may not change anything, before their mistakes are explained. Then catch up.
+
+    The first change also stores the built-in read-only policy, so that tokens, roles and binding rules can use it.
+    """
     context.registry.require("acl", "write")
     await context.registry.whole.read(AclGet("tokens", ""))
+    if READ_ONLY not in context.registry.state.acl.policies:
+        await context.registry.write(PolicyPut(READ_ONLY_POLICY, is_new=True))

@@ -41,13 +41,16 @@ from raftreg.state.acl import AclTable
 from raftreg.state.cluster_queries import Nothing
 
 TTL_S_MIN: Final = 60
-TTL_S_MAX: Final = 24 * 3600
+TTL_S_MAX: Final = 100 * 365 * 24 * 3600  # keeps the expiry time within 64 bits of nanoseconds
 _NS: Final = 10**9
 _LOOKUP: Final = f"failed acl token lookup: {MALFORMED}"
 
 
 async def get_list(context: ApiContext, request: Request) -> Response:
-    """GET /v1/acl/tokens: return all tokens without their secrets; with `policy` or `role`, those that have it."""
+    """GET /v1/acl/tokens: return all tokens; with `policy` or `role`, those that have it.
+
+    Secrets are hidden unless the caller has `acl` write.
+    """
     options = listing_options(context, request)
     answer = await listed(context, options, "tokens", AclToken)
     acl, access, query = context.registry.state.acl, context.access, request.query
@@ -55,7 +58,7 @@ async def get_list(context: ApiContext, request: Request) -> Response:
     policy, role, service = query.get("policy").lower(), query.get("role").lower(), query.get("servicename")
     method = query.get("authmethod")
     rows = (
-        token_json(acl, token, listed=True)
+        token_json(acl, token)
         for token in answer.value
         if not access.is_over(token.expires_ns)
         and (not policy or policy in token.policies)
@@ -72,8 +75,7 @@ async def get_list(context: ApiContext, request: Request) -> Response:
 async def get_one(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/token/ACCESSOR: return a token. With `expanded`, also the rules that it has."""
     options = parse_options(context, request)
-    if len(request.rest) != UUID_LENGTH:
-        raise Refused(500, _LOOKUP)
+    _check_accessor(request.rest)
     answer = await found(context, options, "tokens", request.rest, AclToken)
     token, access = answer.value, context.access
     assert access is not None
@@ -84,6 +86,13 @@ async def get_one(context: ApiContext, request: Request) -> Response:
     response = json_response(shown, pretty=options.pretty)
     response.headers |= index_headers(options, answer, effective=False)
     return response
+
+
+def _check_accessor(accessor: str) -> None:
+    if not accessor:
+        raise Refused(400, "Bad request: Missing token AccessorID")
+    if len(accessor) != UUID_LENGTH:
+        raise Refused(500, _LOOKUP)
 
 
 def _expanded(context: ApiContext, acl: AclTable, token: AclToken) -> Json:
@@ -107,6 +116,9 @@ async def get_self(context: ApiContext, request: Request) -> Response:
     answer = await context.registry.read(Nothing(), options.read)
     access = context.access
     assert access is not None
+    if request.secret == access.first_token and request.secret not in access.acl.accessors:
+        # The leader creates the configured management token a moment after its election.
+        await access.find_token(request.secret)
     acl = access.acl
     try:
         caller = access.enter(request.secret, request.peer or "").caller
@@ -217,8 +229,7 @@ async def clone(context: ApiContext, request: Request) -> Response:
     """PUT /v1/acl/token/ACCESSOR/clone: create a token with the rights of another one."""
     body = decoded(request, TOKEN, "Token")
     await begin_change(context)
-    if len(request.rest) != UUID_LENGTH:
-        raise Refused(500, _LOOKUP)
+    _check_accessor(request.rest)
     old = context.registry.state.acl.tokens.get(request.rest)
     if old is None or (context.access is not None and context.access.is_over(old.expires_ns)):
         raise Refused(403, NOT_FOUND)
@@ -240,8 +251,7 @@ async def delete(context: ApiContext, request: Request) -> Response:
     `force` also deletes the last management token.
     """
     await begin_change(context)
-    if len(request.rest) != UUID_LENGTH:
-        raise Refused(500, _LOOKUP)
+    _check_accessor(request.rest)
     if request.rest == context.registry.accessor:
         raise Refused(500, "Deletion of the request's authorization token is not permitted")
     written = await write(context, request, TokenDelete(request.rest, "force" in request.query))
