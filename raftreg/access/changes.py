@@ -5,6 +5,7 @@ from typing import Final
 
 from raftreg.access.commands import SERVICE_KINDS
 from raftreg.access.judge import Judge
+from raftreg.model.acl_rules import WRITE
 from raftreg.state.changes import DELETE, Change
 
 
@@ -39,7 +40,7 @@ def _check(judge: Judge, change: Change) -> bool:
 
 def _query(judge: Judge, change: Change) -> bool:
     """A query without a name is for management alone."""
-    if judge.rights.level("acl", ""):
+    if judge.rights.level("acl", "") == WRITE:
         return True
     return bool(change[3]) and judge.may("query", "read", change[3])
 

@@ -4,12 +4,11 @@ Some rights depend on records that exist: a check needs the right on its service
 which the local copy must be fresh.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from msgspec.structs import replace
-
-from raftreg.access.judge import Judge, Need
+from raftreg.access import catalog
+from raftreg.access.judge import Judge
 from raftreg.commands import (
     CheckUpdate,
     Deregister,
@@ -62,12 +61,9 @@ from raftreg.duties.heartbeats import AGAIN_CALL, TTL_CALL
 from raftreg.duties.renewals import RENEWAL_CALL
 from raftreg.duties.server_health import HEALTH_CALL
 from raftreg.duties.sessions import TIMES_CALL
-from raftreg.errors import Denied, Refused
-from raftreg.model import Check, Node, PreparedQuery
+from raftreg.errors import Denied
+from raftreg.model import ConfigEntry, PreparedQuery
 from raftreg.state import State
-from raftreg.state.changes import fold
-from raftreg.state.host import Host
-from raftreg.state.instances import place_of, services_called
 
 Rule = Callable[[Judge, State, Any], None]
 # Kinds of configuration entries that belong to one service.
@@ -94,72 +90,6 @@ def _delete_tree(judge: Judge, state: State, command: KVDeleteTree) -> None:
     judge.require_tree(command.prefix)
 
 
-def _register(judge: Judge, state: State, command: Register) -> None:
-    """Require write on the node if it is new or changes, and on all services, also those that lose their place."""
-    host, service = state.catalog.host(command.node_name), command.service
-    if host is None or (command.node is not None and _changes(host.node, command.node)):
-        judge.require("node", "write", command.node_name)
-    if command.node is not None:
-        former = state.catalog.hosts.get(state.catalog.name_of_id.get(command.node.id, ""))
-        if former is not None and command.node.id and fold(former.node.name) != fold(command.node_name):
-            judge.require("node", "write", former.node.name)
-    if service is not None:
-        judge.require("service", "write", service.name)
-        if host is not None:
-            known = [host.services[service.id]] if service.id in host.services else []
-            if command.moves:
-                here = place_of(host, service)
-                known += [one for place, one in services_called(state.catalog, service.id) if place == here]
-            for one in known:
-                judge.require("service", "write", one.name, shown=service.name)
-    for check in command.checks:
-        if service is None or check.service_id != service.id:
-            _new_check(judge, host, check, command.node_name)
-        if check.type == "script":
-            judge.require("agent", "write", command.node_name)
-        replaced = None if host is None else host.checks.get(check.id)
-        if replaced is not None:
-            _check(judge, replaced)
-
-
-def _changes(old: Node, new: Node) -> bool:
-    same = replace(new, name=old.name, id=new.id or old.id)
-    return replace(same, create_index=old.create_index, modify_index=old.modify_index) != old
-
-
-def _new_check(judge: Judge, host: Host | None, check: Check, node_name: str) -> None:
-    if not check.service_id:
-        judge.require("node", "write", node_name)
-        return
-    service = None if host is None else host.services.get(check.service_id)
-    if service is None:
-        raise Refused(500, f"Unknown service '{check.service_id}' for check '{check.id}'")
-    judge.require("service", "write", service.name)
-
-
-def _check(judge: Judge, check: Check) -> None:
-    if check.service_id:
-        judge.require("service", "write", check.service_name)
-    else:
-        judge.require("node", "write", check.node)
-
-
-def _deregister(judge: Judge, state: State, command: Deregister) -> None:
-    """Require write on the node, or on the service that is named, or to which the check belongs."""
-    host, node = state.catalog.host(command.node), Need("node", "write", command.node)
-    name = None
-    if host is not None and command.service_id:
-        service = host.services.get(command.service_id)
-        name = None if service is None else service.name
-    elif host is not None and command.check_id:
-        check = host.checks.get(command.check_id)
-        name = None if check is None or not check.service_id else check.service_name
-    if name is None:
-        judge.require(*node)
-    else:
-        judge.require_either(node, Need("service", "write", name))
-
-
 def _update_check(judge: Judge, state: State, command: CheckUpdate) -> None:
     _beat(judge, state, [command.node, command.check_id])
 
@@ -172,7 +102,7 @@ def _beat(judge: Judge, state: State, payload: list[str]) -> None:
     if check is None:
         judge.require("node", "write", node)
     else:
-        _check(judge, check)
+        catalog.require_check(judge, check)
 
 
 def _beats(judge: Judge, state: State, payload: list[list[str]]) -> None:
@@ -192,30 +122,48 @@ def _renew(judge: Judge, state: State, session_id: str) -> None:
     """Require write on the node of the session. A missing session needs none: nothing happens to it."""
     session = state.sessions.get(session_id)
     if session is not None:
-        judge.require("session", "write", session.node)
+        judge.require_found("session", "write", session.node)
 
 
 def _put_query(judge: Judge, state: State, command: QueryPut) -> None:
-    for query in (command.query, state.prepared.queries.get(command.query.id)):
-        _query(judge, query)
+    if _is_named(command.query):
+        judge.require("query", "write", command.query.name)
+    _delete_query(judge, state, QueryDelete(command.query.id))
 
 
 def _delete_query(judge: Judge, state: State, command: QueryDelete) -> None:
-    _query(judge, state.prepared.queries.get(command.id))
+    query = state.prepared.queries.get(command.id)
+    if query is not None and _is_named(query):
+        judge.require_found("query", "write", query.name)
 
 
-def _query(judge: Judge, query: PreparedQuery | None) -> None:
-    """Require write on the name. The id alone guards a query without a name."""
-    if query is not None and (query.name or query.template.type):
-        judge.require("query", "write", query.name)
+def _is_named(query: PreparedQuery) -> bool:
+    """Return whether `query` rules apply. A query without a name is protected by its ID alone."""
+    return bool(query.name or query.template.type)
 
 
 def _config(judge: Judge, state: State, command: ConfigSet | ConfigDelete) -> None:
+    """Require write on the entry's service and read on those it sends traffic to. Other kinds need `mesh`."""
     entry = command.entry if isinstance(command, ConfigSet) else command
-    if entry.kind in SERVICE_KINDS:
-        judge.require("service", "write", entry.name)
-    else:
-        judge.require("operator", "write")
+    if entry.kind not in SERVICE_KINDS:
+        judge.require("mesh", "write")
+        return
+    judge.require("service", "write", entry.name)
+    if isinstance(entry, ConfigEntry) and "service" not in judge.open:
+        for name in dict.fromkeys(target.get("Service") for target in _targets(entry.body) if target):
+            if name:
+                judge.require("service", "read", name)
+
+
+def _targets(body: Mapping[str, Any]) -> Iterator[Mapping[str, Any] | None]:
+    """Yield the parts of a router, splitter or resolver that may name another service."""
+    yield body.get("Redirect")
+    yield from body.get("Splits") or ()
+    for route in body.get("Routes") or ():
+        yield route.get("Destination")
+    for failover in (body.get("Failover") or {}).values():
+        yield failover
+        yield from failover.get("Targets") or ()
 
 
 def _fire(judge: Judge, state: State, command: FireEvent) -> None:
@@ -230,7 +178,7 @@ def _update_coordinates(judge: Judge, state: State, command: CoordinatesUpdate) 
 def transact(judge: Judge, state: State, command: Any) -> None:
     """Judge each operation. Raise Denied with the places of all that are refused."""
     refused: dict[int, Denied] = {}
-    made: dict[tuple[str, str], str] = {}  # names of services that the transaction registers
+    made: catalog.Registered = {}
     for number, operation in enumerate(command.operations):
         try:
             _operate(judge, state, operation, made)
@@ -241,7 +189,7 @@ def transact(judge: Judge, state: State, command: Any) -> None:
         raise Denied(first.missing, first.named, tuple(refused))
 
 
-def _operate(judge: Judge, state: State, step: TxnOperation, made: dict[tuple[str, str], str]) -> None:
+def _operate(judge: Judge, state: State, step: TxnOperation, made: catalog.Registered) -> None:
     """Require the right for one operation. What a get returns is filtered afterwards."""
     verb = step.verb
     if verb in ("get", "get-or-empty", "get-tree"):
@@ -251,30 +199,8 @@ def _operate(judge: Judge, state: State, step: TxnOperation, made: dict[tuple[st
             judge.require_tree(step.kv.key)
         else:
             judge.require("key", "read" if verb in ("check-index", "check-session") else "write", step.kv.key)
-    elif step.node is not None:
-        judge.require("node", "write", step.node.name)
-        former = state.catalog.hosts.get(state.catalog.name_of_id.get(step.node.id, ""))
-        if former is not None and step.node.id:
-            judge.require("node", "write", former.node.name)
-    elif step.service is not None:
-        host = state.catalog.host(step.service.node)
-        known = None if host is None else host.services.get(step.service.id)
-        names = {one.name for one in (step.service, known) if one is not None and one.name}
-        for name in sorted(names) or [step.service.id]:
-            judge.require("service", "write", name)
-        made[fold(step.service.node), step.service.id] = step.service.name
-    elif step.check is not None:
-        host = state.catalog.host(step.check.node)
-        replaced = None if host is None else host.checks.get(step.check.id)
-        if replaced is not None:
-            _check(judge, replaced)
-        if verb in ("set", "cas") or replaced is None:
-            service = None if host is None else host.services.get(step.check.service_id)
-            owner = service.name if service else made.get((fold(step.check.node), step.check.service_id))
-            if owner:
-                judge.require("service", "write", owner)
-            else:
-                judge.require("node", "write", step.check.node)
+    else:
+        catalog.operate(judge, state, step, made)
 
 
 _ACL_WRITE: Final = _needs("acl", "write")
@@ -285,8 +211,8 @@ COMMANDS: Final[Mapping[type, Rule]] = {
     KVLock: _needs("key", "write", "key"),
     KVUnlock: _needs("key", "write", "key"),
     Transaction: transact,
-    Register: _register,
-    Deregister: _deregister,
+    Register: catalog.register,
+    Deregister: catalog.deregister,
     CheckUpdate: _update_check,
     SessionCreate: _create_session,
     SessionDestroy: _destroy_session,

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from raftreg.errors import Denied
 from raftreg.model.acl_rules import LEVELS, Rights
 
+HIDDEN: Final = "<hidden>"  # replaces a secret or a name that the token may not read
 _NOTED_MAX: Final = 5  # missing rights to note for one request
 _QUOTED_MAX: Final = 200  # characters of a name
 _KEYRING: Final = {"read": "Reading keyring denied by ACLs", "write": "Modifying keyring denied due to ACLs"}
@@ -78,8 +79,29 @@ class Judge:
         if not self.may(resource, access, name):
             raise refusal(Need(resource, access, name), shown)
 
-    def require_either(self, first: Need, second: Need) -> None:
-        """Raise Denied, which names the second right, unless the token has one of them."""
+    def require_found(self, resource: str, access: str, name: str, *, shown: str | None = None) -> None:
+        """Like `require`, for a name from a stored record. The error contains it only if the token may read it."""
+        try:
+            self.require(resource, access, name, shown=shown)
+        except Denied:
+            if name == shown or self.rights.level(resource, name):
+                raise
+            raise refusal(Need(resource, access, HIDDEN), shown) from None
+
+    def require_all(self, resource: str) -> None:
+        """Raise Denied unless the token may read every name of the resource."""
+        if resource not in self.rights.open:
+            need = Need(f"{resource}_prefix", "read", "")
+            _tell(need)
+            self._note(need)
+            raise refusal(need)
+
+    def writes_all(self, *resources: str) -> bool:
+        """Return whether the token may write every name of these resources, so that nothing has to be looked up."""
+        return (self.strict or self.rights).all_writable.issuperset(resources)
+
+    def require_either(self, first: Need, second: Need, *, shown: str | None = None) -> None:
+        """Raise Denied for the second permission, as `require_found` does, unless the token has one of them."""
         rights = self.rights if self.strict is None else self.strict
         if rights.level(first.resource, first.name) >= LEVELS[first.access]:
             _tell(first)
@@ -88,7 +110,7 @@ class Judge:
             _tell(first)
             self.may(*second)
         else:
-            self.require(*second)
+            self.require_found(*second, shown=shown)
 
     def require_tree(self, prefix: str) -> None:
         """Raise Denied unless the token may write every key below the prefix."""

@@ -1,11 +1,13 @@
 """The parts of each answer that a token may see."""
 
-from collections.abc import Callable, Mapping
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, Literal
 
 from msgspec.structs import replace
 
 from raftreg.access.commands import SERVICE_KINDS, transact
+from raftreg.access.judge import HIDDEN as HIDDEN
 from raftreg.access.judge import Judge
 from raftreg.model import (
     Check,
@@ -34,10 +36,12 @@ from raftreg.state import (
     traffic,
 )
 from raftreg.state.acl_queries import AclGet, AclList
+from raftreg.state.blocks import end_of
+from raftreg.state.keys import Keys
+from raftreg.state.tombstones import as_name
 from raftreg.state.transaction_queries import TransactionRead
 from raftreg.structs import FrozenStruct
 
-HIDDEN: Final = "<hidden>"  # stands for a secret in an answer
 # rows: a sequence, or a mapping, of what is judged one by one; outcome: a TxnOutcome with such rows; one: a single row
 # or None; inside: only nodes ask this.
 Form = Literal["rows", "outcome", "one", "inside"]
@@ -49,7 +53,8 @@ class Shown(FrozenStruct, frozen=True):
 
     `before` runs before the query, and raises Denied. `resources` are those that `row` looks at: a token that may read
     all of them gets the answer as it is. `by_service`: without read on the service in question, nothing is found.
-    `refuses`: a single row that is hidden is an error.
+    `refuses`: a single row that is hidden is an error. `rows` turns the result into the rows for `row`, if these
+    are not simply its elements.
     """
 
     row: Row | None = None
@@ -58,6 +63,7 @@ class Shown(FrozenStruct, frozen=True):
     before: Callable[[Judge, State, Any], None] | None = None
     by_service: bool = False
     refuses: bool = False
+    rows: Callable[[Judge, Any], Iterable[Any]] | None = None
 
 
 def _node(judge: Judge, node: Node) -> Node | None:
@@ -116,8 +122,33 @@ def _key(judge: Judge, entry: KVEntry) -> KVEntry | None:
     return entry if judge.may("key", "read", entry.key) else None
 
 
-def _key_name(judge: Judge, key: str) -> str | None:
-    return key if judge.may("key", "read", key) else None
+def _key_name(judge: Judge, row: str | tuple[str, Iterable[str]]) -> str | None:
+    """Show a key if the token may read it, and a folder if the token may read one of the keys in it."""
+    if isinstance(row, str):
+        return row if judge.may("key", "read", row) else None
+    folder, keys = row
+    return folder if any(judge.may("key", "read", key) for key in keys) else None
+
+
+def _listing(judge: Judge, keys: Keys) -> Iterator[str | tuple[str, Iterable[str]]]:
+    """Yield the keys of a listing, and each folder with the keys that decide whether it is visible.
+
+    In sort order, the permission changes only where the range of a rule begins or ends. So it is enough to check the
+    first key from each of these bounds on, however many keys the folder has.
+    """
+    rules = [(as_name(name), is_prefix) for name, is_prefix in judge.rights.key_rules()]
+    ends = (end_of(name) if is_prefix else name + b"\0" for name, is_prefix in rules)
+    bounds = sorted({*(name for name, _ in rules), *filter(None, ends)})
+    for name in keys:
+        if not keys.is_folder(name):
+            yield name
+            continue
+        folder = as_name(name)
+        end = end_of(folder)
+        inside = bounds[
+            bisect_left(bounds, folder) : len(bounds) if end is None else bisect_left(bounds, end)
+        ]
+        yield name, keys.firsts(folder, (folder, *inside))
 
 
 def _read_key(judge: Judge, state: State, query: queries.KVGet) -> None:
@@ -143,7 +174,7 @@ def _coordinate(judge: Judge, coordinate: Coordinate) -> Coordinate | None:
 
 def _listed_query(judge: Judge, query: PreparedQuery) -> PreparedQuery | None:
     """Hide queries without a name, which their id alone guards, from all but management."""
-    if judge.rights.level("acl", ""):
+    if judge.rights.level("acl", "") == WRITE:
         return _known_query(judge, query)
     return _known_query(judge, query) if query.name or query.template.type else None
 
@@ -190,7 +221,7 @@ _SECRETS: Final = frozenset({"never"})  # To read everything is not enough for s
 QUERIES: Final[Mapping[type, Shown]] = {
     queries.KVGet: Shown(before=_read_key),
     queries.KVList: Shown(_key, _KEYS),
-    queries.KVKeys: Shown(_key_name, _KEYS),
+    queries.KVKeys: Shown(_key_name, _KEYS, rows=_listing),
     queries.Nodes: Shown(_node, _NODES),
     queries.NodeServices: Shown(_host, _BOTH, "one"),
     queries.ServiceTags: Shown(_tags, frozenset({"service"})),

@@ -1,18 +1,25 @@
-"""Adds hints to refusals whose text, which is Consul's, does not say what to do."""
+"""Completes error responses: adds hints to Consul's texts, and removes names that the token may not read."""
 
+import json
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from typing import Final
 
+from raftreg.access.judge import HIDDEN, Need
 from raftreg.api.context import ApiContext
+from raftreg.api.errors import MISSING
 from raftreg.api.hints import quoted
 from raftreg.api.message import Request, Response
 from raftreg.api.schema.agent import CHECK_DEFINITION, SERVICE_DEFINITION
 from raftreg.api.schema.catalog import DEREGISTER, REGISTER
 from raftreg.api.schema.decode import ListOf, Object, Shape
+from raftreg.errors import Refused
+from raftreg.model import SIDECAR_ENDING
 from raftreg.patterns import late_pattern
 
 _TEXT_BYTES_MAX: Final = 1000  # bytes of a refusal to search
+_STORED_NAME: Final = late_pattern(r'(service|node|session|query):(read|write) (".*")')
 _BODIES: Final[Mapping[str, Object]] = {
     "/v1/agent/service/register": SERVICE_DEFINITION,
     "/v1/agent/check/register": CHECK_DEFINITION,
@@ -36,6 +43,7 @@ _WANTED: Final[Mapping[str, str]] = {
 
 def explain(context: ApiContext, request: Request, response: Response) -> None:
     """Add a hint to a refusal, if one is known for it."""
+    _conceal(context, request, response)
     if response.status == 405:
         allowed = [method for method in response.headers.get("Allow", "").split(",") if method != "OPTIONS"]
         if len(allowed) == 1:
@@ -51,6 +59,27 @@ def explain(context: ApiContext, request: Request, response: Response) -> None:
         if said is not None:
             context.hints.give(request, response, cause, said)
             return
+
+
+def _conceal(context: ApiContext, request: Request, response: Response) -> None:
+    """Hide the name in a missing permission if the token may not read it and the client did not send it.
+
+    A request that addresses a record by its ID must not reveal the record's service, node or name.
+    """
+    found = _STORED_NAME.fullmatch(response.headers.get(MISSING, ""))
+    if found is None or context.access is None:
+        return
+    resource, access, name = found[1], found[2], json.loads(found[3])
+    sent = f"{request.path}\n{request.body.decode('utf-8', 'surrogateescape')}".lower()
+    if name in (HIDDEN, context.node_name) or name.lower().removesuffix(SIDECAR_ENDING) in sent:
+        return
+    with suppress(Refused):  # The token was deleted meanwhile, so it may read nothing.
+        if context.access.enter(request.secret, request.peer or "").caller.rights.level(resource, name):
+            return
+    response.headers[MISSING] = str(Need(resource, access, HIDDEN))
+    before, named, _ = response.body.partition(f": Missing {resource}:{access} on ".encode())
+    if named:
+        response.body = before + named + HIDDEN.encode()
 
 
 def _field(found: re.Match[str], request: Request) -> str | None:

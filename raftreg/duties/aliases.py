@@ -6,7 +6,7 @@ from typing import Final
 from raftreg.duties.deadlines import Key
 from raftreg.duties.ttl import key_of
 from raftreg.model import Check
-from raftreg.state.aliases import Aliased, option
+from raftreg.state.aliases import HIDES_NODE, Aliased, option
 from raftreg.state.changes import fold
 
 # Characters. Aliases of each other quote each other's quotes, and without a limit their outputs would grow for ever.
@@ -68,6 +68,8 @@ def alias_status(alias: Check, found: Aliased) -> tuple[str, str]:
         if check.status in ("critical", "warning"):
             status = check.status
             output = f'Aliased check "{check.name}" failing: {check.output}'[:OUTPUT_MAX]
+            if not check.service_id and option(alias, HIDES_NODE):
+                output = "Aliased check of the node failing"
             if status == "critical":
                 break
         elif status == "passing":

@@ -1,10 +1,17 @@
 """Finds the checks that an alias check follows: those of a node, or of a service."""
 
+from typing import Final
+
 from raftreg.model import Check, Service
 from raftreg.state.catalog import NODE_LEVEL, Catalog
 from raftreg.state.changes import fold
 from raftreg.state.instances import fold_address, place_of, services_called
 from raftreg.structs import FrozenStruct
+
+# Keys in `Probe.options` that limit an alias to what the token that registered it could read: the names of the services
+# that it may follow, and whether the output of node checks is withheld. An alias without them has no limits.
+ALLOWED_SERVICES: Final = "AliasAllowedServices"
+HIDES_NODE: Final = "AliasHidesNode"
 
 
 class Aliased(FrozenStruct, frozen=True):
@@ -23,34 +30,41 @@ def option(alias: Check, name: str) -> str:
     return str(options.get(name, ""))
 
 
-def aliased(catalog: Catalog, alias: Check) -> Aliased:
-    """Return the checks that the alias follows now.
+def allowed_services(alias: Check) -> list[str] | None:
+    """Return the folded names of the services that the alias may follow, or None for all."""
+    names = None if alias.probe is None else (alias.probe.options or {}).get(ALLOWED_SERVICES)
+    return list(names) if isinstance(names, list | tuple) else None
 
-    The alias names a service on AliasNode. Without AliasNode it means the instance at the address of the alias's own
-    service, whichever node either is registered through. If none is there, it means the only one on the same node, or
-    else the only one in the catalog.
-    """
-    node, name = option(alias, "AliasNode"), option(alias, "AliasService")
+
+def aliased(catalog: Catalog, alias: Check) -> Aliased:
+    """Return the checks that the alias follows now. A service that it may not follow counts as missing."""
+    node = option(alias, "AliasNode")
     place = fold(node or alias.node)
-    host = catalog.hosts.get(place)
-    if not name:
+    if not option(alias, "AliasService"):
+        host = catalog.hosts.get(place)
         return Aliased(place, () if host is None else tuple(host.checks_of(NODE_LEVEL)))
-    if node:
-        is_there = host is not None and name in host.services
-        return Aliased(place, host.instance(name)[2] if host is not None and is_there else None)
-    service, is_sure = _meant(catalog, alias, name)
-    if service is None:
-        return Aliased("", None)
+    service, is_sure = target_of(catalog, alias)
+    allowed = allowed_services(alias)
+    if service is None or (allowed is not None and fold(service.name) not in allowed):
+        return Aliased(place if node else "", None)
     place = fold(service.node)
     return Aliased(place if is_sure else "", catalog.hosts[place].instance(service.id)[2])
 
 
-def _meant(catalog: Catalog, alias: Check, name: str) -> tuple[Service | None, bool]:
-    """Return the service with this id that the alias means, and whether no other could be meant."""
-    host = catalog.host(alias.node)
+def target_of(catalog: Catalog, alias: Check, own: Service | None = None) -> tuple[Service | None, bool]:
+    """Return the instance that AliasService means, and whether no other could be meant.
+
+    The alias names a service on AliasNode. Without AliasNode it means the instance at the address of the alias's own
+    service, whichever node either is registered through. If none is there, it means the only one on the same node, or
+    else the only one in the catalog. `own` is the alias's service if that is not registered yet.
+    """
+    node, name = option(alias, "AliasNode"), option(alias, "AliasService")
+    host = catalog.host(node or alias.node)
     if host is None:
         return None, False
-    own = host.services.get(alias.service_id)
+    if node:
+        return host.services.get(name), True
+    own = own or host.services.get(alias.service_id)
     here = fold_address(host.node.address) if own is None else place_of(host, own)
     found = services_called(catalog, name)
     beside = [one for place, one in found if place == here]

@@ -1,0 +1,57 @@
+"""Limits alias checks to the services and nodes that their token may read."""
+
+import re
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from raftreg.access.guard import GuardedRegistry
+from raftreg.api.context import ApiContext
+from raftreg.commands import Register
+from raftreg.model import Check, Service
+from raftreg.model.acl_rules import Rights
+from raftreg.state.aliases import ALLOWED_SERVICES, HIDES_NODE, option, target_of
+from raftreg.state.catalog import Catalog
+from raftreg.state.changes import fold
+
+_WORD: Final = re.compile(r"[^\W_]+")
+_WORDS_MAX: Final = 8  # of an ID, to derive service names from
+
+
+def scope_aliases(context: ApiContext, command: Register) -> Register:
+    """Record in each alias check what the token may read, because the leader evaluates aliases without a token."""
+    registry = context.registry
+    if not isinstance(registry, GuardedRegistry) or all(check.type != "alias" for check in command.checks):
+        return command
+    rights, catalog = registry.caller.rights, registry.state.catalog
+    checks = (_scoped(rights, catalog, check, command.service) for check in command.checks)
+    return replace(command, checks=tuple(checks))
+
+
+def _scoped(rights: Rights, catalog: Catalog, check: Check, own: Service | None) -> Check:
+    if check.probe is None or check.probe.kind != "alias":
+        return check
+    options = dict(check.probe.options or {})
+    if "node" not in rights.open and not option(check, "AliasNode"):
+        options[HIDES_NODE] = True
+    if "service" not in rights.open and option(check, "AliasService"):
+        options[ALLOWED_SERVICES] = _service_names(rights, catalog, check, own)
+    return replace(check, probe=replace(check.probe, options=options))
+
+
+def _service_names(rights: Rights, catalog: Catalog, alias: Check, own: Service | None) -> list[str]:
+    """Return the name of the alias's target, and the readable names that a later target is likely to have.
+
+    These are the name of the alias's own service, the ID itself, and its beginnings: `db` for the ID `db-1`.
+    """
+    target_id = option(alias, "AliasService")
+    likely = {target_id, *(target_id[: word.end()] for word in islice(_WORD.finditer(target_id), _WORDS_MAX))}
+    if own is not None:
+        likely.add(own.name)
+    names = {fold(name) for name in likely if rights.level("service", name)}
+    is_own = own is not None and own.id == target_id and not option(alias, "AliasNode")
+    target = None if is_own else target_of(catalog, alias, own)[0]
+    if target is not None:
+        names.add(fold(target.name))
+    return sorted(names)
