@@ -37,4 +37,6 @@ def add_list(group: click.Group, kind: ObjectKind, *filters: Callable[[Any], Any
     @with_options(filters)
     @prints
     def list_all(client: Client, form: AnswerForm, **parameters: str | None) -> None:
-        form.show_all(kind, kind.rows(client, parameters))
+        rows = kind.rows(client, parameters)
+        # The API lists the secrets of all tokens, which should not end up in a terminal or a CI log.
+        form.show_all(kind, [{name: row[name] for name in row if name != "SecretID"} for row in rows])
