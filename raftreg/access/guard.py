@@ -361,7 +361,7 @@ async def _judged(shown: Shown, judge: Judge, value: Any) -> tuple[object, bool]
     kept: list[object] = []
     assert shown.row is not None
     count = 0
-    for count, row in enumerate(value, 1):
+    for count, row in enumerate(value if shown.rows is None else shown.rows(judge, value), 1):
         visible = shown.row(judge, row)
         if visible is not None:
             kept.append(visible)
@@ -377,7 +377,7 @@ def _judged_now(shown: Shown, judge: Judge, value: Any) -> tuple[object, bool]:
         visible = None if value is None else row(judge, value)
         return visible, visible is None and value is not None
     rows: Iterable[Any] = value.items() if isinstance(value, Mapping) else value
-    judged = [row(judge, one) for one in rows]
+    judged = [row(judge, one) for one in (rows if shown.rows is None else shown.rows(judge, value))]
     kept = [one for one in judged if one is not None]
     if isinstance(value, Mapping):
         return dict(cast("list[tuple[str, object]]", kept)), len(kept) < len(judged)

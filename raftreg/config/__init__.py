@@ -5,26 +5,22 @@ the environment again. Unknown keys of the file are errors. Unknown RAFTREG_ var
 orchestrators set variables of their own with that prefix.
 """
 
-import os
-import stat
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import NamedTuple, TypedDict, TypeVar
+from typing import NamedTuple, TypedDict
 
 from msgspec import field, structs
 
 from raftreg.addresses import Address
-from raftreg.config.advice import did_you_mean, doubtful_peers, misspelt_variables
+from raftreg.config.advice import doubtful_peers, misspelt_variables
 from raftreg.config.clients import AuditOptions, ClientLimits, connections_max
 from raftreg.config.dns import DnsOptions
 from raftreg.config.https import FILES, HttpsOptions, https_options
-from raftreg.config.settings import BY_NAME, SETTINGS, Setting, parse_cluster_keys, parse_secret
+from raftreg.config.settings import SETTINGS, Setting, parse_cluster_keys, parse_secret
 from raftreg.config.sources import GivenValue, SettingValues, file_of, given_values, read_secret
 from raftreg.errors import ConfigError
 from raftreg.structs import FrozenStruct
-from raftreg.text_files import read_text
 
-T = TypeVar("T")
 # Variables that are no settings: those of the command line client, and the path of the configuration file.
 OTHER_VARIABLES = (
     "RAFTREG_CACERT",
