@@ -1,19 +1,18 @@
-"""Makes texts of clients fit for the audit log: no secret that a client put into them is left."""
+"""Tells `redact` which UUIDs are secrets. The audit log also hides session IDs, and UUIDs that may be secrets."""
 
 import re
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftreg.access.agent_tokens import KINDS
 from raftreg.patterns import late_pattern
+from raftreg.runtime import redaction
 from raftreg.state import State
 
-MASK: Final = "..."
+if TYPE_CHECKING:
+    from raftreg.access.access import Access
+
+MASK: Final = redaction.MASK
 _LENGTH_MAX: Final = 1000  # characters
-_UUID: Final = late_pattern("[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
-_HYPHENS: Final = 4  # in each UUID
-_PARAMETER: Final = late_pattern(
-    r"(token=)[^&/\"]+", re.IGNORECASE
-)  # behind a question mark that was escaped
 # Paths that end in a secret. The id of a session is one: it releases the locks of the session.
 _ENDS: Final = late_pattern(
     "/(?:acl/(?:clone|destroy|info|rules/translate|update)|session/(?:destroy|info|renew))/(.+)",
@@ -35,6 +34,13 @@ _NAMES: Final = (
 )
 
 
+def is_token_secret(access: "Access", uuid: str) -> bool:
+    """Return whether a UUID is the secret of a token in the cluster's state or in this node's configuration."""
+    if uuid in access.registry.state.acl.accessors or uuid in access.acl.accessors:
+        return True
+    return uuid == access.first_token or any(uuid == access.tokens.get(kind) for kind in KINDS)
+
+
 def masked_path(path: str, secret: str, state: State) -> str:
     """Return a decoded path with `...` in place of what is a secret, or may be one. `secret` is that of the request."""
     if not path.startswith(_KEYS):
@@ -51,13 +57,9 @@ def masked(text: str, secret: str, state: State, *, may_name: bool = True) -> st
 
     `may_name`: unknown UUIDs are names, and stay.
     """
-    if secret:
-        text = text.replace(secret, MASK)
-    if "=" in text:
-        text = _PARAMETER.sub(rf"\1{MASK}", text)
-    if text.count("-") >= _HYPHENS:
-        text = _UUID.sub(lambda found: found[0] if _is_shown(found[0], state, may_name) else MASK, text)
-    return text if len(text) <= _LENGTH_MAX else text[:_LENGTH_MAX] + MASK
+    return redaction.redact(
+        text, secret, hides=lambda uuid: not _is_shown(uuid, state, may_name), limit=_LENGTH_MAX
+    )
 
 
 def _is_shown(found: str, state: State, may_name: bool) -> bool:

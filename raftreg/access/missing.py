@@ -3,6 +3,7 @@
 from typing import Final
 
 from raftreg.clock import Clock
+from raftreg.runtime.redaction import redact
 from raftreg.structs import MutableStruct
 
 KNOWN_TOKEN: Final = "a token that exists"  # what a client with an unknown or expired one lacks
@@ -46,6 +47,7 @@ class MissingRights:
             row.last_s = now
 
     def _row(self, who: str, accessor: str, need: str) -> MissingRight:
+        who, need = redact(who), redact(need)
         row = self._rows.get((who, accessor, need))
         if row is None:
             row = self._rows[who, accessor, need] = MissingRight(who, accessor, need, 0, 0.0)

@@ -15,6 +15,7 @@ from raftreg.errors import (
     Refused,
     Removed,
 )
+from raftreg.runtime.redaction import redact
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +33,7 @@ def failure_response(error: RaftregError) -> Response:
     match error:
         case Denied():
             response = text_response(error.status, error.text)
-            response.headers[MISSING] = error.missing
+            response.headers[MISSING] = redact(error.missing)
             return response
         case Refused():
             return text_response(error.status, error.text)

@@ -9,19 +9,19 @@ import logging
 from typing import Final
 
 from raftreg.addresses import Address
-from raftreg.api.message import Request, Response
-from raftreg.patterns import late_pattern
+from raftreg.api.message import Request, Response, encode_path
+from raftreg.runtime.redaction import MASK, any_uuid, redact
 
 log = logging.getLogger(__name__)
 
 HINT: Final = "X-Raftreg-Hint"
 TOLD_MAX: Final = 1000  # pairs of client and cause; beyond it the oldest are dropped, and may be logged again
 _QUOTED_MAX: Final = 60  # characters to quote from a request
-_TEXT_MAX: Final = 300  # bytes to log of a refusal
+_TEXT_MAX: Final = 300  # characters of an error response to log
+_PATH_MAX: Final = 1000  # characters of a path to log
+_ERROR_MAX: Final = 8192  # characters of an error response
 _ACL: Final = "/acl/"
 _AGENT_TOKEN: Final = "/agent/token/"
-# Secrets of tokens are UUIDs. A JWT begins with the base64 text of a JSON object.
-_SECRET: Final = late_pattern(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}|ey[A-Za-z0-9_.-]{20,}")
 
 
 class Hints:
@@ -33,16 +33,18 @@ class Hints:
 
     def give(self, request: Request, response: Response, cause: str, text: str) -> None:
         """Add a hint to a response. `cause` names its kind; `text` is one line, with client input as `quoted`."""
-        given = response.headers.get(HINT)
+        given, text = response.headers.get(HINT), redact(text)
         response.headers[HINT] = text if given is None else f"{given}; {text}"
         response.repeat = None  # The log names each client that gets the hint.
         if response.status < 400:
             self._tell(request, "hint for", cause, text)
 
     def refused(self, request: Request, response: Response) -> Response:
-        """Log the text of a refusal with its hint, and return the response."""
+        """Redact the text of an error response, log it with its hint, and return the response."""
         if response.status >= 400:
-            text = response.body[:_TEXT_MAX].decode("utf-8", "replace").strip() or "there is no such path"
+            text = redact(response.body.decode("utf-8", "surrogateescape"), limit=_ERROR_MAX)
+            response.body = text.encode("utf-8", "surrogateescape")
+            text = response.body.decode("utf-8", "replace")[:_TEXT_MAX].strip() or "there is no such path"
             hint = f"; {response.headers[HINT]}" if HINT in response.headers else ""
             self._tell(request, "refused a request of", text, f"{response.status} {text}{hint}")
         return response
@@ -71,28 +73,36 @@ class Hints:
         self._told[told] = None
         if len(self._told) > TOLD_MAX:
             del self._told[next(iter(self._told))]
-        # Refusals there may quote an id or a name, in whose place clients gave a secret.
-        if any(part in request.path.lower() for part in (_ACL, _AGENT_TOKEN)):
-            text = hide_secrets(text)
+        text = _redacted(request, text)
         path = json.dumps(logged_path(request)[:_QUOTED_MAX])
         log.info("%s %s, %s %s: %s", what, request.peer or "a client", request.method, path, text)
 
 
 def hide_secrets(text: str) -> str:
-    """Return the text without what looks like the secret of a token, or like a JWT."""
-    return _SECRET.sub("...", text)
+    """Redact the text, and treat every UUID in it as a secret."""
+    return redact(text, hides=any_uuid)
+
+
+def _redacted(request: Request, text: str, limit: int = _ERROR_MAX) -> str:
+    """Redact text about a request. On ACL routes, clients confuse IDs and secrets, so no UUID is kept."""
+    path = request.path.lower()
+    hides = any_uuid if _ACL in path or _AGENT_TOKEN in path else None
+    return redact(text, request.secret, hides=hides, limit=limit)
 
 
 def logged_path(request: Request) -> str:
-    """Return the path as logs may have it. Old paths of access control end in a secret."""
-    path = request.path.lower()
-    before, found, _ = path.partition(_AGENT_TOKEN)
+    """Return the path without secrets. Legacy ACL paths end in one."""
+    path, lower = request.path, request.path.lower()
+    before, found, _ = lower.partition(_AGENT_TOKEN)
     if found:
-        return f"{before}{found}..."
-    end = path.find(_ACL)
-    return request.raw_path if end < 0 else path[: path.find("/", end + len(_ACL)) + 1 or None] + "..."
+        path = f"{before}{found}{MASK}"
+    elif (start := lower.find(_ACL)) >= 0:
+        path = lower[: lower.find("/", start + len(_ACL)) + 1 or None] + MASK
+    # The decoded path is redacted, because percent-encoding would disguise a secret.
+    path = _redacted(request, path, _PATH_MAX)
+    return encode_path(path) if "%" in request.raw_path else path
 
 
 def quoted(text: str) -> str:
-    """Escape, quote and cut text from a client, so that a header may contain it."""
-    return json.dumps(text if len(text) <= _QUOTED_MAX else text[:_QUOTED_MAX] + "...")
+    """Redact, truncate and quote text from a client, so that a header may contain it."""
+    return json.dumps(redact(text, limit=_QUOTED_MAX))

@@ -1,7 +1,6 @@
 """Finds the nodes, the token and the certificates in arguments and variables, as the command line does."""
 
 import os
-import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
@@ -10,9 +9,9 @@ from typing import Final
 from raftreg.addresses import HttpsAddress
 from raftreg.errors import ConfigError
 from raftreg.node_variables import THIS_MACHINE, find_variable, parse_node, wants_https
+from raftreg.runtime.redaction import any_uuid, redact
 
 _TOKENS: Final = ("RAFTREG_HTTP_TOKEN", "CONSUL_HTTP_TOKEN")
-_UUID: Final = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 
 
 def node_urls(
@@ -78,4 +77,4 @@ def _checked(text: str, source: str) -> str:
 
 def masked(text: str) -> str:
     """Return the text without UUIDs, because the secrets of tokens are some."""
-    return _UUID.sub("...", text)
+    return redact(text, hides=any_uuid)

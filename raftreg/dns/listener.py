@@ -189,7 +189,7 @@ class DnsListener:
         try:
             return self._answerer.reply(query, udp=udp, goes_on=goes_on)
         except Exception:  # a bug fails this question only
-            log.exception("DNS: a question failed unexpectedly: %s", query[:300].hex())
+            log.exception("DNS: a question failed unexpectedly: %r", query[:300])
             return DnsReply(wire.bare_reply(query, wire.SERVFAIL), wire.SERVFAIL)
 
     async def _complete(self, query: bytes, reply: DnsReply, *, udp: bool) -> bytes:

@@ -113,7 +113,7 @@ def _event(
         remote=client,
         method="DNS",
         path=masked(name, "", registry.state),
-        needs=", ".join(lacks),
+        needs=masked(", ".join(lacks), "", registry.state),
         decision="deny",
         status=reply.rcode,
     )

@@ -1,7 +1,7 @@
 """Logs one line per event on standard error, as text or as JSON.
 
 A traceback is folded into the line of its event. Values from `extra` follow the message as key=value, or become keys of
-the JSON object.
+the JSON object. Both formats redact secrets, whichever module or library logged the event.
 
 The log level applies to raftreg's own lines. Libraries log from warnings up: at debug level, one of them would log a
 line for each header that it sends.
@@ -14,6 +14,8 @@ import traceback
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import TextIO
+
+from raftreg.runtime.redaction import redact
 
 _STANDARD = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
 _OWN = logging.getLogger("raftreg")
@@ -96,7 +98,7 @@ class LineFormatter(logging.Formatter):
         extras = "".join(f" {key}={value}" for key, value in _extras(record).items())
         folded = _folded_traceback(record)
         text = f"{_source(record)}: {record.getMessage()}{extras}{f' | {folded}' if folded else ''}"
-        return f"{_time(record)} {record.levelname:<7} {_one_line(text)}"
+        return f"{_time(record)} {record.levelname:<7} {_one_line(redact(text))}"
 
 
 class JsonFormatter(logging.Formatter):
@@ -114,7 +116,19 @@ class JsonFormatter(logging.Formatter):
         folded = _folded_traceback(record)
         if folded:
             event["exception"] = folded
-        return json.dumps(event, default=str, separators=(",", ":"))
+        return json.dumps(_redacted(event), separators=(",", ":"))
+
+
+def _redacted(value: object) -> object:
+    """Redact each string before it is encoded, so that the line stays valid JSON."""
+    match value:
+        case dict():
+            return {redact(str(key)): _redacted(inner) for key, inner in value.items()}
+        case list() | tuple():
+            return [_redacted(inner) for inner in value]
+        case None | int() | float():
+            return value
+    return redact(str(value))
 
 
 def _extras(record: logging.LogRecord) -> dict[str, object]:

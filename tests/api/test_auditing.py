@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from raftreg.model.acl import ANONYMOUS
+from raftreg.runtime.logs import Tap
 from tests.dev_node import DevNode
 from tests.dns.messages import make_query
 from tests.e2e.cluster import Reply, request, wait_until
@@ -195,3 +196,31 @@ def test_neither_a_secret_nor_a_value_is_in_the_file(audited: Audited) -> None:
         audited.event(reply)
     text = audited.file.read_text()
     assert [] == [secret for secret in secrets if secret in text]
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        f"/v1/kv/a&token={SECRET}",
+        f"/v1/kv/a%3FToken%3D{SECRET}",
+        f"/v1/kv/{SECRET.upper()}",
+        f"/v1/kv/{SECRET.replace('-', '%2D')}",
+        f"/v1/kv/{'x' * 30}{SECRET}",
+        f"/v1/kv/{'x' * 170}{SECRET}",
+        f"/v1/acl/{SECRET}",
+        f"/{SECRET}",
+        f"/v1/catalog/nodes?dc={SECRET}",
+        f"/v1/catalog/nodes?filter={SECRET}",
+    ],
+)
+def test_a_misplaced_secret_is_reported_nowhere(audited: Audited, path: str) -> None:
+    """Not in the log, the missing permissions, the audit log or the error response."""
+    lines: list[str] = []
+    with Tap("debug", lines.append):
+        reply = audited.ask("GET", path)
+    audited.event(audited.ask("PUT", "/v1/kv/last", b"x", X_Consul_Token=SECRET))
+    missing = audited.ask("GET", "/v1/raftreg/acl/missing", X_Consul_Token=SECRET)
+    assert reply.status >= 400
+    assert 200 == missing.status
+    for text in (*lines, repr(reply), repr(missing), audited.file.read_text()):
+        assert SECRET[:8] not in text.lower()

@@ -72,7 +72,7 @@ class Auditor:
     def _facts(self, request: Request) -> _Facts:
         context, given, secret = self._context, request.id, request.secret
         state, access = context.registry.state, context.access
-        if not given or given in state.acl.accessors or (secret and secret in given):
+        if not given or masked(given, secret, state) != given:
             given = next(self._ids)
         accessor = "" if access is None else access.accessor_of(secret)
         path = masked_path(request.path, secret, state)
