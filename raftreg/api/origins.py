@@ -8,13 +8,17 @@ rule: answers have no Access-Control header, so the browser does not show them t
 name resolve to 127.0.0.1 after it was loaded (DNS rebinding). For the browser it then sends requests to its own host,
 and may read and write. So a request to a loopback address is refused if another party could own the name in its `Host`.
 
-Hosts in the setting allowed-hosts pass both rules.
+Hosts in the setting allowed-hosts pass both rules. The names in the node's own certificate pass the second.
 """
 
 from collections.abc import Callable
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 from raftreg.api.message import ClientConnection, Request
+
+if TYPE_CHECKING:
+    from raftreg.tls.served import ServedCertificate
 
 _READING = frozenset({"GET", "HEAD", "OPTIONS"})
 # No public name can end in these: RFC 6761 and 6762, and the domain that ICANN reserved for private use.
@@ -43,14 +47,20 @@ def _is_allowed(name: str, allowed_hosts: tuple[str, ...]) -> bool:
     )
 
 
-def refusals(allowed_hosts: tuple[str, ...] = ()) -> Callable[[Request], str | None]:
+def refusals(
+    allowed_hosts: tuple[str, ...] = (), certificate: "ServedCertificate | None" = None
+) -> Callable[[Request], str | None]:
     """Return a function that gives the reason to refuse a request, or None. `*.example` allows all names below."""
     is_ours = owned_hosts(allowed_hosts)
+
+    def is_certified(host: str) -> bool:
+        # This is not cached, because a reload may change the names.
+        return certificate is not None and certificate.is_valid_for(_split(host)[0])
 
     def refusal(request: Request) -> str | None:
         headers = request.headers
         host = headers.get("Host", "")
-        if not is_ours(host) and is_loopback(request.connection):
+        if not is_ours(host) and is_loopback(request.connection) and not is_certified(host):
             return (
                 f'Host "{host[:_SHOWN_MAX]}" could be the name of another site that leads to this machine: ask for '
                 "127.0.0.1 or localhost, or add the name to the setting allowed-hosts"

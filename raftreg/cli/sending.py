@@ -20,7 +20,7 @@ from raftreg.client.sending.nodes import KnownNode, KnownNodes
 from raftreg.client.sending.tries import HEDGE_S, Asked, NodeFailure, Reply, Sender, find_failure
 from raftreg.clock import SystemClock
 from raftreg.targets import request_target
-from raftreg.tls.client import ClientTls, why_refused
+from raftreg.tls.client import ClientTls, rejects_client, why_refused
 
 NEXT_S: Final = 1.0  # time to connect before the next node is asked: a host that is down sends nothing
 TokenSource = Callable[[], str]  # returns the token for the next request, or "" without one
@@ -131,7 +131,9 @@ class CommandRequests(Sender[CommandAttempt]):
                 connection.request(asked.method, target, body=asked.body, headers=dict(headers))
                 reply = received(connection.getresponse(), address)
         except (OSError, http.client.HTTPException) as error:
-            return NodeFailure(self._explained(error, address), is_definite=not is_sent)
+            return NodeFailure(
+                self._explained(error, address), is_definite=not is_sent or rejects_client(error)
+            )
         return find_failure(reply, asked) or reply
 
     @contextmanager
@@ -203,6 +205,8 @@ def explain(error: Exception, address: Address, *, is_default: bool) -> str:
         return f"no answer from {where} in time; try another node"
     if isinstance(error, ssl.SSLError):
         return f"no proper answer from {where}: {why_refused(error)}"
+    if isinstance(address, HttpsAddress) and isinstance(error, ConnectionError):
+        return f"no proper answer from {where}: it hung up; does it require a valid client certificate?"
     return f"no proper answer from {where}: {str(error) or 'it hung up'}; is it an HTTP port?"
 
 

@@ -138,8 +138,8 @@ def create_certificate(
     from raftreg.tls.authority import read_authority
     from raftreg.tls.derived import issued
 
-    ca_file = ca_file or Path(f"{_prefix(domain)}-agent-ca.pem")
-    key_file = key_file or ca_file.with_name(f"{_prefix(domain)}-agent-ca-key.pem")
+    ca_file = ca_file or _existing(Path(), domain, "agent-ca.pem")
+    key_file = key_file or _existing(ca_file.parent, domain, "agent-ca-key.pem", like=ca_file.name)
     for file in (ca_file, key_file):
         if not file.exists():
             raise CommandFailed(
@@ -161,6 +161,13 @@ def create_certificate(
 def _prefix(domain: str) -> str:
     """Return the word for the domain in the names of files."""
     return "raftreg" if domain == _DOMAIN else domain
+
+
+def _existing(folder: Path, domain: str, suffix: str, like: str = "") -> Path:
+    """Return the default file of a CA, which `raftreg tls` or `consul tls` may have created."""
+    ours, consuls = folder / f"{_prefix(domain)}-{suffix}", folder / f"{domain}-{suffix}"
+    is_consuls = like == f"{domain}-agent-ca.pem" or not ours.exists()
+    return consuls if is_consuls and consuls.exists() else ours
 
 
 def _write(made: "Pair", name: str) -> None:

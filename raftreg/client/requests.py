@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import ssl
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import cache
@@ -14,7 +15,9 @@ from raftreg.client.errors import Unavailable, Unknown
 from raftreg.client.sending.nodes import KnownNode, KnownNodes
 from raftreg.client.sending.tries import Asked, NodeFailure, Reply, Sender, find_failure
 from raftreg.clock import Clock
+from raftreg.runtime.redaction import redact
 from raftreg.targets import request_target
+from raftreg.tls.client import rejects_client, why_refused
 
 log = logging.getLogger("raftreg.client")
 
@@ -88,14 +91,19 @@ class Requests(Sender[ProgramAttempt]):
     def _no_answer(self, asked: Asked, timeout_s: float) -> Exception:
         """Return Unknown for a write that may have happened, else Unavailable."""
         error = Unknown if asked.method != "GET" and asked.may_have_happened else Unavailable
-        return error(asked.what, timeout_s, tuple(asked.tries.values()))
+        return error(redact(asked.what), timeout_s, tuple(asked.tries.values()))
 
     async def _try(self, node: KnownNode, asked: Asked, headers: Mapping[str, str]) -> Reply | NodeFailure:
         """Send the request to one node."""
         began = self.clock.now()
         result = await self._exchange(node, asked, headers)
-        said = result.status if isinstance(result, Reply) else result.why
-        log.debug("%s at %s: %s, %.0f ms", asked.what, node.url, said, 1000 * (self.clock.now() - began))
+        if log.isEnabledFor(logging.DEBUG):
+            said = result.status if isinstance(result, Reply) else result.why
+            log.debug(
+                "%s, %.0f ms",
+                redact(f"{asked.what} at {node.url}: {said}"),
+                1000 * (self.clock.now() - began),
+            )
         return result
 
     async def _exchange(
@@ -115,7 +123,10 @@ class Requests(Sender[ProgramAttempt]):
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             return NodeFailure(_reason(error), is_definite=True)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            return NodeFailure(f"broke off: {str(error) or type(error).__name__}", is_definite=False)
+            cause = error.__cause__
+            if isinstance(cause, ssl.SSLError) and rejects_client(cause):
+                return NodeFailure(_tls_reason(cause), is_definite=True)
+            return NodeFailure(f"broke off: {redact(str(error)) or type(error).__name__}", is_definite=False)
         return find_failure(reply, asked) or reply
 
     @staticmethod
@@ -139,14 +150,16 @@ class Requests(Sender[ProgramAttempt]):
         return self._session
 
 
+def _tls_reason(error: ssl.SSLError) -> str:
+    return f"has no TLS connection: {why_refused(error, by_variables=True)}"
+
+
 def _reason(error: Exception) -> str:
     """Return in a few words why there is no connection."""
     if isinstance(error, aiohttp.ClientConnectorDNSError):
         return "has a name that is not known"
-    if isinstance(error, aiohttp.ClientConnectorCertificateError):
-        return f"has a certificate that is not trusted: set RAFTREG_CACERT ({error.certificate_error})"
-    if isinstance(error, aiohttp.ClientConnectorSSLError):
-        return f"does not accept the TLS connection: {error.os_error}"
+    if isinstance(error.__cause__, ssl.SSLError):
+        return _tls_reason(error.__cause__)
     if isinstance(error, aiohttp.ClientConnectorError):
         refused = isinstance(error.os_error, ConnectionRefusedError)
         return (

@@ -3,12 +3,46 @@
 import ssl
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from raftreg.errors import ConfigError
 
 _NO_TLS = frozenset(
     {"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE"}
 )
+# By OpenSSL's verification code: what is wrong with the node's certificate, and what to do.
+_RENEW: Final = "renew it, or check the clocks"
+_OTHER_NAME: Final = "connect by a name in the certificate, or give one with {server_name}"
+_VERIFICATION: Final = {
+    9: ("is not valid yet", "check the clocks"),
+    10: ("has expired, or one of its CAs has", _RENEW),
+    26: ("is not meant for a server", "raftreg tls cert create --server makes one that is"),
+    62: ("is for another name", _OTHER_NAME),
+    64: ("is for another address", _OTHER_NAME),
+}
+_UNTRUSTED: Final = (
+    "is not trusted",
+    "give the CA with {ca}; raftreg tls ca show prints that of a cluster key",
+)
+# By the TLS alert that the node sent.
+_ALERTS: Final = {
+    "CERTIFICATE_REQUIRED": "it requires a client certificate: give {client}",
+    "CERTIFICATE_EXPIRED": f"the client certificate has expired, or one of its CAs has: {_RENEW}",
+    "UNKNOWN_CA": "it does not trust the CA of the client certificate: see its tls-client-ca-file",
+    "UNSUPPORTED_CERTIFICATE": "the client certificate is not meant for a client: its key usage lacks clientAuth",
+    "BAD_CERTIFICATE": "it requires a client certificate that is valid now and that it trusts: give {client}",
+    "DECRYPT_ERROR": "it cannot verify the signature of the client certificate: see its tls-client-ca-file",
+}
+_OPTIONS: Final = {
+    "ca": "--ca-file",
+    "server_name": "--tls-server-name",
+    "client": "--client-cert and --client-key",
+}
+_VARIABLES: Final = {
+    "ca": "RAFTREG_CACERT",
+    "server_name": "RAFTREG_TLS_SERVER_NAME",
+    "client": "RAFTREG_CLIENT_CERT and RAFTREG_CLIENT_KEY",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,12 +75,30 @@ def client_tls(
         raise ConfigError(f"{ca_file} holds no CA in PEM (BEGIN CERTIFICATE)") from None
     except OSError as error:
         raise ConfigError(f"{ca_file} cannot be read: {error.strerror}") from None
+    if ca_path:
+        _trust_folder(context, Path(ca_path))
     trust_like_go(context)
     if not verify:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     if certificate or key:
         _load(context, certificate or str(key), key or str(certificate))
     return ClientTls(context, server_name)
+
+
+def _trust_folder(context: ssl.SSLContext, folder: Path) -> None:
+    """Trust the PEM files in a folder and below it. OpenSSL itself finds only files that are named by their hash."""
+    if not folder.is_dir():
+        raise ConfigError(f"{folder} is not a folder: give a single file with --ca-file")
+    has_certificate = False
+    for file in sorted(filter(Path.is_file, folder.rglob("*"))):
+        try:
+            context.load_verify_locations(file)
+        except OSError:
+            # The folder may also hold keys, notes, or files that this user cannot read.
+            continue
+        has_certificate = True
+    if not has_certificate:
+        raise ConfigError(f"{folder} holds no readable CA in PEM (BEGIN CERTIFICATE)")
 
 
 def trust_like_go(context: ssl.SSLContext) -> None:
@@ -75,16 +127,23 @@ def _load(context: ssl.SSLContext, certificate: str, key: str) -> None:
         raise ConfigError(f"{certificate} or {key} cannot be read: {error.strerror}") from None
 
 
-def why_refused(error: ssl.SSLError) -> str:
-    """Return why a handshake with a node failed, and what to do."""
+def rejects_client(error: BaseException | None) -> bool:
+    """Return whether the node rejected the client's certificate, and so has not seen the request.
+
+    In TLS 1.3 a client learns that only when it reads the response.
+    """
+    return isinstance(error, ssl.SSLError) and (error.reason or "").partition("ALERT_")[2] in _ALERTS
+
+
+def why_refused(error: ssl.SSLError, *, by_variables: bool = False) -> str:
+    """Return why a handshake with a node failed, and what to do. The advice names options, or variables."""
+    names = _VARIABLES if by_variables else _OPTIONS
     if isinstance(error, ssl.SSLCertVerificationError):
-        return (
-            f"its certificate is not trusted ({error.verify_message.rstrip('.')}): give the CA with --ca-file; "
-            "raftreg tls ca show prints that of a cluster key"
-        )
+        what, remedy = _VERIFICATION.get(error.verify_code, _UNTRUSTED)
+        return f"its certificate {what} ({error.verify_message.rstrip('.')}): {remedy.format_map(names)}"
     reason = error.reason or ""
     if reason in _NO_TLS:
         return "it speaks plain HTTP there: write http:// instead of https://"
-    if "CERTIFICATE_REQUIRED" in reason or "UNKNOWN_CA" in reason or "BAD_CERTIFICATE" in reason:
-        return "it demands a certificate that it trusts: give --client-cert and --client-key"
+    if rejects_client(error):
+        return _ALERTS[reason.partition("ALERT_")[2]].format_map(names)
     return f"the TLS handshake failed: {reason.lower().replace('_', ' ') or error}"

@@ -99,14 +99,21 @@ def issued(
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(key_usage(ca=False), critical=True)
         .add_extension(x509.ExtendedKeyUsage(usages[:1] if server_only else usages), critical=False)
-        .add_extension(
-            x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.key.public_key()), critical=False
-        )
+        .add_extension(_authority_identifier(ca), critical=False)
     )
     if alternatives:  # Critical, since the subject is empty (RFC 5280, 4.1.2.6).
         builder = builder.add_extension(x509.SubjectAlternativeName(alternatives), critical=True)
     by_itself = isinstance(ca.key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
     return Pair(builder.sign(ca.key, None if by_itself else hashes.SHA256()), key)
+
+
+def _authority_identifier(ca: Pair) -> x509.AuthorityKeyIdentifier:
+    """Copy the CA's own key identifier. OpenSSL finds the CA by it, and tools compute it in different ways."""
+    try:
+        own = ca.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+    except x509.ExtensionNotFound:
+        return x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.key.public_key())
+    return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
 
 
 def load_pair(context: ssl.SSLContext, pair: Pair) -> None:

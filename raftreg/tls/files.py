@@ -11,6 +11,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from raftreg.errors import ConfigError
 from raftreg.structs import FrozenStruct
@@ -28,6 +29,7 @@ class FilePair(FrozenStruct, frozen=True):
     chain: str
     key: str
     doubts: tuple[str, ...]
+    intermediates: tuple[x509.Certificate, ...] = ()
 
     def load(self, context: ssl.SSLContext) -> None:
         """Let the context prove itself with this pair. Raises ConfigError if OpenSSL refuses it."""
@@ -51,7 +53,7 @@ def read_pair(certificate_file: Path, key_file: Path, now: datetime) -> FilePair
         )
     _check(leaf, certificate_file, now)
     ordered = [leaf, *(one for one in chain if one is not leaf)]
-    return FilePair(leaf, _text_of(ordered), pem_of(key), doubts)
+    return FilePair(leaf, _text_of(ordered), pem_of(key), doubts, tuple(ordered[1:]))
 
 
 def read_authorities(file: Path) -> str:
@@ -127,8 +129,49 @@ def _check(leaf: x509.Certificate, file: Path, now: datetime) -> None:
         raise ConfigError(f"{file} is the certificate of a CA, not of a server: {_SERVERS}")
     if leaf.not_valid_after_utc <= now:
         raise ConfigError(
-            f"the certificate {file} ran out on {leaf.not_valid_after_utc:%Y-%m-%d %H:%M} UTC: renew it"
+            f"the certificate {file} expired on {leaf.not_valid_after_utc:%Y-%m-%d %H:%M} UTC: renew it"
         )
+
+
+def chain_member(certificate: x509.Certificate, file: Path) -> str:
+    """Return how messages refer to a CA certificate that follows the server's own in its file."""
+    return f'the CA certificate "{certificate.subject.rfc4514_string()}" in {file}'
+
+
+def chain_faults(pair: FilePair, file: Path, now: datetime) -> list[str]:
+    """Return the reasons for which clients would reject this chain now, each with what to do."""
+    faults = []
+    for one in (pair.certificate, *pair.intermediates):
+        is_leaf = one is pair.certificate
+        what = f"the certificate {file}" if is_leaf else chain_member(one, file)
+        if one.not_valid_after_utc <= now:
+            remedy = "renew it" if is_leaf else "replace it, or remove it from the file"
+            faults.append(f"{what} expired on {one.not_valid_after_utc:%Y-%m-%d %H:%M} UTC: {remedy}")
+        elif one.not_valid_before_utc > now:
+            begins = f"{one.not_valid_before_utc:%Y-%m-%d %H:%M:%S} UTC"
+            faults.append(f"{what} is not valid before {begins}: wait, or check the clocks")
+        if not _allows_servers(one, is_leaf=is_leaf):
+            faults.append(f"{what} has a key usage that excludes TLS servers (serverAuth): {_SERVERS}")
+    return faults
+
+
+def _allows_servers(certificate: x509.Certificate, *, is_leaf: bool) -> bool:
+    """Apply OpenSSL's rule for servers. A missing extension allows every usage."""
+    try:
+        extensions = [extension.value for extension in certificate.extensions]
+    except ValueError:
+        # OpenSSL accepts some encodings that `cryptography` cannot parse.
+        return True
+    for value in extensions:
+        if isinstance(value, x509.ExtendedKeyUsage) and ExtendedKeyUsageOID.SERVER_AUTH not in value:
+            return False
+        if (
+            is_leaf
+            and isinstance(value, x509.KeyUsage)
+            and not (value.digital_signature or value.key_encipherment or value.key_agreement)
+        ):
+            return False
+    return True
 
 
 def names_of(certificate: x509.Certificate) -> tuple[str, ...]:

@@ -1,13 +1,16 @@
 """The certificate that a node shows to clients of HTTPS.
 
-The node renews one of its own, reads that of files again, and tells in time that it runs out.
+The node renews a certificate that it made itself, reloads one from files, and warns before it expires. A reload rejects
+files that would lock clients out. At startup there is nothing to fall back on, so most faults are only warnings.
 """
 
 import asyncio
 import logging
 import socket
 import ssl
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -17,8 +20,16 @@ from raftreg.clock import Clock
 from raftreg.config import Config
 from raftreg.errors import ConfigError
 from raftreg.structs import FrozenStruct
+from raftreg.tls.alerts import AlertingContext
 from raftreg.tls.derived import CLIENTS, derived_ca, issued, load_pair
-from raftreg.tls.files import certificates_in, read_authorities, read_pair
+from raftreg.tls.files import (
+    certificates_in,
+    chain_faults,
+    chain_member,
+    names_of,
+    read_authorities,
+    read_pair,
+)
 
 log = logging.getLogger(__name__)
 
@@ -26,11 +37,12 @@ OWN_DAYS: Final = 90.0  # of a certificate that the node makes itself
 _RENEWED: Final = timedelta(days=60)  # before the end of such a certificate
 _ANNOUNCED: Final = timedelta(days=30)
 _LOOK_S: Final = 3600.0
+_RETRY_S: Final = 10.0  # between two attempts to load files that are not valid yet
 _SAID_AGAIN: Final = timedelta(days=1)
 
 
 class _Ending(FrozenStruct, frozen=True):
-    """Something that runs out, and what to do about it."""
+    """A certificate that will expire, and what to do about it."""
 
     what: str
     at: datetime
@@ -42,10 +54,8 @@ class _Ending(FrozenStruct, frozen=True):
         if left > _ANNOUNCED:
             return ""
         when = f"{self.at:%Y-%m-%d %H:%M} UTC"
-        if left <= timedelta(0):
-            return f"{self.what} ran out on {when}, so clients are turned away: {self.remedy}"
         days = left // timedelta(days=1)
-        return f"{self.what} runs out on {when}, in {days} day{'s' * (days != 1)}: {self.remedy}"
+        return f"{self.what} expires on {when}, in {days} day{'s' * (days != 1)}: {self.remedy}"
 
 
 class _Served(FrozenStruct, frozen=True):
@@ -54,6 +64,11 @@ class _Served(FrozenStruct, frozen=True):
     is_own: bool  # the node made it
     endings: tuple[_Ending, ...]
     doubts: tuple[str, ...]
+    names: frozenset[str]  # in lower case
+    expires: datetime  # the earliest end in the chain
+    begins: datetime  # the latest beginning in the chain
+    # Returns the reasons for which clients could not connect at a given time.
+    faults: Callable[[datetime], list[str]]
 
 
 class ServedCertificate:
@@ -65,6 +80,8 @@ class ServedCertificate:
         self._clock = clock
         self._served = self._make(config)
         self._watching: asyncio.Task[None] | None = None
+        self._retrying: asyncio.Task[None] | None = None
+        self._rejected = ""  # why the last reload kept the old certificate
 
     @property
     def context(self) -> ssl.SSLContext:
@@ -90,8 +107,13 @@ class ServedCertificate:
 
     @property
     def expires(self) -> datetime:
-        """When the certificate runs out."""
-        return self._served.certificate.not_valid_after_utc
+        """When the first certificate of the chain expires."""
+        return self._served.expires
+
+    def is_valid_for(self, name: str) -> bool:
+        """Return whether the certificate covers a host name, which is given in lower case."""
+        names = self._served.names
+        return name in names or f"*.{name.partition('.')[2]}" in names
 
     def files(self, config: Config) -> tuple[Path | None, ...]:
         """Return the files that a reload reads."""
@@ -104,23 +126,52 @@ class ServedCertificate:
 
     async def stop(self) -> None:
         """Stop watching."""
-        if self._watching is not None:
-            self._watching.cancel()
+        for task in (self._watching, self._retrying):
+            if task is not None:
+                task.cancel()
 
     async def reload(self, config: Config) -> str:
-        """Read the files again. Return what changed. Raises ConfigError, and goes on with the old certificate."""
-        served = await asyncio.to_thread(self._make, config)
+        """Read the files again. Return what changed. Raises ConfigError, and keeps the old certificate."""
+        if self._retrying is not None:
+            self._retrying.cancel()
+        try:
+            served = await asyncio.to_thread(self._make, config)
+            now = self._now()
+            # A fault that the old files have too must not block a change, such as a new client CA.
+            known = self._served.faults(now)
+            if faults := [fault for fault in served.faults(now) if fault not in known]:
+                if served.begins > now:
+                    self._retrying = asyncio.create_task(self._reload_at(served.begins, config))
+                raise ConfigError("; ".join(faults))
+        except ConfigError as error:
+            self._rejected = f"the old certificate for HTTPS stays in use: {error}"
+            raise
+        self._rejected = ""
         self._config = config
-        is_same = served.certificate == self._served.certificate or (served.is_own and self._served.is_own)
+        old = self._served
+        is_same = (served.certificate, served.expires) == (old.certificate, old.expires) or (
+            served.is_own and old.is_own
+        )
         self._served = served
         self._tell()
         return "" if is_same else f"certificate for HTTPS until {self.expires:%Y-%m-%d}"
 
+    async def _reload_at(self, moment: datetime, config: Config) -> None:
+        """Load files once they become valid. They do not change then, so nothing else triggers a reload."""
+        while (left_s := (moment - self._now()).total_seconds()) > 0:  # noqa: ASYNC110
+            await asyncio.sleep(min(left_s, _RETRY_S))
+        self._retrying = None
+        try:
+            log.info("reloaded (the files became valid): %s", await self.reload(config))
+        except ConfigError:
+            log.error(self._rejected)
+
     def warnings(self) -> tuple[str, ...]:
-        """Return a line for each certificate that runs out soon or ran out, and for a key that others can read."""
-        now = self._now()
-        endings = (ending.warning(now) for ending in self._served.endings)
-        return (*self._served.doubts, *filter(None, endings))
+        """Return a line for each certificate that expires soon or is unusable, and for a key that others can read."""
+        now, served = self._now(), self._served
+        # What has expired is among the faults.
+        endings = (ending.warning(now) for ending in served.endings if ending.at > now)
+        return tuple(filter(None, (*served.doubts, *served.faults(now), *endings, self._rejected)))
 
     def _now(self) -> datetime:
         return datetime.fromtimestamp(self._clock.wall(), UTC)
@@ -149,27 +200,49 @@ class ServedCertificate:
         https = config.https or self._config.https
         assert https is not None
         doubts: tuple[str, ...] = ()
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        endings: list[_Ending] = []
+        checks: list[Callable[[datetime], list[str]]] = []
+        context = AlertingContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         # A client that speaks both gets the first. Those of gRPC ask for h2 only.
         context.set_alpn_protocols(["http/1.1", "h2"])
         if https.cert_file is None or https.key_file is None:
-            certificate, endings = self._make_own(config, context), []
+            chain = [self._make_own(config, context)]
         else:
             pair = read_pair(https.cert_file, https.key_file, self._now())
             pair.load(context)
-            certificate, doubts = pair.certificate, pair.doubts
-            what = f"the certificate {https.cert_file}"
+            chain, doubts = [pair.certificate, *pair.intermediates], pair.doubts
+            names = [
+                f"the certificate {https.cert_file}",
+                *(chain_member(one, https.cert_file) for one in chain[1:]),
+            ]
             remedy = "renew it; the node reads the new files by itself"
-            endings = [_Ending(what, certificate.not_valid_after_utc, remedy)]
+            endings += [
+                _Ending(name, one.not_valid_after_utc, remedy) for name, one in zip(names, chain, strict=True)
+            ]
+            checks.append(partial(chain_faults, pair, https.cert_file))
+        begins = [one.not_valid_before_utc for one in chain]
         if https.client_ca_file is not None:
             authorities = read_authorities(https.client_ca_file)
             context.verify_mode = ssl.CERT_REQUIRED
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
             context.load_verify_locations(cadata=authorities)
-            last = max(one.not_valid_after_utc for one in certificates_in(https.client_ca_file, authorities))
+            found = certificates_in(https.client_ca_file, authorities)
+            last = max(one.not_valid_after_utc for one in found)
             endings.append(_Ending(f"the CA {https.client_ca_file}", last, "add the next one to that file"))
-        return _Served(context, certificate, https.cert_file is None, tuple(endings), doubts)
+            checks.append(partial(_client_ca_faults, found, https.client_ca_file))
+            begins.append(min(one.not_valid_before_utc for one in found))
+        return _Served(
+            context,
+            chain[0],
+            https.cert_file is None,
+            tuple(endings),
+            doubts,
+            names=frozenset(name.lower() for name in names_of(chain[0])),
+            expires=min(one.not_valid_after_utc for one in chain),
+            begins=max(begins),
+            faults=lambda now: [fault for check in checks for fault in check(now)],
+        )
 
     def _make_own(self, config: Config, context: ssl.SSLContext) -> x509.Certificate:
         """Load a certificate of the CA that follows from the cluster key."""
@@ -179,6 +252,12 @@ class ServedCertificate:
         pair = issued(derived_ca(config.cluster_key, CLIENTS), own_names(config), now=now, days=OWN_DAYS)
         load_pair(context, pair)
         return pair.certificate
+
+
+def _client_ca_faults(authorities: list[x509.Certificate], file: Path, now: datetime) -> list[str]:
+    if any(one.not_valid_before_utc <= now < one.not_valid_after_utc for one in authorities):
+        return []
+    return [f"every CA in {file} has expired or is not valid yet, so no client can connect: add a valid one"]
 
 
 def own_names(config: Config) -> list[str]:

@@ -141,7 +141,7 @@ def test_https_with_the_variables_of_the_command_line(tmp_path, monkeypatch):
     authority = Authority(tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*authority.issue("node"))
-    with pytest.raises(Unavailable, match="is not trusted: set RAFTREG_CACERT"):
+    with pytest.raises(Unavailable, match=r"is not trusted .*: give the CA with RAFTREG_CACERT"):
         asyncio.run(run())
     monkeypatch.setenv("CONSUL_CACERT", str(authority.files.certificate))
     assert asyncio.run(run()) is None

@@ -110,7 +110,7 @@ def test_commands_speak_https(https):
     by_name = {"CONSUL_CACERT": https.ca, "CONSUL_TLS_SERVER_NAME": "elsewhere"}
     for environ, said in (
         (named, "give the CA with --ca-file"),
-        (named | by_name, "is not trusted"),
+        (named | by_name, "is for another name"),
         ({"RAFTREG_HTTP_ADDR": address}, "Client sent an HTTP request to an HTTPS server."),
         (
             {"RAFTREG_HTTP_ADDR": f"https://127.0.0.1:{https.node.http}"},
@@ -155,8 +155,8 @@ def test_the_end_of_a_certificate_is_shown_everywhere(https):
     https.files.certificate.write_text(good[0])
     https.files.key.write_text(good[1])
     https.reload()
-    assert any("runs out on " in warning and ", in 9 days" in warning for warning in status["Warnings"])
+    assert any("expires on " in warning and ", in 9 days" in warning for warning in status["Warnings"])
     name = "raftreg_certificate_expiration_timestamp_seconds "
     (line,) = [line for line in metrics.splitlines() if line.startswith(name)]
     assert abs(float(line.removeprefix(name)) - time.time() - 9.5 * DAY_S) < 600
-    assert not any("runs out" in warning for warning in https.node.status()["Warnings"])
+    assert not any("expires on" in warning for warning in https.node.status()["Warnings"])

@@ -118,11 +118,11 @@ def test_the_end_of_a_certificate_is_announced_from_30_days_before(tmp_path, clo
     assert () == certificate.warnings()
     clock.time += 61 * DAY_S
     (warning,) = certificate.warnings()
-    assert f"the certificate {files.certificate} runs out on " in warning
+    assert f"the certificate {files.certificate} expires on " in warning
     assert ", in 28 days: renew it; the node reads the new files by itself" in warning
     clock.time += 30 * DAY_S
     (warning,) = certificate.warnings()
-    assert "clients are turned away" in warning
+    assert " expired on " in warning
 
 
 def test_warnings_reach_the_log(tmp_path, clock, caplog):

@@ -9,12 +9,14 @@ import logging
 import socket
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from raftreg.addresses import Address
 from raftreg.runtime.once import SaidOnce
 from raftreg.runtime.turns import TurnAdmission
+from raftreg.tls.alerts import alert_of
 
 log = logging.getLogger(__name__)
 
@@ -106,13 +108,7 @@ class HttpsPort:
                 first = await _first_byte(connection)
             if first == _TLS:
                 await self._turn()
-                await asyncio.get_running_loop().connect_accepted_socket(
-                    self._connect,
-                    connection,
-                    ssl=self._context(),
-                    ssl_handshake_timeout=HANDSHAKE_S,
-                    ssl_shutdown_timeout=_SHUTDOWN_S,
-                )
+                await self._shake_hands(connection, client)
                 return
             if first:
                 self._refuse(client, "it speaks plain HTTP here: write https:// in its address")
@@ -121,14 +117,35 @@ class HttpsPort:
                 connection.recv(
                     65536
                 )  # Closed with unread bytes, the connection would be reset before the answer.
-        except ssl.SSLError as error:
-            self._refuse(client, _why(error))
         except (OSError, TimeoutError):
             log.debug("a client at %s went before the end of its handshake", client)
         except asyncio.CancelledError:
             connection.close()
             raise
         connection.close()
+
+    async def _shake_hands(self, connection: socket.socket, client: str) -> None:
+        """Begin TLS. If that fails, log why and send the client the alert."""
+        # The transport closes its own descriptor on a failure.
+        with connection.dup() as spare:
+            try:
+                await asyncio.get_running_loop().connect_accepted_socket(
+                    self._connect,
+                    connection,
+                    ssl=self._context(),
+                    ssl_handshake_timeout=HANDSHAKE_S,
+                    ssl_shutdown_timeout=_SHUTDOWN_S,
+                )
+            except ssl.SSLError as error:
+                self._refuse(client, _why(error))
+                with suppress(OSError):
+                    spare.send(alert_of(error))
+                    spare.shutdown(socket.SHUT_WR)
+                    # Closing with unread bytes would reset the connection before the client reads the alert.
+                    async with asyncio.timeout(_SHUTDOWN_S):
+                        while await _first_byte(spare):
+                            spare.recv(65536)
+                            await asyncio.sleep(0)
 
     async def _turn(self) -> None:
         """Wait for a turn of the loop that has not enough handshakes yet."""
@@ -172,6 +189,8 @@ def _why(error: ssl.SSLError) -> str:
         return f"its certificate is refused: {getattr(error, 'verify_message', '') or 'no CA of tls-client-ca-file'}"
     if "UNKNOWN_CA" in reason or "BAD_CERTIFICATE" in reason or "CERTIFICATE_UNKNOWN" in reason:
         return "it does not trust the certificate of this node: raftreg tls ca show prints the CA for clients"
+    if "CERTIFICATE_EXPIRED" in reason:
+        return "by its clock, the certificate of this node or one of its CAs has expired"
     if "PROTOCOL" in reason or "VERSION" in reason:
         return "it speaks an old version of TLS: 1.2 or 1.3 is needed"
     return f"the TLS handshake failed: {reason.lower().replace('_', ' ') or error}"
