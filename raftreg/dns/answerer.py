@@ -153,7 +153,7 @@ class Answerer:
             return AnswerPlan(wire.SERVFAIL, flags=0, lacks=(KNOWN_TOKEN,))
         self._unfinished.discard(key)
         if plan.flags & wire.AA and self._index() <= NOTHING_YET:
-            return AnswerPlan(wire.SERVFAIL, flags=0)
+            return AnswerPlan(wire.SERVFAIL, flags=0, forward=plan.forward)
         lacks = self._lacked()
         if lacks:
             plan = replace(plan, lacks=lacks)

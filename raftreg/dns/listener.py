@@ -8,7 +8,9 @@ from typing import Final
 
 from raftreg.dns import wire
 from raftreg.dns.answerer import Answerer, DnsReply
+from raftreg.dns.datagrams import ReturnPath, bind_udp, receive
 from raftreg.dns.recursors import Recursors
+from raftreg.runtime.ports import dual_stack
 
 log = logging.getLogger(__name__)
 
@@ -17,8 +19,6 @@ WRITE_S: Final = 5.0  # time for a client to accept an answer
 CONNECTIONS_MAX: Final = 512
 FORWARDED_MAX: Final = 256  # datagrams that wait for a recursor, or for a large answer
 _DATAGRAMS_PER_TURN: Final = 64  # so that a flood leaves time for other work
-_DATAGRAM_MAX: Final = 65_535
-_RECEIVE_BUFFER: Final = 1024 * 1024
 _BACKLOG: Final = 256
 _PORT_TRIES: Final = 8
 
@@ -46,7 +46,7 @@ class DnsListener:
         self._recursors = recursors
         self._count = count
         self._note = note
-        self._udp: socket.socket | None = None
+        self._udp: list[socket.socket] = []
         self._tcp: asyncio.Server | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._connections = 0
@@ -69,16 +69,15 @@ class DnsListener:
                 return
 
     async def _bind(self, family: int, host: str, port: int) -> None:
-        self._udp = udp = socket.socket(family, socket.SOCK_DGRAM)
-        udp.setblocking(False)
-        udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
-        if family == socket.AF_INET6:
-            udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        udp.bind((host, port))
-        port = udp.getsockname()[1]
-        self._tcp = await asyncio.start_server(self._serve, host, port, backlog=_BACKLOG)
+        hosts, port = dual_stack(host, port)
+        for one in hosts:
+            udp = bind_udp(family if one == host else socket.AF_INET, one, port)
+            self._udp.append(udp)
+            port = udp.getsockname()[1]
+        self._tcp = await asyncio.start_server(self._serve, hosts, port, backlog=_BACKLOG)
         self.port = port
-        asyncio.get_running_loop().add_reader(udp.fileno(), self._on_readable)
+        for udp in self._udp:
+            asyncio.get_running_loop().add_reader(udp.fileno(), self._on_readable, udp)
 
     async def stop(self) -> None:
         """Close the sockets. Clients that wait for an answer get none."""
@@ -91,20 +90,17 @@ class DnsListener:
         if self._tcp is not None:
             self._tcp.close()
             self._tcp = None
-        if self._udp is not None:
-            asyncio.get_running_loop().remove_reader(self._udp.fileno())
-            self._udp.close()
-            self._udp = None
+        while self._udp:
+            udp = self._udp.pop()
+            asyncio.get_running_loop().remove_reader(udp.fileno())
+            udp.close()
 
     # Datagrams.
 
-    def _on_readable(self) -> None:
-        udp = self._udp
+    def _on_readable(self, udp: socket.socket) -> None:
         for _ in range(_DATAGRAMS_PER_TURN):
-            if udp is None:
-                return
             try:
-                query, client = udp.recvfrom(_DATAGRAM_MAX)
+                query, path = receive(udp)
             except BlockingIOError:
                 return
             except OSError as error:
@@ -114,29 +110,29 @@ class DnsListener:
             reply = self._reply(query, udp=True)
             if reply is None:
                 continue
-            self._note_lacks(reply, client)
+            self._note_lacks(reply, path.client)
             if reply.is_unfinished or self._may_recurse(reply):
-                self._answer_later(query, reply, client)
+                self._answer_later(query, reply, path)
             else:
-                self._send(reply.data, reply.rcode, client)
+                self._send(reply.data, reply.rcode, path)
 
-    def _send(self, data: bytes, rcode: int, client: object) -> None:
-        if self._udp is None:
+    def _send(self, data: bytes, rcode: int, path: ReturnPath) -> None:
+        if not self._udp:
             return
         try:
-            self._udp.sendto(data, client)  # type: ignore[call-overload]
+            path.send(data)
         except OSError as error:
-            log.debug("DNS: an answer was not sent to %s: %s", client, error)
+            log.debug("DNS: an answer was not sent to %s: %s", path.client, error)
         self._count(wire.RCODES.get(rcode, str(rcode)), "udp")
 
-    def _answer_later(self, query: bytes, reply: DnsReply, client: object) -> None:
+    def _answer_later(self, query: bytes, reply: DnsReply, path: ReturnPath) -> None:
         if len(self._tasks) >= FORWARDED_MAX + self._connections:
-            self._send(wire.bare_reply(query, wire.SERVFAIL), wire.SERVFAIL, client)
+            self._send(wire.bare_reply(query, wire.SERVFAIL), wire.SERVFAIL, path)
             return
 
         async def answer() -> None:
             data = await self._complete(query, reply, udp=True)
-            self._send(data, data[3] & 0x0F, client)
+            self._send(data, data[3] & 0x0F, path)
 
         self._spawn(asyncio.get_running_loop().create_task(answer()))
 

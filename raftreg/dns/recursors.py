@@ -1,8 +1,9 @@
-"""Forwards questions about other domains to the configured name servers, in their order. The first answer counts."""
+"""Forwards questions about other domains to the configured name servers, in their order, until one gives an answer."""
 
 import asyncio
 import socket
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Final
 
 from msgspec.structs import replace
@@ -16,7 +17,7 @@ from raftreg.dns.plans import RecordGroup, error_message
 from raftreg.dns.wire import HEADER, HEADER_SIZE
 
 TIMEOUT_S: Final = 2.0  # for each server
-RECORDS_MAX: Final = 5  # records to take from an answer
+RECORDS_MAX: Final = 4096  # records to take from an answer: as many as a message over TCP can hold
 _MESSAGE_MAX: Final = 65_535
 _WRONG_MAX: Final = 16  # datagrams that do not answer the query, before the next server is asked
 
@@ -49,11 +50,20 @@ class Recursors:
         records = answer_records(answer, len(inner))[:RECORDS_MAX] if answer else []
         if not records:
             return reply.data
-        more = replace(plan, tiers=(*plan.tiers, (RecordGroup(b"".join(records), len(records)),)))
+        space = answerer.space(question, udp)
+        count = sum(end <= space.size - len(reply.data) for end in accumulate(map(len, records)))
+        # The aliases come first. As for instances, a client needs only some of the addresses.
+        has_address = any(_is_address(record) for record in records[:count])
+        is_truncated = count < len(records) and (space.marks or not has_address)
+        more = replace(
+            plan,
+            tiers=(*plan.tiers, (RecordGroup(b"".join(records[:count]), count),)),
+            flags=plan.flags | (wire.TC if is_truncated else 0),
+        )
         return answerer.assemble(more, question, udp)
 
     async def _ask(self, query: bytes, *, udp: bool) -> bytes | None:
-        """Return the first answer, with the id of the query, or None.
+        """Return the first answer that is not a failure such as SERVFAIL or REFUSED, with the query's ID, or None.
 
         A truncated answer is asked for again over TCP.
         """
@@ -67,8 +77,17 @@ class Recursors:
                         answer = await _ask_by_stream(address, sent)
             except (TimeoutError, OSError, asyncio.IncompleteReadError):
                 continue
-            return query[:2] + answer[2:]
+            if answer[3] & 0x0F in (wire.NOERROR, wire.NXDOMAIN):
+                return query[:2] + answer[2:]
         return None
+
+
+def _is_address(record: bytes) -> bool:
+    """Return whether a record with an uncompressed owner is A or AAAA."""
+    at = 0
+    while record[at]:
+        at += 1 + record[at]
+    return int.from_bytes(record[at + 1 : at + 3]) in (wire.A, wire.AAAA)
 
 
 async def _ask_by_datagram(address: Address, query: bytes) -> bytes:

@@ -276,7 +276,7 @@ class Resolver:
     def _reverse(self, asked_name: bytes, kind: int, labels: list[bytes]) -> AnswerPlan:
         """Return the name of the node or the service at an address, for any type of question.
 
-        SERVFAIL for unknown addresses.
+        An unknown address is NXDOMAIN, unless a recursor knows it. Other names below arpa are not ours to deny.
         """
         asked, names = reverse_digits(labels), self._overview.reverse
         self.topics.update(names.topics)
@@ -291,4 +291,8 @@ class Resolver:
                 return AnswerPlan(
                     tiers=((RecordGroup(record(QUESTION_NAME, wire.PTR, 0, name)),),), soa=soa, domain=domain
                 )
+        if len(labels) > _TOP and labels[-_TOP] in (b"in-addr", b"ip6"):
+            # The parent is within any zone that a resolver may have delegated to this node.
+            parent = asked_name[1 + asked_name[0] :]
+            return AnswerPlan(wire.NXDOMAIN, soa="authority", domain=parent, forward=True)
         return AnswerPlan(wire.SERVFAIL, flags=wire.RA, forward=True)

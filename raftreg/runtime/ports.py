@@ -35,6 +35,20 @@ def check_free(address: Address, purpose: str) -> None:
             raise StartRefused(f"{purpose}: {refusal(address, error)}") from None
 
 
+def dual_stack(host: str, port: int) -> tuple[list[str], int]:
+    """Return the hosts and the port at which to listen for an address: `[::]` serves IPv4 too, as in Go.
+
+    IPv4 gets a socket of its own, so that clients are not seen as `::ffff:10.0.0.1`. Raises OSError.
+    """
+    if host != "::":
+        return [host], port
+    if port == 0:
+        # Both sockets need the same port.
+        with socket.create_server((host, 0), family=socket.AF_INET6, dualstack_ipv6=True) as probe:
+            port = probe.getsockname()[1]
+    return [host, "0.0.0.0"], port
+
+
 def refusal(address: Address, error: OSError) -> str:
     """Return why `address` could not be bound, and what to do."""
     if error.errno == errno.EADDRINUSE:

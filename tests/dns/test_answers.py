@@ -259,13 +259,17 @@ def test_the_zone_names_its_servers(zone: Zone) -> None:
 
 
 def test_reverse_names(zone: Zone) -> None:
-    """Nodes before services, IPv6 too, whatever type is asked; SERVFAIL where nobody knows; changes are seen."""
+    """Nodes before services, IPv6 too, whatever type is asked; NXDOMAIN for unknown addresses; changes are seen."""
     zone.service("own", address="10.9.8.7")
     zone.node("six", "2001:db8::1")
     reverse = "1." + "0." * 23 + "8.b.d.0.1.0.0.2.ip6.arpa"
     assert ["0 PTR own.service.dc1.consul."] == zone.answers("7.8.9.10.in-addr.arpa", "PTR")
     assert ["0 PTR six.node.dc1.consul."] == zone.answers(reverse, "PTR")
-    for name in ("9.9.9.9.in-addr.arpa", "300.1.1.1.in-addr.arpa", "9.9.in-addr.arpa", "arpa", "x.arpa"):
+    for name in ("9.9.9.9.in-addr.arpa", "300.1.1.1.in-addr.arpa", "9.9.in-addr.arpa"):
+        answer = zone.ask(name, "PTR")
+        assert ("NXDOMAIN", "qr aa rd") == (answer.rcode, answer.flags)
+        assert answer.authority[0].startswith(f"{name.partition('.')[2]}. 0 SOA ")
+    for name in ("arpa", "x.arpa", "nas.home.arpa"):
         answer = zone.ask(name, "PTR")
         assert ("SERVFAIL", "qr rd ra") == (answer.rcode, answer.flags)
     zone.node("nine", "9.9.9.9")

@@ -91,5 +91,5 @@ def test_the_names_above_a_reverse_name_exist(address: str) -> None:
         answer = zone.ask(name, "NS")
         assert ("NOERROR", "qr aa rd", []) == (answer.rcode, answer.flags, answer.answer)
         assert answer.authority[0].startswith(f"{name}. 0 SOA ")
-    for name in ("11.in-addr.arpa", "1.10.in-addr.arpa", "3.ip6.arpa", "x.10.in-addr.arpa", "arpa"):
-        assert "SERVFAIL" == zone.ask(name, "NS").rcode
+    for name in ("11.in-addr.arpa", "1.10.in-addr.arpa", "3.ip6.arpa", "x.10.in-addr.arpa"):
+        assert "NXDOMAIN" == zone.ask(name, "NS").rcode

@@ -149,3 +149,43 @@ def test_a_foreign_answer_that_is_too_large_is_cut_off() -> None:
         answer = _ask(node, "www.example.com")
         assert ("NOERROR", "qr tc rd ra", []) == (answer.rcode, answer.flags, answer.answer)
         assert 50 == len(_ask(node, "www.example.com", tcp=True).answer)
+
+
+@pytest.mark.parametrize(("rcode", "expected"), [(2, FOUND), (5, FOUND), (3, [])])
+def test_the_next_server_is_queried_after_a_failure(rcode: int, expected: list[str]) -> None:
+    """SERVFAIL and REFUSED are failures, but NXDOMAIN is an answer."""
+
+    def fail(query: bytes) -> list[bytes]:
+        return [query[:2] + bytes((0x81, 0x80 | rcode)) + query[4:]]
+
+    with (
+        name_server(fail) as first,
+        name_server(lambda query: [_answer(query)]) as second,
+        DevNode(**{"dns-recursors": f"{first},{second}"}) as node,
+    ):
+        assert expected == _ask(node, "www.example.com").answer
+
+
+@pytest.mark.parametrize(("aliases", "addresses"), [(7, 1), (1, 40), (30, 1)])
+def test_all_records_of_a_host_name_are_added(aliases: int, addresses: int) -> None:
+    """Over UDP those that fit are, with the TC flag if no address does."""
+
+    def chain(query: bytes) -> list[bytes]:
+        name, records = query[12:-4], b""
+        for number in range(aliases):
+            target = encode_name(f"h{number}.example")
+            records += name + b"\0\5\0\1\0\0\0\x09" + len(target).to_bytes(2) + target
+            name = target
+        for number in range(addresses):
+            records += name + b"\0\1\0\1\0\0\0\x09\0\4\xc0\0\2" + bytes((number,))
+        return [
+            query[:2] + b"\x81\x80\0\1\0" + bytes((aliases + addresses, 0, 0, 0, 0)) + query[12:] + records
+        ]
+
+    with name_server(chain) as server, DevNode(**{"dns-recursors": server}) as node:
+        body = b'{"Node": "n", "Address": "www.example.com", "Service": {"Service": "web"}}'
+        assert 200 == request(node.port, "PUT", "/v1/catalog/register", body).status
+        for name in ("web.service.consul", "n.node.consul"):
+            assert 1 + aliases + addresses == len(_ask(node, name, tcp=True).answer)
+            short = _ask(node, name)
+            assert (aliases == 30) == ("tc" in short.flags) != (" A 192.0.2." in short.answer[-1])

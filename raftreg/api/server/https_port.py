@@ -15,6 +15,7 @@ from typing import Final
 
 from raftreg.addresses import Address
 from raftreg.runtime.once import SaidOnce
+from raftreg.runtime.ports import dual_stack
 from raftreg.runtime.turns import TurnAdmission
 from raftreg.tls.alerts import alert_of
 
@@ -52,7 +53,12 @@ class HttpsPort:
     def start(self, connect: Callable[[], asyncio.Protocol]) -> None:
         """Listen, and serve connections with the protocols that `connect` returns. Raises OSError."""
         self._connect = connect
-        found = socket.getaddrinfo(*self._address, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        hosts, port = dual_stack(*self._address)
+        found = [
+            one
+            for host in hosts
+            for one in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        ]
         try:
             for family, where in dict.fromkeys((family, where) for family, _, _, _, where in found):
                 listening = socket.create_server(where, family=family, backlog=_BACKLOG)
