@@ -6,6 +6,7 @@ import logging
 import threading
 import urllib.error
 import urllib.request
+from email.utils import mktime_tz, parsedate_tz
 from typing import Final
 
 from raftreg import __version__
@@ -17,7 +18,8 @@ from raftreg.tracing.variables import Collector
 log = logging.getLogger(__name__)
 
 _SEND_S: Final = 1.0  # between two looks for ended spans
-_RETRY_S: Final = 5.0  # after a failure
+_RETRY_S: Final = 5.0  # after a failure, unless the collector sends Retry-After
+_RETRY_S_MAX: Final = 3600.0
 _AT_ONCE: Final = 64  # requests to encode before a rest, which takes less than 2 ms
 _PARTS_MAX: Final = 16  # of so many, that are sent together
 _STOP_S: Final = 1.0  # for the last spans when the node stops
@@ -36,6 +38,7 @@ class SpanSender:
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="traces", daemon=True)
         self._is_failing = False
+        self._retry_after_s: float | None = None  # what the last response asked for
 
     def start(self) -> None:
         """Begin to send."""
@@ -49,7 +52,9 @@ class SpanSender:
     def _run(self) -> None:
         is_last, body = False, b""
         while not is_last:
-            is_last = self._stopping.wait(_RETRY_S if body else _SEND_S)
+            is_last = self._stopping.wait((self._retry_after_s or _RETRY_S) if body else _SEND_S)
+            if is_last and body and self._retry_after_s:
+                return
             while body or self._tracer.ended:
                 body = body or self._next()
                 if body and not self._is_done(body):
@@ -81,15 +86,26 @@ class SpanSender:
 
     def _post(self, body: bytes) -> tuple[str, bool]:
         """Return why the collector did not accept the spans, or "", and whether that is final."""
-        to = self._collector
+        to, self._retry_after_s = self._collector, None
         request = urllib.request.Request(to.url, body, self._headers)
         try:
             with urllib.request.urlopen(request, timeout=to.timeout_s, context=to.tls) as answer:
                 answer.read()
         except urllib.error.HTTPError as error:
             error.close()
+            self._retry_after_s = _delay_s(error.headers.get("Retry-After", ""), self._clock.wall())
             return f"answers {error.code} {error.reason}", error.code not in _BUSY
         except (OSError, http.client.HTTPException) as error:
             reason = getattr(error, "reason", error)
             return f"does not answer ({reason})", False
         return "", True
+
+
+def _delay_s(retry_after: str, now_s: float) -> float | None:
+    """Return the delay in a Retry-After header, which has seconds or a date, or None if it has neither."""
+    try:
+        date = parsedate_tz(retry_after)
+        delay_s = float(int(retry_after)) if date is None else mktime_tz(date) - now_s
+    except (ValueError, OverflowError):
+        return None
+    return min(max(delay_s, _SEND_S), _RETRY_S_MAX)

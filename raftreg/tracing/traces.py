@@ -21,7 +21,7 @@ class Traces:
     """The traces of a node. `tracer` is None while they are off, which costs nothing."""
 
     def __init__(self, environ: Mapping[str, str], clock: Clock, node: str) -> None:
-        """Read the variables. A wrong one is told in the log, and switches traces off."""
+        """Read the variables. Without a valid endpoint, traces stay off."""
         self.tracer: Tracer | None = None
         self._sender: SpanSender | None = None
         if are_wanted(environ):

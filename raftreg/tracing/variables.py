@@ -1,16 +1,29 @@
-"""Reads the variables of OpenTelemetry: where to send traces, how, and which."""
+"""Reads the variables of OpenTelemetry: where to send traces, how, and which.
 
+As the specification demands, an empty variable is unset, names of options ignore case, and a bad value gives a warning
+and is then treated as unset.
+"""
+
+import logging
+import re
 import ssl
-from collections.abc import Mapping
+from base64 import b64encode
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final
-from urllib.parse import unquote, urlsplit
+from typing import Final, TypeVar
+from urllib.parse import SplitResult, unquote, urlsplit
 
 from raftreg.errors import ConfigError
 from raftreg.tracing.spans import Attributes, Sampler, follow_caller
 
-_TIMEOUT_MS: Final = "10000"
-_ROOTS: Final = {"always_on": 1.0, "always_off": 0.0}
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+_TIMEOUT_MS: Final = 10_000.0
+_TIMEOUT_MS_MAX: Final = 2**31 - 1  # 0 stands for this
+_ROOTS: Final = ("always_on", "always_off", "traceidratio")
+_SAMPLERS: Final = (*_ROOTS, *(f"parentbased_{root}" for root in _ROOTS))
+_HEADER_NAME: Final = r"[A-Za-z0-9!#$%&'*+.^_`|~-]+"
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,62 +39,54 @@ class Collector:
 
 def are_wanted(environ: Mapping[str, str]) -> bool:
     """Return whether the variables switch traces on."""
-    is_off = environ.get("OTEL_SDK_DISABLED", "").strip().lower() == "true"
     return (
-        bool(_option(environ, "ENDPOINT"))
-        and not is_off
-        and environ.get("OTEL_TRACES_EXPORTER", "otlp") == "otlp"
+        any(environ.get(name, "").strip() for name in _option("ENDPOINT"))
+        and _read(environ, ("OTEL_SDK_DISABLED",), _one_of("true", "false"), "false") == "false"
+        and _read(environ, ("OTEL_TRACES_EXPORTER",), _has_otlp, True)
     )
 
 
 def read_collector(environ: Mapping[str, str]) -> Collector:
-    """Return the collector. Raises ConfigError for a variable that cannot be used."""
-    url = environ.get("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") or (
-        environ["OTEL_EXPORTER_OTLP_ENDPOINT"].rstrip("/") + "/v1/traces"
-    )
-    if not url.startswith(("http://", "https://")) or not urlsplit(url).hostname:
-        raise ConfigError(f'OTEL_EXPORTER_OTLP_ENDPOINT: "{url}" is no URL: write http://HOST:4318')
-    if _option(environ, "PROTOCOL") == "grpc":
-        raise ConfigError(
-            "OTEL_EXPORTER_OTLP_PROTOCOL: write http/protobuf, and the port for that, mostly 4318"
-        )
-    try:
-        timeout_s = float(_option(environ, "TIMEOUT") or _TIMEOUT_MS) / 1000
-    except ValueError:
-        raise ConfigError("OTEL_EXPORTER_OTLP_TIMEOUT: write a number of milliseconds") from None
+    """Return the collector. Raises ConfigError if no endpoint is valid, because there is no default for that."""
+    own, shared = _option("ENDPOINT")
+    url = _read(environ, (own,), _url, None)
+    if url is None:
+        url = _read(environ, (shared,), _url, None)
+        if url is None:
+            raise ConfigError(f"{shared} names no collector")
+        url = url._replace(path=url.path.rstrip("/") + "/v1/traces")
+    _read(environ, _option("PROTOCOL"), _one_of("http/protobuf"), "")
+    headers: dict[str, str] = _read(environ, _option("HEADERS"), _headers, {})
+    # urllib takes no credentials from a URL.
+    credentials, _, host = url.netloc.rpartition("@")
+    if credentials:
+        headers = {"Authorization": f"Basic {b64encode(unquote(credentials).encode()).decode()}", **headers}
     return Collector(
-        url=url,
-        headers=dict(_pairs(_option(environ, "HEADERS"))),
-        timeout_s=timeout_s,
-        is_gzip=_option(environ, "COMPRESSION") == "gzip",
-        tls=_tls(environ) if url.startswith("https") else None,
+        url=url._replace(netloc=host).geturl(),
+        headers=headers,
+        timeout_s=_read(environ, _option("TIMEOUT"), _milliseconds, _TIMEOUT_MS) / 1000,
+        is_gzip=_read(environ, _option("COMPRESSION"), _one_of("gzip", "none"), "none") == "gzip",
+        tls=_tls(environ) if url.scheme == "https" else None,
     )
 
 
 def read_resource(environ: Mapping[str, str], node: str, version: str) -> Attributes:
     """Return what describes this node."""
     own = {"service.name": "raftreg", "service.instance.id": node, "service.version": version}
-    given = dict(_pairs(environ.get("OTEL_RESOURCE_ATTRIBUTES", "")))
-    if environ.get("OTEL_SERVICE_NAME"):
-        given["service.name"] = environ["OTEL_SERVICE_NAME"]
+    given: dict[str, str] = _read(environ, ("OTEL_RESOURCE_ATTRIBUTES",), _pairs, {})
+    if name := _read(environ, ("OTEL_SERVICE_NAME",), str, ""):
+        given["service.name"] = name
     return tuple((own | given).items())
 
 
 def read_sampler(environ: Mapping[str, str]) -> Sampler:
-    """Return the sampler that the variables name. Raises ConfigError for an unknown one."""
-    name = environ.get("OTEL_TRACES_SAMPLER") or "parentbased_always_on"
+    """Return the sampler that the variables name."""
+    name = _read(environ, ("OTEL_TRACES_SAMPLER",), _one_of(*_SAMPLERS), "parentbased_always_on")
     if name == "parentbased_always_on":
         return follow_caller
-    root, follows = name.removeprefix("parentbased_"), name.startswith("parentbased_")
-    try:
-        share = float(environ.get("OTEL_TRACES_SAMPLER_ARG") or 1) if root == "traceidratio" else _ROOTS[root]
-    except KeyError:
-        known = ", ".join((*_ROOTS, "traceidratio"))
-        raise ConfigError(
-            f'OTEL_TRACES_SAMPLER: "{name}" is unknown: write {known}, or parentbased_...'
-        ) from None
-    except ValueError:
-        raise ConfigError("OTEL_TRACES_SAMPLER_ARG: write a number from 0 to 1") from None
+    follows, share = name.startswith("parentbased_"), 0.0 if name.endswith("always_off") else 1.0
+    if name.endswith("traceidratio"):
+        share = _read(environ, ("OTEL_TRACES_SAMPLER_ARG",), _share, 1.0)
     bound = share * 2**64
 
     def samples(trace: str, parent: str, is_recorded: bool) -> bool:
@@ -90,23 +95,106 @@ def read_sampler(environ: Mapping[str, str]) -> Sampler:
     return samples
 
 
-def _option(environ: Mapping[str, str], name: str) -> str:
-    """Return a variable of the exporter. The one for traces alone wins."""
-    return environ.get(f"OTEL_EXPORTER_OTLP_TRACES_{name}") or environ.get(f"OTEL_EXPORTER_OTLP_{name}", "")
+def _option(name: str) -> tuple[str, str]:
+    """Return the variables for an option of the exporter. The one for traces alone wins."""
+    return f"OTEL_EXPORTER_OTLP_TRACES_{name}", f"OTEL_EXPORTER_OTLP_{name}"
 
 
-def _pairs(text: str) -> list[tuple[str, str]]:
-    """Return the names and values of `a=1,b=2`, in which each value may have %XX."""
-    parts = (part.partition("=") for part in text.split(",") if "=" in part)
-    return [(name.strip(), unquote(value.strip())) for name, _, value in parts]
+def _read(environ: Mapping[str, str], names: tuple[str, ...], parse: Callable[[str], T], default: T) -> T:
+    """Return the first valid value. `parse` raises ConfigError with advice. Values are not logged: some are secrets."""
+    for name in names:
+        if text := environ.get(name, "").strip():
+            try:
+                return parse(text)
+            except ConfigError as error:
+                log.warning("%s is ignored: %s", name, error)
+    return default
+
+
+def _one_of(*options: str) -> Callable[[str], str]:
+    def parse(text: str) -> str:
+        if text.lower() not in options:
+            raise ConfigError(f"write {' or '.join(options)}")
+        return text.lower()
+
+    return parse
+
+
+def _has_otlp(text: str) -> bool:
+    """Return whether a list of exporters switches ours on."""
+    names = {name.strip().lower() for name in text.split(",")} - {""}
+    known = names & {"otlp", "none"}
+    if not known:
+        raise ConfigError("write otlp or none")
+    if names != known:
+        log.warning("OTEL_TRACES_EXPORTER: only otlp is supported, not %s", ", ".join(sorted(names - known)))
+    return "otlp" in known
+
+
+def _url(text: str) -> SplitResult:
+    try:
+        url = urlsplit(text)
+        if (
+            url.scheme in ("http", "https")
+            and url.hostname
+            and url.port != 0
+            and re.fullmatch("[!-~]+", text)
+        ):
+            return url
+    except ValueError as error:
+        raise ConfigError("write http://HOST:4318") from error
+    raise ConfigError("write http://HOST:4318")
+
+
+def _milliseconds(text: str) -> float:
+    return min(_number(text, float("inf"), "a number of milliseconds") or _TIMEOUT_MS_MAX, _TIMEOUT_MS_MAX)
+
+
+def _share(text: str) -> float:
+    return _number(text, 1, "a number from 0 to 1")
+
+
+def _number(text: str, most: float, expected: str) -> float:
+    try:
+        number = float(text)
+    except ValueError:
+        number = -1
+    if not 0 <= number <= most:
+        raise ConfigError(f"write {expected}")
+    return number
+
+
+def _pairs(text: str) -> dict[str, str]:
+    """Parse `a=1,b=2`, in which names and values may be percent-encoded."""
+    parts = [part.partition("=") for part in text.split(",") if part.strip()]
+    if not all(name.strip() and sign for name, sign, _ in parts):
+        raise ConfigError("write NAME=VALUE,NAME=VALUE")
+    return {unquote(name.strip()): unquote(value.strip()) for name, _, value in parts}
+
+
+def _headers(text: str) -> dict[str, str]:
+    headers = _pairs(text)
+    if not all(
+        re.fullmatch(_HEADER_NAME, name) and re.fullmatch("[ -~]*", value) for name, value in headers.items()
+    ):
+        raise ConfigError("a name or value has characters that an HTTP header cannot have")
+    return headers
 
 
 def _tls(environ: Mapping[str, str]) -> ssl.SSLContext:
-    certificate = _option(environ, "CLIENT_CERTIFICATE")
-    try:
-        context = ssl.create_default_context(cafile=_option(environ, "CERTIFICATE") or None)
-        if certificate:
-            context.load_cert_chain(certificate, _option(environ, "CLIENT_KEY") or None)
-    except OSError as error:
-        raise ConfigError(f"the certificates of OTEL_EXPORTER_OTLP_... cannot be read: {error}") from None
+    def trusting(file: str) -> ssl.SSLContext:
+        try:
+            return ssl.create_default_context(cafile=file)
+        except OSError as error:
+            raise ConfigError(f"{file} cannot be read: {error}") from None
+
+    def load_own(file: str) -> None:
+        try:
+            # The empty passphrase keeps OpenSSL from prompting for one.
+            context.load_cert_chain(file, _read(environ, _option("CLIENT_KEY"), str, None), "")
+        except OSError as error:
+            raise ConfigError(f"{file} or its key cannot be read: {error}") from None
+
+    context = _read(environ, _option("CERTIFICATE"), trusting, None) or ssl.create_default_context()
+    _read(environ, _option("CLIENT_CERTIFICATE"), load_own, None)
     return context

@@ -13,7 +13,7 @@ class Collector:
     `requests` has headers and message of each request, which is answered with `status`.
     """
 
-    def __init__(self, status=200):
+    def __init__(self, status=200, retry_after=None):
         self.spans = spans = []
         self.requests = requests = []
 
@@ -36,6 +36,8 @@ class Collector:
                         ids = span.span_id.hex(), span.parent_span_id.hex(), span.trace_id.hex()
                         spans.append((*where, span.name, *ids, span.kind))
                 self.send_response(status)
+                if retry_after:
+                    self.send_header("Retry-After", retry_after)
                 self.send_header("Content-Length", "0")
                 self.end_headers()
 

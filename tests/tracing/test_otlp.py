@@ -2,13 +2,14 @@
 
 import asyncio
 import logging
+import time
 
 import pytest
 
 from raftreg.clock import SystemClock
-from raftreg.tracing import ServerSpan, Traces
-from raftreg.tracing.variables import read_sampler
-from tests.e2e.cluster import free_ports
+from raftreg.tracing import ServerSpan, Traces, sender
+from raftreg.tracing.variables import read_collector, read_sampler
+from tests.e2e.cluster import free_ports, wait_until
 from tests.tracing.collector import Collector
 
 ENDPOINT = "OTEL_EXPORTER_OTLP_ENDPOINT"
@@ -108,24 +109,69 @@ def test_traces_are_off_by_default(variables):
 @pytest.mark.parametrize(
     ("variables", "advice"),
     [
-        ({ENDPOINT: "127.0.0.1:4318"}, "write http://HOST:4318"),
-        ({ENDPOINT: "http://a", "OTEL_EXPORTER_OTLP_PROTOCOL": "grpc"}, "write http/protobuf"),
-        ({ENDPOINT: "http://a", "OTEL_EXPORTER_OTLP_TIMEOUT": "1s"}, "write a number of milliseconds"),
-        ({ENDPOINT: "https://a", "OTEL_EXPORTER_OTLP_CERTIFICATE": "/none"}, "cannot be read"),
-        ({ENDPOINT: "http://a", "OTEL_TRACES_SAMPLER": "some"}, "write always_on"),
-        (
-            {ENDPOINT: "http://a", "OTEL_TRACES_SAMPLER": "traceidratio", "OTEL_TRACES_SAMPLER_ARG": "x"},
-            "from 0 to 1",
-        ),
+        ({"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc"}, "write http/protobuf"),
+        ({"OTEL_EXPORTER_OTLP_TIMEOUT": "1s"}, "write a number of milliseconds"),
+        ({"OTEL_EXPORTER_OTLP_TIMEOUT": "-1"}, "write a number of milliseconds"),
+        ({"OTEL_EXPORTER_OTLP_COMPRESSION": "zstd"}, "write gzip or none"),
+        ({"OTEL_EXPORTER_OTLP_HEADERS": "key=a%0Ab"}, "that an HTTP header cannot have"),
+        ({"OTEL_EXPORTER_OTLP_TRACES_ENDPOINT": "http://[::1"}, "write http://HOST:4318"),
+        ({"OTEL_RESOURCE_ATTRIBUTES": "service.name=x,zone"}, "write NAME=VALUE"),
+        ({"OTEL_SDK_DISABLED": "yes"}, "write true or false"),
+        ({"OTEL_TRACES_EXPORTER": "oltp"}, "write otlp or none"),
+        ({"OTEL_TRACES_EXPORTER": "console, OTLP"}, "only otlp is supported, not console"),
+        ({"OTEL_TRACES_SAMPLER": "some"}, "write always_on"),
+        ({"OTEL_TRACES_SAMPLER": "TraceIdRatio", "OTEL_TRACES_SAMPLER_ARG": "nan"}, "from 0 to 1"),
     ],
 )
-def test_a_wrong_variable_is_told(variables, advice, caplog):
-    """The node starts without traces."""
-    found = []
-    _trace(found.append, **variables)
-    assert [None] == found
+def test_a_bad_value_gives_a_warning_and_the_default(variables, advice, caplog):
+    """Spans still reach the collector."""
+    with Collector() as collector:
+        _trace(_one, **{ENDPOINT: collector.url}, **variables)
+    assert ["raftreg"] == [span[0] for span in collector.spans]
     (message,) = caplog.messages
     assert advice in message
+
+
+def test_an_unreadable_ca_gives_a_warning_and_those_of_the_system(caplog):
+    """Certificates are still verified."""
+    tls = read_collector({ENDPOINT: "HTTPS://127.0.0.1", "OTEL_EXPORTER_OTLP_CERTIFICATE": "/none"}).tls
+    assert tls.check_hostname
+    assert "/none cannot be read" in caplog.text
+
+
+def test_without_a_valid_endpoint_there_are_no_traces(caplog):
+    """The node starts all the same."""
+    found = []
+    _trace(found.append, **{ENDPOINT: "127.0.0.1:4318"})
+    assert [None] == found
+    assert "write http://HOST:4318" in caplog.text
+
+
+def test_empty_variables_are_unset_and_case_is_ignored(caplog):
+    """Charts and compose files set variables that they have no value for."""
+    names = ["TRACES_EXPORTER", "TRACES_SAMPLER", "SDK_DISABLED", "EXPORTER_OTLP_TRACES_ENDPOINT"]
+    variables = {f"OTEL_{name}": "" for name in names} | {"OTEL_EXPORTER_OTLP_COMPRESSION": "GZip"}
+    with Collector() as collector:
+        _trace(_one, **{ENDPOINT: collector.url.replace("//", "//a:b@")}, **variables)
+    ((headers, _),) = collector.requests
+    assert ("gzip", "Basic YTpi") == (headers["Content-Encoding"], headers["Authorization"])
+    assert [] == caplog.messages
+
+
+@pytest.mark.parametrize("retry_after", ["600", "Fri, 01 Jan 2100 00:00:00 GMT"])
+def test_a_busy_collector_is_left_alone_for_as_long_as_it_asks(retry_after, monkeypatch):
+    """Also when the node stops."""
+    monkeypatch.setattr(sender, "_SEND_S", 0.001)
+    monkeypatch.setattr(sender, "_RETRY_S", 0.001)
+
+    def use(tracer):
+        _one(tracer)
+        wait_until("the first attempt", lambda: collector.requests or None)
+        time.sleep(0.1)
+
+    with Collector(status=429, retry_after=retry_after) as collector:
+        _trace(use, **{ENDPOINT: collector.url})
+    assert 1 == len(collector.requests)
 
 
 def test_a_collector_that_is_away_is_told_once(caplog):
