@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 from raftreg.api.schema.decode import ANY, DURATION, STRING, STRING_MAP, STRINGS, Object, decode_parsed
 from raftreg.api.schema.json_text import DecodeError
@@ -13,7 +14,8 @@ ALGORITHMS: Final = (
 )
 _LEEWAY_S: Final = 150.0
 _SKEW_S: Final = 60.0
-_REMOTE: Final = ("JWKSURL", "OIDCDiscoveryURL")
+# The fields with a URL, and those with the CA for it.
+_REMOTE: Final = {"JWKSURL": "JWKSCACert", "OIDCDiscoveryURL": "OIDCDiscoveryCACert"}
 _BY_BROWSER: Final = (
     *("OIDCClientID", "OIDCClientSecret", "OIDCScopes", "OIDCACRValues", "AllowedRedirectURIs"),
     *("OIDCClientAssertion", "OIDCClientUsePKCE", "VerboseOIDCLogging"),
@@ -30,7 +32,7 @@ _CONFIG: Final = Object(
         "ExpirationLeeway": DURATION,
         "NotBeforeLeeway": DURATION,
         "ClockSkewLeeway": DURATION,
-        **dict.fromkeys((*_REMOTE, "JWKSCACert", "OIDCDiscoveryCACert", *_BY_BROWSER), ANY),
+        **dict.fromkeys((*_REMOTE, *_REMOTE.values(), *_BY_BROWSER), ANY),
     },
 )
 # Types that Consul has, and what to use instead.
@@ -40,9 +42,17 @@ _TYPES: Final = {
     "aws-iam": "asks AWS at each login",
 }
 _INSTEAD: Final = (
-    "raftreg opens no connections for logins: use the type jwt, and put the public keys of the issuer into "
-    "JWTValidationPubKeys (raftreg acl auth-method create --key-set @FILE takes a JWKS document)"
+    "raftreg does not support that: use the type jwt, with the keys of the issuer in JWKSURL, OIDCDiscoveryURL or "
+    "JWTValidationPubKeys"
 )
+
+
+class KeySource(FrozenStruct, frozen=True):
+    """Where the keys of an issuer are. `ca` is the PEM text to trust there, or "" for the system's CAs."""
+
+    url: str
+    ca: str
+    is_discovery: bool
 
 
 class JwtConfig(FrozenStruct, frozen=True):
@@ -57,6 +67,7 @@ class JwtConfig(FrozenStruct, frozen=True):
     expiration_leeway_s: float
     not_before_leeway_s: float
     skew_s: float
+    source: KeySource | None = None  # in place of `keys`
 
 
 def check_type(given: str) -> None:
@@ -68,7 +79,7 @@ def check_type(given: str) -> None:
 
 
 def parse_config(config: Mapping[str, object]) -> JwtConfig:
-    """Return the configuration. Raises Refused for mistakes, and for keys that are elsewhere."""
+    """Return the configuration. Raises Refused for mistakes."""
     lists = {name.lower() for name, shape in _CONFIG.fields.items() if shape is STRINGS}
     # Tools that have only texts send a list of one as a text.
     whole = {
@@ -79,12 +90,10 @@ def parse_config(config: Mapping[str, object]) -> JwtConfig:
         fields: dict[str, Any] = decode_parsed(whole, _CONFIG)
     except DecodeError as error:
         raise _invalid(f"error decoding config: {error}") from None
-    for name in (*_BY_BROWSER, *_REMOTE):
+    for name in _BY_BROWSER:
         if fields.get(name):
-            why = f"{name} is for" if name in _BY_BROWSER else "the keys are at"
-            what = "logins by a browser" if name in _BY_BROWSER else name
-            raise Refused(501, f"Invalid Auth Method: {why} {what}, and {_INSTEAD}")
-    if not fields.get("JWTValidationPubKeys"):
+            raise Refused(501, f"Invalid Auth Method: {name} is for logins by a browser, and {_INSTEAD}")
+    if sum(bool(fields.get(name)) for name in ("JWTValidationPubKeys", *_REMOTE)) != 1:
         names = "'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL'"
         raise _invalid(f'exactly one of {names} must be set for type "jwt"')
     algorithms = fields.get("JWTSupportedAlgs", ())
@@ -96,7 +105,7 @@ def parse_config(config: Mapping[str, object]) -> JwtConfig:
         if twin is not None:
             raise _invalid(f'{name} contains multiple mappings for key "{twin}"')
     return JwtConfig(
-        keys=tuple(fields["JWTValidationPubKeys"]),
+        keys=tuple(fields.get("JWTValidationPubKeys", ())),
         algorithms=tuple(algorithms) or ALGORITHMS,
         issuer=fields.get("BoundIssuer", ""),
         audiences=tuple(fields.get("BoundAudiences", ())),
@@ -105,7 +114,30 @@ def parse_config(config: Mapping[str, object]) -> JwtConfig:
         expiration_leeway_s=_leeway(fields, "ExpirationLeeway", _LEEWAY_S),
         not_before_leeway_s=_leeway(fields, "NotBeforeLeeway", _LEEWAY_S),
         skew_s=_leeway(fields, "ClockSkewLeeway", _SKEW_S),
+        source=_source(fields),
     )
+
+
+def _source(fields: Mapping[str, Any]) -> KeySource | None:
+    for name, ca_name in _REMOTE.items():
+        url, ca = fields.get(name), fields.get(ca_name) or ""
+        if url:
+            if not _is_url(url):
+                raise _invalid(f"{name} must be a URL that begins with https:// or http://")
+            if not isinstance(ca, str):
+                raise _invalid(f"{ca_name} must be a string with certificates in PEM")
+            return KeySource(url, ca, is_discovery=name == "OIDCDiscoveryURL")
+    return None
+
+
+def _is_url(url: object) -> bool:
+    if not isinstance(url, str) or not url.isprintable():
+        return False
+    try:
+        parts = urlsplit(url)
+        return parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False
 
 
 def _invalid(text: str) -> Refused:

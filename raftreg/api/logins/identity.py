@@ -13,6 +13,7 @@ from raftreg.api.filter import (
     Struct,
     compile_filter,
 )
+from raftreg.api.filter.schema import OptionalFields
 from raftreg.api.hints import quoted
 from raftreg.api.logins.config import JwtConfig
 from raftreg.errors import Refused
@@ -25,10 +26,16 @@ _SHOWN_MAX: Final = 5
 
 
 class LoginIdentity(FrozenStruct, frozen=True):
-    """Named values and lists. A claim that the JWT lacks is an empty text or list, so that it matches no pattern."""
+    """The claims that a JWT has, by name, and the names of all claims that the auth method maps.
+
+    `"NAME" in value` tests whether a claim is present. In other comparisons a missing claim is an empty string or list,
+    so that it does not match a pattern, as a missing key of a map would.
+    """
 
     values: Mapping[str, str]
     lists: Mapping[str, list[str]]
+    value_names: tuple[str, ...] = ()
+    list_names: tuple[str, ...] = ()
 
     def matches(self, selector: str) -> bool:
         """Return whether a selector accepts the login. One with a name that no claim has accepts none."""
@@ -53,18 +60,21 @@ class LoginIdentity(FrozenStruct, frozen=True):
         return None
 
     def _schema(self) -> Struct:
-        values = Struct(dict.fromkeys(self.values, STRING))
-        return Struct({"value": values, "list": Struct(dict.fromkeys(self.lists, ListField(STRING)))})
+        values = OptionalFields(dict.fromkeys((*self.value_names, *self.values), STRING))
+        lists = OptionalFields(dict.fromkeys((*self.list_names, *self.lists), ListField(STRING)))
+        return Struct({"value": values, "list": lists})
 
     def variables(self, **others: str) -> dict[str, str]:
         """Return what `fill` may put into a text."""
-        return {f"value.{name}": value for name, value in self.values.items()} | others
+        return {
+            f"value.{name}": self.values.get(name, "") for name in (*self.value_names, *self.values)
+        } | others
 
     def __str__(self) -> str:
         """Return the first values for a hint."""
         shown = [f"value.{name} = {quoted(value)}" for name, value in self.values.items()]
         shown += [f"list.{name} = {quoted(', '.join(value))}" for name, value in self.lists.items()]
-        return "; ".join(shown[:_SHOWN_MAX]) or "no claims, because ClaimMappings names none"
+        return "; ".join(shown[:_SHOWN_MAX]) or "the JWT has none of the claims in ClaimMappings"
 
 
 def blank(config: JwtConfig, value: str = "") -> LoginIdentity:
@@ -76,8 +86,8 @@ def blank(config: JwtConfig, value: str = "") -> LoginIdentity:
 
 def identify(config: JwtConfig, claims: Mapping[str, Any]) -> LoginIdentity:
     """Return the claims by name. Raises Refused (403) if one has another type."""
-    found = blank(config)
-    values, lists = dict(found.values), dict(found.lists)
+    values: dict[str, str] = {}
+    lists: dict[str, list[str]] = {}
     for claim, name in config.values.items():
         value = _claim(claims, claim)
         if value is not None:
@@ -88,7 +98,7 @@ def identify(config: JwtConfig, claims: Mapping[str, Any]) -> LoginIdentity:
             why = f'"{claim}" list claim could not be converted to string list'
             given = value if isinstance(value, list) else [value]
             lists[name] = [text for one in given if (text := _text(one, why))]
-    return LoginIdentity(values, lists)
+    return LoginIdentity(values, lists, tuple(config.values.values()), tuple(config.lists.values()))
 
 
 def _claim(claims: Any, name: str) -> Any:

@@ -1,11 +1,12 @@
 """Checks the signature and the times of a JWT. Importing the libraries for that takes long, so threads do it."""
 
 import math
+import ssl
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from raftreg.api.hints import quoted
-from raftreg.api.logins.config import JwtConfig
+from raftreg.api.logins.config import JwtConfig, KeySource
 from raftreg.durations import format_duration
 from raftreg.errors import Refused
 
@@ -17,6 +18,20 @@ _RSA_BITS_MIN: Final = 2048
 _TIME_MAX: Final = 1e12  # seconds since the epoch
 _UNSIGNED: Final = "no known key successfully validated the token signature"
 _KEY: Final = "error parsing public key JWTValidationPubKeys"
+
+
+class BadSignature(Refused):
+    """None of the keys signed the JWT."""
+
+
+def check_ca(source: KeySource | None) -> None:
+    """Raise Refused (500) if the CA for the URL of the keys is not PEM."""
+    if source is not None and source.ca:
+        try:
+            ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=source.ca)
+        except (ssl.SSLError, TypeError, ValueError):
+            name = "OIDCDiscoveryCACert" if source.is_discovery else "JWKSCACert"
+            raise Refused(500, f"Invalid Auth Method: {name} holds no certificate in PEM") from None
 
 
 def load_keys(texts: Sequence[str]) -> "list[PublicKeyTypes]":
@@ -52,28 +67,41 @@ def _load_key(number: int, text: str) -> "PublicKeyTypes":
 
 def verified_claims(config: JwtConfig, token: str, now_s: float) -> dict[str, Any]:
     """Return the claims of a JWT. Raises Refused (403) with the reason if it proves nothing."""
+    claims = _signed_claims(config, token.strip())
+    _check_times(config, claims, now_s)
+    return claims
+
+
+def key_id(config: JwtConfig, token: str) -> str:
+    """Return the ID of the key that a JWT names, or "". Raises Refused (403) if no key could make it valid."""
+    return str(_header(config, token.strip()).get("kid") or "")
+
+
+def _header(config: JwtConfig, token: str) -> dict[str, Any]:
+    import jwt
+
     if not token:
         raise Refused(403, "missing jwt")
     if len(token) > JWT_MAX:
         raise Refused(403, f"error parsing token: it has {len(token)} characters, and may have {JWT_MAX}")
-    claims = _signed_claims(config, token)
-    _check_times(config, claims, now_s)
-    return claims
+    try:
+        header = jwt.get_unverified_header(token)
+    except (jwt.PyJWTError, ValueError, RecursionError):
+        text = "it is no JWT, which has three parts with dots between them"
+        raise Refused(403, f"error parsing token: {text}") from None
+    algorithm = header.get("alg")
+    if algorithm not in config.algorithms:
+        accepted = ", ".join(config.algorithms)
+        text = f"it is signed with {quoted(str(algorithm))}, and this auth method accepts {accepted}"
+        raise Refused(403, f"{_UNSIGNED}: {text}")
+    return header
 
 
 def _signed_claims(config: JwtConfig, token: str) -> dict[str, Any]:
     """Return the claims that one of the keys signed. Raises Refused (403) if none did."""
     import jwt
 
-    try:
-        algorithm = jwt.get_unverified_header(token).get("alg")
-    except (jwt.PyJWTError, ValueError, RecursionError):
-        text = "it is no JWT, which has three parts with dots between them"
-        raise Refused(403, f"error parsing token: {text}") from None
-    if algorithm not in config.algorithms:
-        accepted = ", ".join(config.algorithms)
-        text = f"it is signed with {quoted(str(algorithm))}, and this auth method accepts {accepted}"
-        raise Refused(403, f"{_UNSIGNED}: {text}")
+    algorithm = _header(config, token)["alg"]
     options = {f"verify_{name}": False for name in ("exp", "nbf", "iat", "aud", "iss", "sub", "jti")}
     for key in load_keys(config.keys):
         try:
@@ -82,7 +110,7 @@ def _signed_claims(config: JwtConfig, token: str) -> dict[str, Any]:
         except (jwt.PyJWTError, TypeError, ValueError, RecursionError):
             continue
         return claims
-    raise Refused(403, _UNSIGNED)
+    raise BadSignature(403, _UNSIGNED)
 
 
 def _check_times(config: JwtConfig, claims: dict[str, Any], now_s: float) -> None:

@@ -235,7 +235,9 @@ METHODS = {
     "a private key": (CONFIG | {"JWTValidationPubKeys": ["PRIVATE KEY"]}, "give the public one"),
     "a shared secret": (CONFIG | {"JWTSupportedAlgs": ["HS256"]}, "Invalid supported algorithm: HS256"),
     "twins": (CONFIG | {"ClaimMappings": {"a": "x", "b": "x"}}, 'multiple mappings for key "x"'),
-    "keys elsewhere": ({"JWKSURL": "https://ci/keys"}, "opens no connections for logins: use the type jwt"),
+    "two sources": (CONFIG | {"JWKSURL": "https://127.0.0.1/keys"}, "exactly one of"),
+    "a file": ({"JWKSURL": "file:///keys"}, "JWKSURL must be a URL that begins with https://"),
+    "no CA": ({"JWKSURL": "https://127.0.0.1/keys", "JWKSCACert": "é"}, "JWKSCACert holds no certificate"),
     "a browser": (CONFIG | {"OIDCClientID": "x"}, "logins by a browser"),
 }
 

@@ -16,7 +16,7 @@ from raftreg.api.endpoints.acl.shared import (
 from raftreg.api.endpoints.acl.tokens import TTL_S_MAX, TTL_S_MIN
 from raftreg.api.logins.config import check_type, parse_config
 from raftreg.api.logins.identity import blank, fill
-from raftreg.api.logins.proof import load_keys
+from raftreg.api.logins.proof import check_ca, load_keys
 from raftreg.api.message import Request, Response
 from raftreg.api.request_options import parse_options, write
 from raftreg.api.responses import answer_response, json_response, rows_response
@@ -114,6 +114,7 @@ async def _check_config(method: AuthMethod) -> None:
     """Raise Refused for a mistake in the configuration, or in the format of descriptions."""
     config = parse_config(method.config)
     await asyncio.to_thread(load_keys, config.keys)
+    await asyncio.to_thread(check_ca, config.source)
     try:
         described(method, blank(config).variables())
     except ValueError as error:

@@ -3,7 +3,6 @@
 The signed token that a client sends (BearerToken) is only in memory: it is in no log, no answer and no command.
 """
 
-import asyncio
 import json
 from typing import Final
 
@@ -14,7 +13,6 @@ from raftreg.api.hints import hide_secrets, quoted
 from raftreg.api.logins.binding import bind
 from raftreg.api.logins.config import parse_config
 from raftreg.api.logins.identity import LoginIdentity, identify
-from raftreg.api.logins.proof import verified_claims
 from raftreg.api.message import Request, Response
 from raftreg.api.request_options import request_id
 from raftreg.api.responses import json_response, text_response
@@ -48,7 +46,12 @@ async def post_login(context: ApiContext, request: Request) -> Response:
     if method is None:
         raise Refused(403, NOT_FOUND)
     config, now_s = parse_config(method.config), context.clock.wall()
-    claims = await asyncio.to_thread(verified_claims, config, str(body.get("BearerToken", "")), now_s)
+    claims = await context.key_cache.claims(config, str(body.get("BearerToken", "")), context.clock, now_s)
+    # Downloading keys may have taken seconds.
+    acl = context.registry.state.acl
+    current = acl.logins.methods.get(method.name)
+    if current is None or current.config != method.config:
+        raise Refused(403, f"{_DENIED}: the auth method changed during the login, try again")
     login = identify(config, claims)
     rules = [rule for rule in acl.logins.rules.values() if rule.method == method.name]
     bindings = bind(acl, rules, login, context.datacenter)
