@@ -224,3 +224,15 @@ def test_a_misplaced_secret_is_reported_nowhere(audited: Audited, path: str) -> 
     assert 200 == missing.status
     for text in (*lines, repr(reply), repr(missing), audited.file.read_text()):
         assert SECRET[:8] not in text.lower()
+
+
+@pytest.mark.parametrize(
+    "head", [f"GET /?token={SECRET} x HTTP/1.1", f"GET / HTTP/1.1\r\nX-Consul-Token: {SECRET}\x01"]
+)
+def test_the_response_to_malformed_http_quotes_no_secret(audited: Audited, head: str) -> None:
+    """aiohttp writes that response itself."""
+    with socket.create_connection(("127.0.0.1", audited.node.port), timeout=20) as connection:
+        connection.sendall(f"{head}\r\n\r\n".encode())
+        with connection.makefile("rb") as stream:
+            response = stream.read().decode()
+    assert (True, False) == (" 400 " in response, SECRET in response)
