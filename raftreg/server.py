@@ -247,7 +247,7 @@ class Server:
         served = await asyncio.to_thread(ServedCertificate, self.config, self._clock)
         metrics.add_gauge(
             "certificate_expiration_timestamp_seconds",
-            "When the certificate for HTTPS runs out.",
+            "When the first certificate of the HTTPS chain expires.",
             lambda: served.expires.timestamp(),
         )
         self.reloads.add("certificate for HTTPS", served.reload, served.files)

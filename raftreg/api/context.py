@@ -9,6 +9,7 @@ from msgspec import field
 from raftreg.access import Access
 from raftreg.api.check_outputs import CheckOutputs
 from raftreg.api.hints import Hints
+from raftreg.api.logins.key_cache import KeyCache
 from raftreg.api.message import Request, Response
 from raftreg.api.schema.event_messages import EventViews
 from raftreg.api.subsets import choose
@@ -72,6 +73,7 @@ class ApiContext(FrozenStruct, frozen=True):
     cached_reads: CachedReads = field(default_factory=CachedReads)
     check_outputs: CheckOutputs = field(default_factory=CheckOutputs)
     hints: Hints = field(default_factory=Hints)
+    key_cache: KeyCache = field(default_factory=KeyCache)
     discovery: Discovery = field(default_factory=lambda: Discovery(choose))
     event_views: EventViews = field(default_factory=EventViews)
     cluster_view: Callable[[], dict[str, object]] | None = None  # of this node: see `duties.cluster_view`

@@ -16,6 +16,7 @@ from raftreg.access import Access
 from raftreg.addresses import Address
 from raftreg.errors import NoLeader, Refused
 from raftreg.registry import Registry
+from raftreg.runtime.ports import dual_stack
 from raftreg.xds.following import Discovery
 from raftreg.xds.messages import WIRE, DiscoveryRequest, DiscoveryResponse, response
 from raftreg.xds.pieces import TYPE_URLS, Kind
@@ -60,7 +61,8 @@ class AdsServer:
     async def start(self) -> None:
         """Listen. Raises OSError if the port is not free."""
         self._server = Server([self], codec=_Codec())
-        await self._server.start(*self._listen, ssl=self._tls)
+        # grpclib passes the hosts on to asyncio, which accepts a list.
+        await self._server.start(*dual_stack(*self._listen), ssl=self._tls)  # type: ignore[arg-type]
 
     async def stop(self) -> None:
         """End all streams. The clients go to other nodes."""
