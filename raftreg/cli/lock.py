@@ -1,29 +1,41 @@
 """`raftreg lock` runs a command while it holds a lock."""
 
 import os
-import signal
-import socket
-import subprocess
 import sys
 import threading
 from collections.abc import Sequence
-from types import FrameType
+from functools import partial
+from math import inf
 from typing import Any, Final
 
 import click
 
+from raftreg.cli import process_group
 from raftreg.cli.client import Client, CommandFailed
+from raftreg.cli.in_time import in_time
+from raftreg.cli.lock_process import supervise
 from raftreg.cli.nodes import client_for
 from raftreg.cli.options import http_address
+from raftreg.client.lock_keys import (
+    LOCK_FLAG,
+    RENEWALS_PER_TTL,
+    RETRY_S,
+    SEMAPHORE_FLAG,
+    VALID_PART,
+    WATCH_S,
+    WATCH_TIMEOUT_S,
+    acquire_operations,
+    semaphore_conflict,
+)
 from raftreg.clock import SystemClock
 from raftreg.durations import parse_duration
 
 KEY_NAME: Final = ".lock"
-RENEWALS_PER_TTL: Final = 3
-POLL_S: Final = 1.0  # between attempts during the lock delay of a former holder
+POLL_S: Final = 1.0  # between attempts during the lock delay of a previous holder
 BLOCK_S: Final = 10.0
-GRACE_S: Final = 5.0  # time for the command to end after SIGTERM
+GRACE_S: Final = process_group.GRACE_S
 EXIT_LOST: Final = 1
+_CLEANUP_S: Final = 2.0  # for ending the session of a lost lock, whose node may hang
 
 
 @click.command(context_settings={"ignore_unknown_options": True}, short_help="Run a command under a lock.")
@@ -44,7 +56,8 @@ def lock(
 
     COMMAND finds the key in RAFTREG_LOCK_KEY, the count of acquisitions in RAFTREG_LOCK_INDEX, and in
     RAFTREG_FENCING_TOKEN a number that is greater than that of every earlier holder: give it to what the lock
-    protects, which then refuses a smaller one. If the lock is lost, COMMAND is terminated.
+    protects, which then refuses a smaller one. If the lock is lost or cannot be renewed within --ttl, COMMAND and
+    the programs that it started get SIGTERM, and SIGKILL 5 s later.
 
     \b
       raftreg lock jobs/nightly -- ./nightly.sh --all
@@ -82,7 +95,10 @@ class Held:
         self._renewal_s = renewal_s or ttl_s / RENEWALS_PER_TTL
         self._clock = SystemClock()
         self._ended = threading.Event()
-        self._lost = False
+        self._why_lost = ""
+        # When the last successful renewal was sent, and when a node last showed the key as held.
+        self._renewed_at = self._seen_at = inf
+        self._has_warned = False
         self._session = ""
         self._environ: dict[str, str] = {}
 
@@ -94,28 +110,45 @@ class Held:
     @property
     def is_lost(self) -> bool:
         """Whether another holder may have the lock now."""
-        return self._lost
+        return self._left_s() <= 0
+
+    def _left_s(self) -> float:
+        """Return for how long the lock is certainly held. Once it is lost, it stays lost."""
+        left_s = min(self._renewed_at, self._seen_at) + self._ttl_s * VALID_PART - self._clock.now()
+        if left_s <= 0:
+            self._lose("it could not be renewed and verified within its TTL")
+        return 0.0 if self._why_lost else left_s
+
+    def _lose(self, why: str) -> None:
+        self._why_lost = self._why_lost or why
 
     def create(self, name: str, ttl: str, lock_delay: str = "15s") -> None:
         """Begin a session that depends on its TTL alone, and renew it in a thread."""
         session = {"Name": name, "TTL": ttl, "LockDelay": lock_delay, "Checks": []}
-        answer = self._client.put("/v1/session/create", session)
-        self._session = str(answer.table("ID")["ID"])
+        sent_at = self._clock.now()
+        self._session = str(self._client.put("/v1/session/create", session).table("ID")["ID"])
+        self._renewed_at = sent_at
+        if self._clock.now() - sent_at > self._renewal_s:
+            # The request waited for a leader, which may have used up most of the TTL.
+            self._renew()
         threading.Thread(target=self._keep_alive, name="renewals", daemon=True).start()
 
     def acquire(self, timeout_s: float | None) -> None:
-        """Wait for the lock. Raises LockTaken at the timeout, and CommandFailed if the session is lost."""
+        """Wait for the lock, then watch its key in a thread.
+
+        Raises LockTaken at the timeout, and CommandFailed if the session is lost or the key belongs to a semaphore.
+        """
         deadline = None if timeout_s is None else self._clock.now() + timeout_s
-        name = f"{socket.gethostname()} {os.getpid()}".encode()
-        while not self._lost:
-            taken = self._client.call("PUT", f"/v1/kv/{self._key}", {"acquire": self._session}, name)
-            entry, index = self._entry()
-            if taken.json() is True and entry is not None and entry.get("Session") == self._session:
+        while not self.is_lost:
+            entry, index = self._try()
+            if entry is not None and entry.get("Session") == self._session:
                 self._environ = {
                     "RAFTREG_LOCK_KEY": self._key,
                     "RAFTREG_LOCK_INDEX": str(entry["LockIndex"]),
                     "RAFTREG_FENCING_TOKEN": str(entry["ModifyIndex"]),
                 }
+                self._seen_at = self._clock.now()
+                threading.Thread(target=self._watch, args=(index,), name="lock watch", daemon=True).start()
                 return
             left_s = BLOCK_S if deadline is None else min(BLOCK_S, deadline - self._clock.now())
             if left_s <= 0:
@@ -128,31 +161,46 @@ class Held:
                 self._ended.wait(min(POLL_S, left_s))
         raise CommandFailed("the session was lost while waiting for the lock")
 
+    def _try(self) -> tuple[dict[str, Any] | None, int]:
+        """Lock the key if it is free. Return its entry and index afterwards."""
+        entry, index = self._entry()
+        if entry is not None and entry["Flags"] == SEMAPHORE_FLAG:
+            raise CommandFailed(semaphore_conflict(self._key))
+        if entry is not None and "Session" in entry:
+            return entry, index
+        self._client.put("/v1/txn", acquire_operations(self._key, self._session, index), accept=(200, 409))
+        return self._entry()
+
     def run(self, command: Sequence[str]) -> int:
-        """Run the command to its end, and return its exit code. If the lock is lost, terminate the command."""
-        signals = _Signals()
+        """Run the command to its end, and return its exit code. If the lock is lost, terminate its process group."""
+        if self.is_lost:
+            raise CommandFailed(
+                f'the lock "{self._key}" was lost before the command started: {self._why_lost}'
+            )
         try:
-            process = subprocess.Popen(command, env=os.environ | self._environ)
+            code = supervise(command, os.environ | self._environ, self._left_s)
         except OSError as error:
             raise CommandFailed(f"{command[0]} cannot be run: {error.strerror}") from None
-        signals.pass_to(process)
-        while process.poll() is None and not self._lost:
-            try:
-                process.wait(POLL_S)
-            except subprocess.TimeoutExpired:
-                continue
-        if process.poll() is None:
-            _terminate(process)
-            raise CommandFailed(f'the lock "{self._key}" was lost, so the command was terminated')
-        code = process.returncode
-        return code if code >= 0 else 128 - code  # the exit code of a shell after a signal
+        if code is None:
+            raise CommandFailed(
+                f'the lock "{self._key}" was lost, so the command was terminated: {self._why_lost}'
+            )
+        return code
 
     def give_back(self) -> None:
-        """End the session, and with it the lock. If no node answers, the lock ends with the TTL."""
+        """End the session, and with it the lock. If no node responds, the lock ends with the TTL."""
         self._ended.set()
+        if self.is_lost:
+            in_time(_CLEANUP_S, self._release)
+        else:
+            self._release()
+
+    def _release(self) -> None:
         try:
             if self._environ:
-                self._client.call("PUT", f"/v1/kv/{self._key}", {"release": self._session})
+                self._client.call(
+                    "PUT", f"/v1/kv/{self._key}", {"release": self._session, "flags": LOCK_FLAG}
+                )
             self._client.call("PUT", f"/v1/session/destroy/{self._session}")
         except CommandFailed as error:
             click.echo(f"raftreg: the lock ends with its TTL: {error}", err=True)
@@ -165,52 +213,53 @@ class Held:
         return (rows[0], int(rows[0]["ModifyIndex"])) if rows else (None, 0)
 
     def _keep_alive(self) -> None:
-        """Renew the session until the end. The lock is lost if the session is, or if no renewal succeeded for a TTL."""
-        renewed_at = self._clock.now()
-        while not self._ended.wait(self._renewal_s):
-            asked_at = self._clock.now()
-            try:
-                path = f"/v1/session/renew/{self._session}"
-                status = self._client.call("PUT", path, accept=(200, 404)).status
-            except CommandFailed as error:
-                click.echo(f"raftreg: renewal: {error}", err=True)
-                status = 0
-            if status == 200:
-                renewed_at = asked_at
-            elif status == 404 or self._clock.now() - renewed_at >= self._ttl_s:
-                self._lost = True
+        """Renew the session until the end. A request that hangs does not delay the next one."""
+        while not self._ended.wait(max(RETRY_S, self._renewed_at + self._renewal_s - self._clock.now())):
+            if self.is_lost:
                 return
+            in_time(self._ttl_s / RENEWALS_PER_TTL, self._renew)
 
-
-class _Signals:
-    """Passes signals of this process on to the command, also those that come while the command starts."""
-
-    def __init__(self) -> None:
-        self._process: subprocess.Popen[bytes] | None = None
-        self._early: int | None = None
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            signal.signal(number, self._came)
-
-    def _came(self, number: int, frame: FrameType | None) -> None:
-        if self._process is None:
-            self._early = number
+    def _renew(self) -> None:
+        sent_at = self._clock.now()
+        try:
+            status = self._client.call("PUT", f"/v1/session/renew/{self._session}", accept=(200, 404)).status
+        except CommandFailed as error:
+            self._warn(f"renewal: {error}")
+            return
+        self._has_warned = False
+        if status == 404:
+            self._lose("its session has ended")
         else:
-            self._process.send_signal(number)
+            self._renewed_at = max(self._renewed_at, sent_at)
 
-    def pass_to(self, process: "subprocess.Popen[bytes]") -> None:
-        """Send the command the signal that came before it ran, and all later ones."""
-        self._process = process
-        if self._early is not None:
-            process.send_signal(self._early)
+    def _watch(self, index: int) -> None:
+        """Follow the key until the end. After a failure, read it without blocking, which fails over to other nodes."""
+        while not self._ended.is_set() and not self.is_lost:
+            began = self._clock.now()
+            index, previous = in_time(WATCH_TIMEOUT_S, partial(self._verify, index)) or 0, index
+            if index in (0, previous):
+                self._ended.wait(max(0.0, began + RETRY_S - self._clock.now()))
 
+    def _verify(self, index: int) -> int:
+        """Check that the session still holds the key. Return the index of the key, or 0 after a failure."""
+        try:
+            entry, index = self._entry(index=index, wait_s=WATCH_S)
+        except CommandFailed as error:
+            self._warn(f"reading the lock: {error}")
+            return 0
+        if entry is None:
+            self._lose("its key was deleted")
+        elif entry.get("Session") != self._session:
+            self._lose("another session holds it" if "Session" in entry else "it was released")
+        else:
+            self._seen_at = self._clock.now()
+        return index
 
-def _terminate(process: "subprocess.Popen[bytes]") -> None:
-    process.terminate()
-    try:
-        process.wait(GRACE_S)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.wait()
+    def _warn(self, text: str) -> None:
+        """Report the first failure since the last successful renewal."""
+        if not self._has_warned and not self._ended.is_set():
+            self._has_warned = True
+            click.echo(f"raftreg: {text}", err=True)
 
 
 def _seconds(text: str, option: str) -> float:

@@ -2,19 +2,28 @@
 
 The lock belongs to a session that depends on its TTL alone, so a dead node takes no lock away. The registry never ends
 a session earlier than its TTL after the last renewal that it confirmed. The holder counts from when it sent that
-renewal, and gives up earlier: its body is cancelled before another program can have the lock.
+renewal, and gives up earlier: its body is cancelled before another program can have the lock. It also watches
+the key, because a lock can be deleted or released while its session lives on.
 """
 
 import asyncio
 import json
 import logging
-import os
-import socket
 from types import TracebackType
 from typing import Final, Self
 
 from raftreg.client.errors import Busy, LockLost
 from raftreg.client.kv import entry_of
+from raftreg.client.lock_keys import (
+    RENEWALS_PER_TTL,
+    RETRY_S,
+    SEMAPHORE_FLAG,
+    VALID_PART,
+    WATCH_S,
+    WATCH_TIMEOUT_S,
+    acquire_operations,
+    semaphore_conflict,
+)
 from raftreg.client.records import Entry
 from raftreg.client.requests import Requests
 from raftreg.client.sending.tries import Asked
@@ -22,9 +31,7 @@ from raftreg.errors import RaftregError, Refused
 
 log = logging.getLogger("raftreg.client")
 
-_RENEWALS_PER_TTL: Final = 4
-_MARGIN: Final = 0.1  # of the TTL, for the body to end in
-_NO_SESSION: Final = "invalid session"  # the text of a refusal
+_NO_SESSION: Final = "invalid session"  # in the error of a transaction
 _PAUSE_S: Final = 0.1
 _RELEASE_S: Final = 2.0  # The lock ends with its TTL if no node answers.
 
@@ -41,6 +48,7 @@ class Lock:
         self._token: int | None = None
         self._valid_until = 0.0
         self._renewing: asyncio.Task[None] | None = None
+        self._watching: asyncio.Task[None] | None = None
         self._body: asyncio.Task[object] | None = None
         self._cancellations = 0
         self._cancelled = False  # whether this lock cancelled the body
@@ -71,8 +79,9 @@ class Lock:
         except BaseException:
             await self._end()
             raise
-        self._body = asyncio.current_task()
+        self._body, self._cancelled = asyncio.current_task(), False
         self._cancellations = self._body.cancelling() if self._body is not None else 0
+        self._watching = asyncio.create_task(self._watch(self._token or 0), name=f"raftreg: watch {self.key}")
         return self
 
     async def __aexit__(
@@ -82,8 +91,7 @@ class Lock:
         if was_held:
             await self._end()
             return
-        if self._renewing is not None:
-            self._renewing.cancel()
+        self._stop_tasks()
         is_ours = self._cancelled and isinstance(error, asyncio.CancelledError)
         if self._cancelled and self._body is not None:
             # As for asyncio.timeout: a program that is cancelled from elsewhere too stays cancelled.
@@ -118,26 +126,34 @@ class Lock:
             holder = await self._try()
 
     async def _try(self) -> Entry | None:
-        """Take the lock if it is free. Return the entry of the key if another program has it, else None."""
-        if not self._session:
+        """Take the lock if it is free. Return the entry of the key if another program has it, else None.
+
+        Raises Refused if the key belongs to a semaphore.
+        """
+        # The session may have ended while this program waited, for example while no node responded.
+        if self._clock.now() >= self._valid_until:
             await self._begin()
-        name = f"{socket.gethostname()} {os.getpid()}".encode()
-        asked = Asked("PUT", f"/v1/kv/{self.key}", {"acquire": self._session}, name)
-        try:
-            await self._requests.send(asked, self._timeout_s)
-        except Refused as refusal:
-            if _NO_SESSION not in refusal.text:
-                raise
-            self._session = ""  # It ended, for example while no node answered.
-            return await self._try()
-        found = await self._requests.send(
-            Asked("GET", f"/v1/kv/{self.key}", accept=(200, 404)), self._timeout_s
-        )
-        entry = entry_of(found.json()[0]) if found.status == 200 else Entry(self.key, b"", found.index)
+        entry = await self._read()
+        if entry.flags == SEMAPHORE_FLAG:
+            raise Refused(409, semaphore_conflict(self.key))
+        if entry.session is None:
+            body = json.dumps(acquire_operations(self.key, self._session, entry.modify_index)).encode()
+            asked = Asked("PUT", "/v1/txn", body=body, accept=(200, 409))
+            reply = await self._requests.send(asked, self._timeout_s)
+            if reply.status == 409 and reply.json()["Errors"][0]["What"].startswith(_NO_SESSION):
+                self._valid_until = 0.0
+                return await self._try()
+            entry = await self._read()
         if entry.session != self._session:
             return entry
         self._token = entry.modify_index
         return None
+
+    async def _read(self) -> Entry:
+        """Return the entry of the key; an empty one with index 0 if it does not exist."""
+        asked = Asked("GET", f"/v1/kv/{self.key}", accept=(200, 404))
+        found = await self._requests.send(asked, self._timeout_s)
+        return entry_of(found.json()[0]) if found.status == 200 else Entry(self.key, b"", 0)
 
     async def _begin(self) -> None:
         """Begin a session, and renew it until the end."""
@@ -146,7 +162,7 @@ class Lock:
         asked = Asked("PUT", "/v1/session/create", body=json.dumps(body).encode())
         reply = await self._requests.send(asked, self._timeout_s)
         self._session = str(reply.json()["ID"])
-        self._valid_until = asked_at + self._ttl_s * (1 - _MARGIN)
+        self._valid_until = asked_at + self._ttl_s * VALID_PART
         if self._renewing is not None:
             self._renewing.cancel()
         self._renewing = asyncio.create_task(self._renew(), name=f"raftreg: lock {self.key}")
@@ -154,28 +170,61 @@ class Lock:
     async def _renew(self) -> None:
         """Renew the session until it is lost. Then cancel the body."""
         asked = Asked("PUT", f"/v1/session/renew/{self._session}", accept=(200, 404))
+        interval_s = self._ttl_s / RENEWALS_PER_TTL
         while (left_s := self._valid_until - self._clock.now()) > 0:
-            await asyncio.sleep(min(left_s, self._ttl_s / _RENEWALS_PER_TTL))
+            due_s = left_s - self._ttl_s * VALID_PART + interval_s
+            await asyncio.sleep(min(left_s, max(RETRY_S, due_s)))
             asked_at = self._clock.now()
             if asked_at >= self._valid_until:
                 break
             try:
-                reply = await self._requests.send(asked, self._valid_until - asked_at)
+                async with asyncio.timeout(self._valid_until - asked_at):
+                    reply = await self._requests.send(asked, interval_s)
+            except TimeoutError:
+                break
             except RaftregError as failure:
                 log.warning("the lock %s is not renewed: %s", self.key, failure)
                 continue
             if reply.status == 404:
-                self._valid_until = 0.0
-            else:
-                self._valid_until = asked_at + self._ttl_s * (1 - _MARGIN)
-        if self._token is not None and self._body is not None:
+                break
+            self._valid_until = asked_at + self._ttl_s * VALID_PART
+        self._lose()
+
+    async def _watch(self, index: int) -> None:
+        """Follow the key until the session no longer holds it, or it was unreadable for a TTL. Then cancel the body."""
+        seen_at = self._clock.now()
+        while (began := self._clock.now()) < seen_at + self._ttl_s * VALID_PART:
+            asked, previous = Asked("GET", f"/v1/kv/{self.key}", accept=(200, 404)), index
+            try:
+                async with asyncio.timeout(WATCH_TIMEOUT_S):
+                    reply = await self._requests.watch(asked, index, WATCH_S)
+                if reply.status == 404 or reply.json()[0].get("Session") != self._session:
+                    break
+                index, seen_at = reply.index, self._clock.now()
+            except (TimeoutError, RaftregError) as failure:
+                log.warning("the lock %s cannot be read: %s", self.key, str(failure) or "no response")
+                # A read that does not block fails over to other nodes.
+                index = 0
+            if index in (0, previous):
+                await asyncio.sleep(max(0.0, began + RETRY_S - self._clock.now()))
+        self._lose()
+
+    def _lose(self) -> None:
+        self._valid_until = 0.0
+        self._stop_tasks()
+        if self._token is not None and self._body is not None and not self._cancelled:
             self._cancelled = True
             self._body.cancel()
 
+    def _stop_tasks(self) -> None:
+        for task in (self._renewing, self._watching):
+            if task is not None:
+                task.cancel()
+
     async def _end(self) -> None:
         """End the session, and with it the lock."""
-        if self._renewing is not None:
-            self._renewing.cancel()
+        self._stop_tasks()
+        self._valid_until = 0.0
         if self._session:
             asked = Asked("PUT", f"/v1/session/destroy/{self._session}")
             try:

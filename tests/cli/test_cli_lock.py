@@ -2,18 +2,28 @@
 
 import json
 import os
+import pty
+import select
+import signal
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
 
+from raftreg.cli import process_group
+from raftreg.cli.client import CommandFailed
+from raftreg.cli.lock import Held
+from raftreg.cli.nodes import client_for
 from raftreg.cli.root import raftreg
+from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG, acquire_operations
 from tests.dev_node import DevNode
 from tests.e2e.cluster import request, wait_until
+from tests.processes import is_running, script_with_child, started_child
 
 SHOW = "import json, os; print(json.dumps({k: v for k, v in os.environ.items() if k.startswith('RAFTREG_')}))"
 
@@ -106,6 +116,104 @@ def test_whoever_stops_the_lock_stops_the_command(node: DevNode) -> None:
     run.communicate(timeout=60)
     assert 128 + 15 == run.returncode
     assert holder(node, "four/.lock") is None
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "why"),
+    [
+        ("DELETE", "{key}", "its key was deleted"),
+        ("PUT", "{key}?release={session}", "it was released"),
+    ],
+)
+def test_programs_of_a_script_end_when_the_key_is_lost(
+    node: DevNode, tmp_path: Path, method: str, path: str, why: str
+) -> None:
+    """The session lives on, so renewals alone would not notice."""
+    key = f"lost-{method}/.lock"
+    run = process(node, "lock", f"lost-{method}", "--", *script_with_child(tmp_path))
+    child = started_child(tmp_path)
+    request(node.port, method, "/v1/kv/" + path.format(key=key, session=holder(node, key)))
+    _, errors = run.communicate(timeout=30)
+    assert (1, False) == (run.returncode, is_running(child))
+    assert why in errors
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_programs_of_a_script_end_with_the_lock_command(node: DevNode, tmp_path: Path, number: int) -> None:
+    """After SIGKILL nothing renews the lock, so the watchdog ends them."""
+    run = process(node, "lock", f"killed-{number}", "--", *script_with_child(tmp_path))
+    child = started_child(tmp_path)
+    run.send_signal(number)
+    run.communicate(timeout=30)
+    assert wait_until("the end of the program", lambda: not is_running(child))
+
+
+def test_deadline_counts_from_when_the_renewal_was_sent(
+    node: DevNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first response is late and no other comes. A program that ignores SIGTERM is killed."""
+    client, renewals, never = client_for(node.address), [], threading.Event()
+    held, call = Held(client, "hangs/.lock", 4.0), client.call
+
+    def slow_call(method: str, path: str, *arguments: Any, **named: Any) -> Any:
+        if "/renew/" in path:
+            renewals.append(held._clock.now())
+            never.wait(0.5 if len(renewals) == 1 else None)
+        return call(method, path, *arguments, **named)
+
+    monkeypatch.setattr(client, "call", slow_call)
+    monkeypatch.setattr(process_group, "GRACE_S", 0.1)
+    held.create("hangs", "10s")
+    held.acquire(0)
+    with pytest.raises(CommandFailed, match="could not be renewed"):
+        held.run(script_with_child(tmp_path, "trap '' TERM"))
+    assert held._renewed_at <= renewals[0]
+    assert not is_running(started_child(tmp_path))
+    never.set()
+    held.give_back()
+
+
+def test_command_uses_the_terminal(node: DevNode) -> None:
+    """Under a shell with job control it reads input, stops at Ctrl-Z, continues after fg, and ends at Ctrl-C."""
+    environ = os.environ | {"RAFTREG_HTTP_ADDR": node.address, "PYTHONPATH": os.pathsep.join(sys.path)}
+    lock = f"{sys.executable} -m raftreg lock terminal -- sed s/^/got-/"
+    terminal, side = pty.openpty()
+    command = ["setsid", "--ctty", "bash", "--norc", "-mc", f"{lock}; echo stopped-$?; fg; echo ended-$?"]
+    shell = subprocess.Popen(command, stdin=side, stdout=side, stderr=side, env=environ)
+    try:
+        for typed, expected in (
+            (b"one\n", b"got-one"),
+            (b"\x1a", b"stopped-148"),
+            (b"two\n", b"got-two"),
+            (b"\x03", b"ended-130"),
+        ):
+            os.write(terminal, typed)
+            shown = b""
+            while expected not in shown:
+                assert select.select([terminal], [], [], 30)[0], (expected, shown)
+                shown += os.read(terminal, 4096)
+    finally:
+        os.close(terminal)
+        os.close(side)
+        shell.kill()
+        shell.wait()
+    assert holder(node, "terminal/.lock") is None
+
+
+def test_key_gets_the_flag_of_consul_and_a_semaphore_is_left_alone(node: DevNode) -> None:
+    """A key without flags is from an earlier release."""
+    request(node.port, "PUT", "/v1/kv/old/.lock", b"")
+    assert 0 == invoke(node, "lock", "old", "--", "true").exit_code
+    assert LOCK_FLAG == (entry(node, "old/.lock") or {})["Flags"]
+    request(node.port, "PUT", f"/v1/kv/shared/.lock?flags={SEMAPHORE_FLAG}", b'{"Limit":2}')
+    before = entry(node, "shared/.lock")
+    result = invoke(node, "lock", "shared", "--", "true")
+    assert 1 == result.exit_code
+    assert "belongs to a semaphore" in result.stderr
+    # A contender that read the key before the semaphore was created.
+    late = json.dumps(acquire_operations("shared/.lock", session(node), 0)).encode()
+    assert 409 == request(node.port, "PUT", "/v1/txn", late).status
+    assert before == entry(node, "shared/.lock")
 
 
 def _children(pid: int) -> str:

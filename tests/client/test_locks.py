@@ -7,6 +7,8 @@ import threading
 import pytest
 
 from raftreg.client import AsyncClient, Busy, Client, LockLost
+from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG
+from raftreg.errors import Refused
 from tests.client.test_lookups import wait_until
 
 
@@ -54,11 +56,8 @@ def test_a_lost_lock_cancels_the_body(node):
 
     async def run():
         async with AsyncClient(node.address) as registry, registry.lock("lock/lost") as lock:
-            lock._renewing.cancel()
-            lock._ttl_s = 0.4
-            lock._renewing = asyncio.create_task(lock._renew())
-            await asyncio.to_thread(end_session, node, "lock/lost")
             try:
+                await asyncio.to_thread(end_session, node, "lock/lost")
                 await asyncio.sleep(20)
             finally:
                 with pytest.raises(LockLost):
@@ -69,6 +68,60 @@ def test_a_lost_lock_cancels_the_body(node):
     with pytest.raises(LockLost, match="is lost"):
         asyncio.run(asyncio.wait_for(run(), 10))
     assert ["cancelled"] == seen
+
+
+@pytest.mark.parametrize("how", ["deleted", "released", "destroyed"])
+def test_the_key_is_watched(node, how):
+    """The body is cancelled long before the next renewal, and the next holder keeps its lock."""
+    key = f"lock/{how}"
+
+    async def hold(registry):
+        async with registry.lock(key, ttl=600):
+            session = (await registry.kv.get(key)).session
+            if how == "deleted":
+                await registry.kv.delete(key)
+            else:
+                path = f"kv/{key}?release=" if how == "released" else "session/destroy/"
+                await asyncio.to_thread(node.put, f"/v1/{path}{session}")
+            await asyncio.sleep(60)
+
+    async def run():
+        async with AsyncClient(node.address) as registry, asyncio.timeout(20):
+            with pytest.raises(LockLost):
+                await hold(registry)
+            async with registry.lock(key, wait=0) as lock:
+                return lock.held
+
+    assert asyncio.run(run())
+
+
+def test_a_write_to_the_key_is_no_loss_but_a_takeover_is(node):
+    """Without `await`, `held` tells."""
+
+    def work(registry):
+        with registry.lock("lock/taken", ttl=600) as first:
+            registry.kv.put("lock/taken", b"note")
+            threading.Event().wait(0.2)
+            assert first.held
+            registry.kv.delete("lock/taken")
+            with registry.lock("lock/taken") as second:
+                wait_until(lambda: not first.held)
+                assert second.held
+
+    with Client(node.address) as registry, pytest.raises(LockLost):
+        work(registry)
+
+
+def test_the_key_has_the_flag_of_consul_and_a_semaphore_is_left_alone(node):
+    """A key without flags is from an earlier release."""
+    with Client(node.address) as registry:
+        registry.kv.put("lock/old", b"")
+        with registry.lock("lock/old"):
+            assert LOCK_FLAG == registry.kv.get("lock/old").flags
+        index = registry.kv.put("lock/semaphore", b"{}", flags=SEMAPHORE_FLAG)
+        with pytest.raises(Refused, match="belongs to a semaphore"), registry.lock("lock/semaphore"):
+            raise AssertionError("it must not be held")
+        assert index == registry.kv.get("lock/semaphore").modify_index
 
 
 def test_a_lock_that_is_not_renewed_in_time_is_lost(node):

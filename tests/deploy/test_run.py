@@ -11,6 +11,7 @@ import pytest
 from raftreg.cli.run.instance import Instance
 from tests.deploy.running import Running
 from tests.e2e.cluster import Cluster, request, wait_until
+from tests.processes import is_running, script_with_child, started_child
 
 
 @pytest.fixture(scope="module")
@@ -55,6 +56,17 @@ def test_instance_leaves_the_registry_before_it_is_told_to_stop(tmp_path, nodes,
         running.process.send_signal(number)
         assert 3 == running.process.wait(60)
     assert f"signal {number}, 0 left" in running.log.read_text()
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_programs_of_a_script_end_with_it(tmp_path, nodes, number):
+    """A shell does not forward signals. SIGHUP reaches the script alone, and ends it."""
+    command = script_with_child(tmp_path)
+    with Running(tmp_path, nodes, "--drain", "0s", name="script", command=command) as running:
+        child = started_child(tmp_path)
+        running.process.send_signal(number)
+        assert 128 + number == running.process.wait(30)
+    assert not is_running(child)
 
 
 def test_drain_is_the_time_between_deregistration_and_signal(tmp_path, nodes):

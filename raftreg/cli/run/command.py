@@ -78,8 +78,9 @@ def run(
 ) -> None:
     """Run COMMAND, and keep it registered as an instance of a service while it runs and its port answers.
 
-    SIGTERM and SIGINT deregister the instance first, and reach COMMAND after --drain. Other signals reach it at once.
-    COMMAND finds SERVICE_NAME, SERVICE_ID, SERVICE_ADDRESS, SERVICE_PORT, SERVICE_TAGS and SERVICE_META in its
+    SIGTERM and SIGINT deregister the instance first, and reach COMMAND and the programs that it started after
+    --drain. Other signals reach COMMAND at once.
+    It finds SERVICE_NAME, SERVICE_ID, SERVICE_ADDRESS, SERVICE_PORT, SERVICE_TAGS and SERVICE_META in its
     environment. The exit code is that of COMMAND.
 
     \b
@@ -116,6 +117,7 @@ def _run(command: tuple[str, ...], environ: dict[str, str], keeper: Keeper, drai
         return NO_PROGRAM if isinstance(error, FileNotFoundError) else NOT_RUNNABLE
     code = process.wait()
     keeper.leave()
+    process.end_descendants()
     return code
 
 

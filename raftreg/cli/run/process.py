@@ -9,12 +9,15 @@ from contextlib import suppress
 from types import FrameType
 from typing import Final
 
+from raftreg.cli.process_group import ProcessGroup, exit_code
+
 STOPS: Final = frozenset({signal.SIGTERM, signal.SIGINT})
 # COMMAND has a process group of its own, so that Ctrl-C reaches this process alone. A terminal would pause that group.
 _IGNORED: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 _FAULTS: Final = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL})
 _NOT_PASSED: Final = _FAULTS | {signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD}
-_PYTHON_IGNORES: Final = (signal.SIGPIPE, signal.SIGXFSZ)
+# Other signals reach COMMAND alone: a server reloads at SIGHUP, but its workers would die.
+_TO_GROUP: Final = STOPS | {signal.SIGQUIT, signal.SIGTSTP, signal.SIGCONT}
 
 
 class ServiceProcess:
@@ -35,13 +38,13 @@ class ServiceProcess:
         # A signal handler may fill no other kind of queue.
         self._stops: queue.SimpleQueue[int] = queue.SimpleQueue()
         self._pid = 0
+        self._was_stopped = False
         # Signals wait until the process exists. The threads keep the mask, so only the main thread handles signals.
         before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         try:
             self._handle_signals()
-            self._pid = os.posix_spawnp(
-                command[0], command, environ, setpgroup=0, setsigmask=before, setsigdef=_PYTHON_IGNORES
-            )
+            self._group = ProcessGroup(command, environ, before)
+            self._pid = self._group.pid
             for work in (self._stop, beside):
                 threading.Thread(target=work, daemon=True).start()
         finally:
@@ -56,8 +59,13 @@ class ServiceProcess:
             pid, status = os.waitpid(-1, 0)
             if pid == self._pid:
                 self._pid = 0
-                code = os.waitstatus_to_exitcode(status)
-                return code if code >= 0 else 128 - code
+                self._was_stopped |= os.WIFSIGNALED(status)
+                return exit_code(status)
+
+    def end_descendants(self) -> None:
+        """After `wait`: if a signal ended COMMAND, end the programs that it started and left behind."""
+        if self._was_stopped:
+            self._group.terminate()
 
     def _handle_signals(self) -> None:
         """Handle all signals that COMMAND must get. Signals that `nohup` ignores stay ignored, also by COMMAND."""
@@ -84,6 +92,9 @@ class ServiceProcess:
             self._send(self._stops.get())
 
     def _send(self, number: int) -> None:
-        if self._pid:
+        if self._pid and number in _TO_GROUP:
+            self._was_stopped |= number in STOPS
+            self._group.send(number)
+        elif self._pid:
             with suppress(ProcessLookupError):  # COMMAND ended at this moment.
                 os.kill(self._pid, number)

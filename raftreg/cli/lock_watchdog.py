@@ -1,0 +1,31 @@
+"""Ends the command of a `raftreg lock` that was killed or paused, and so can neither renew the lock nor end it.
+
+A script, run with the grace period as its argument. It imports nothing of raftreg, so that it stays small. Each line
+on standard input is "GROUP SECONDS": the process group, and for how long it may still run.
+"""
+
+import os
+import select
+import signal
+import sys
+from contextlib import suppress
+
+
+def watch(grace_s: float) -> None:
+    """End the process group when its time is over or the input is closed."""
+    group, left_s = 0, None
+    while select.select([0], [], [], left_s)[0] and (lines := os.read(0, 1 << 16)):
+        *_, last_group, seconds = lines.split()
+        group, left_s = int(last_group), float(seconds)
+    if group:
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(group, signal.SIGTERM)
+            # Signal 0 raises once the group is gone, before its ID can be reused.
+            for _ in range(round(grace_s * 10)):
+                select.select([], [], [], 0.1)
+                os.killpg(group, 0)
+            os.killpg(group, signal.SIGKILL)
+
+
+if __name__ == "__main__":
+    watch(float(sys.argv[1]))
