@@ -102,6 +102,15 @@ class StrangerStatus(FrozenStruct, frozen=True):
     was_removed: bool = False  # this process was a member, and has not been restarted since its removal
 
 
+class VoterClocks(FrozenStruct, frozen=True):
+    """The wall clocks of the other voters, as far as they are connected and were measured."""
+
+    origins: tuple[float, ...]  # each clock minus this node's monotonic clock, in seconds
+    voters: int  # in the configuration
+    is_voter: bool  # whether this node is one of them
+    has_older: bool = False  # whether a connected voter runs a release that does not report its time
+
+
 class Status(FrozenStruct, frozen=True):
     """A snapshot of this node's view of the cluster. Raft indexes, not user-visible ones."""
 

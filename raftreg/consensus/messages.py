@@ -22,6 +22,8 @@ The sender and the receiver of each kind stand at the right. A stamp is a send t
     members             M  term, index, newest committed member set, {member: host:port},         any node -> any node
                            and the same three of the set in use, if that is a later one
     join                J  nothing: from now on the sender acts as its member (`admission`)       any node -> any node
+    request time        K  the sender's monotonic clock; only to releases that know level 6       any node -> any node
+      time              k  that value, wall clock in seconds (`peer_clocks`)                      and back
 """
 
 APPEND_ENTRIES, ACK, COMMIT = "E", "A", "C"
@@ -32,3 +34,4 @@ INSTALL_SNAPSHOT, CHUNK_ACK = "S", "s"
 REQUEST_READ_INDEX, READ_INDEX = "I", "i"
 CALL, ANSWER = "F", "f"
 GENESIS, MEMBERS, JOIN = "W", "M", "J"
+REQUEST_TIME, TIME = "K", "k"

@@ -12,10 +12,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from raftreg.clock import Clock
-from raftreg.consensus import MemberChange, StateMachine, Status
+from raftreg.consensus import MemberChange, StateMachine, Status, VoterClocks
 from raftreg.consensus import messages as m
 from raftreg.consensus.cluster.cluster_peers import PeerActions
 from raftreg.consensus.cluster.identity import DataDir, is_unused, open_data_dir
+from raftreg.consensus.cluster.peer_clocks import INTERVAL_S, PeerClocks
 from raftreg.consensus.cluster.peers import Peers
 from raftreg.consensus.environment import Callbacks, Environment, Transport, real_environment
 from raftreg.consensus.members import Members
@@ -61,6 +62,7 @@ class RaftNode:
         self._peers: Peers | None = None
         self._handler: Handler | None = None
         self._callbacks: list[Callable[[], None]] = []
+        self._clocks = PeerClocks(clock, self._send)
         self._stopping = False
 
     # -- life ------------------------------------------------------------------------------------------------------
@@ -84,6 +86,7 @@ class RaftNode:
             self._adopt,
             self._guarded,
             self.on_fatal,
+            self._clocks,
         )
         self.cluster_keys.plain_served = not data_dir.identity.encrypted
         wires = self._environment.wires(
@@ -149,6 +152,11 @@ class RaftNode:
         self._data_dir.log_begins()
         self._peers.begun(self.runner)
         self._end_plain()
+        self._measure_clocks()
+
+    def _measure_clocks(self) -> None:
+        self._clocks.measure()
+        self._work_later(INTERVAL_S, self._measure_clocks)
 
     def _adopt(self, genesis: bytes, made_here: bool) -> None:
         """Store the genesis at the first start, send it on, and say hello anew under the cluster's id.
@@ -303,6 +311,10 @@ class RaftNode:
     def on_change(self, callback: Callable[[], None]) -> None:
         """See `Consensus.on_change`."""
         self._callbacks.append(callback)
+
+    def on_clocks(self, callback: Callable[[VoterClocks], None]) -> None:
+        """Set the function that receives the measured clocks of the voters. Call this before `start`."""
+        self._clocks.on_change = callback
 
     def has_leader(self) -> bool:
         """See `Consensus.has_leader`."""

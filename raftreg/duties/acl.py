@@ -18,6 +18,9 @@ _LOOK_S: Final = 5.0
 _SOON_S: Final = 0.2  # while the leader has something to set
 _FOLLOWS_S: Final = 3600.0  # a change of the leader wakes all duties earlier
 _REMOVED_MAX: Final = 100  # tokens in one step
+# Nothing checks the clock of a single node. It must run without a jump for this long before tokens are deleted by it.
+_STEADY_S: Final = 600.0
+_JUMP_S: Final = 30.0
 
 
 class AclDuty:
@@ -28,6 +31,9 @@ class AclDuty:
     def __init__(self, registry: Registry, mode: AclMode, secret: str | None) -> None:
         self._registry = registry
         self._mode, self.secret = mode, secret
+        self._origin: float | None = None  # the wall clock minus the monotonic one, at the last step
+        self._steady_since = 0.0
+        self._from_future: dict[str, float] = {}  # when each token with a future creation time was first seen
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         """Ignore the state: no change of it wakes this duty."""
@@ -46,11 +52,37 @@ class AclDuty:
         if lacks_mode:
             await registry.write(AclModeSet(self._mode, only_raises=True), as_leader=True)
             log.info("access control is %s: the setting acl of this node asks for it", self._mode)
-        now_ns = registry.clock.wall() * 1e9
-        expired = [token.accessor for token in acl.tokens.values() if 0 < token.expires_ns < now_ns]
-        for accessor in expired[:_REMOVED_MAX]:
+        for accessor in self._expired()[:_REMOVED_MAX]:
             await registry.write(TokenDelete(accessor), as_leader=True)
         return _LOOK_S
+
+    def _expired(self) -> list[str]:
+        """Return the accessors of the tokens that can be deleted.
+
+        A token that a wrong clock dated in the future is among them once it has been seen for its whole lifetime.
+        """
+        clock = self._registry.clock
+        if not clock.is_confirmed:
+            return []
+        now, wall = clock.now(), clock.wall()
+        if self._origin is None or abs(wall - now - self._origin) > _JUMP_S:
+            self._steady_since = now
+        self._origin, steady_s = wall - now, now - self._steady_since
+        # Expired tokens are rejected and hidden anyway, so their deletion can wait.
+        after_ns = (wall - steady_s - _JUMP_S) * 1e9 if clock.is_alone and steady_s < _STEADY_S else 0
+        now_ns, future_ns = wall * 1e9, (wall + _JUMP_S) * 1e9
+        expired, from_future = [], {}
+        for token in self._registry.state.acl.tokens.values():
+            if not token.expires_ns:
+                continue
+            if after_ns < token.expires_ns < now_ns:
+                expired.append(token.accessor)
+            elif token.created_ns > future_ns or token.accessor in self._from_future:
+                seen = from_future[token.accessor] = self._from_future.get(token.accessor, now)
+                if (now - seen) * 1e9 >= token.expires_ns - token.created_ns:
+                    expired.append(token.accessor)
+        self._from_future = from_future
+        return expired
 
     async def _create_token(self, secret: str) -> None:
         """Create the management token of the settings. It may also join those that exist."""

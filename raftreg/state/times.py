@@ -1,7 +1,9 @@
 """When commands were applied: pairs of a command's number and the time of its log entry.
 
 The leader puts its clock's milliseconds before the requests of each entry, from the feature level `versions.TIMES` on.
-The greatest counts, so time never goes back. All nodes have the same pairs, also after they began with a snapshot.
+The greatest counts, so time does not go back between leaders whose clocks differ a little. From level 6 on, an entry
+that is more than REWIND_MS behind sets the time back, so that a clock that was once ahead does not freeze it. All nodes
+have the same pairs, also after they began with a snapshot.
 
 A pair is kept every STEP_MS. When there are too many, the old ones are thinned out. So a time is wrong by at most a
 hundredth of its age.
@@ -13,7 +15,9 @@ from typing import Final
 
 STEP_MS: Final = 100
 PAIRS_MAX: Final = 8192
+REWIND_MS: Final = 60_000
 _PRECISION: Final = 256
+_REWINDS_FROM_LEVEL: Final = 6
 
 
 class Times:
@@ -26,20 +30,35 @@ class Times:
         for index, time in pairs:
             self._indexes.append(index)
             self._times.append(time)
+        self._rewound_to = self._last_rewind()
 
-    def note(self, index: int, time: int) -> None:
-        """Take the time of the entry whose first command has that number."""
-        self.now = max(self.now, time)
-        if not self._times or self.now - self._times[-1] >= STEP_MS:
+    def note(self, index: int, time: int, level: int = 1) -> None:
+        """Take the time of the entry whose first command has that number, at that feature level."""
+        rewinds = time < self.now - REWIND_MS and level >= _REWINDS_FROM_LEVEL
+        self.now = time if rewinds else max(self.now, time)
+        if rewinds or not self._times or self.now - self._times[-1] >= STEP_MS:
             self._indexes.append(index)
             self._times.append(self.now)
+            if rewinds:
+                self._rewound_to = time
             if len(self._times) > PAIRS_MAX:
                 self._thin_out()
 
     def of(self, index: int) -> int | None:
         """Return the time of a command in milliseconds since the epoch, None if it is older than all times."""
         place = bisect_right(self._indexes, index)
-        return self._times[place - 1] if place else None
+        return self.corrected(self._times[place - 1]) if place else None
+
+    def corrected(self, time: int) -> int:
+        """Return a stored time as it is shown. One in the future becomes the moment when the time was set back.
+
+        Stored times are not rewritten, because it may be the later clock that is wrong.
+        """
+        return time if time <= self.now else self._rewound_to or self.now
+
+    def _last_rewind(self) -> int:
+        times = self._times
+        return next((times[at] for at in range(len(times) - 1, 0, -1) if times[at] < times[at - 1]), 0)
 
     def pairs(self) -> list[tuple[int, int]]:
         """Return the pairs, oldest first, as a new list."""
@@ -48,6 +67,10 @@ class Times:
     def _thin_out(self) -> None:
         kept = [(self._indexes[0], self._times[0])]
         for index, time in self.pairs():
-            if time - kept[-1][1] >= max(STEP_MS, (self.now - time) // _PRECISION):
+            step = time - kept[-1][1]
+            if step < 0 or step >= max(STEP_MS, abs(self.now - time) // _PRECISION):
                 kept.append((index, time))
+        # Only a clock that jumps back and forth leaves so many.
+        del kept[: -PAIRS_MAX * 7 // 8]
         self._indexes, self._times = map(list, zip(*kept, strict=True))
+        self._rewound_to = self._last_rewind()

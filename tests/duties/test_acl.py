@@ -58,3 +58,51 @@ def test_expired_tokens_go():
         assert "old" not in stage.registry.state.acl.tokens
 
     asyncio.run(scenario())
+
+
+YEAR_S = 365 * 86_400
+
+
+async def _single_node(**lifetimes):
+    """Return a stage whose wall clock is `offset_s` off, with tokens of (creation, expiry) in seconds from now."""
+    stage = DutyStage(lambda registry, wake: AclDuty(registry, "off", None))
+    stage.offset_s = 0
+    stage.clock.wall = lambda: stage.clock.time + stage.offset_s
+    await stage.consensus.start()
+    await stage.registry.write(LevelRaise(LEVEL_MAX))
+    for name, times in lifetimes.items():
+        created, expires = (round((stage.clock.wall() + time) * 1e9) for time in times)
+        token = AclToken(name, name, created_ns=created, expires_ns=expires)
+        await stage.registry.write(TokenPut(token, is_new=True))
+    return stage
+
+
+def test_a_single_node_deletes_no_token_right_after_its_clock_jumped():
+    """Only once the new time has lasted."""
+
+    async def scenario():
+        stage = await _single_node(valid=(0, 3600))
+        for seconds, offset_s, exists in (
+            (0, 0, True),
+            (10, YEAR_S, True),
+            (20, 0, True),
+            (30, YEAR_S, True),
+            (700, YEAR_S, False),
+        ):
+            stage.offset_s = offset_s
+            await stage.at(seconds)
+            assert exists == ("valid" in stage.registry.state.acl.tokens), seconds
+
+    asyncio.run(scenario())
+
+
+def test_a_token_that_was_dated_in_the_future_lasts_for_its_lifetime():
+    """A clock that was a year ahead issued it for a minute."""
+
+    async def scenario():
+        stage = await _single_node(future=(YEAR_S, YEAR_S + 60))
+        for seconds, exists in ((0, True), (55, True), (65, False)):
+            await stage.at(seconds)
+            assert exists == ("future" in stage.registry.state.acl.tokens), seconds
+
+    asyncio.run(scenario())

@@ -14,8 +14,8 @@ def test_nodes_agree_on_the_times_whatever_their_clocks_say(monkeypatch):
     noted = []
     note = Times.note
 
-    def watched(times, index, time):
-        note(times, index, time)
+    def watched(times, index, time, *level):
+        note(times, index, time, *level)
         noted.append(time < times.now)
 
     monkeypatch.setattr(machine, "empty", lambda limits: replace(tables.empty(limits), level=TIMES))

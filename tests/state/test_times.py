@@ -10,7 +10,7 @@ from raftreg.commands import (
     encode_batch,
     encode_request,
 )
-from raftreg.commands.cluster import RestoreBegin
+from raftreg.commands.cluster import LevelRaise, RestoreBegin
 from raftreg.model import Check, Node, Session
 from raftreg.state import State
 from raftreg.state.times import PAIRS_MAX, STEP_MS, Times
@@ -84,3 +84,46 @@ def test_entries_without_a_time_are_kept_as_before():
     assert {} == log.state.catalog.hosts["n1"].since
     assert 0 == log.state.times.now
     assert log.state.times.of(2) is None
+
+
+YEAR_MS = 365 * 86_400_000
+
+
+def _check(log, time, name):
+    return log.apply(
+        time, Register("n1", Node("n1", "", "10.0.0.1"), None, (Check("n1", name, name, "passing"),))
+    )
+
+
+def test_time_that_was_pushed_into_the_future_recovers_from_level_6_on():
+    """Older logs replay as they did. Future times show as the moment of the correction, also after a snapshot."""
+    log = Log()
+    log.apply(1_000, LevelRaise(5))
+    before = _check(log, 2_000, "before")
+    wrong = _check(log, YEAR_MS, "wrong")
+    log.apply(3_000, LevelRaise(6))
+    assert YEAR_MS == log.state.times.now
+    _check(log, 4_000, "after")
+    last = _check(log, 9_000, "last")
+    for _ in range(2):
+        times, since = log.state.times, log.state.catalog.host("n1").since
+        assert [2_000, 4_000, 9_000] == [times.of(index) for index in (before, wrong, last)]
+        shown = {name: times.corrected(time) for name, time in since.items()}
+        assert {"before": 2_000, "wrong": 4_000, "after": 4_000, "last": 9_000} == shown
+        log.state.load(log.state.dump())
+
+
+def test_clock_that_was_behind_once_changes_no_earlier_time():
+    """And a small step back is ignored, as between two leaders."""
+    times = Times()
+    for index, time in enumerate((YEAR_MS, 5_000, YEAR_MS + 9_000, YEAR_MS + 1_000), 1):
+        times.note(index, time, 6)
+    assert (YEAR_MS, YEAR_MS + 9_000) == (times.of(1), times.now)
+
+
+def test_clock_that_jumps_back_and_forth_takes_bounded_memory():
+    """Thinning alone would keep every jump."""
+    times = Times()
+    for index in range(1, 3 * PAIRS_MAX):
+        times.note(index, index + YEAR_MS * (index % 2), 6)
+    assert len(times.pairs()) <= PAIRS_MAX

@@ -12,6 +12,7 @@ from raftreg.consensus.cluster.admission import Admission, others_in_force
 from raftreg.consensus.cluster.bootstrap import FORGETFUL, refusal, refusal_of_stranger, what_to_run
 from raftreg.consensus.cluster.identity import DataDir
 from raftreg.consensus.cluster.members_notice import MembersNotice, notice, read_notice
+from raftreg.consensus.cluster.peer_clocks import PeerClocks
 from raftreg.consensus.members import Members, name_of, same_name
 from raftreg.consensus.network.connection import DialTarget
 from raftreg.consensus.network.handshake import TOO_OLD, Hello
@@ -24,6 +25,7 @@ _log = logging.getLogger(__name__)
 LOG_END = "log-end"  # the key in `Hello.advertise` for the index of the last log entry
 REMOVED = "removed"  # the key in `Hello.advertise` of a process that was a member and was removed
 OBJECTIONS_ELECTIONS = 3.0  # the time for objections of missing voters, in greatest election timeouts
+_TIME_MESSAGES = (m.REQUEST_TIME, m.TIME)
 Work = Callable[[], object]
 
 
@@ -53,8 +55,9 @@ class ClusterPeers:
         runner: RaftRunner,
         book: AddressBook,
         outside: PeerActions,
+        clocks: PeerClocks | None = None,
     ) -> None:
-        self.runner = runner
+        self.runner, self._clocks = runner, clocks
         self._settings, self._data_dir, self._book, self._outside = settings, data_dir, book, outside
         self._me = data_dir.identity.member_id
         self._met: dict[str, tuple[Hello, float]] = {}  # connected peers, and since when
@@ -200,6 +203,8 @@ class ClusterPeers:
             self._outside.send(member, [m.GENESIS, self._data_dir.identity.genesis])
         else:
             self._outside.send(member, self._notice())
+            if self._clocks is not None:
+                self._clocks.met(hello)
             self.admission.met(hello)
         self.take_aim()
 
@@ -208,6 +213,8 @@ class ClusterPeers:
         self._met.pop(member, None)
         self._in_use.pop(member, None)
         self.admission.lost(member)
+        if self._clocks is not None:
+            self._clocks.lost(member)
         if self.runner.raft.progress.is_connected(member):
             self.runner.peer_down(member)
         self.take_aim()
@@ -217,6 +224,8 @@ class ClusterPeers:
         kind = message[0]
         if kind == m.MEMBERS:
             self._hear(member, message)
+        elif kind in _TIME_MESSAGES and self._clocks is not None:
+            self._clocks.received(member, message)
         elif self.runner.raft.progress.is_connected(member):
             self.runner.receive(member, message)
         elif kind == m.JOIN:
@@ -274,6 +283,8 @@ class ClusterPeers:
         That is the configuration in use, the committed one, or the newest that a peer sent.
         """
         self._book.hinted(self.newest.members)
+        if self._clocks is not None:
+            self._clocks.set_voters(self._me, self.newest.members.voters)
         kept = self.known | set(self._met)
         self._book.keep(kept)
         self._data_dir.peer_book.keep(kept)

@@ -11,6 +11,7 @@ from raftreg.consensus.cluster.address_book import RAFT, AddressBook
 from raftreg.consensus.cluster.bootstrap import FORGETFUL, NOT_ADMITTED, Bootstrap, refusal_without_cluster
 from raftreg.consensus.cluster.cluster_peers import LOG_END, REMOVED, ClusterPeers, PeerActions, Work
 from raftreg.consensus.cluster.identity import DataDir
+from raftreg.consensus.cluster.peer_clocks import PeerClocks
 from raftreg.consensus.cluster.waiting import Waiting
 from raftreg.consensus.members import name_of, same_name
 from raftreg.consensus.network.connection import DialTarget
@@ -34,12 +35,13 @@ class Peers:
         adopt: Callable[[bytes, bool], None],
         guarded: Callable[[Work], None],
         on_fatal: Callable[[BaseException], None],
+        clocks: PeerClocks | None = None,
     ) -> None:
         """`adopt` is called with the genesis, and whether this node made it or received it."""
         self.settings, self.data_dir = settings, data_dir
         self.cluster_peers: ClusterPeers | None = None
         self.book = AddressBook(settings.peers, data_dir.peer_book.addresses)
-        self._outside, self._adopt = outside, adopt
+        self._outside, self._adopt, self._clocks = outside, adopt, clocks
         self._guarded, self._on_fatal = guarded, on_fatal
         self._bootstrap = Bootstrap(settings.name, data_dir.identity.member_id, settings.peers)
         self.waiting = Waiting(self._bootstrap, outside.now)
@@ -50,7 +52,9 @@ class Peers:
 
     def begun(self, runner: RaftRunner) -> None:
         """Begin to connect by the configuration: the node has a cluster, as a member or a stranger."""
-        self.cluster_peers = ClusterPeers(self.settings, self.data_dir, runner, self.book, self._outside)
+        self.cluster_peers = ClusterPeers(
+            self.settings, self.data_dir, runner, self.book, self._outside, self._clocks
+        )
         self.cluster_peers.changed()
 
     def act_together(self, member_id: str) -> bool:
