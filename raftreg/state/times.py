@@ -54,7 +54,7 @@ class Times:
 
         Stored times are not rewritten, because it may be the later clock that is wrong.
         """
-        return time if time <= self.now else self._rewound_to or self.now
+        return time if time <= self.now else self._rewound_to or self.now or time
 
     def _last_rewind(self) -> int:
         times = self._times

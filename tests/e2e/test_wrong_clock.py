@@ -82,3 +82,11 @@ def test_leader_with_a_wrong_clock_uses_the_time_of_the_majority(tmp_path):
             assert abs(offset_s + time.time() - _call(wrong, "GET", "/v1/raftreg/doctor").json()["Time"]) < 60
         assert "ahead of the cluster's" in wrong.said()
         assert "the clock of this host is" not in right.said()
+        # A node that starts alone has nothing to check its clock against, so it must not call the token expired.
+        for node in cluster.running():
+            node.kill()
+        _shift(tmp_path, YEAR_S)
+        wrong.start()
+        wait_until("n1 listens", lambda: "HTTP on" in wrong.said())
+        reply = wrong.get(f"/v1/kv/a?stale&token={valid['SecretID']}")
+        assert (503, True) == (reply.status, "cannot tell the time" in reply.text)
