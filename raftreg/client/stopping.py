@@ -11,6 +11,7 @@ import os
 import signal
 import threading
 from collections.abc import Sequence
+from pathlib import Path
 from types import FrameType
 from typing import Any, Final, Protocol
 
@@ -50,11 +51,14 @@ class Stopping:
     def remove(self, registration: OwnInstance) -> None:
         """Forget one that has ended."""
         self._registrations.discard(registration)
-        if not self._registrations:
+        if not self._registrations and threading.current_thread() is threading.main_thread():
             self._let_go()
 
-    def come_first(self) -> None:
-        """Take the place of the handlers that the process has now. Python allows that in the main thread alone."""
+    def come_first(self, *, without_handler: bool = False) -> None:
+        """Take the place of the handlers that the process has now. Python allows that in the main thread alone.
+
+        `without_handler`: also handle signals that would end the process at once, as under Flask's `app.run()`.
+        """
         if threading.current_thread() is not threading.main_thread() or not self._registrations:
             return
         loop = asyncio._get_running_loop()
@@ -64,7 +68,9 @@ class Stopping:
                 if of_loop._callback != self._hear:
                     self._former[number] = loop, of_loop
                     loop.add_signal_handler(number, self._hear, number)
-            elif handler not in (*_LEFT_ALONE, self._hear) and _is_known(handler, loop):
+            elif handler not in (*_LEFT_ALONE, self._hear) and (
+                _is_known(handler, loop) or (without_handler and _is_unhandled(number))
+            ):
                 self._former[number] = None, handler
                 signal.signal(number, self._hear)
 
@@ -94,9 +100,10 @@ class Stopping:
             os.kill(os.getpid(), number)
 
     def _let_go(self) -> None:
-        """Put the former handlers back, except where another one has replaced this one."""
-        if threading.current_thread() is not threading.main_thread():
-            return
+        """Put the former handlers back, except where another one has replaced this one.
+
+        For the main thread. A signal handler always runs there, although under gevent `threading` may name a greenlet.
+        """
         for number, (loop, handler) in self._former.items():
             if loop is None:
                 if signal.getsignal(number) == self._hear:
@@ -113,6 +120,15 @@ def _is_known(handler: Any, loop: asyncio.AbstractEventLoop | None) -> bool:
     its main thread may never return to Python.
     """
     return getattr(handler, "__self__", 0) is not loop if loop is not None else callable(handler)
+
+
+def _is_unhandled(number: int) -> bool:
+    """Return whether the signal has its default action. Python does not see handlers that a C program sets later."""
+    try:
+        status = Path("/proc/self/status").read_bytes()
+    except OSError:
+        return signal.getsignal(number) is signal.SIG_DFL
+    return not int(status.partition(b"\nSigCgt:")[2].partition(b"\n")[0] or b"0", 16) >> (number - 1) & 1
 
 
 def _of_loop(loop: asyncio.AbstractEventLoop | None, number: int) -> Any:

@@ -192,6 +192,31 @@ def test_four_workers_of_gunicorn_are_one_instance(registry, port, tmp_path, pre
     wait_until(lambda: not registry.lookup("gunicorn").all, 5)  # by its end, and not by its TTL
 
 
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        ("shop.py", -signal.SIGTERM),
+        ("-m gunicorn -k gevent -w2 --graceful-timeout 60 -b127.0.0.1:{port} shop:app", 0),
+    ],
+)
+def test_a_wsgi_server_deregisters_at_sigterm_and_exits(registry, port, tmp_path, command, code):
+    """wsgiref has no handler for SIGTERM. Under gevent, a handler runs in any greenlet."""
+    main = f"""
+if __name__ == "__main__":
+    from wsgiref.simple_server import make_server
+    make_server("127.0.0.1", {port}, app).serve_forever()
+"""
+    (tmp_path / "shop.py").write_text(GUNICORN.format(port=port) + main)
+    environ = os.environ | {"PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path]), "HOME": str(tmp_path)}
+    server = subprocess.Popen([sys.executable, *command.format(port=port).split()], env=environ, cwd=tmp_path)
+    try:
+        wait_until(lambda: registry.lookup("gunicorn"), 30)
+    finally:
+        server.send_signal(signal.SIGTERM)
+    assert code == server.wait(30)
+    wait_until(lambda: not registry.lookup("gunicorn").all, 5)
+
+
 def _greeter(name):
     """A gRPC server that says who it is."""
 
@@ -247,6 +272,50 @@ def test_a_grpc_channel_follows_the_instances(node):
         return seen
 
     assert [{b"one"}, {b"one", b"other"}, [True, True], {b"other"}, {b"one", b"other"}] == asyncio.run(run())
+
+
+@pytest.mark.parametrize("kind", ["unary_unary", "stream_stream"])
+@pytest.mark.parametrize(
+    ("has_node", "wait_for_ready", "code"),
+    [(True, False, "UNAVAILABLE"), (True, True, "DEADLINE_EXCEEDED"), (False, False, "DEADLINE_EXCEEDED")],
+)
+def test_a_grpc_call_without_an_instance_fails_as_grpc_does(node, port, kind, has_node, wait_for_ready, code):
+    """The deadline includes the lookup."""
+
+    async def run():
+        address = node.address if has_node else f"127.0.0.1:{port}"
+        async with (
+            AsyncClient(address, timeout=60) as registry,
+            plugins.grpc.channel("nobody", registry=registry) as channel,
+        ):
+            request = b"" if kind == "unary_unary" else iter([b""])
+            timeout = 20 if code == "UNAVAILABLE" else 0.2
+            call = getattr(channel, kind)("/shop.Greeter/Greet")(
+                request, timeout=timeout, wait_for_ready=wait_for_ready
+            )
+            with pytest.raises(grpc.aio.AioRpcError) as raised:
+                await asyncio.wait_for(call if kind == "unary_unary" else call.read(), 30)
+            return raised.value.code().name, (await call.code()).name
+
+    assert (code, code) == asyncio.run(run())
+
+
+def test_a_grpc_call_with_wait_for_ready_waits_for_an_instance(node, port):
+    """One that accepts no connection does not count."""
+
+    async def run():
+        server, listening = _greeter(b"awaited")
+        await server.start()
+        async with plugins.grpc.channel("awaited") as channel:
+            call = channel.unary_unary("/shop.Greeter/Greet")(b"", timeout=30, wait_for_ready=True)
+            for place in (port, listening):
+                await asyncio.sleep(0.2)
+                await asyncio.to_thread(node.register, "awaited", place)
+            result = await call
+        await server.stop(None)
+        return result
+
+    assert b"awaited" == asyncio.run(run())
 
 
 async def _value(call):

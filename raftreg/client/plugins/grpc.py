@@ -6,12 +6,15 @@ the channel of that instance.
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 import grpc.aio
 
 from raftreg.client.client import AsyncClient
+from raftreg.client.errors import NoInstance, Unavailable
 from raftreg.client.pickers import Picker, round_robin
+from raftreg.errors import RaftregError
 
 _KINDS: Final = {
     "unary_unary": grpc.aio.UnaryUnaryClientInterceptor,
@@ -105,7 +108,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
 
     async def channel_ready(self) -> None:
         """Wait for a connection to an instance."""
-        await (await self._choose()).channel_ready()
+        await self._find(wait_for_ready=True)
 
     def _calls(
         self,
@@ -123,16 +126,43 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
 
         async def intercept(_: Any, proceed: Any, details: Any, request: Any) -> Any:
             method = details.method.decode() if isinstance(details.method, bytes) else details.method
-            call = getattr(await self._choose(), kind)(method, *self._codecs[method])
-            return call(
+            loop = asyncio.get_running_loop()
+            deadline = None if details.timeout is None else loop.time() + details.timeout
+            try:
+                async with asyncio.timeout_at(deadline):
+                    chosen = await self._find(wait_for_ready=bool(details.wait_for_ready))
+            except TimeoutError:
+                text = f'Deadline Exceeded while waiting for an instance of "{self._service}"'
+                raise _rpc_error(grpc.StatusCode.DEADLINE_EXCEEDED, text) from None
+            except RaftregError as error:
+                raise _rpc_error(grpc.StatusCode.UNAVAILABLE, str(error)) from error
+            return getattr(chosen, kind)(method, *self._codecs[method])(
                 request,
-                timeout=details.timeout,
+                timeout=None if deadline is None else max(0.0, deadline - loop.time()),
                 metadata=details.metadata,
                 credentials=details.credentials,
                 wait_for_ready=details.wait_for_ready,
             )
 
         return type(kind, (base,), {f"intercept_{kind}": intercept})()
+
+    async def _find(self, *, wait_for_ready: bool) -> Any:
+        """Return the channel for a call. With `wait_for_ready`, wait until some instance is connected.
+
+        Otherwise raises RaftregError if there is no instance, or no node to look one up.
+        """
+        if not wait_for_ready:
+            return await self._choose()
+        while True:
+            try:
+                chosen = await self._choose()
+            except (NoInstance, Unavailable):
+                await asyncio.sleep(_POLL_S)
+                continue
+            if (state := chosen.get_state()) is _STATE.READY:
+                return chosen
+            with suppress(TimeoutError):
+                await asyncio.wait_for(chosen.wait_for_state_change(state), _POLL_S)
 
     async def _choose(self) -> Any:
         """Return the channel to an instance. One without a connection is taken if there is no better one."""
@@ -151,3 +181,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             task = asyncio.create_task(self._channels.pop(place).close(_GRACE_S))
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
+
+
+def _rpc_error(code: Any, details: str) -> Any:
+    return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details)

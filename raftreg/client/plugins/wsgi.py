@@ -22,7 +22,7 @@ def registered(
     behind = None if registry is None else registry._behind()
     worker = registered_worker(behind, service, port, options)
     portal().run(worker.__aenter__())
-    stopping.come_first()
+    stopping.come_first(without_handler=True)
     os.register_at_fork(
         after_in_parent=stopping.come_first
     )  # With `--preload`, gunicorn has its handlers then.
