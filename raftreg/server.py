@@ -201,6 +201,7 @@ class Server:
             read_timeout_s=config.read_timeout_s,
             tracer=self._traces.tracer,
         )
+        clock = registry.clock  # cluster time, for all that follows
         access = _make_access(config, registry, clock)
         audit = await self._start_audit(metrics)
         await self._parts.start(consensus.start, consensus.stop)

@@ -48,6 +48,8 @@ async def answer(context: ApiContext, request: Request, route: Route, handler: H
     secret = request.secret
     if secret:
         context.hints.warn_of_plain_token(request)
+        if not access.registry.clock.is_confirmed:
+            await _wait_for_time(access, secret)
     if secret and secret not in access.acl.accessors:
         await _find_token(access, secret)
     generation = access.generation
@@ -98,6 +100,15 @@ async def _settle(access: Access, route: Route, is_read: bool) -> None:
         route.guard != "agent" or access.registry.consensus.status().role != "starting"
     ):
         await access.catch_up()
+
+
+async def _wait_for_time(access: Access, secret: str) -> None:
+    """Do not reject a token as expired by a clock that no other node has checked. Raises Refused (503) instead."""
+    token = access.acl.find(secret)
+    if token is not None and access.is_over(token.expires_ns):
+        await access.wait_settled()
+        if not access.registry.consensus.has_leader():
+            access.registry.clock.confirmed_wall()
 
 
 async def _find_token(access: Access, secret: str) -> None:

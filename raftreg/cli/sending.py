@@ -182,10 +182,12 @@ def _hedge_s(asked: Asked) -> float:
     """Return after how long the next node gets the request too.
 
     What is below /v1/agent belongs to one node, a watch is slow by nature, and an archive is much work. Of the writes,
-    only those of keys are expected to be quick.
+    only those of keys and session renewals are expected to be quick.
     """
     is_read = asked.method == "GET" and not asked.path.startswith(("/v1/agent/", "/v1/snapshot"))
-    is_quick = (is_read or asked.path.startswith("/v1/kv/")) and not asked.parameters.get("index")
+    is_quick = (
+        is_read or asked.path.startswith(("/v1/kv/", "/v1/session/renew/"))
+    ) and not asked.parameters.get("index")
     return HEDGE_S if is_quick else float("inf")
 
 

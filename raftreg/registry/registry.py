@@ -9,6 +9,7 @@ from raftreg.commands import Command, Failed, Ok, WriteRequest, request_pieces
 from raftreg.commands.preconditions import ACLS_OFF, OUTDATED, OUTDATED_STATUS, Precondition, precondition_of
 from raftreg.commands.transactions import Transaction
 from raftreg.consensus import Consensus
+from raftreg.consensus.cluster_clock import ClusterClock
 from raftreg.errors import NoLeader, NotLeader, Refused
 from raftreg.registry.answers import Answer, ReadOptions
 from raftreg.registry.attempts import Ended, PendingWrite
@@ -59,7 +60,7 @@ class Registry:
         # Whether this node leads. The protocol has no short way to tell that, but a `RaftNode` has.
         self.is_leader: Callable[[], bool] = getattr(consensus, "is_leader", self._has_role_of_leader)
         self.state = replica.state  # to be read, never changed
-        self.clock = clock
+        self.clock = ClusterClock(clock, consensus, lambda: replica.state.times.now / 1000)
         self.node_name = node_name
         self.datacenter = datacenter
         self.recent = replica.recent
@@ -144,8 +145,10 @@ class Registry:
         return taken
 
     def _time_ms(self) -> int | None:
-        """Return the time for a log entry, None while a member may not know entries with one."""
-        return int(self.clock.wall() * 1000) if self.state.level >= TIMES else None
+        """Return the time for a log entry, None while it is unknown or a member may not know entries with one."""
+        return (
+            int(self.clock.wall() * 1000) if self.state.level >= TIMES and self.clock.is_confirmed else None
+        )
 
     async def read(self, query: "StateQuery[T]", options: ReadOptions = _DEFAULT_READ) -> Answer[T]:
         """Answer a query from the local copy, as fresh as `options.mode` says. With `options.index` it blocks.

@@ -293,7 +293,7 @@ class State:
         except ValueError as error:
             return [self._undecodable(error)]
         if time_ms:
-            self.times.note(self.index + 1, time_ms)
+            self.times.note(self.index + 1, time_ms, self.level)
         return [
             self.apply(request) if type(request) is WriteRequest else self._undecodable(request)
             for request in requests

@@ -78,7 +78,9 @@ class HeldLocks(Lasting, frozen=True):
         for name, holder in held:
             entry = entries[name]
             index, time = state.kv.held[holder][name] or (entry.modify_index, None)
-            rows.append((entry, sessions[holder], index, time or state.times.of(index)))
+            rows.append(
+                (entry, sessions[holder], index, state.times.corrected(time or 0) or state.times.of(index))
+            )
         return Found(self.index(state), tuple(rows))
 
 
@@ -116,5 +118,7 @@ class Reasons(NodeRows[tuple[Node, tuple[Check, ...], dict[str, int], Times, Seq
         node, common, known, times, entries = part
         for service, own in entries:
             checks = common + own
-            since = tuple([known.get(check.id) or times.of(check.modify_index) for check in checks])
+            since = tuple(
+                [times.corrected(known.get(check.id, 0)) or times.of(check.modify_index) for check in checks]
+            )
             yield node, service, checks, times.of(service.create_index), since

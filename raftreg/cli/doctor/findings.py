@@ -107,7 +107,7 @@ def _skewed(reports: Reports) -> Iterator[Finding]:
                 "warning",
                 report.name,
                 f"its clock is {format_duration(round(abs(off), 1))} {side} the others",
-                "tokens and certificates end too early or too late there",
+                "certificates expire too early or too late there; a second wrong clock would affect tokens too",
                 "run chrony or systemd-timesyncd on that host",
             )
 

@@ -45,7 +45,7 @@ async def post_login(context: ApiContext, request: Request) -> Response:
     method = acl.logins.methods.get(str(body.get("AuthMethod", "")))
     if method is None:
         raise Refused(403, NOT_FOUND)
-    config, now_s = parse_config(method.config), context.clock.wall()
+    config, now_s = parse_config(method.config), context.registry.clock.confirmed_wall()
     claims = await context.key_cache.claims(config, str(body.get("BearerToken", "")), context.clock, now_s)
     # Downloading keys may have taken seconds.
     acl = context.registry.state.acl

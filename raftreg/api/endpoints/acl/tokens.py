@@ -161,7 +161,8 @@ def _new(context: ApiContext, acl: AclTable, body: Body, accessor: str) -> AclTo
         raise Refused(500, "Invalid Token: SecretID is not a valid UUID")
     if body.get("AuthMethod"):
         raise Refused(500, "AuthMethod field is disallowed outside of Login")
-    now = round(context.clock.wall() * _NS)
+    clock, expires = context.registry.clock, body.get("ExpirationTTL") or body.get("ExpirationTime")
+    now = round((clock.confirmed_wall() if expires else clock.wall()) * _NS)
     token = AclToken(
         accessor=accessor or context.clock.uuid(),
         secret=secret or context.clock.uuid(),
