@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from raftreg import __version__
 from raftreg.access import Access
+from raftreg.access.masking import is_token_secret
 from raftreg.addresses import Address
 from raftreg.api.context import ApiContext
 from raftreg.api.dispatch import body_limit
@@ -39,6 +40,7 @@ from raftreg.runtime.measurements import setup_of
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.parts import Parts
 from raftreg.runtime.ports import refusal
+from raftreg.runtime.redaction import known_secrets
 from raftreg.runtime.reload import Reloads
 from raftreg.systemd import Systemd
 from raftreg.tracing import Tracer
@@ -79,6 +81,7 @@ class Front:
         """Serve. `parts` stops what this starts, and `doors` then the listener. `end` is for a node that left."""
         config, access, metrics, certificate = self._config, self._access, self._metrics, self._certificate
         registry = access.registry
+        doors.enter_context(known_secrets(partial(is_token_secret, access)))
         context = _make_context(config, access, self._clock, metrics, node_id, end)
         context = replace(
             context, reload=self._reloads.run, certificate=certificate, cluster_view=self._duties.cluster.view
@@ -178,6 +181,7 @@ def _make_context(
         dns_port=config.dns.port if config.dns is not None else 0,
         raft_port=config.raft_advertise.port,
         register_address=config.register_address,
+        hold_removals_above=config.hold_removals_above,
         allowed_hosts=config.allowed_hosts,
         warnings=exposure(config.http, config.https),
         render_metrics=metrics.render,

@@ -127,7 +127,7 @@ def clean_path(path: str) -> str:
 def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Answerer:
     """Return the function that answers every request. It raises only Fatal and cancellation."""
     router, pacer = Router(routes), Pacer()
-    refusal, refused = refusals(context.allowed_hosts), context.hints.refused
+    refusal, refused = refusals(context.allowed_hosts, context.certificate), context.hints.refused
 
     async def answer(request: Request) -> Response:
         foreign = refusal(request)
@@ -203,7 +203,7 @@ def create_admission(
     context: ApiContext, routes: Iterable[Route] = ROUTES
 ) -> Callable[[Request, int], Awaitable[Response | None]]:
     """Return the function that gets a request and the size of its unread body. It returns a rejection, or None."""
-    router, refusal = Router(routes), refusals(context.allowed_hosts)
+    router, refusal = Router(routes), refusals(context.allowed_hosts, context.certificate)
 
     async def rejection(request: Request, size: int) -> Response | None:
         foreign = refusal(request)

@@ -10,7 +10,9 @@ from raftreg.commands import CheckUpdate
 from raftreg.errors import NotApplied, OutcomeUnknown, RaftregError
 from raftreg.model import Check, Probe
 from raftreg.registry import Registry
+from raftreg.state.outages import is_first_pass_in_outage
 from raftreg.state.queries import CheckById
+from raftreg.versions import REMOVAL_HOLDS
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +56,7 @@ class Reports:
         """Return whether nothing is to be written: the check has that status, or is not on this node any more.
 
         A check that fails from its registration on was critical all the time. Every node has to know why, so the first
-        reason is written. It is the only output that is written without a change of status.
+        reason is written. So is the first success while the registration node is down (see `state.outages`).
         """
         check = self._find(check_id, probe)
         if check is None:
@@ -62,6 +64,9 @@ class Reports:
         if check.status != outcome.status or (
             not check.output and outcome.status != "passing" and outcome.output
         ):
+            return False
+        state = self._registry.state
+        if state.level >= REMOVAL_HOLDS and is_first_pass_in_outage(state.catalog, check, outcome.status):
             return False
         self._note(check, outcome.output)
         return True

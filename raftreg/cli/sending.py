@@ -20,7 +20,7 @@ from raftreg.client.sending.nodes import KnownNode, KnownNodes
 from raftreg.client.sending.tries import HEDGE_S, Asked, NodeFailure, Reply, Sender, find_failure
 from raftreg.clock import SystemClock
 from raftreg.targets import request_target
-from raftreg.tls.client import ClientTls, why_refused
+from raftreg.tls.client import ClientTls, rejects_client, why_refused
 
 NEXT_S: Final = 1.0  # time to connect before the next node is asked: a host that is down sends nothing
 TokenSource = Callable[[], str]  # returns the token for the next request, or "" without one
@@ -131,7 +131,9 @@ class CommandRequests(Sender[CommandAttempt]):
                 connection.request(asked.method, target, body=asked.body, headers=dict(headers))
                 reply = received(connection.getresponse(), address)
         except (OSError, http.client.HTTPException) as error:
-            return NodeFailure(self._explained(error, address), is_definite=not is_sent)
+            return NodeFailure(
+                self._explained(error, address), is_definite=not is_sent or rejects_client(error)
+            )
         return find_failure(reply, asked) or reply
 
     @contextmanager
@@ -180,10 +182,12 @@ def _hedge_s(asked: Asked) -> float:
     """Return after how long the next node gets the request too.
 
     What is below /v1/agent belongs to one node, a watch is slow by nature, and an archive is much work. Of the writes,
-    only those of keys are expected to be quick.
+    only those of keys and session renewals are expected to be quick.
     """
     is_read = asked.method == "GET" and not asked.path.startswith(("/v1/agent/", "/v1/snapshot"))
-    is_quick = (is_read or asked.path.startswith("/v1/kv/")) and not asked.parameters.get("index")
+    is_quick = (
+        is_read or asked.path.startswith(("/v1/kv/", "/v1/session/renew/"))
+    ) and not asked.parameters.get("index")
     return HEDGE_S if is_quick else float("inf")
 
 
@@ -203,6 +207,8 @@ def explain(error: Exception, address: Address, *, is_default: bool) -> str:
         return f"no answer from {where} in time; try another node"
     if isinstance(error, ssl.SSLError):
         return f"no proper answer from {where}: {why_refused(error)}"
+    if isinstance(address, HttpsAddress) and isinstance(error, ConnectionError):
+        return f"no proper answer from {where}: it hung up; does it require a valid client certificate?"
     return f"no proper answer from {where}: {str(error) or 'it hung up'}; is it an HTTP port?"
 
 

@@ -5,25 +5,22 @@ the environment again. Unknown keys of the file are errors. Unknown RAFTREG_ var
 orchestrators set variables of their own with that prefix.
 """
 
-import os
-import stat
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import NamedTuple, TypedDict, TypeVar
+from typing import NamedTuple, TypedDict
 
 from msgspec import field, structs
 
 from raftreg.addresses import Address
-from raftreg.config.advice import did_you_mean, doubtful_peers, misspelt_variables
+from raftreg.config.advice import doubtful_peers, misspelt_variables
 from raftreg.config.clients import AuditOptions, ClientLimits, connections_max
 from raftreg.config.dns import DnsOptions
 from raftreg.config.https import FILES, HttpsOptions, https_options
-from raftreg.config.settings import BY_NAME, SETTINGS, Setting, parse_cluster_keys, parse_secret
+from raftreg.config.settings import SETTINGS, Setting, parse_cluster_keys, parse_secret
+from raftreg.config.sources import GivenValue, SettingValues, file_of, given_values, read_secret
 from raftreg.errors import ConfigError
 from raftreg.structs import FrozenStruct
-from raftreg.text_files import read_text
 
-T = TypeVar("T")
 # Variables that are no settings: those of the command line client, and the path of the configuration file.
 OTHER_VARIABLES = (
     "RAFTREG_CACERT",
@@ -82,6 +79,7 @@ class Config(FrozenStruct, frozen=True):
     file: Path | None = None  # where it was read from, beside flags and variables
     audit: AuditOptions | None = None
     limits: ClientLimits = field(default_factory=ClientLimits)
+    hold_removals_above: float | None = 30.0  # in percent; None: off
 
     @property
     def https_address(self) -> Address | None:
@@ -97,13 +95,6 @@ class _Dns(TypedDict):
     dns_options: DnsOptions
 
 
-class _Given(NamedTuple):
-    """A value as text and its source, for messages."""
-
-    text: str
-    source: str
-
-
 def load(
     flags: Mapping[str, str | None],
     environ: Mapping[str, str],
@@ -117,25 +108,21 @@ def load(
     """
     known = [*(setting.variable for setting in SETTINGS), *OTHER_VARIABLES]
     warnings = list(misspelt_variables(environ, known))
-    file = file or _file_of(environ)
-    values = _Values(_given(flags, environ, file))
+    file = file or file_of(environ)
+    values = SettingValues(given_values(flags, environ, file))
     config = _dev_config(values, warnings) if in_dev else _agent_config(values, warnings)
     return structs.replace(config, file=file)
-
-
-def _file_of(environ: Mapping[str, str]) -> Path | None:
-    return Path(environ["RAFTREG_CONFIG"]) if environ.get("RAFTREG_CONFIG") else None
 
 
 def cluster_keys_of(
     flags: Mapping[str, str | None], environ: Mapping[str, str], file: Path | None
 ) -> tuple[bytes, ...]:
     """Return the cluster keys that these sources give, without looking at other settings. Raises ConfigError."""
-    return _cluster_keys(_Values(_given(flags, environ, file)), [])
+    return _cluster_keys(SettingValues(given_values(flags, environ, file)), [])
 
 
-def _cluster_keys(values: "_Values", warnings: list[str]) -> tuple[bytes, ...]:
-    return _secret(values, "cluster-key", tuple, parse_cluster_keys, warnings, "raftreg keygen") or ()
+def _cluster_keys(values: "SettingValues", warnings: list[str]) -> tuple[bytes, ...]:
+    return read_secret(values, "cluster-key", tuple, parse_cluster_keys, warnings, "raftreg keygen") or ()
 
 
 class Used(NamedTuple):
@@ -153,11 +140,11 @@ def explain(
 
     Raises ConfigError with all malformed values.
     """
-    given = _given(flags, environ, file)
+    given = given_values(flags, environ, file)
     mistakes = []
     for setting in SETTINGS:
         try:
-            _Values.parse(setting, given.get(setting.name))
+            SettingValues.parse(setting, given.get(setting.name))
         except ConfigError as error:
             mistakes.append(str(error))
     if mistakes:
@@ -166,77 +153,16 @@ def explain(
     return [_used(setting, given.get(setting.name)) for setting in SETTINGS], warnings
 
 
-def _used(setting: Setting, given: "_Given | None") -> Used:
+def _used(setting: Setting, given: "GivenValue | None") -> Used:
     if given is None:
         return Used(setting.name, setting.default, "default")
-    parsed = _Values.parse(setting, given)
+    parsed = SettingValues.parse(setting, given)
     # The parsed value has `~` expanded and synonyms replaced.
     text = str(parsed) if isinstance(parsed, str | Path) else given.text
     return Used(setting.name, text if setting.has_flag else "(hidden)", given.source)
 
 
-def _given(
-    flags: Mapping[str, str | None], environ: Mapping[str, str], file: Path | None
-) -> dict[str, "_Given"]:
-    """Return the text of each setting that is given, from the source that overrides the others."""
-    file = file or _file_of(environ)
-    given = {} if file is None else _from_file(file)
-    for setting in SETTINGS:
-        if setting.variable in environ:
-            given[setting.name] = _Given(environ[setting.variable], setting.variable)
-    for name, text in flags.items():
-        if text is not None:
-            given[name] = _Given(text, BY_NAME[name].flag)
-    return given
-
-
-class _Values:
-    """Parsed values by the name of the setting."""
-
-    def __init__(self, given: Mapping[str, _Given]) -> None:
-        self._given = given
-        self._parsed = {setting.name: self.parse(setting, given.get(setting.name)) for setting in SETTINGS}
-
-    @staticmethod
-    def parse(setting: Setting, given: _Given | None) -> object:
-        """Parse a text, or the default if none is given. Raises ConfigError with its source."""
-        if given is None:
-            return None if setting.default is None else setting.parse(setting.default)
-        if not given.text:
-            raise ConfigError(f"{given.source}: the value is empty")
-        try:
-            return setting.parse(given.text)
-        except ValueError as error:
-            raise ConfigError(f"{given.source}: {error}") from None
-
-    def optional(self, name: str, kind: type[T]) -> T | None:
-        """Return the value, or None if it was not given."""
-        value = self._parsed[name]
-        assert value is None or isinstance(value, kind)
-        return value
-
-    def get(self, name: str, kind: type[T]) -> T:
-        """Return the value. Raises ConfigError if it was not given and has no default."""
-        value = self.optional(name, kind)
-        if value is None:
-            setting = BY_NAME[name]
-            raise ConfigError(
-                f"{name} is missing: give {setting.flag} {setting.metavar} (or {setting.variable}, "
-                f"or {name} in the configuration file)"
-            )
-        return value
-
-    def is_given(self, name: str) -> bool:
-        """Return whether a source sets it, also to its default."""
-        return name in self._given
-
-    def source(self, name: str) -> str:
-        """Return the source of the value, for a message."""
-        given = self._given.get(name)
-        return BY_NAME[name].flag if given is None else given.source
-
-
-def _agent_config(values: _Values, warnings: list[str]) -> Config:
+def _agent_config(values: SettingValues, warnings: list[str]) -> Config:
     node = values.get("node", str)
     data_dir = values.get("data-dir", Path)
     named: dict[str, Address] = values.optional("peers", dict) or {}
@@ -261,7 +187,7 @@ def _agent_config(values: _Values, warnings: list[str]) -> Config:
     )
 
 
-def _peers(values: _Values, node: str, peers: dict[str, Address]) -> dict[str, Address]:
+def _peers(values: SettingValues, node: str, peers: dict[str, Address]) -> dict[str, Address]:
     """Return the peers, this node among them. Empty if the node joins a cluster or belongs to one already."""
     if peers and node not in peers:
         if values.get("admit", str) == "auto":
@@ -278,7 +204,7 @@ def _peers(values: _Values, node: str, peers: dict[str, Address]) -> dict[str, A
     return peers
 
 
-def _reached_at(values: _Values, raft: Address) -> Address:
+def _reached_at(values: SettingValues, raft: Address) -> Address:
     """Return the address by which other nodes reach a node that is not in `peers`."""
     host = values.optional("advertise", str)
     if host is None and raft.is_everywhere:
@@ -291,7 +217,7 @@ def _reached_at(values: _Values, raft: Address) -> Address:
     return Address(host or raft.host, raft.port)
 
 
-def _dev_config(values: _Values, warnings: list[str]) -> Config:
+def _dev_config(values: SettingValues, warnings: list[str]) -> Config:
     return _config(
         values,
         warnings,
@@ -304,7 +230,7 @@ def _dev_config(values: _Values, warnings: list[str]) -> Config:
 
 
 def _config(
-    values: _Values,
+    values: SettingValues,
     warnings: Iterable[str],
     *,
     node: str,
@@ -319,7 +245,7 @@ def _config(
     if http is None and https is None:
         raise ConfigError(f"{values.source('http')}: nobody could ask this node: give --https HOST:8501 too")
     doubts = [*warnings]
-    management_token = _secret(values, "acl-management-token", str, parse_secret, doubts, "uuidgen >")
+    management_token = read_secret(values, "acl-management-token", str, parse_secret, doubts, "uuidgen >")
     served = [address for address in (http, https and https.address) if address and not address.is_loopback]
     if values.get("enable-script-checks", bool) and served:
         raise ConfigError(
@@ -359,13 +285,14 @@ def _config(
         management_token=management_token,
         management_token_file=values.optional("acl-management-token-file", Path),
         register_address=values.get("register-address", str),
+        hold_removals_above=values.optional("hold-removals-above", float),
         allowed_hosts=values.optional("allowed-hosts", tuple) or (),
         audit=_audit(values),
         limits=_limits(values),
     )
 
 
-def _audit(values: _Values) -> AuditOptions | None:
+def _audit(values: SettingValues) -> AuditOptions | None:
     file = values.optional("audit-file", Path)
     if file is None:
         if values.is_given("audit"):
@@ -379,7 +306,7 @@ def _audit(values: _Values) -> AuditOptions | None:
     )
 
 
-def _limits(values: _Values) -> ClientLimits:
+def _limits(values: SettingValues) -> ClientLimits:
     rate: object = values.get("client-rate", object)
     connections: object = values.get("http-max-conns-per-client", object)
     return ClientLimits(
@@ -388,13 +315,13 @@ def _limits(values: _Values) -> ClientLimits:
     )
 
 
-def _address(values: _Values, name: str) -> Address | None:
+def _address(values: SettingValues, name: str) -> Address | None:
     """Return an address to listen on, or None for `off`."""
     found = values.optional(name, object)
     return found if isinstance(found, Address) else None
 
 
-def _https(values: _Values, *, has_key: bool) -> HttpsOptions | None:
+def _https(values: SettingValues, *, has_key: bool) -> HttpsOptions | None:
     certificate, key, client_ca = (values.optional(name, Path) for name in FILES)
     return https_options(
         _address(values, "https"), (certificate, key, client_ca), values.source, has_key=has_key
@@ -414,7 +341,7 @@ def exposure(http: Address | None, https: HttpsOptions | None = None) -> tuple[s
     )
 
 
-def _dns(values: _Values) -> _Dns:
+def _dns(values: SettingValues) -> _Dns:
     listen: object = values.get("dns", object)
     recursors: tuple[Address, ...] = values.optional("dns-recursors", tuple) or ()
     options = DnsOptions(
@@ -429,72 +356,3 @@ def _dns(values: _Values) -> _Dns:
     )
     address = listen if isinstance(listen, Address) else None
     return {"dns": address, "dns_is_given": values.is_given("dns"), "dns_options": options}
-
-
-def _from_file(path: Path) -> dict[str, _Given]:
-    try:
-        text = read_text(path.expanduser())
-    except (OSError, RuntimeError) as error:
-        raise ConfigError(f"{path}: cannot be read: {getattr(error, 'strerror', None) or error}") from None
-    except ValueError as error:
-        raise ConfigError(f"{path}: {error}") from None
-    import tomllib  # a node without a file starts without it
-
-    try:
-        table = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"{path}: is no valid TOML: {error}") from None
-    given: dict[str, _Given] = {}
-    for key, value in table.items():
-        source = f"{path}: {key}"
-        if key in BY_NAME and not BY_NAME[key].has_flag:
-            other = f"{key}-file or {BY_NAME[key].variable}"
-            raise ConfigError(f"{source}: keep the {key.rpartition('-')[2]} out of this file; give {other}")
-        if key not in BY_NAME:
-            raise ConfigError(f'{path}: unknown key "{key}"{did_you_mean(key, list(BY_NAME))}')
-        given[key] = _Given(_as_text(value, source), source)
-    return given
-
-
-def _as_text(value: object, source: str) -> str:
-    """Format a TOML value as on the command line. The peers may be a table."""
-    match value:
-        case bool():
-            return "true" if value else "false"
-        case str() | int() | float():
-            return str(value)
-        case dict():
-            return ",".join(f"{name}={address}" for name, address in value.items())
-        case list() if all(isinstance(item, str) for item in value):
-            return ",".join(value)
-    raise ConfigError(f"{source}: a text, a number, true or false is expected here")
-
-
-def _secret(
-    values: _Values, name: str, kind: type[T], parse: Callable[[str], T], warnings: list[str], maker: str
-) -> T | None:
-    """Return a secret from the environment, or from the file that the setting `NAME-file` names."""
-    secret, what = values.optional(name, kind), name.replace("-", " ")
-    path = values.optional(f"{name}-file", Path)
-    if path is None:
-        return secret
-    source = values.source(f"{name}-file")
-    if secret is not None:
-        raise ConfigError(f"{source}: there is {BY_NAME[name].variable} as well; keep one of them")
-    try:
-        text = read_text(path)
-        mode = stat.S_IMODE(os.stat(path).st_mode)
-    except OSError as error:
-        raise ConfigError(
-            f"{source}: {path} cannot be read: {error.strerror} ({maker} {path} makes one)"
-        ) from None
-    except ValueError as error:
-        raise ConfigError(
-            f"{source}: {path} {error}, or make a new {what} with {maker.rstrip(' >')}"
-        ) from None
-    if mode & 0o027:  # A group may read it: Kubernetes hands out secrets that way.
-        warnings.append(f"the {what} {path} can be read by others (mode {mode:04o}): chmod 600 {path}")
-    try:
-        return parse(text)
-    except ValueError as error:
-        raise ConfigError(f"{source}: {path} is {error}") from None

@@ -31,8 +31,8 @@ def parse_path(text: str) -> Path:
 
 
 def parse_switch(text: str) -> bool:
-    """Parse true or false (also 1 or 0). Raises ValueError with a text for the user."""
-    values = {"true": True, "1": True, "false": False, "0": False}
+    """Parse true or false (also 1 or 0, on or off). Raises ValueError with a text for the user."""
+    values = {"true": True, "1": True, "on": True, "false": False, "0": False, "off": False}
     if text.lower() not in values:
         raise ValueError(f'"{text}" is neither true nor false')
     return values[text.lower()]
@@ -43,6 +43,17 @@ def parse_count(text: str) -> int:
     if not text.isascii() or not text.isdigit() or int(text) < 1:
         raise ValueError(f'"{text}" is no whole number above zero')
     return int(text)
+
+
+def parse_percent(text: str) -> float | None:
+    """Parse a percentage such as `30%` into 30.0, and `off` into None. Raises ValueError with a text for the user."""
+    if text.lower() == "off":
+        return None
+    number = text.removesuffix("%").strip()
+    is_number = text.endswith("%") and number.isascii() and number.replace(".", "", 1).isdigit()
+    if not is_number or float(number) > 100:
+        raise ValueError(f'bad percentage "{text}": write one from 0% to 100%, such as 30%, or off')
+    return float(number)
 
 
 def one_of(*choices: str) -> Callable[[str], str]:

@@ -59,6 +59,7 @@ from raftreg.commands.cluster import (
     RestoreChunk,
     RestoreCommit,
 )
+from raftreg.commands.preconditions import OUTDATED, OUTDATED_STATUS
 from raftreg.commands.prepared_queries import QueryDelete, QueryPut
 from raftreg.commands.transactions import Transaction
 from raftreg.errors import NewerFormat, Refused
@@ -66,13 +67,14 @@ from raftreg.state import acl, homes, loading, locks, registration, snapshot, tr
 from raftreg.state.changes import EVERYTHING, RESET, Applied, Changes
 from raftreg.state.debris import free_some
 from raftreg.state.events import Events
+from raftreg.state.preconditions import holds
 from raftreg.state.restore import RESERVE, Staged, check_current, staged_again
 from raftreg.state.results import RESULTS_MAX, Results
 from raftreg.state.tables import Core, Limits, Tables, empty
 from raftreg.state.times import Times
 from raftreg.state.tombstones import TOMBSTONES_MAX
 from raftreg.structs import FrozenStruct
-from raftreg.versions import INSTANCES, LOGINS, TOKENS, closed_text
+from raftreg.versions import INSTANCES, LOGINS, REMOVAL_HOLDS, TOKENS, closed_text
 
 SessionCommand = (
     KVLock | KVUnlock | SessionCreate | SessionDestroy | SessionsKeep | SessionExpire | LockDelaysEnd
@@ -149,6 +151,8 @@ class State:
         result: Result
         if results.floor > request.after:
             result = Failed(index, 500, FORGOTTEN)
+        elif request.precondition and not holds(request.precondition, self.acl, self.core, changes.time):
+            result = Failed(index, OUTDATED_STATUS, OUTDATED)
         else:
             try:
                 value = self._carry_out(changes, request.command)
@@ -190,9 +194,11 @@ class State:
                     self.catalog, changes, command, with_sidecars=self.level >= INSTANCES
                 )
             case CheckUpdate():
-                return registration.update_check(self.catalog, changes, command)
+                return registration.update_check(
+                    self.catalog, changes, command, marks=self.level >= REMOVAL_HOLDS
+                )
             case Rehome() if self.level >= INSTANCES:
-                return homes.rehome(self.core, changes, command)
+                return homes.rehome(self.core, changes, command, marks=self.level >= REMOVAL_HOLDS)
             case Rehome():
                 return registration.rehome(self.catalog, changes, command)
             case FireEvent():
@@ -287,7 +293,7 @@ class State:
         except ValueError as error:
             return [self._undecodable(error)]
         if time_ms:
-            self.times.note(self.index + 1, time_ms)
+            self.times.note(self.index + 1, time_ms, self.level)
         return [
             self.apply(request) if type(request) is WriteRequest else self._undecodable(request)
             for request in requests

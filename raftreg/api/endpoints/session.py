@@ -110,7 +110,9 @@ async def _at_its_checks(context: ApiContext, request: Request, session: Session
     if not checks or len(checks) < len(names):
         return session
     if len(nodes) > 1:
-        text = f"a session leans on checks of one node, and these are on {' and '.join(nodes)}"
+        is_readable = all(context.registry.may("node", "read", node) for node in nodes)
+        where = " and ".join(nodes) if is_readable else "several nodes"
+        text = f"a session leans on checks of one node, and these are on {where}"
         raise Refused(
             409, f"{text}: register their services again through one of them, or create a session for each"
         )

@@ -5,7 +5,7 @@ from itertools import count
 from typing import Final, NamedTuple
 
 from raftreg.access.guard import UNKNOWN
-from raftreg.access.judge import VERDICT, AccessVerdict
+from raftreg.access.judge import HIDDEN, VERDICT, AccessVerdict
 from raftreg.access.masking import masked, masked_path
 from raftreg.api.context import ApiContext
 from raftreg.api.dispatch import Answerer
@@ -55,7 +55,8 @@ class Auditor:
             is_denied = verdict.hides or _is_denial(response)
             if facts is not None or is_denied or _is_refusal(response):
                 facts = facts or self._facts(request)
-                needs = response.headers.get(MISSING) or ", ".join(verdict.needs)
+                missing = response.headers.get(MISSING, "")
+                needs = missing if missing and HIDDEN not in missing else ", ".join(verdict.needs) or missing
                 self._note(request, facts, needs, response.status, is_denied=is_denied)
                 response.headers[REQUEST_ID] = facts.id
                 response.repeat = None
@@ -72,7 +73,7 @@ class Auditor:
     def _facts(self, request: Request) -> _Facts:
         context, given, secret = self._context, request.id, request.secret
         state, access = context.registry.state, context.access
-        if not given or given in state.acl.accessors or (secret and secret in given):
+        if not given or masked(given, secret, state) != given:
             given = next(self._ids)
         accessor = "" if access is None else access.accessor_of(secret)
         path = masked_path(request.path, secret, state)

@@ -18,6 +18,7 @@ from types import ModuleType
 from typing import Any
 
 from raftreg.errors import StartRefused
+from raftreg.runtime.redaction import redact
 
 _FOR_CLIENTS = "urllib.request"
 
@@ -66,7 +67,7 @@ from aiohttp.http_exceptions import HttpProcessingError  # noqa: E402
 from aiohttp.http_parser import RawRequestMessage  # noqa: E402
 from aiohttp.http_writer import HttpVersion10, HttpVersion11  # noqa: E402
 from aiohttp.streams import StreamReader  # noqa: E402
-from aiohttp.web_protocol import RequestHandler  # noqa: E402
+from aiohttp.web_protocol import RequestHandler as _RequestHandler  # noqa: E402
 from aiohttp.web_request import BaseRequest  # noqa: E402
 from aiohttp.web_response import Response, StreamResponse  # noqa: E402
 from aiohttp.web_server import Server  # noqa: E402
@@ -95,6 +96,22 @@ __all__ = [
 ]
 
 KNOWN_RELEASES = "aiohttp>=3.14.4,<3.15"  # releases with the private names that `connection` uses
+
+
+class RequestHandler(_RequestHandler):
+    """aiohttp's protocol. Its response to malformed HTTP quotes the line, which may hold a token."""
+
+    __slots__ = ()
+
+    def handle_error(
+        self,
+        request: BaseRequest,
+        status: int = 500,
+        exc: BaseException | None = None,
+        message: str | None = None,
+    ) -> StreamResponse:
+        """Return aiohttp's error response without secrets."""
+        return super().handle_error(request, status, exc, message and redact(message))
 
 
 def _lacking(names: tuple[str, ...]) -> str:

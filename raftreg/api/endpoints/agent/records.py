@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from raftreg.api.context import ApiContext
+from raftreg.api.endpoints.agent.alias_scope import scope_aliases
 from raftreg.api.message import Request, Response
 from raftreg.api.request_options import write
 from raftreg.api.responses import FILTERED
@@ -105,6 +106,7 @@ async def write_here(context: ApiContext, request: Request, command: Register) -
 
     Raises Refused (400) for the ids of the cluster's own records, because agent requests cannot find these.
     """
+    command = scope_aliases(context, command)
     ids = {check.id for check in command.checks} | {command.service.id if command.service else ""}
     for taken in ids & {SERVER_SERVICE, SERF_HEALTH}:
         raise Refused(400, f'"{taken}" is the id of a record that each node keeps of itself: choose another')

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from raftreg.addresses import Address
 from raftreg.api.context import ApiContext
+from raftreg.api.endpoints.agent.alias_scope import scope_aliases
 from raftreg.api.endpoints.agent.check_kinds import refuse_unprobed
 from raftreg.api.message import Request
 from raftreg.api.schema.agent import SERVICE_DEFINITION, service_checks, service_of
@@ -50,6 +51,7 @@ def take_sidecar(context: ApiContext, request: Request, body: Body) -> Body | No
         raise Refused(400, f"Request decode failed: {error}") from None
     sidecar = _completed(body, given)
     context.registry.require("service", "write", str(sidecar["Name"]))
+    context.registry.require("service", "write", str(sidecar["Proxy"]["DestinationServiceName"]))
     provisional = {**sidecar, "Port": main_port(sidecar) or PORT_MIN}
     refuse_unprobed(context, request, service_checks(*service_of(provisional, context.node_name)))
     return sidecar
@@ -94,7 +96,7 @@ async def register_sidecar(context: ApiContext, parent: Service, sidecar: Body, 
             moves=True,
             keep_status=tuple(check.id for check in checks),
         )
-        await context.registry.write(command)
+        await context.registry.write(scope_aliases(context, command))
         taken, port = port, _port(context, sidecar, mark)
         if port == taken:
             return

@@ -56,7 +56,8 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "DNS": await _dns(context),
         "Critical": await _critical(context),
         "Flapping": await _flapping(context),
-        "Time": round(clock.wall(), 3),  # the last, so that it is that of the answer
+        "RemovalsHeld": None if (hold := context.removal_hold) is None else hold.json(),
+        "Time": round(context.registry.clock.local.wall(), 3),  # last, so that it is that of the response
     }
     return json_response(document, pretty="pretty" in request.query)
 
@@ -95,6 +96,7 @@ async def _critical(context: ApiContext) -> list[dict[str, object]]:
         host = context.registry.state.catalog.host(node.name)
         since = None if host is None else host.since.get(check.id)
         if since is not None:
+            since = context.registry.state.times.corrected(since)
             rows.append((since / 1000, node.name, check.id, check.service_name))
         if count % _AT_ONCE == 0:
             await asyncio.sleep(0)
