@@ -60,6 +60,7 @@ REJECTED = {
     "node": ("PUT", CATALOG, HOST | {"NodeMeta": {"a": "v" * 70_000}}, 413, "65536"),
     "duration": ("PUT", AGENT, {"Name": "a", "Check": {"TTL": "1s" * 40}}, 400, "64"),
     "units": ("PUT", AGENT, {"Name": "a", "Check": {"TTL": "1s" * 17}}, 400, "16"),
+    "address": ("PUT", AGENT, {"Name": "a", "Address": "a" * 65_001}, 400, "65000"),
     "put key": ("PUT", "/v1/kv/" + "k" * 65_001, b"", 400, "65000"),
     "get key": ("GET", "/v1/kv/" + "k" * 65_001, b"", 400, "65000"),
     "delete key": ("DELETE", "/v1/kv/" + "k" * 65_001, b"", 400, "65000"),
@@ -163,6 +164,17 @@ def test_expensive_requests_do_not_share_an_iteration(monkeypatch: pytest.Monkey
         await asyncio.sleep(0)
         assert (1, True) == (sum(task.done() for task in slow), cheap.done())
         assert {500} == {reply.status for reply in await asyncio.gather(*slow)}
+
+    run(scenario)
+
+
+def test_a_node_restores_one_snapshot_at_a_time() -> None:
+    """A failed restore does not block the next one."""
+
+    async def scenario(node: Node) -> None:
+        replies = await asyncio.gather(*(node.put("/v1/snapshot", b"garbage") for _ in range(2)))
+        assert [500, 503] == [reply.status for reply in replies]
+        assert 500 == (await node.put("/v1/snapshot", b"garbage")).status
 
     run(scenario)
 

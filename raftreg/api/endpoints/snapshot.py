@@ -21,7 +21,7 @@ from raftreg.api.responses import empty_response, index_headers
 from raftreg.clock import with_rests
 from raftreg.commands import codec
 from raftreg.commands.cluster import RestoreBegin, RestoreChunk, RestoreCommit
-from raftreg.errors import Refused
+from raftreg.errors import Overloaded, Refused
 from raftreg.registry import ReadOptions
 from raftreg.runtime.garbage import postpone_collection
 from raftreg.runtime.memory import FreedInSteps
@@ -31,6 +31,7 @@ from raftreg.state.cutting import objects
 from raftreg.state.queries import NodeServices
 
 log = logging.getLogger(__name__)
+_restoring: set[str] = set()  # IDs of the nodes in this process that handle a restore
 
 BODY_MAX: Final = 512 * 1024 * 1024
 CONTENT_TYPE: Final = "application/x-gzip"
@@ -76,7 +77,13 @@ async def put(context: ApiContext, request: Request) -> Response:
     options = parse_options(context, request)
     check_datacenter(context, options.datacenter)
     body, request.body, request.parts = request.parts or [request.body], b"", []  # nobody else shall keep it
-    await restore(context, body)
+    if context.node_id in _restoring:  # Even a small body may unpack to a large share of the node's memory.
+        raise Overloaded("this node is restoring another snapshot (limit: one at a time): retry later")
+    _restoring.add(context.node_id)
+    try:
+        await restore(context, body)
+    finally:
+        _restoring.discard(context.node_id)
     own = NodeServices(context.node_name)
     found = context.registry.whole.local(own)
     if found.value is None:  # the archive is from another cluster: this node will register itself soon

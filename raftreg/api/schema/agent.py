@@ -152,6 +152,7 @@ def service_of(body: Body, node: str) -> tuple[Service, list[Body]]:
         raise Refused(400, "Missing service name")
     check_length(name)
     check_length(body.get("ID", ""))
+    check_length(body.get("Address", ""))
     if is_any_address(body.get("Address", "")):
         raise Refused(400, "Invalid service address")
     _check_weights(body.get("Weights"))
