@@ -9,6 +9,7 @@ from urllib.parse import quote, unquote
 import pytest
 
 from raftreg.api import admission
+from raftreg.api.endpoints import snapshot
 from raftreg.api.filter import FilterLimitError, compile_filter, selectors
 from raftreg.api.message import decode_percent
 from raftreg.api.schema.json_text import parse_json
@@ -168,14 +169,20 @@ def test_expensive_requests_do_not_share_an_iteration(monkeypatch: pytest.Monkey
     run(scenario)
 
 
-def test_a_node_restores_one_snapshot_at_a_time() -> None:
-    """A failed restore does not block the next one."""
+def test_a_node_restores_one_snapshot_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each may unpack to a large share of its memory."""
+    steps = []
+
+    async def restore(*_: object) -> None:
+        steps.append("begin")
+        await asyncio.sleep(0.01)
+        steps.append("end")
 
     async def scenario(node: Node) -> None:
-        replies = await asyncio.gather(*(node.put("/v1/snapshot", b"garbage") for _ in range(2)))
-        assert [500, 503] == [reply.status for reply in replies]
-        assert 500 == (await node.put("/v1/snapshot", b"garbage")).status
+        await asyncio.gather(*(node.put("/v1/snapshot", b"x") for _ in range(2)))
+        assert ["begin", "end"] * 2 == steps
 
+    monkeypatch.setattr(snapshot, "restore", restore)
     run(scenario)
 
 

@@ -11,6 +11,7 @@ import logging
 from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final, cast
+from weakref import WeakValueDictionary
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.records import OWN_NODE_WAIT_S
@@ -21,7 +22,7 @@ from raftreg.api.responses import empty_response, index_headers
 from raftreg.clock import with_rests
 from raftreg.commands import codec
 from raftreg.commands.cluster import RestoreBegin, RestoreChunk, RestoreCommit
-from raftreg.errors import Overloaded, Refused
+from raftreg.errors import Refused
 from raftreg.registry import ReadOptions
 from raftreg.runtime.garbage import postpone_collection
 from raftreg.runtime.memory import FreedInSteps
@@ -31,7 +32,7 @@ from raftreg.state.cutting import objects
 from raftreg.state.queries import NodeServices
 
 log = logging.getLogger(__name__)
-_restoring: set[str] = set()  # IDs of the nodes in this process that handle a restore
+_restores: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()  # by node ID
 
 BODY_MAX: Final = 512 * 1024 * 1024
 CONTENT_TYPE: Final = "application/x-gzip"
@@ -77,13 +78,9 @@ async def put(context: ApiContext, request: Request) -> Response:
     options = parse_options(context, request)
     check_datacenter(context, options.datacenter)
     body, request.body, request.parts = request.parts or [request.body], b"", []  # nobody else shall keep it
-    if context.node_id in _restoring:  # Even a small body may unpack to a large share of the node's memory.
-        raise Overloaded("this node is restoring another snapshot (limit: one at a time): retry later")
-    _restoring.add(context.node_id)
-    try:
+    # One at a time, because even a small body may unpack to a large share of the node's memory.
+    async with _restores.setdefault(context.node_id, asyncio.Lock()):
         await restore(context, body)
-    finally:
-        _restoring.discard(context.node_id)
     own = NodeServices(context.node_name)
     found = context.registry.whole.local(own)
     if found.value is None:  # the archive is from another cluster: this node will register itself soon
