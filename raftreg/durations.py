@@ -18,6 +18,7 @@ _NANOSECONDS = {
 }
 _PART = re.compile(r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)")
 _NANOSECONDS_MAX = 2**63 - 1
+_PARTS_MAX = 16
 
 
 def parse_duration(text: str) -> float:
@@ -37,8 +38,11 @@ def parse_nanoseconds(text: str) -> int:
     if not rest:
         raise ValueError(f'time: invalid duration "{text}"')
     total = 0
-    position = 0
+    position = parts = 0
     while position < len(rest):
+        parts += 1
+        if parts > _PARTS_MAX:
+            raise ValueError(f'time: invalid duration "{text[:64]}" (limit: {_PARTS_MAX} units)')
         amount, position = _parse_part(text, rest, position)
         total += amount
         if total > _NANOSECONDS_MAX:

@@ -155,6 +155,7 @@ def _make_listener(config: Config, calls: ListenerCalls, access: Access, https: 
         on_refusal=calls.refused,
         known=calls.known,
         writes=calls.writes,
+        admit=calls.admit,
     )
 
 

@@ -13,12 +13,14 @@ from typing import Final, Literal, TypeVar
 
 from msgspec.structs import replace
 
+from raftreg.access.guard import GuardedRegistry
 from raftreg.api.context import ApiContext
 from raftreg.api.message import QueryString as HttpQuery
 from raftreg.api.message import Request
-from raftreg.commands import Command, Ok
+from raftreg.commands import Command, Ok, SessionDestroy
+from raftreg.commands.prepared_queries import QueryDelete, QueryPut
 from raftreg.durations import parse_duration
-from raftreg.errors import Refused
+from raftreg.errors import Denied, Refused
 from raftreg.registry import Answer, ReadOptions
 from raftreg.registry.timing import WriteTiming
 from raftreg.runtime.packing import LARGE_BYTES
@@ -122,7 +124,7 @@ def _parse_wait(text: str) -> float:
 
 def _check_cache_control(text: str) -> None:
     """Refuse (400) an age that is no number. raftreg does not use the ages themselves: see `cached`."""
-    for part in text.split(","):
+    for part in text.split(",", 32)[:32]:
         name, given, value = part.strip().partition("=")
         if given and name in ("max-age", "stale-if-error") and not _INTEGER.fullmatch(value):
             raise Refused(400, "Invalid Cache-Control header.")
@@ -206,6 +208,11 @@ async def write(context: ApiContext, request: Request, command: Command) -> Ok:
 async def write_in_body_datacenter(context: ApiContext, request: Request, command: Command) -> Ok:
     """Write for requests that name the datacenter in their body. Their `?dc` is ignored, as in Consul."""
     request.timing = WriteTiming(request.span)
+    registry = context.registry
+    if isinstance(registry, GuardedRegistry) and not registry.caller.rights.writes_some:
+        result = await _without_permissions(registry, command)
+        if result is not None:
+            return result
     if len(request.body) >= LARGE_BYTES:  # To parse it took milliseconds, and to encode it takes as many.
         await asyncio.sleep(0)
     return await context.registry.write(
@@ -223,6 +230,24 @@ def request_id(request: Request, command: Command) -> bytes | None:
         digest.update(part.encode("utf-8", "surrogateescape") + b"\0")
     digest.update(request.body)
     return digest.digest()[:16]
+
+
+async def _without_permissions(registry: GuardedRegistry, command: Command) -> Ok | None:
+    """Keep the command of a token that may write nothing out of the Raft log. Return its result, or raise Refused.
+
+    Some commands need no specific permission: those for a prepared query without a name, or for a missing record.
+    Return None for the one exception: as in Consul, the ID of a query without a name is enough to delete it.
+    """
+    await registry.authorize(command)
+    if isinstance(command, SessionDestroy):  # It was authorized, so there is no such session.
+        return Ok(registry.state.index, True)
+    if isinstance(command, QueryDelete):
+        if command.id in registry.state.prepared.queries:
+            return None
+        raise Refused(500, f"Cannot modify non-existent prepared query: '{command.id}'")
+    missing = "query:write" if isinstance(command, QueryPut) else "any write permission"
+    registry.note_missing((missing,))
+    raise Denied(missing, missing)
 
 
 _TRUE: Final = frozenset({"1", "t", "T", "TRUE", "true", "True"})

@@ -11,7 +11,7 @@ from raftreg.model.instances import Instance
 @lru_cache(maxsize=1024)
 def _compiled(text: str) -> Filter | None:
     try:
-        return compile_filter(text, selectors.HEALTH)
+        return compile_filter(text, selectors.HEALTH, is_stored=True)
     except FilterError:
         return None
 
@@ -21,7 +21,10 @@ def choose(text: str) -> Callable[[Instance], bool]:
     wanted = _compiled(text)
 
     def is_wanted(instance: Instance) -> bool:
-        return wanted is not None and wanted.matches(health_json(*instance, ""))
+        try:
+            return wanted is not None and wanted.matches(health_json(*instance, ""))
+        except FilterError:  # too expensive for this instance
+            return False
 
     return is_wanted
 

@@ -220,6 +220,12 @@ class Rights:
             for resource, prefixes in self._prefixes.items()
         }
         self.level = lru_cache(maxsize=256)(self._level)
+        # The resources of which at least one name may be written.
+        self.writes_some = frozenset(
+            {rule.resource for rule in rules if rule.level == WRITE}
+            | {one for one in NAMED if self._at_prefix(one, "") == WRITE}
+            | {one for one in PLAIN if self._level(one, "") == WRITE}
+        )
         closed = {rule.resource for rule in rules if rule.level == DENY}
         self.open = frozenset(
             resource for resource in (*NAMED, *PLAIN) if resource not in closed and self._level(resource, "")

@@ -11,6 +11,7 @@ import logging
 from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final, cast
+from weakref import WeakValueDictionary
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.records import OWN_NODE_WAIT_S
@@ -31,6 +32,7 @@ from raftreg.state.cutting import objects
 from raftreg.state.queries import NodeServices
 
 log = logging.getLogger(__name__)
+_restores: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()  # by node ID
 
 BODY_MAX: Final = 512 * 1024 * 1024
 CONTENT_TYPE: Final = "application/x-gzip"
@@ -76,7 +78,9 @@ async def put(context: ApiContext, request: Request) -> Response:
     options = parse_options(context, request)
     check_datacenter(context, options.datacenter)
     body, request.body, request.parts = request.parts or [request.body], b"", []  # nobody else shall keep it
-    await restore(context, body)
+    # One at a time, because even a small body may unpack to a large share of the node's memory.
+    async with _restores.setdefault(context.node_id, asyncio.Lock()):
+        await restore(context, body)
     own = NodeServices(context.node_name)
     found = context.registry.whole.local(own)
     if found.value is None:  # the archive is from another cluster: this node will register itself soon

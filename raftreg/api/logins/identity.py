@@ -42,7 +42,7 @@ class LoginIdentity(FrozenStruct, frozen=True):
         if not selector:
             return True
         try:
-            return compile_filter(selector, self._schema()).matches(
+            return compile_filter(selector, self._schema(), is_stored=True).matches(
                 {"value": self.values, "list": self.lists}
             )
         except FilterError:

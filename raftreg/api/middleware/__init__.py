@@ -9,11 +9,12 @@ from typing import NamedTuple
 from raftreg.api.context import ApiContext
 from raftreg.api.counting import measured
 from raftreg.api.direct_writes import DirectWrites
-from raftreg.api.dispatch import Answerer, create_handler
+from raftreg.api.dispatch import Answerer, create_admission, create_handler
 from raftreg.api.message import Request, Response
 from raftreg.api.middleware.auditing import Auditor
 from raftreg.api.middleware.client_rate import limited
 from raftreg.api.middleware.tracing import traced
+from raftreg.api.server.bodies import Admit
 from raftreg.api.server.known_answers import KnownAnswers, known_answers
 from raftreg.config.clients import ClientLimits
 from raftreg.runtime.audit_file import AuditFile
@@ -31,6 +32,7 @@ class ListenerCalls(NamedTuple):
     refused: Callable[[Request, Response], None]
     known: KnownAnswers
     writes: DirectWrites | None
+    admit: Admit | None = None  # may reject a request before its body is read
 
 
 def listener_calls(
@@ -58,4 +60,5 @@ def listener_calls(
     known = known_answers(context.registry, context.access, metrics)
     is_seen = limits.rate is not None or audit is not None or tracer is not None
     writes = None if is_seen else DirectWrites(context, metrics)
-    return ListenerCalls(measured(answer, metrics, context.clock), refused, known, writes)
+    admit = create_admission(context)
+    return ListenerCalls(measured(answer, metrics, context.clock), refused, known, writes, admit)

@@ -95,6 +95,8 @@ async def _similar(name: str, known: list[str]) -> list[str]:
     """Return the known names that contain the name or resemble it, the best first."""
     from difflib import get_close_matches  # here, so that nodes start sooner
 
+    if len(name) > 256:  # difflib takes quadratic time
+        return []
     wanted = name.lower()
     found = [one for one in known if len(wanted) > 2 and (wanted in one.lower() or one.lower() in wanted)][
         :SIMILAR_MAX

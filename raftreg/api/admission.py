@@ -1,0 +1,140 @@
+"""Admission control: rejects unauthorized requests before their body is read or parsed, and paces expensive ones.
+
+The authorization is a coarse check: it asks whether the token has any permission that the route could accept. The
+registry still authorizes each command. Small bodies skip it, so that their errors come in the same order as in Consul.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from raftreg.access import Access
+from raftreg.access.guard import GuardedRegistry
+from raftreg.access.missing import KNOWN_TOKEN
+from raftreg.api.context import ApiContext, Handler
+from raftreg.api.message import DISCOVERY, Request, Response
+from raftreg.api.routes import NAMED, OPEN, REGISTRY, Route
+from raftreg.clock import stopwatch
+from raftreg.errors import Denied, NoLeader, Refused
+
+SMALL_BODY: Final = 2048  # bytes that are parsed for any client
+# Envoy describes itself in up to about 60 KiB, and is served an empty configuration if it may read nothing.
+_ANONYMOUS_DISCOVERY_MAX: Final = 128 * 1024
+_CHEAP_BYTES: Final = 1024  # of a body or a target that takes less than a millisecond to parse
+_BUDGET_S: Final = 0.002  # after which no more expensive requests begin in one event loop iteration
+_WITH_PATTERNS: Final = ("/v1/event/", "/v1/query", "/v1/config")
+_CATALOG: Final = ("service", "node")
+_TRANSACTED: Final = ("key", *_CATALOG)
+# By the beginning of a path: the resources of which a write there needs at least one. Other paths accept any.
+_WRITTEN: Final = (
+    ("/v1/catalog/", _CATALOG),
+    ("/v1/agent/", _CATALOG),
+    ("/v1/session/", ("session",)),
+    ("/v1/coordinate/", ("node",)),
+    ("/v1/config", ("service", "operator", "mesh")),
+)
+
+
+def is_expensive(request: Request) -> bool:
+    """Return whether parsing the request may take milliseconds: it is large, or may have regular expressions."""
+    path, query = request.raw_path, request.query
+    if len(request.body) > _CHEAP_BYTES and not path.startswith("/v1/kv/"):
+        return True
+    if len(path) + len(query.text) > _CHEAP_BYTES:
+        return True
+    return "matches" in query.get("filter") or (
+        not request.is_read and request.path.startswith(_WITH_PATTERNS)
+    )
+
+
+class Pacer:
+    """Spreads expensive requests over event loop iterations, so that many at once cannot delay Raft heartbeats."""
+
+    def __init__(self) -> None:
+        self._queue = asyncio.Lock()
+        self._began: float | None = None  # when the first one began in this iteration
+
+    async def run(self, handler: Handler, context: ApiContext, request: Request) -> Response:
+        """Call the handler in an iteration that has time left."""
+        async with self._queue:
+            while self._began is not None and stopwatch() - self._began > _BUDGET_S:  # noqa: ASYNC110
+                await asyncio.sleep(0)
+            if self._began is None:
+                self._began = stopwatch()
+                asyncio.get_running_loop().call_soon(self._reset)
+        return await handler(context, request)
+
+    def _reset(self) -> None:
+        self._began = None
+
+
+async def admit(context: ApiContext, request: Request, route: Route, size: int) -> None:
+    """Raise Refused unless the token may send a body of `size` bytes to the route.
+
+    A lagging node may not know the token or its newest policy yet, so it catches up before it rejects a request.
+    """
+    access = context.access
+    if access is None or route.guard == OPEN:
+        return
+    # After a restart, the node may not know yet that ACLs were enabled.
+    if not access.is_settled and (access.is_in_doubt or not request.is_read):
+        await access.catch_up()
+    if access.mode == "off":
+        return
+    secret = request.secret
+    if secret and secret not in access.acl.accessors:
+        await access.find_token(secret)
+    try:
+        _check(context, access, request, route, size)
+    except Denied:
+        changed = access.acl.changed
+        if access.registry.consensus.has_leader():
+            with suppress(NoLeader):  # Then the last known permissions decide.
+                await access.catch_up()
+        if access.acl.changed == changed:
+            raise
+        _check(context, access, request, route, size)
+
+
+def _enter(access: Access, request: Request, route: Route) -> GuardedRegistry:
+    try:
+        return access.enter(request.secret, "" if request.secret else request.peer or "")
+    except Refused as refused:
+        access.missing.note(request.peer or "", "", (KNOWN_TOKEN,))
+        raise Refused(route.unknown_token, refused.text) from None
+
+
+def _check(context: ApiContext, access: Access, request: Request, route: Route, size: int) -> None:
+    """Raise Denied if no body could make the request succeed."""
+    if access.mode == "off":
+        return
+    guard = _enter(access, request, route)
+    path, rights = route.path, guard.caller.rights
+    if path.startswith(DISCOVERY):
+        if size > _ANONYMOUS_DISCOVERY_MAX and not rights.reads_any("service"):
+            _deny(guard, "service", "read")
+    elif request.method not in ("PUT", "POST"):
+        return  # No handler parses such a body, and the listener accepts only a small one.
+    elif route.guard not in (REGISTRY, NAMED):
+        resource = route.guard.partition(":")[0]
+        guard.require(resource, "write", context.node_name if resource in ("agent", "node") else "")
+    elif path.startswith("/v1/kv/"):
+        guard.require("key", "write", request.rest)
+    elif path.startswith("/v1/event/"):
+        guard.require("event", "write", request.rest)
+    elif path.startswith("/v1/acl/"):
+        guard.require("acl", "read" if "/preview/" in path else "write")
+    elif path == "/v1/txn":  # It may only read.
+        if not any(map(rights.reads_any, _TRANSACTED)):
+            _deny(guard, "key", "write")
+    else:
+        resources = next((needed for prefix, needed in _WRITTEN if path.startswith(prefix)), None)
+        if not rights.writes_some or (resources is not None and rights.writes_some.isdisjoint(resources)):
+            _deny(guard, "query" if resources is None else resources[0], "write")
+
+
+def _deny(guard: GuardedRegistry, resource: str, access: str) -> None:
+    """Raise Denied without the name of the resource, which only the body has."""
+    missing = f"{resource}:{access}"
+    guard.note_missing((missing,))
+    raise Denied(missing, missing)
