@@ -1,9 +1,12 @@
-"""Selects, orders and weighs the instances of a service for clients, by the same rules for HTTP and DNS."""
+"""The instances of a service: which host registered each, and how HTTP and DNS select, order and weigh them."""
 
+import ipaddress
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache
 from typing import TypeVar
 
-from raftreg.model import Check, Node, Service, ServiceQuery, Status, Weights
+from raftreg.model import OWN_HOST, Check, Node, Service, ServiceQuery, Status, Weights
 
 T = TypeVar("T")
 
@@ -13,6 +16,38 @@ Instance = tuple[Node, Service, tuple[Check, ...]]
 WEIGHT_MAX = 65_535
 NEAR_AGENT = "_agent"  # stands for the node that received the request
 _EVEN = Weights(1, 1)
+# Key in `Service.extra` and `Probe.options`: the folded address of the host that registered the record at an agent.
+SOURCE = "Source"
+LOOPBACK = "127.0.0.1"  # the source of local clients in a cluster whose nodes advertise loopback addresses
+NOMAD_PREFIX = "_nomad-"  # Nomad removes every record with this ID prefix that it sees and does not know.
+
+
+@lru_cache(maxsize=4096)
+def fold_address(address: str) -> str:
+    """Return the form in which addresses are compared: one for all spellings of an IP address, lower case for names."""
+    if ":" in address:  # An IPv4 address has one spelling only.
+        with suppress(ValueError):
+            ip = ipaddress.IPv6Address(address)
+            return str(ip.ipv4_mapped or ip)
+    return address.lower().removesuffix(".")
+
+
+def service_source(service: Service) -> str:
+    """Return the address of the host that registered the service, or "" if it is unknown.
+
+    Earlier releases stored no source. Their services count as registered from their own address if they are marked
+    so, or come from Nomad.
+    """
+    extra = service.extra or {}
+    if SOURCE in extra:
+        return str(extra[SOURCE])
+    return fold_address(service.address) if OWN_HOST in extra or service.id.startswith(NOMAD_PREFIX) else ""
+
+
+def check_source(check: Check) -> str:
+    """Return the address of the host that registered the check, or "" if it is unknown or that of its service."""
+    options = None if check.probe is None else check.probe.options
+    return str(options.get(SOURCE, "")) if options else ""
 
 
 def is_passing(checks: Iterable[Check], ignored: Collection[str] = ()) -> bool:

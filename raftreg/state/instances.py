@@ -5,25 +5,17 @@ A record keeps the id that its client gave it. If another instance has that id o
 and address in this form. A service without an address is on the host of its node.
 """
 
-import ipaddress
 from collections.abc import Iterator
-from contextlib import suppress
-from functools import lru_cache
+from typing import Final
 
-from raftreg.model import SERVER_SERVICE, Check, Service, moved_from
+from raftreg.model import OWN_HOST, SERVER_SERVICE, Check, Service, moved_from
+from raftreg.model.instances import LOOPBACK, SOURCE, check_source, service_source
+from raftreg.model.instances import fold_address as fold_address
 from raftreg.state.catalog import Catalog, Host
-from raftreg.state.changes import fold
+from raftreg.state.changes import Changes, fold
 from raftreg.state.ids import MARK, Whereabouts
 
-
-@lru_cache(maxsize=4096)
-def fold_address(address: str) -> str:
-    """Return the form in which addresses are compared: one for all spellings of an IP address, lower case for names."""
-    if ":" in address:  # An IPv4 address has one spelling only.
-        with suppress(ValueError):
-            ip = ipaddress.IPv6Address(address)
-            return str(ip.ipv4_mapped or ip)
-    return address.lower().removesuffix(".")
+_SCANNED_MAX: Final = 64  # services of one host; with more, a lookup by ID is usually faster than a scan
 
 
 def address_of(host: Host, service: Service) -> str:
@@ -42,6 +34,88 @@ def place_of(host: Host, service: Service) -> str:
 def ending_of(host: Host, service: Service) -> str:
     """Return the ending for the ids of an instance and its checks where another instance has these ids."""
     return MARK + address_of(host, service)
+
+
+def given_service_id(host: Host, service: Service) -> str:
+    """Return the ID that the client gave the service."""
+    return _without(service.id, ending_of(host, service)) if MARK in service.id else service.id
+
+
+def given_check_id(host: Host, service: Service | None, check: Check) -> str:
+    """Return the ID that the client gave a check of this service, or of the node."""
+    if MARK not in check.id:
+        return check.id
+    if service is not None:
+        return _without(check.id, ending_of(host, service))
+    source = check_source(check)
+    return _without(check.id, MARK + source) if source else check.id
+
+
+def _without(record_id: str, ending: str) -> str:
+    while record_id.endswith(ending):
+        record_id = record_id.removesuffix(ending)
+    return record_id
+
+
+def is_id_taken(host: Host, service: Service) -> bool:
+    """Return whether the node has the ID of a new registration for an instance that another host may have registered.
+
+    A record without a source is replaced only from the node's own machine.
+    """
+    other, source = host.services.get(service.id), (service.extra or {}).get(SOURCE)
+    if other is None or source is None:
+        return False
+    if other_source := service_source(other):
+        return other_source != source
+    return source not in (LOOPBACK, fold_address(host.node.address), place_of(host, other))
+
+
+def drop_superseded(catalog: Catalog, changes: Changes, host: Host, service: Service) -> None:
+    """Remove the instance that the same host registered on this node under the same ID at its previous address.
+
+    This concerns records with an ending. One without is simply overwritten.
+    """
+    source = (service.extra or {}).get(SOURCE)
+    if source is None or OWN_HOST in (service.extra or ()):
+        return
+    own = catalog.sources.services(str(source)).get(fold(host.node.name), frozenset())
+    for service_id in catalog.service_places.like(service.id):
+        if service_id != service.id and service_id in own:
+            old = host.services[service_id]
+            is_same = (given_service_id(host, old), old.name) == (service.id, service.name)
+            if is_same and OWN_HOST not in (old.extra or ()):
+                catalog.drop_service(changes, host, old)
+
+
+def own_services_called(catalog: Catalog, source: str, name: str) -> list[Service]:
+    """Return the services that a host registered under this ID, however many other hosts use it.
+
+    Empty also if the host has too many services to scan. `services_called` finds them then.
+    """
+    return [
+        host.services[service_id]
+        for host, service_id in _scanned(catalog, source)
+        if service_id.startswith(name) and given_service_id(host, host.services[service_id]) == name
+    ]
+
+
+def own_checks_called(catalog: Catalog, source: str, name: str) -> list[Check]:
+    """Like `own_services_called`, for the checks of the host's services."""
+    return [
+        check
+        for host, service_id in _scanned(catalog, source)
+        for check in host.checks_of(service_id)
+        if check.id.startswith(name) and given_check_id(host, host.services[service_id], check) == name
+    ]
+
+
+def _scanned(catalog: Catalog, source: str) -> list[tuple[Host, str]]:
+    by_node = catalog.sources.services(source)
+    if sum(map(len, by_node.values())) > _SCANNED_MAX:
+        return []
+    found = [(catalog.hosts[node], service_id) for node, ids in by_node.items() for service_id in ids]
+    # Only the lookup by ID recognizes the endings of earlier releases.
+    return [] if any("@" in service_id for _, service_id in found) else found
 
 
 def services_called(catalog: Catalog, name: str) -> list[tuple[str, Service]]:
@@ -80,10 +154,15 @@ def _checks(catalog: Catalog, name: str) -> list[tuple[int, str, Check]]:
     for host, check_id in _records(catalog, catalog.check_places, name):
         check = host.checks[check_id]
         service = host.services.get(check.service_id)
-        place = fold(host.node.name) if service is None else place_of(host, service)
+        place = _node_check_place(host, check) if service is None else place_of(host, service)
         if _is_called(catalog, check_id, name, MARK + place if service is None else ending_of(host, service)):
             found.append((0 if service is None else service.modify_index, place, check))
     return found
+
+
+def _node_check_place(host: Host, check: Check) -> str:
+    """Return the node's name, or the source of a check whose ID another host already had on that node."""
+    return fold(host.node.name) if given_check_id(host, None, check) == check.id else check_source(check)
 
 
 def _records(catalog: Catalog, places: Whereabouts, name: str) -> Iterator[tuple[Host, str]]:

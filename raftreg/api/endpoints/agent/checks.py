@@ -7,15 +7,17 @@ from msgspec.structs import replace
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.check_kinds import refuse_unprobed
+from raftreg.api.endpoints.agent.host_view import visible_checks
 from raftreg.api.endpoints.agent.records import (
     catch_up,
     find_check,
-    local_checks,
     mark_filtered,
+    read_barrier,
     readable,
     remove_check,
     unknown_check,
     vet_check,
+    write_as_host,
     write_at_service,
     write_here,
 )
@@ -24,12 +26,13 @@ from raftreg.api.endpoints.agent.remote_registrations import (
     hint_at_checks,
     hint_at_node_check,
     registering_client,
+    with_source,
 )
 from raftreg.api.endpoints.catalog import row_filter, shown_as
 from raftreg.api.filter import FILTER_REFUSED, Filter, FilterError, FilterSyntaxError, selectors
 from raftreg.api.large import OBJECT
 from raftreg.api.message import Request, Response
-from raftreg.api.request_options import RequestOptions, parse_options, write
+from raftreg.api.request_options import RequestOptions, parse_options
 from raftreg.api.responses import empty_response, local_rows_response
 from raftreg.api.schema.agent import CHECK_DEFINITION, CHECK_UPDATE, STATUSES, check_of
 from raftreg.api.schema.decode import decode_body
@@ -38,20 +41,23 @@ from raftreg.commands import CheckUpdate, Register
 from raftreg.duties.heartbeats import TTL_CALL, Heartbeat, no_ttl
 from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, Check, Service
-from raftreg.state.instance_queries import ChecksCalled
+from raftreg.model.instances import check_source, service_source
+from raftreg.state.host import Host
+from raftreg.state.ids import MARK
 from raftreg.state.queries import CheckById
+from raftreg.versions import HOSTS
 
 OUTPUT_MAX: Final = 4096  # bytes of an output to keep
 
 
 async def get_checks(context: ApiContext, request: Request) -> Response:
-    """GET /v1/agent/checks: return the checks of this node by id, with their newest outputs."""
+    """GET /v1/agent/checks: return the checks that the client's host sees, by ID, with their newest outputs."""
     options = parse_options(context, request)
     await catch_up(context)
-    known, newest = local_checks(context), context.check_outputs.newest
+    known = await visible_checks(context, request)
     checks = readable(context, known)
     wanted = _check_filter(context, options, is_used=bool(checks))
-    rows = (shown_as(check.id, wanted, agent_check_json(newest(check))) for check in checks)
+    rows = (shown_as(check.id, wanted, agent_check_json(check)) for check in checks)
     response = local_rows_response(rows, frame=OBJECT, pretty=options.pretty)
     return mark_filtered(context, response, hidden=len(known) - len(checks))
 
@@ -84,6 +90,8 @@ async def register(context: ApiContext, request: Request) -> Response:
             raise Refused(404, f'ServiceID "{check.service_id}" does not exist')
         check = written
     else:
+        await catch_up(context)
+        check = _of_node(context, with_source(context, request, check, None))
         await write_here(context, request, Register(context.node_name, checks=(check,)))
     response = empty_response()
     if not check.service_id and registering_client(context, request) is not None:
@@ -92,9 +100,24 @@ async def register(context: ApiContext, request: Request) -> Response:
     return response
 
 
+def _of_node(context: ApiContext, check: Check) -> Check:
+    """Return a node check under an ID at which it replaces no check of another host."""
+    host, source = context.registry.state.catalog.host(context.node_name), check_source(check)
+    if host is None or not source:
+        return check
+    other, own_id = host.checks.get(check.id), check.id + MARK + source
+    is_taken = other is not None and _registered_by(host, other) not in ("", source)
+    return replace(check, id=own_id) if is_taken or own_id in host.checks else check
+
+
+def _registered_by(host: Host, check: Check) -> str:
+    service = host.services.get(check.service_id)
+    return check_source(check) or ("" if service is None else service_source(service))
+
+
 def _of(context: ApiContext, request: Request, check: Check, service: Service) -> Check:
     """Return the check as one of that service, on its node."""
-    there = replace(check, node=service.node, service_id=service.id)
+    there = replace(with_source(context, request, check, service), node=service.node, service_id=service.id)
     return as_from(registering_client(context, request), service, (there,))[1][0]
 
 
@@ -102,10 +125,8 @@ async def deregister(context: ApiContext, request: Request) -> Response:
     """PUT /v1/agent/check/deregister/ID: remove the check. 404 if no node has it."""
     if not request.rest:
         raise Refused(500, "CheckID missing")
-    await context.registry.whole.read(
-        ChecksCalled(request.rest)
-    )  # so that a 404 does not come from an old copy
-    check = find_check(context, request, request.rest)
+    await read_barrier(context)
+    check = find_check(context, request, request.rest, "write")
     vet_check(context, check, request.rest)
     if check is None:
         raise unknown_check(request.rest)
@@ -140,32 +161,51 @@ async def put_update(context: ApiContext, request: Request) -> Response:
 async def _heartbeat(context: ApiContext, request: Request, status: str, output: str) -> Response:
     """Write a change of status to the log. Send any other heartbeat only to the leader, which keeps the deadlines."""
     try:
-        return await _beat(context, request, status, output)
+        check = _ttl_check(context, request)
+        if check.status != status:
+            # In an outdated state, the ID may still be that of the sender's former instance.
+            index = context.registry.state.index
+            await read_barrier(context)
+            if context.registry.state.index != index:
+                check = _ttl_check(context, request)
+        return await _beat(context, request, check, status, output, attempt=0)
     except Refused:  # The local copy may lack the check, or the check moved meanwhile.
-        await context.registry.whole.read(ChecksCalled(request.rest))
-        return await _beat(context, request, status, output)
+        await read_barrier(context)
+        return await _beat(context, request, _ttl_check(context, request), status, output, attempt=1)
 
 
-async def _beat(context: ApiContext, request: Request, status: str, output: str) -> Response:
-    check = find_check(context, request, request.rest)
+def _ttl_check(context: ApiContext, request: Request) -> Check:
+    """Return the check that a heartbeat means. Raises Refused unless it exists, has a TTL and may be written."""
+    check = find_check(context, request, request.rest, "write")
     vet_check(context, check, request.rest)
     if check is None and request.rest != SERF_HEALTH:
         raise unknown_check(request.rest)
     if check is None or check.probe is None or check.probe.kind != "ttl":
         raise no_ttl(request.rest)
-    heartbeat = Heartbeat(check.node, check.id, status, _bounded(output))
-    if check.status != status and await _changes(context, request, heartbeat):
+    return check
+
+
+async def _beat(
+    context: ApiContext, request: Request, check: Check, status: str, output: str, *, attempt: int
+) -> Response:
+    created = check.create_index if context.registry.state.level >= HOSTS else 0
+    heartbeat = Heartbeat(check.node, check.id, status, _bounded(output), created)
+    if check.status != status and await _changes(context, request, heartbeat, attempt):
         return empty_response()
     context.check_outputs.note(check, heartbeat.output)
     await context.registry.tell_leader(TTL_CALL, heartbeat.payload())
     return empty_response()
 
 
-async def _changes(context: ApiContext, request: Request, beat: Heartbeat) -> bool:
+async def _changes(context: ApiContext, request: Request, beat: Heartbeat, attempt: int) -> bool:
     """Write the status. Return False if the check had it already, because such a write extends no deadline."""
-    written = await write(context, request, CheckUpdate(beat.node, beat.check_id, beat.status, beat.output))
+    update = CheckUpdate(beat.node, beat.check_id, beat.status, beat.output)
+    written = await write_as_host(context, request, update)
+    if written.value is False and attempt:
+        # With an Idempotency-Key, that was the result of the first attempt.
+        written = await write_as_host(context, request, update, attempt)
     if written.value is False:  # meanwhile it was removed, or moved to another node
-        raise unknown_check(beat.check_id)
+        raise unknown_check(request.rest)
     now = context.registry.whole.local(CheckById(beat.node, beat.check_id)).value
     return now is None or now.modify_index >= written.index
 

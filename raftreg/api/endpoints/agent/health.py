@@ -4,15 +4,18 @@ from collections.abc import Iterable
 from typing import Final
 
 from raftreg.api.context import ApiContext
+from raftreg.api.endpoints.agent.client_host import source_address
+from raftreg.api.endpoints.agent.host_view import with_given_ids
 from raftreg.api.endpoints.agent.records import as_called, catch_up, find_service
 from raftreg.api.message import Request, Response, encode_path
 from raftreg.api.responses import json_response, local_rows_response
 from raftreg.api.schema.views import Json, agent_health_check_json, agent_service_json
 from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, Check
-from raftreg.model.instances import Instance
+from raftreg.model.instances import NOMAD_PREFIX, Instance, service_source
 from raftreg.runtime.turns import paced
 from raftreg.state.host_queries import InstanceById
+from raftreg.state.ids import MARK
 from raftreg.state.queries import ServiceHealth
 
 NODE_MAINTENANCE = "_node_maintenance"
@@ -34,24 +37,26 @@ async def get_by_id(context: ApiContext, request: Request) -> Response:
         text = f"ServiceId {request.rest} not found"
         response = json_response(text if _wants_text(request) else absent, status=404)
         return _with_reason(response, f"ServiceId {encode_path(request.rest)} not found")
-    node, service, checks = found
+    _, service, checks = found
     status = aggregated_status(checks)
     if _wants_text(request):
         return _with_reason(_text(_STATUS_CODES[status], status), status)
-    shown = _health_json(context, (node, as_called(service, request.rest), checks))
+    shown = _health_json(context, found, as_given=MARK not in request.rest or service.id != request.rest)
+    shown["Service"] = agent_service_json(as_called(service, request.rest), context.datacenter)
     response = json_response(shown, status=_STATUS_CODES[status], pretty="pretty" in request.query)
     return _with_reason(response, status)
 
 
 async def get_by_name(context: ApiContext, request: Request) -> Response:
-    """GET /v1/agent/health/service/name/NAME: answer like `get_by_id`, for the worst of the instances on this node.
+    """GET /v1/agent/health/service/name/NAME: answer like `get_by_id`, for the worst instance that the host sees.
 
-    If this node has none, the instances of all nodes count.
+    If it sees none and agent-view is node, the instances of all nodes count.
     """
     if not request.rest:
         raise Refused(500, "Bad request: Missing service Name")
     await catch_up(context)
-    found = await _instances(context, request.rest)
+    source = source_address(context, request)
+    found = await _instances(context, source, request.rest)
     worst = await _worst(found)
     if not found:
         response = json_response([], status=404)
@@ -60,21 +65,26 @@ async def get_by_name(context: ApiContext, request: Request) -> Response:
         return _with_reason(response, f"ServiceName {encode_path(request.rest)} Not Found")
     if _wants_text(request):
         return _with_reason(_text(_STATUS_CODES[worst], worst), worst)
-    rows = (_health_json(context, instance) for instance in found)
+    rows = (_health_json(context, one, as_given=service_source(one[1]) == source != "") for one in found)
     response = local_rows_response(rows, pretty="pretty" in request.query)
     response.status = _STATUS_CODES[worst]
     return _with_reason(response, worst)
 
 
-async def _instances(context: ApiContext, name: str) -> list[Instance]:
-    """Return the instances of a service that were registered through this node, or all if it has none."""
-    own, here, elsewhere = context.node_name.lower(), list[Instance](), list[Instance]()
+async def _instances(context: ApiContext, source: str, name: str) -> list[Instance]:
+    """Return the instances of a service that the host sees (see `host_view`), else those of other nodes."""
+    node, here, elsewhere = context.node_name.lower(), list[Instance](), list[Instance]()
     async for instance in paced(context.registry.whole.local(ServiceHealth(name)).value, _JUDGED_MAX):
-        if instance[1].name == name:
-            (here if instance[0].name.lower() == own else elsewhere).append(instance)
+        service = instance[1]
+        if service.name != name:
+            continue
+        if source and service_source(service) == source:
+            here.append(instance)
+        elif context.agent_view == "node" and not service.id.startswith(NOMAD_PREFIX):
+            (here if instance[0].name.lower() == node else elsewhere).append(instance)
     found = here or elsewhere
     if found:  # The right to read one is that to read all.
-        context.registry.local(InstanceById(found[0][0].name, found[0][1].id))
+        context.registry.require("service", "read", name)
     return found
 
 
@@ -98,16 +108,15 @@ def aggregated_status(checks: Iterable[Check]) -> str:
     return _SEVERITY[worst]
 
 
-def _health_json(context: ApiContext, instance: Instance) -> Json:
-    _, service, checks = instance
+def _health_json(context: ApiContext, instance: Instance, *, as_given: bool) -> Json:
+    node, service, checks = instance
+    checks = tuple(map(context.check_outputs.newest, checks))
+    if as_given:
+        _, service, checks = with_given_ids(context, (node, service, checks))
     return {
         "AggregatedStatus": aggregated_status(checks),
         "Service": agent_service_json(service, context.datacenter),
-        "Checks": [
-            agent_health_check_json(context.check_outputs.newest(check))
-            for check in checks
-            if check.id != SERF_HEALTH
-        ],
+        "Checks": [agent_health_check_json(check) for check in checks if check.id != SERF_HEALTH],
     }
 
 

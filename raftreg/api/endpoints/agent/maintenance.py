@@ -18,6 +18,8 @@ from raftreg.api.responses import empty_response
 from raftreg.commands import Deregister, Register
 from raftreg.errors import Refused
 from raftreg.model import Check, Service
+from raftreg.state.changes import fold
+from raftreg.state.instances import given_check_id, given_service_id
 from raftreg.state.queries import CheckById
 
 _NO_REASON = "Maintenance mode is enabled for this {}, but no reason was provided. This is a default message."
@@ -29,16 +31,18 @@ async def put_service(context: ApiContext, request: Request) -> Response:
         raise Refused(400, "Missing service ID")
     enable = _parse_enable(request)
     await catch_up(context)
-    service = find_service(context, request, request.rest)
+    service = find_service(context, request, request.rest, "write")
     vet_service(context, service, request.rest)
     if service is None:
         raise Refused(404, f'No service registered with ID "{request.rest}"')
-    check = _check_of(request, service)
-    exists = context.registry.whole.local(CheckById(check.node, check.id)).value
+    host = context.registry.state.catalog.hosts[fold(service.node)]
+    check_id = SERVICE_MAINTENANCE + given_service_id(host, service)
+    checks = host.checks_of(service.id)
+    exists = next((one for one in checks if given_check_id(host, service, one) == check_id), None)
     if enable and exists is None:
         await write_at_service(context, request, request.rest, partial(_check_of, request))
     elif not enable and exists is not None:
-        await remove_check(context, request, exists, SERVICE_MAINTENANCE + request.rest)
+        await remove_check(context, request, exists, check_id)
     return empty_response()
 
 

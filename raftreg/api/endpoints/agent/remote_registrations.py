@@ -11,12 +11,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.api.context import ApiContext
+from raftreg.api.endpoints.agent.client_host import client_address, is_loopback_alias, source_address
 from raftreg.api.endpoints.agent.localhost_checks import aimed_at, asks_localhost
-from raftreg.api.endpoints.agent.records import client_address
 from raftreg.api.hints import quoted
 from raftreg.api.message import Request, Response
 from raftreg.api.schema.catalog import Body
 from raftreg.model import OWN_HOST, Check, Service
+from raftreg.model.instances import SOURCE, service_source
 from raftreg.state.instances import fold_address
 
 _NANOSECONDS_MAX: Final = 1e-6  # seconds; a shorter duration was a number without a unit
@@ -31,6 +32,32 @@ def registering_client(context: ApiContext, request: Request) -> str | None:
     """
     client = client_address(context, request) if context.register_address == "client" else None
     return None if client is None or _ZONE in client else client
+
+
+def default_address(context: ApiContext, request: Request) -> str | None:
+    """Return the address for a service that is registered without one. None stands for the node's."""
+    source, own = source_address(context, request), fold_address(context.advertise_address)
+    # Other machines could not reach a loopback address, so this is for a cluster on one machine only.
+    if is_loopback_alias(source) and own.startswith("127.") and source != own:
+        return source if context.register_address == "client" else None
+    return registering_client(context, request)
+
+
+def from_host(
+    context: ApiContext, request: Request, service: Service, checks: Sequence[Check]
+) -> tuple[Service, tuple[Check, ...]]:
+    """Return a registration with its source address, and adapted by `as_from`."""
+    if source := source_address(context, request):
+        service = replace(service, extra={**(service.extra or {}), SOURCE: source})
+    return as_from(registering_client(context, request), service, checks)
+
+
+def with_source(context: ApiContext, request: Request, check: Check, service: Service | None) -> Check:
+    """Return a check with its source address, unless its service has the same."""
+    source = source_address(context, request)
+    if not source or check.probe is None or (service is not None and service_source(service) == source):
+        return check
+    return replace(check, probe=replace(check.probe, options={**(check.probe.options or {}), SOURCE: source}))
 
 
 def as_from(

@@ -5,36 +5,38 @@ from functools import partial
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.check_kinds import refuse_unprobed
+from raftreg.api.endpoints.agent.host_view import visible_services
 from raftreg.api.endpoints.agent.records import (
     as_called,
     begin_again,
     catch_up,
     find_service,
-    local_services,
     mark_filtered,
+    read_barrier,
     readable,
+    remove_service,
     unknown_service,
     vet_service,
     write_here,
 )
 from raftreg.api.endpoints.agent.remote_registrations import (
-    as_from,
+    default_address,
+    from_host,
     hint_at_address,
     hint_at_checks,
     hint_at_replaced,
-    registering_client,
 )
 from raftreg.api.endpoints.agent.sidecars import register_sidecar, take_sidecar
 from raftreg.api.endpoints.catalog import row_filter, shown_as
 from raftreg.api.filter import selectors
 from raftreg.api.large import OBJECT
 from raftreg.api.message import Request, Response
-from raftreg.api.request_options import WAIT_S_DEFAULT, WAIT_S_MAX, RequestOptions, parse_options, write
+from raftreg.api.request_options import WAIT_S_DEFAULT, WAIT_S_MAX, RequestOptions, parse_options
 from raftreg.api.responses import empty_response, json_bytes, json_response, local_rows_response
 from raftreg.api.schema.agent import SERVICE_DEFINITION, service_checks, service_of
 from raftreg.api.schema.decode import decode_body
 from raftreg.api.schema.views import Json, agent_service_json
-from raftreg.commands import Deregister, Register
+from raftreg.commands import Register
 from raftreg.durations import parse_duration
 from raftreg.errors import Refused
 from raftreg.registry import ReadOptions
@@ -43,11 +45,11 @@ from raftreg.state.instances import fold_address, services_called
 
 
 async def get_services(context: ApiContext, request: Request) -> Response:
-    """GET /v1/agent/services: return the definitions by id."""
+    """GET /v1/agent/services: return the definitions that the client's host sees, by ID."""
     options = parse_options(context, request)
     wanted = row_filter(context, options, selectors.SERVICE)
     await catch_up(context)
-    known = local_services(context)
+    known = await visible_services(context, request)
     services = readable(context, known)
     rows = (
         shown_as(service.id, wanted, agent_service_json(service, context.datacenter)) for service in services
@@ -107,13 +109,13 @@ async def register(context: ApiContext, request: Request) -> Response:
     here.
     """
     body = decode_body(request.body, SERVICE_DEFINITION)
-    client = registering_client(context, request)
+    client = default_address(context, request)
     lacks_address = client is not None and not body.get("Address")
     if lacks_address:
         body["Address"] = client
     sidecar = take_sidecar(context, request, body)
     service, definitions = service_of(body, context.node_name)
-    service, checks = as_from(client, service, service_checks(service, definitions))
+    service, checks = from_host(context, request, service, service_checks(service, definitions))
     refuse_unprobed(context, request, checks)
     command = Register(
         node_name=context.node_name,
@@ -129,14 +131,14 @@ async def register(context: ApiContext, request: Request) -> Response:
     if place in before:
         await begin_again(context, place, checks)
     if sidecar is not None:
-        await register_sidecar(context, service, sidecar, partial(as_from, client))
+        await register_sidecar(context, service, sidecar, partial(from_host, context, request))
     response = empty_response()
     if client is not None and lacks_address:
         hint_at_address(context, request, response, client)
     if before.keys() - {place}:
         after = dict(services_called(context.registry.state.catalog, service.id))
         for gone in sorted(before.keys() - after.keys()):
-            if before[gone].node == context.node_name:
+            if before[gone].node == context.node_name and readable(context, [before[gone]]):
                 hint_at_replaced(context, request, response, before[gone].address or gone)
     hint_at_checks(context, request, response, definitions, checks)
     return response
@@ -151,16 +153,10 @@ async def deregister(context: ApiContext, request: Request) -> Response:
     """PUT /v1/agent/service/deregister/ID: remove the service with its checks. 404 if no node has it."""
     if not request.rest:
         raise Refused(500, "ServiceID missing")
-    query = ServicesCalled(request.rest)
-    await context.registry.whole.read(query)  # so that a 404 does not come from an old copy
-    service = find_service(context, request, request.rest)
+    await read_barrier(context)
+    service = find_service(context, request, request.rest, "write")
     vet_service(context, service, request.rest)
     if service is None:
         raise unknown_service(request.rest)
-    places = {place for place, one in context.registry.whole.local(query).value if one == service}
-    await write(context, request, Deregister(service.node, service_id=service.id))
-    # It may have moved meanwhile, and former releases left the same instance on several nodes.
-    for place, left in context.registry.whole.local(query).value:
-        if place in places:
-            await context.registry.whole.write(Deregister(left.node, service_id=left.id))
+    await remove_service(context, request, service, request.rest)
     return empty_response()

@@ -1,0 +1,237 @@
+"""The services and checks that a host sees, as if it had an agent of its own.
+
+A host sees what it registered at any node, under the IDs that it gave. If another host's record has the same ID, that
+one is shown with its address appended (`web~10.0.0.7`). With the setting agent-view = node, a host also sees the other
+records of the node, except those of Nomad.
+"""
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, repeat
+from typing import Final, Generic, cast
+
+from msgspec.structs import replace
+
+from raftreg.api.context import ApiContext
+from raftreg.api.endpoints.agent.client_host import client_address, source_address, source_of_connection
+from raftreg.api.endpoints.agent.lookup import Record
+from raftreg.api.message import Request
+from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, Service
+from raftreg.model.instances import NOMAD_PREFIX, Instance, check_source, service_source
+from raftreg.registry import Answer
+from raftreg.runtime.turns import paced
+from raftreg.state.catalog import Catalog, Host
+from raftreg.state.changes import fold
+from raftreg.state.ids import MARK
+from raftreg.state.instances import ending_of, given_check_id, given_service_id, place_of
+from raftreg.state.rows import Entry
+
+CheckRows = Sequence[tuple[Node, Check]]
+_BATCH: Final = 1000  # records per event loop iteration
+_SORTED_MAX: Final = 5000  # A longer list has the node's records in order, followed by the client's others.
+_AFTER_NOMAD: Final = NOMAD_PREFIX[:-1] + chr(ord(NOMAD_PREFIX[-1]) + 1)
+_SHARED_IDS: Final = "shared IDs"  # key in the cache of a query result
+_SHARED_ID_BYTES: Final = 300
+
+
+class _Listing(Generic[Record]):
+    """Records by the ID under which they are shown. Of two with the same ID, the one with the higher rank keeps it."""
+
+    def __init__(self) -> None:
+        self._records: dict[str, Record] = {}
+        self._claims: dict[str, tuple[int, str]] = {}  # rank and ending
+
+    def add(self, record: Record, rank: int, ending: str) -> None:
+        """Add a record. If it loses its ID, now or later, `ending` is appended."""
+        while (claim := self._claims.get(record.id)) is not None:
+            if rank > claim[0]:
+                self._claims[record.id] = rank, ending
+                self._records[record.id], record = record, self._records[record.id]
+                ending = claim[1]
+            record, rank = replace(record, id=record.id + ending), 0
+        self._records[record.id], self._claims[record.id] = record, (rank, ending)
+
+    def records(self) -> list[Record]:
+        """Return the records, ordered by ID unless there are too many."""
+        if len(self._records) > _SORTED_MAX:
+            return list(self._records.values())
+        return [self._records[key] for key in sorted(self._records)]
+
+
+async def visible_services(context: ApiContext, request: Request) -> list[Service]:
+    """Return the services for /v1/agent/services."""
+    source, listing = source_address(context, request), _Listing[Service]()
+    async for host, (service, _) in paced(_entries(context, source), _BATCH):
+        if service.id != SERVER_SERVICE:
+            rank = _rank(context, host, service, source)
+            listing.add(_as_given(host, service) if rank else service, rank, ending_of(host, service))
+    return listing.records()
+
+
+async def visible_checks(context: ApiContext, request: Request) -> list[Check]:
+    """Return the checks for /v1/agent/checks, with their newest outputs."""
+    source, listing = source_address(context, request), _Listing[Check]()
+    separate = {(check.node, check.id): (host, check) for host, check in _separate_checks(context, request)}
+    own_ids = await _own_ranks(context, source)
+    async for host, (service, checks) in paced(_entries(context, source), _BATCH):
+        rank, ending = _rank(context, host, service, source), ending_of(host, service)
+        service_id = given_service_id(host, service) if rank else service.id
+        if own_ids.get(service_id, 0) > rank:
+            service_id += ending
+        for check in checks:
+            is_own = separate.pop((check.node, check.id), None) is not None or rank > 0
+            check_id = given_check_id(host, service, check) if is_own else check.id
+            listing.add(_shown(context, check, check_id, service_id), rank or is_own, ending)
+    for host, check in separate.values():
+        is_own = check_source(check) == source != ""
+        owner = host.services.get(check.service_id)
+        check_id = given_check_id(host, owner, check) if is_own else check.id
+        rank = is_own + (is_own and fold(check.node) == fold(context.node_name))
+        ending = MARK + fold(check.node) if owner is None else ending_of(host, owner)
+        listing.add(_shown(context, check, check_id, check.service_id), rank, ending)
+    return listing.records()
+
+
+async def _own_ranks(context: ApiContext, source: str) -> dict[str, int]:
+    """Return the highest rank among the host's services for each ID that it gave."""
+    ranks: dict[str, int] = {}
+    async for host, (service, _) in paced(_entries(context, source, with_node=False), _BATCH):
+        given = given_service_id(host, service)
+        ranks[given] = max(ranks.get(given, 0), _rank(context, host, service, source))
+    return ranks
+
+
+def _entries(context: ApiContext, source: str, *, with_node: bool = True) -> Iterator[tuple[Host, Entry]]:
+    """Return the visible services with their checks. Later changes of the catalog do not affect the result."""
+    catalog = context.registry.state.catalog
+    node = catalog.host(context.node_name) if with_node and context.agent_view == "node" else None
+    parts: list[tuple[Host, Iterable[str]]] = []
+    own = catalog.sources.services(source)
+    if node is not None:
+        ids = node.ordered_services
+        begin, end = bisect_left(ids, NOMAD_PREFIX), bisect_left(ids, _AFTER_NOMAD)
+        own_here = own.get(fold(node.node.name), frozenset())
+        parts.append((node, chain(ids[:begin], ids[end:])))
+        if begin < end:
+            parts.append((node, [one for one in own_here if one.startswith(NOMAD_PREFIX)]))
+    parts += [(catalog.hosts[name], own[name]) for name in sorted(own) if catalog.hosts[name] is not node]
+    return chain(*[zip(repeat(host), list(map(host.entries.__getitem__, part))) for host, part in parts])
+
+
+def _separate_checks(context: ApiContext, request: Request) -> list[tuple[Host, Check]]:
+    """Return the visible node checks, and the checks that the client added to other hosts' services."""
+    catalog, source = context.registry.state.catalog, source_address(context, request)
+    found = [
+        (catalog.hosts[name], catalog.hosts[name].checks[check_id])
+        for name, ids in sorted(catalog.sources.checks(source).items())
+        for check_id in ids
+    ]
+    node = catalog.host(context.node_name)
+    if node is None:
+        return found
+    checks = [
+        one for one in node.node_checks if one.id != SERF_HEALTH and not one.id.startswith(NOMAD_PREFIX)
+    ]
+    if context.agent_view == "host":
+        # Node maintenance has no source. It belongs to the node's own machine.
+        is_local = client_address(context, request) is None
+        checks = [one for one in checks if is_local and not check_source(one)]
+    return found + [(node, check) for check in checks]
+
+
+def _rank(context: ApiContext, host: Host, service: Service, source: str) -> int:
+    """Return 0 for another host's service. Among its own, a host means the one at its address, else the one here."""
+    if not source or service_source(service) != source:
+        return 0
+    return 1 + (fold(service.node) == fold(context.node_name)) + 2 * (place_of(host, service) == source)
+
+
+def _as_given(host: Host, service: Service) -> Service:
+    return replace(service, id=given_service_id(host, service)) if MARK in service.id else service
+
+
+def _shown(context: ApiContext, check: Check, check_id: str, service_id: str) -> Check:
+    return _renamed(context.check_outputs.newest(check), check_id, service_id)
+
+
+def _renamed(check: Check, check_id: str, service_id: str) -> Check:
+    if (check.id, check.service_id) == (check_id, service_id):
+        return check
+    return replace(check, id=check_id, service_id=service_id)
+
+
+def with_given_ids(context: ApiContext, instance: Instance) -> Instance:
+    """Return an instance with the IDs that its client gave."""
+    node, service, checks = instance
+    host = context.registry.state.catalog.host(node.name)
+    if host is None:
+        return instance
+    given = _as_given(host, service)
+    shown = [
+        _renamed(check, given_check_id(host, service, check), given.id) if check.service_id else check
+        for check in checks
+    ]
+    return node, given, tuple(shown)
+
+
+def checks_for_host(
+    context: ApiContext, request: Request, name: str, answer: Answer[CheckRows]
+) -> Answer[CheckRows]:
+    """Adapt the result of /v1/health/checks/NAME for a host that shares the ID of its instance with another host.
+
+    Such a result is never cached or shared. The common result is, but not with these hosts.
+    """
+    catalog = context.registry.state.catalog
+    shared = cast("dict[str, set[str]] | None", answer.encodings.get(_SHARED_IDS))
+    if shared is None:
+        shared = _shared_ids(catalog, name)
+        answer.encodings.keep(_SHARED_IDS, shared, len(shared) * _SHARED_ID_BYTES)
+    source = source_address(context, request) if shared else ""
+    if source not in shared:
+        if shared and answer.repeat is not None:
+            answer.repeat.is_for = lambda client: source_of_connection(context, client) not in shared
+        return answer
+    seen = _as_seen_by(catalog, source, shared[source])
+    rows = [(node, seen(check)) for node, check in answer.value]
+    return Answer(answer.index, rows, answer.known_leader, answer.last_contact_ms, filtered=answer.filtered)
+
+
+def _shared_ids(catalog: Catalog, name: str) -> dict[str, set[str]]:
+    """Return, by source, the IDs that do not identify the host's own instance in the common result."""
+    places = list(catalog.instances(name))
+    ids = list(chain.from_iterable(service_ids for _, service_ids in places))
+    if len(set(ids)) == len(ids) and MARK not in "".join(ids):
+        return {}
+    stored = Counter(ids)
+    claims: dict[tuple[str, str], list[str]] = {}
+    for host, service_ids in places:
+        for service in map(host.services.__getitem__, service_ids):
+            if MARK in service.id or stored[service.id] > 1:
+                claim = service_source(service), given_service_id(host, service)
+                claims.setdefault(claim, []).append(service.id)
+    shared: dict[str, set[str]] = {}
+    for (source, given), found in claims.items():
+        if source and len(found) == 1 and (found[0] != given or stored[given] > 1):
+            shared.setdefault(source, set()).add(given)
+    return shared
+
+
+def _as_seen_by(catalog: Catalog, source: str, given_ids: set[str]) -> Callable[[Check], Check]:
+    """Return a function that gives the host's checks these service IDs, and other hosts' checks different ones."""
+    by_node = catalog.sources.services(source)
+    own = {catalog.hosts[node].node.name: ids for node, ids in by_node.items()}
+
+    def seen(check: Check) -> Check:
+        is_own = check.service_id in own.get(check.node, ())
+        host = catalog.host(check.node) if is_own or check.service_id in given_ids else None
+        service = None if host is None else host.services.get(check.service_id)
+        if host is None or service is None:
+            return check
+        if not is_own:
+            ending = ending_of(host, service)
+            return _renamed(check, check.id.removesuffix(ending) + ending, service.id + ending)
+        given = given_service_id(host, service)
+        return _renamed(check, given_check_id(host, service, check), given) if given in given_ids else check
+
+    return seen

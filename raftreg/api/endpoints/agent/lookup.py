@@ -1,0 +1,243 @@
+"""Finds the record that a request to an agent means.
+
+The registrations of an agent are catalog records whose node is the node that received the request. But an id and an
+address identify one instance, and a request for it may come to any node.
+
+A request means the instance that its sender's host registered. If that one is gone, the ID is unknown to that host,
+whoever else uses it. For a host that never registered the ID, the request means the only instance, else the one at the
+client's address. A client on the node's own machine means the one that was registered through that node. If this does
+not decide it, the request is rejected, with a text that says how to name one.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Final, TypeVar
+
+from raftreg.api.context import ApiContext
+from raftreg.api.endpoints.agent.client_host import (
+    client_address,
+    is_loopback_alias,
+    is_own_address,
+    source_address,
+)
+from raftreg.api.message import Request
+from raftreg.errors import Refused
+from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Service, moved_from
+from raftreg.model.instances import check_source, service_source
+from raftreg.state.departures import Kind
+from raftreg.state.ids import MARK
+from raftreg.state.instance_queries import ChecksCalled, ServicesCalled
+from raftreg.state.instances import (
+    fold_address,
+    given_check_id,
+    given_service_id,
+    own_checks_called,
+    own_services_called,
+)
+from raftreg.state.queries import ServiceNodes
+
+Record = TypeVar("Record", Check, Service)
+_NAMED_MAX: Final = 3  # addresses that a refusal names
+
+
+def right_on(record: Service | Check, access: str) -> tuple[str, str, str]:
+    """Return the right that a client of an agent needs for a record."""
+    if isinstance(record, Check) and not record.service_id:
+        return "node", access, record.node
+    return "service", access, record.name if isinstance(record, Service) else record.service_name
+
+
+def find_service(
+    context: ApiContext, request: Request, service_id: str, access: str = "read"
+) -> Service | None:
+    """Return the service that a request means by an id, on any node. Raises Refused (409) if several are possible.
+
+    Of several, only those count on which the token has `access`.
+    """
+    if service_id == SERVER_SERVICE:
+        return None
+    source = source_address(context, request)
+    own = own_services_called(context.registry.state.catalog, source, service_id)
+    if len(own) == 1 and _may(context, own[0], access):
+        return own[0]
+    found = permitted(context, context.registry.whole.local(ServicesCalled(service_id)).value, access)
+    claimed = _claimed(context, source, "service", service_id, found, access)
+    if claimed is None and access == "read" and context.agent_view == "host":
+        claimed = [row for row in found if row[0] == source or _given_id(context, row[1]) != service_id]
+    return _meant(context, request, service_id, found if claimed is None else claimed)
+
+
+def find_check(context: ApiContext, request: Request, check_id: str, access: str = "read") -> Check | None:
+    """Like `find_service`, for a check."""
+    if check_id == SERF_HEALTH:
+        return None
+    source = source_address(context, request)
+    own = own_checks_called(context.registry.state.catalog, source, check_id)
+    if len(own) == 1 and _may(context, own[0], access):
+        return own[0]
+    found = permitted(context, context.registry.whole.local(ChecksCalled(check_id)).value, access)
+    claimed = _claimed(context, source, "check", check_id, found, access)
+    if claimed is None:
+        claimed = _of_own_service(context, source, check_id, found, access)
+    if len(claimed) > 1:
+        # The default ID of a service's check means that check, even if another service uses it too.
+        claimed = [row for row in claimed if _is_named_after(context, row[1], check_id)] or claimed
+    return _meant(context, request, check_id, claimed)
+
+
+def _may(context: ApiContext, record: Service | Check, access: str) -> bool:
+    return not context.registry.is_guarded or context.registry.may(*right_on(record, access))
+
+
+def permitted(
+    context: ApiContext, found: Sequence[tuple[str, Record]], access: str
+) -> Sequence[tuple[str, Record]]:
+    """Return the records on which the token has this access. If there is none, return all: the caller rejects it."""
+    if len(found) < 2 or not context.registry.is_guarded:
+        return found
+    rights = [right_on(record, access) for _, record in found]
+    allowed = {right for right in dict.fromkeys(rights) if context.registry.may(*right)}
+    return [row for row, right in zip(found, rights, strict=True) if right in allowed] or found
+
+
+def _claimed(
+    context: ApiContext, source: str, kind: Kind, name: str, found: Sequence[tuple[str, Record]], access: str
+) -> Sequence[tuple[str, Record]] | None:
+    """Return the host's own records among those found, which may be none. Return None if it never had the ID.
+
+    A record at the address of its former instance is the same instance, whoever registered it again.
+    """
+    own = [row for row in found if source in _sources(context, row[1])]
+    if own:
+        return own
+    gone = context.registry.state.departures.find(kind, source, name)
+    if gone is None:
+        return None
+    # Else a token for another service could block requests by registering and removing the ID.
+    if found and gone.service_name and not context.registry.may("service", access, gone.service_name):
+        return None
+    return [
+        (place, record)
+        for place, record in found
+        if gone.was_at(place) or (place == source and not _sources(context, record))
+    ]
+
+
+def _of_own_service(
+    context: ApiContext, source: str, name: str, found: Sequence[tuple[str, Check]], access: str
+) -> Sequence[tuple[str, Check]]:
+    """Leave out checks that are named after a service ID which means another instance to this host."""
+    places: dict[str, set[str] | None] = {}
+    kept = []
+    for place, check in found:
+        service = _service_of(context, check)
+        service_id = None
+        if (
+            service is not None
+            and _is_named_after(context, check, name)
+            and _given_id(context, check) == name
+        ):
+            service_id = _given_id(context, service)
+        if service_id is not None and service_id not in places:
+            services = permitted(
+                context, context.registry.whole.local(ServicesCalled(service_id)).value, access
+            )
+            claimed = _claimed(context, source, "service", service_id, services, access)
+            places[service_id] = None if claimed is None else {at for at, _ in claimed}
+        meant = None if service_id is None else places[service_id]
+        if meant is None or place in meant:
+            kept.append((place, check))
+    return kept
+
+
+def _is_named_after(context: ApiContext, check: Check, name: str) -> bool:
+    """Return whether a check ID has the form `service:ID`, `service:ID:1` or `_service_maintenance:ID`."""
+    service = _service_of(context, check)
+    if service is None:
+        return False
+    rest, service_id = name.partition(":")[2], _given_id(context, service)
+    # Below the level INSTANCES, a moved service got `@NODE` as its ending.
+    return not {service_id, service_id.rpartition("@")[0] or service_id}.isdisjoint(
+        (rest, rest.rpartition(":")[0])
+    )
+
+
+def _service_of(context: ApiContext, check: Check) -> Service | None:
+    return context.registry.state.catalog.hosts[check.node.lower()].services.get(check.service_id)
+
+
+def _given_id(context: ApiContext, record: Service | Check) -> str:
+    host = context.registry.state.catalog.hosts[record.node.lower()]
+    if isinstance(record, Service):
+        return given_service_id(host, record)
+    return given_check_id(host, host.services.get(record.service_id), record)
+
+
+def _sources(context: ApiContext, record: Service | Check) -> set[str]:
+    """Return the hosts that are known to have registered a record, or the service of a check."""
+    if isinstance(record, Service):
+        return {service_source(record)} - {""}
+    service = _service_of(context, record)
+    return {check_source(record), "" if service is None else service_source(service)} - {""}
+
+
+def _meant(
+    context: ApiContext, request: Request, name: str, found: Iterable[tuple[str, Record]]
+) -> Record | None:
+    """Return the record at the place that the request means. It is the newest if former releases left several there."""
+    by_place = dict(found)
+    if len(by_place) > 1:
+        members = _members(context)
+        inside = {place: record for place, record in by_place.items() if record.node.lower() in members}
+        # Records of other nodes belong to the clients that registered those nodes in the catalog.
+        by_place = inside or by_place
+    if len(by_place) < 2:
+        return next(iter(by_place.values()), None)
+    client, source = client_address(context, request), source_address(context, request)
+    if source in by_place and (client is not None or is_loopback_alias(source)):
+        return by_place[source]
+    if client is None or context.register_address == "node":
+        own = _own(context, request, by_place, members)
+        if own is not None:
+            return own
+    raise _ambiguous(context, name, by_place)
+
+
+def _ambiguous(context: ApiContext, name: str, by_place: dict[str, Record]) -> Refused:
+    """Return the error for an ID at several addresses. It names only those that the token can see in the catalog."""
+    registry = context.registry
+    registry.require(*right_on(next(iter(by_place.values())), "read"))
+    nodes = {node for node in {one.node for one in by_place.values()} if registry.may("node", "read", node)}
+    places = sorted(
+        place for place, one in by_place.items() if one.node in nodes and _may(context, one, "read")
+    )
+    text = f'"{name}" is at several addresses'
+    if places:
+        has_more = len(by_place) > min(len(places), _NAMED_MAX)
+        text += f" ({', '.join(places[:_NAMED_MAX])}{' and others' if has_more else ''})"
+    example = f"{name}{MARK}{places[0] if places else 'ADDRESS'}"
+    return Refused(409, f"{text}: name one, as in {example}, or give each instance an ID of its own")
+
+
+def _own(
+    context: ApiContext, request: Request, by_place: dict[str, Record], members: dict[str, str]
+) -> Record | None:
+    """Return the only record on this machine, else the only one that was registered through it.
+
+    Other nodes may run on this machine too. Then it does not matter which of them received the request.
+    """
+    node = context.node_name.lower()
+    here = [
+        record
+        for place, record in by_place.items()
+        if place == node or is_own_address(context, request, place)
+    ]
+    nodes = {name for name, address in members.items() if address == members.get(node)} | {node}
+    through = [record for record in by_place.values() if record.node.lower() in nodes]
+    moved = [record for record in by_place.values() if record.id.endswith(moved_from(node))]
+    return next((records[0] for records in (here, through, moved) if len(records) == 1), None)
+
+
+def _members(context: ApiContext) -> dict[str, str]:
+    """Return the addresses of the nodes of the cluster by their names."""
+    rows = context.registry.whole.local(ServiceNodes(SERVER_SERVICE)).value
+    return {node.name.lower(): fold_address(node.address) for node, _ in rows}
