@@ -71,6 +71,8 @@ def show_only_own(trio: Trio) -> None:
 def test_late_requests_leave_the_other_host_alone(
     second_node: str, addresses: tuple[str, str], reaped: bool
 ) -> None:
+    """A host whose instance is gone gets 404 at every node. An operator's request works."""
+
     async def scenario(trio: Trio) -> None:
         await trio.put("a", REGISTER, web(addresses[0]), client=ONE)
         await trio.put(second_node, REGISTER, web(addresses[1]), client=TWO)
@@ -108,6 +110,8 @@ def test_host_of_a_record_without_a_source_is_remembered(extra: dict[str, object
 
 
 def test_clients_on_the_machines_of_nodes_are_different_hosts() -> None:
+    """Localhost is the same host as the node's own address."""
+
     async def scenario(trio: Trio) -> None:
         for node in "ab":
             await trio.put(node, REGISTER, web(""))
@@ -119,6 +123,8 @@ def test_clients_on_the_machines_of_nodes_are_different_hosts() -> None:
 
 
 def test_departed_host_may_name_another_instance_and_come_back() -> None:
+    """An ID with an address is explicit, and a new registration counts again."""
+
     async def scenario(trio: Trio) -> None:
         for host in (ONE, TWO):
             await trio.put("a", REGISTER, web(host), client=host)
@@ -146,6 +152,8 @@ def test_instance_at_the_same_address_is_the_same_from_any_source() -> None:
 
 
 def test_host_with_a_new_address_replaces_only_its_own_instance() -> None:
+    """That holds whether or not its record has an ending."""
+
     async def scenario(trio: Trio) -> None:
         for address, host in (("1.test", ONE), ("2.test", TWO), ("3.test", TWO), ("4.test", ONE)):
             await trio.put("a", REGISTER, web(address), client=host)
@@ -155,6 +163,8 @@ def test_host_with_a_new_address_replaces_only_its_own_instance() -> None:
 
 
 def test_host_without_maintenance_cannot_end_that_of_another() -> None:
+    """Neither the endpoint nor the ID of the check reaches another instance."""
+
     async def scenario(trio: Trio) -> None:
         for host in (ONE, TWO):
             await trio.put("a", REGISTER, web(host), client=host)
@@ -169,6 +179,8 @@ def test_host_without_maintenance_cannot_end_that_of_another() -> None:
 
 @pytest.mark.parametrize("of_service", [False, True])
 def test_separately_registered_checks_are_told_apart(of_service: bool) -> None:
+    """Two hosts may use one check ID for their services, or for the same node."""
+
     async def scenario(trio: Trio) -> None:
         for host in (ONE, TWO):
             check = {"Name": "disk", "TTL": "30s", "Status": "passing"}
@@ -187,6 +199,8 @@ def test_separately_registered_checks_are_told_apart(of_service: bool) -> None:
 
 
 def test_sidecars_go_with_their_own_host_only() -> None:
+    """A late deregistration of the sidecar finds nothing."""
+
     async def scenario(trio: Trio) -> None:
         for address, host in (("one.test", ONE), ("two.test", TWO)):
             await trio.put("a", REGISTER, web(address, Connect={"SidecarService": {}}), client=host)
@@ -199,6 +213,8 @@ def test_sidecars_go_with_their_own_host_only() -> None:
 
 
 def test_idempotency_key_counts_per_host_and_removes_once() -> None:
+    """Two hosts may use the same key, and a replay does not remove a new registration."""
+
     async def scenario(trio: Trio) -> None:
         for host in (ONE, TWO):
             assert 200 == await keyed(trio, "a", REGISTER, host, {"Name": "web"})
@@ -216,6 +232,8 @@ def test_idempotency_key_counts_per_host_and_removes_once() -> None:
 
 @pytest.mark.parametrize("verb", ["pass", "fail"])
 def test_heartbeat_at_a_lagging_node_misses_the_next_owner_of_the_id(verb: str) -> None:
+    """The node still shows the sender's check under the ID that another host has now."""
+
     async def scenario(trio: Trio) -> None:
         await trio.put("a", REGISTER, web(ONE), client=ONE)
         lagging = trio.cluster.nodes["c"]
@@ -238,6 +256,8 @@ def test_heartbeat_at_a_lagging_node_misses_the_next_owner_of_the_id(verb: str) 
 def test_removal_in_flight_misses_the_next_owner_of_the_id(
     target: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Another host gets the ID between the lookup and the write."""
+
     async def scenario(trio: Trio) -> None:
         await trio.put("a", REGISTER, web(ONE), client=ONE)
         write = trio.contexts["c"].registry.write
@@ -256,6 +276,8 @@ def test_removal_in_flight_misses_the_next_owner_of_the_id(
 
 
 def test_host_sees_its_own_ids_at_every_node_also_after_a_move() -> None:
+    """Another host's record with the same ID is shown with its address."""
+
     async def scenario(trio: Trio) -> None:
         await trio.put("a", REGISTER, web("one.test"), client=ONE)
         await trio.put("b", REGISTER, web("two.test"), client=TWO)
@@ -275,6 +297,8 @@ def test_host_sees_its_own_ids_at_every_node_also_after_a_move() -> None:
 
 
 def test_nomad_services_of_other_hosts_are_hidden() -> None:
+    """Nomad would remove them. The node's other services stay visible."""
+
     async def scenario(trio: Trio) -> None:
         for host in (ONE, TWO):
             await trio.put("a", REGISTER, web(host, ID=f"_nomad-task-{host}"), client=host)
@@ -290,6 +314,8 @@ def test_nomad_services_of_other_hosts_are_hidden() -> None:
 
 
 def test_agent_view_host_shows_only_the_own_services() -> None:
+    """Lists and health endpoints respond as an agent on the client's host would."""
+
     async def scenario(trio: Trio) -> None:
         show_only_own(trio)
         for host in (ONE, TWO):
@@ -327,6 +353,8 @@ def test_host_finds_only_its_own_status_under_its_id(second_node: str, down: str
 
 
 def test_mixed_cluster_applies_registrations_as_earlier_releases_do() -> None:
+    """Below the feature level HOSTS, all members must reach the same state."""
+
     async def scenario() -> None:
         trio = Trio()
         await trio.start(HOSTS - 1)

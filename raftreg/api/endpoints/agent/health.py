@@ -5,7 +5,7 @@ from typing import Final
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.client_host import source_address
-from raftreg.api.endpoints.agent.host_view import with_given_ids
+from raftreg.api.endpoints.agent.host_view import own_instances, with_given_ids
 from raftreg.api.endpoints.agent.records import as_called, catch_up, find_service
 from raftreg.api.message import Request, Response, encode_path
 from raftreg.api.responses import json_response, local_rows_response
@@ -72,7 +72,16 @@ async def get_by_name(context: ApiContext, request: Request) -> Response:
 
 
 async def _instances(context: ApiContext, source: str, name: str) -> list[Instance]:
-    """Return the instances of a service that the host sees (see `host_view`), else those of other nodes."""
+    """Return the instances of a service that the host sees (see `host_view`)."""
+    find = own_instances if context.agent_view == "host" else _node_instances
+    found = await find(context, source, name)
+    if found:
+        context.registry.require("service", "read", name)
+    return found
+
+
+async def _node_instances(context: ApiContext, source: str, name: str) -> list[Instance]:
+    """Return the instances of the host and of this node, else those of other nodes."""
     node, here, elsewhere = context.node_name.lower(), list[Instance](), list[Instance]()
     async for instance in paced(context.registry.whole.local(ServiceHealth(name)).value, _JUDGED_MAX):
         service = instance[1]
@@ -80,12 +89,9 @@ async def _instances(context: ApiContext, source: str, name: str) -> list[Instan
             continue
         if source and service_source(service) == source:
             here.append(instance)
-        elif context.agent_view == "node" and not service.id.startswith(NOMAD_PREFIX):
+        elif not service.id.startswith(NOMAD_PREFIX):
             (here if instance[0].name.lower() == node else elsewhere).append(instance)
-    found = here or elsewhere
-    if found:  # The right to read one is that to read all.
-        context.registry.require("service", "read", name)
-    return found
+    return here or elsewhere
 
 
 async def _worst(instances: Iterable[Instance]) -> str:

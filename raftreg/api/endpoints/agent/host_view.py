@@ -161,6 +161,16 @@ def _renamed(check: Check, check_id: str, service_id: str) -> Check:
     return replace(check, id=check_id, service_id=service_id)
 
 
+async def own_instances(context: ApiContext, source: str, name: str) -> list[Instance]:
+    """Return the instances of a service that a host registered, by node and ID."""
+    found = [
+        (host.node, service, host.node_checks + checks)
+        async for host, (service, checks) in paced(_entries(context, source, with_node=False), _BATCH)
+        if service.name == name
+    ]
+    return sorted(found, key=lambda one: (fold(one[0].name), one[1].id))
+
+
 def with_given_ids(context: ApiContext, instance: Instance) -> Instance:
     """Return an instance with the IDs that its client gave."""
     node, service, checks = instance

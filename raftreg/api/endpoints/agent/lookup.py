@@ -4,7 +4,7 @@ The registrations of an agent are catalog records whose node is the node that re
 address identify one instance, and a request for it may come to any node.
 
 A request means the instance that its sender's host registered. If that one is gone, the ID is unknown to that host,
-whoever else uses it. For a host that never registered the ID, the request means the only instance, else the one at the
+even if others use it. For a host that never registered the ID, the request means the only instance, else the one at the
 client's address. A client on the node's own machine means the one that was registered through that node. If this does
 not decide it, the request is rejected, with a text that says how to name one.
 """
@@ -78,7 +78,7 @@ def find_check(context: ApiContext, request: Request, check_id: str, access: str
     claimed = _claimed(context, source, "check", check_id, found, access)
     if claimed is None:
         claimed = _of_own_service(context, source, check_id, found, access)
-    if len(claimed) > 1:
+    if len({check.service_name for _, check in claimed}) > 1:
         # The default ID of a service's check means that check, even if another service uses it too.
         claimed = [row for row in claimed if _is_named_after(context, row[1], check_id)] or claimed
     return _meant(context, request, check_id, claimed)
@@ -104,10 +104,11 @@ def _claimed(
 ) -> Sequence[tuple[str, Record]] | None:
     """Return the host's own records among those found, which may be none. Return None if it never had the ID.
 
-    A record at the address of its former instance is the same instance, whoever registered it again.
+    A record at the address of its former instance is the same instance, also if another host registered it again.
     """
-    own = [row for row in found if source in _sources(context, row[1])]
-    if own:
+    if _has_records(context, source) and (
+        own := [row for row in found if source in _sources(context, row[1])]
+    ):
         return own
     gone = context.registry.state.departures.find(kind, source, name)
     if gone is None:
@@ -126,27 +127,27 @@ def _of_own_service(
     context: ApiContext, source: str, name: str, found: Sequence[tuple[str, Check]], access: str
 ) -> Sequence[tuple[str, Check]]:
     """Leave out checks that are named after a service ID which means another instance to this host."""
-    places: dict[str, set[str] | None] = {}
-    kept = []
-    for place, check in found:
-        service = _service_of(context, check)
-        service_id = None
-        if (
-            service is not None
-            and _is_named_after(context, check, name)
-            and _given_id(context, check) == name
+    departures, rest = context.registry.state.departures, name.partition(":")[2]
+    for service_id in dict.fromkeys((rest, rest.rpartition(":")[0])):
+        if not service_id or not (
+            _has_records(context, source) or departures.find("service", source, service_id)
         ):
-            service_id = _given_id(context, service)
-        if service_id is not None and service_id not in places:
-            services = permitted(
-                context, context.registry.whole.local(ServicesCalled(service_id)).value, access
-            )
-            claimed = _claimed(context, source, "service", service_id, services, access)
-            places[service_id] = None if claimed is None else {at for at, _ in claimed}
-        meant = None if service_id is None else places[service_id]
-        if meant is None or place in meant:
-            kept.append((place, check))
-    return kept
+            continue
+        services = permitted(context, context.registry.whole.local(ServicesCalled(service_id)).value, access)
+        claimed = _claimed(context, source, "service", service_id, services, access)
+        if claimed is not None:
+            others = {(one.node, one.id) for _, one in services} - {(one.node, one.id) for _, one in claimed}
+            found = [
+                (place, check)
+                for place, check in found
+                if (check.node, check.service_id) not in others or _given_id(context, check) != name
+            ]
+    return found
+
+
+def _has_records(context: ApiContext, source: str) -> bool:
+    index = context.registry.state.catalog.sources
+    return bool(index.services(source) or index.checks(source))
 
 
 def _is_named_after(context: ApiContext, check: Check, name: str) -> bool:

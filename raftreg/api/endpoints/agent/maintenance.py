@@ -19,7 +19,7 @@ from raftreg.commands import Deregister, Register
 from raftreg.errors import Refused
 from raftreg.model import Check, Service
 from raftreg.state.changes import fold
-from raftreg.state.instances import given_check_id, given_service_id
+from raftreg.state.instances import ending_of, given_check_id, given_service_id
 from raftreg.state.queries import CheckById
 
 _NO_REASON = "Maintenance mode is enabled for this {}, but no reason was provided. This is a default message."
@@ -40,17 +40,23 @@ async def put_service(context: ApiContext, request: Request) -> Response:
     checks = host.checks_of(service.id)
     exists = next((one for one in checks if given_check_id(host, service, one) == check_id), None)
     if enable and exists is None:
-        await write_at_service(context, request, request.rest, partial(_check_of, request))
+        await write_at_service(context, request, request.rest, partial(_check_of, context, request))
     elif not enable and exists is not None:
         await remove_check(context, request, exists, check_id)
     return empty_response()
 
 
-def _check_of(request: Request, service: Service) -> Check:
-    """Return the check that keeps a service in maintenance."""
+def _check_of(context: ApiContext, request: Request, service: Service) -> Check:
+    """Return the check that keeps a service in maintenance, under an ID that no other service uses."""
+    host, check_id = (
+        context.registry.state.catalog.hosts[fold(service.node)],
+        SERVICE_MAINTENANCE + service.id,
+    )
+    while check_id in host.checks and host.checks[check_id].service_id != service.id:
+        check_id += ending_of(host, service)
     return Check(
         node=service.node,
-        id=SERVICE_MAINTENANCE + service.id,
+        id=check_id,
         name="Service Maintenance Mode",
         notes=request.query.get("reason") or _NO_REASON.format("service"),
         service_id=service.id,

@@ -24,6 +24,7 @@ from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Service
 from raftreg.model.acl import ANONYMOUS
 from raftreg.registry import ReadOptions
 from raftreg.state.instance_queries import ChecksCalled, ServicesCalled
+from raftreg.state.instances import place_of
 from raftreg.state.queries import CheckById, NodeChecks, NodeServices
 from raftreg.versions import HOSTS, INSTANCES
 
@@ -185,7 +186,7 @@ async def remove_check(context: ApiContext, request: Request, check: Check, name
 async def remove_service(context: ApiContext, request: Request, service: Service, name: str) -> None:
     """Remove an instance, also if it moves meanwhile, but never another one that gets its ID."""
     registry, query = context.registry.whole, ServicesCalled(name)
-    place = next(place for place, one in registry.local(query).value if one == service)
+    place = place_of(registry.state.catalog.hosts[service.node.lower()], service)
     began = registry.state.index
     for attempt in range(_CONDITIONAL_REMOVALS + 1):
         is_conditional = attempt < _CONDITIONAL_REMOVALS and registry.state.level >= HOSTS
@@ -196,6 +197,9 @@ async def remove_service(context: ApiContext, request: Request, service: Service
         if written.index <= began and written.value:
             return
         left = [one for at, one in registry.local(query).value if at == place and one.create_index <= began]
+        left = [
+            one for one in left if one.name == service.name or context.registry.may(*right_on(one, "write"))
+        ]
         if written.value or not left:
             break
         service = left[-1]

@@ -1,0 +1,101 @@
+"""A token for one service cannot capture, block or locate another service by reusing its IDs."""
+
+import json
+
+import pytest
+
+from raftreg.api.message import Request
+from raftreg.commands import Deregister, Register
+from raftreg.model import Check, Node, Probe, Service
+from raftreg.model.instances import SOURCE
+from tests.access.furnished import SECRET, furnish, grant, rule
+from tests.api.in_process import run
+from tests.api.trio import Line
+
+HOST = "10.1.1.1"
+
+
+async def register(node, name, address, source, check_id, service_id=""):
+    """Register an instance with a passing TTL check, as the agent API does for that source."""
+    service = Service("n1", service_id or name, name, address=address, extra={SOURCE: source})
+    check = Check("n1", check_id, check_id, "passing", service_id=service.id, probe=Probe("ttl", ttl_s=60))
+    await node.registry.write(Register("n1", service=service, checks=(check,), moves=True))
+
+
+async def call(node, method, path):
+    """The response to a request from HOST with the token."""
+    request = Request(
+        method, path, path, headers={"X-Consul-Token": SECRET}, connection=Line(HOST, "10.0.0.1")
+    )
+    return await node.answer(request)
+
+
+@pytest.mark.parametrize("check_id", ["service:db", "beat"])
+@pytest.mark.parametrize("db_source", [HOST, "10.9.9.9"])
+@pytest.mark.parametrize("removed", [False, True])
+def test_heartbeats_reach_the_check_that_the_token_may_write(check_id, db_source, removed):
+    """Another service on the sender's host has, or had, a check with the same ID."""
+
+    async def scenario(node):
+        await furnish(node)
+        await register(node, "db", "db.test", db_source, check_id)
+        await register(node, "evil", HOST, HOST, check_id)
+        if removed:
+            await node.registry.write(Deregister("n1", service_id="evil"))
+        await grant(node, rule("service", "db"))
+        assert 200 == (await call(node, "PUT", f"/v1/agent/check/warn/{check_id}")).status
+        checks = node.registry.state.catalog.hosts["n1"].checks.values()
+        assert ["db"] == [check.service_name for check in checks if check.status == "warning"]
+
+    run(scenario)
+
+
+def test_check_with_the_id_of_a_maintenance_does_not_prevent_it():
+    """Only the service's own checks count."""
+
+    async def scenario(node):
+        await furnish(node)
+        await register(node, "db", "db.test", HOST, "service:db")
+        await register(node, "evil", "evil.test", HOST, "_service_maintenance:db")
+        await grant(node, rule("service", "db"))
+        reply = await node.call("PUT", f"/v1/agent/service/maintenance/db?enable=true&token={SECRET}")
+        assert 200 == reply.status
+        health = await call(node, "GET", "/v1/agent/health/service/id/db")
+        assert "maintenance" == json.loads(health.body)["AggregatedStatus"]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("node_rule", "named"), [("", []), (rule("node", "n1", "read"), ["1.test", "2.test"])]
+)
+def test_conflict_names_only_addresses_that_the_token_may_read(node_rule, named):
+    """As in the catalog, that takes read permission on the service and on its node."""
+
+    async def scenario(node):
+        await furnish(node)
+        addresses = ["0.test", "1.test", "2.test"]
+        for number, name in enumerate(("secret", "db", "db")):
+            await register(node, name, addresses[number], f"10.2.2.{number}", "beat", "shared")
+        await grant(node, rule("service", "db") + node_rule)
+        for path in ("/v1/agent/service/deregister/shared", "/v1/agent/check/pass/beat"):
+            response = await call(node, "PUT", path)
+            assert 409 == response.status
+            assert named == [address for address in addresses if address in response.body.decode()]
+
+    run(scenario)
+
+
+def test_deregistration_leaves_another_service_with_the_same_id_and_address():
+    """The catalog API can put both on different nodes. Only the one that the token may write is removed."""
+
+    async def scenario(node):
+        await furnish(node)
+        await register(node, "db", "db.test", "10.9.9.9", "service:db")
+        twin = Service("far", "db", "evil", address="db.test")
+        await node.registry.write(Register("far", Node("far", "", "10.3.3.3"), twin))
+        await grant(node, rule("service", "evil"))
+        assert 200 == (await call(node, "PUT", "/v1/agent/service/deregister/db")).status
+        assert ["n1"] == [host.node.name for host in node.registry.state.catalog.hosts_with_service("db")]
+
+    run(scenario)
