@@ -131,7 +131,7 @@ def test_what_a_lost_node_registered_goes_on_elsewhere(
         for node in cluster.running():
             assert [home] == places(node, "probed"), "nothing is stolen or doubled"
             assert 3 == len(places(node, "many"))
-        assert "probed" not in lost.get("/v1/agent/services").json()
+        assert "probed" not in lost.get(f"/v1/catalog/node/{lost.name}").json()["Services"]
         assert interval_s > 0.6, "one node probes it, not two"
 
 
@@ -144,7 +144,10 @@ def test_an_id_means_the_same_at_every_node(cluster: Cluster) -> None:
     put(third, "/v1/agent/check/update/service:web", {"Status": "warning", "Output": "hm"})
     assert [] == places(first, "web")
     register(second, "web", address="10.0.0.9", check={"TTL": "60s"})
-    assert ([second.name], {}) == (places(third, "web", ""), first.get("/v1/agent/services").json())
+    assert ([second.name], ["web"]) == (
+        places(third, "web", ""),
+        list(first.get("/v1/agent/services").json()),
+    )
     (row,) = third.get("/v1/health/checks/web").json()
     assert ("warning", "hm") == (row["Status"], row["Output"])
     register(third, "web", address="10.0.0.7", check={"TTL": "60s"})

@@ -28,7 +28,7 @@ from raftreg.state.instances import ending_of, given_check_id, given_service_id,
 from raftreg.state.rows import Entry
 
 CheckRows = Sequence[tuple[Node, Check]]
-_BATCH: Final = 1000  # records per event loop iteration
+_BATCH: Final = 500  # records per event loop iteration
 _SORTED_MAX: Final = 5000  # A longer list has the node's records in order, followed by the client's others.
 _AFTER_NOMAD: Final = NOMAD_PREFIX[:-1] + chr(ord(NOMAD_PREFIX[-1]) + 1)
 _SHARED_IDS: Final = "shared IDs"  # key in the cache of a query result
