@@ -183,6 +183,7 @@ def _make_context(
         raft_port=config.raft_advertise.port,
         register_address=config.register_address,
         hold_removals_above=config.hold_removals_above,
+        agent_view=config.agent_view,
         allowed_hosts=config.allowed_hosts,
         warnings=exposure(config.http, config.https),
         render_metrics=metrics.render,

@@ -31,6 +31,7 @@ TOKENS = 4  # tokens, policies, roles, and the mode of access control
 TIMES = 5  # the time in each log entry, and since when checks have their status and locks their holder
 ENCRYPTION = 5  # nodes with a cluster key speak TLS, and answer nothing else
 LOGINS = 5  # auth methods, binding rules, and tokens from logins
+HOSTS = 6  # instances of different hosts never replace each other, and the state remembers departed ones
 PRECONDITIONS = 6  # a write names the ACL state that authorized it, and is rejected if that has changed
 REMOVAL_HOLDS = (
     6  # records keep why a check is critical, and through which node a moved instance was registered

@@ -63,6 +63,7 @@ class ApiContext(FrozenStruct, frozen=True):
     dns_port: int = 0  # 0: not served
     scripts: Literal["off", "local", "any"] = "off"  # the clients that may register script checks
     register_address: str = "client"  # or "node": the default address of a service
+    agent_view: str = "node"  # or "host": which services the agent endpoints show to a client
     allowed_hosts: tuple[str, ...] = ()  # names that the operator allows in Host headers
     warnings: tuple[str, ...] = ()  # about the configuration of this node, shown in its status
     settings: Mapping[str, object] = field(default_factory=dict)

@@ -199,13 +199,15 @@ async def read_cached(
     return answer, {"X-Cache": "HIT", "Age": str(answer.last_contact_ms // 1000)}
 
 
-async def write(context: ApiContext, request: Request, command: Command) -> Ok:
-    """Write through the registry. A repeated request with the same Idempotency-Key is applied once."""
+async def write(context: ApiContext, request: Request, command: Command, *, scope: str = "") -> Ok:
+    """Write through the registry. A repeated request with the same Idempotency-Key and `scope` is applied once."""
     check_datacenter(context, request.query.get("dc"))
-    return await write_in_body_datacenter(context, request, command)
+    return await write_in_body_datacenter(context, request, command, scope=scope)
 
 
-async def write_in_body_datacenter(context: ApiContext, request: Request, command: Command) -> Ok:
+async def write_in_body_datacenter(
+    context: ApiContext, request: Request, command: Command, *, scope: str = ""
+) -> Ok:
     """Write for requests that name the datacenter in their body. Their `?dc` is ignored, as in Consul."""
     request.timing = WriteTiming(request.span)
     registry = context.registry
@@ -216,16 +218,16 @@ async def write_in_body_datacenter(context: ApiContext, request: Request, comman
     if len(request.body) >= LARGE_BYTES:  # To parse it took milliseconds, and to encode it takes as many.
         await asyncio.sleep(0)
     return await context.registry.write(
-        command, request_id=request_id(request, command), timing=request.timing
+        command, request_id=request_id(request, command, scope), timing=request.timing
     )
 
 
-def request_id(request: Request, command: Command) -> bytes | None:
+def request_id(request: Request, command: Command, scope: str = "") -> bytes | None:
     """Return 16 bytes that identify the request and its Idempotency-Key, or None without that header."""
     key = request.headers.get("Idempotency-Key")
     if key is None:
         return None
-    digest = hashlib.sha256()
+    digest = hashlib.sha256(f"{scope}\n".encode() if scope else b"")
     for part in (key, request.method, request.raw_path, request.query.encode(), type(command).__name__):
         digest.update(part.encode("utf-8", "surrogateescape") + b"\0")
     digest.update(request.body)

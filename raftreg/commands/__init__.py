@@ -148,7 +148,8 @@ class Deregister(FrozenStruct, frozen=True):
     """Remove the service (with its checks) if one is named, else the check, else the node (with all). Result: bool.
 
     For timers, `expected_modify_index` removes nothing (False) unless the check `cause` of that node is still at that
-    index. Otherwise the result is True, also if nothing matched.
+    index. Without a `cause` it is the index of the service, from the level `versions.HOSTS` on. Otherwise the result is
+    True, also if nothing matched.
     """
 
     node: str

@@ -68,6 +68,7 @@ class Config(FrozenStruct, frozen=True):
     log_json: bool
     warnings: tuple[str, ...] = ()
     register_address: str = "client"
+    agent_view: str = "node"
     allowed_hosts: tuple[str, ...] = ()
     acl: str = "off"
     management_token: str | None = None
@@ -286,6 +287,7 @@ def _config(
         management_token_file=values.optional("acl-management-token-file", Path),
         register_address=values.get("register-address", str),
         hold_removals_above=values.optional("hold-removals-above", float),
+        agent_view=values.get("agent-view", str),
         allowed_hosts=values.optional("allowed-hosts", tuple) or (),
         audit=_audit(values),
         limits=_limits(values),

@@ -240,6 +240,14 @@ SETTINGS: tuple[Setting, ...] = (
         in_dev=True,
     ),
     Setting(
+        "agent-view",
+        "Services that the agent endpoints show to a client: those of its host and of the node, or only of its host.",
+        one_of("node", "host"),
+        default="node",
+        metavar="node|host",
+        in_dev=True,
+    ),
+    Setting(
         "raft",
         "Where this node listens for the others; beyond loopback only with a cluster key.",
         parse_address,

@@ -73,6 +73,8 @@ class CheckDuty:
             raise NotLeader("this node does not lead any more")
         if check is None or check.probe is None or check.probe.kind != "ttl":
             raise no_ttl(heartbeat.check_id)
+        if heartbeat.create_index not in (0, check.create_index):  # Another instance has the ID now.
+            raise no_ttl(heartbeat.check_id)
         update: CheckUpdate | None
         if check.status != heartbeat.status:
             update = CheckUpdate(heartbeat.node, heartbeat.check_id, heartbeat.status, heartbeat.output)

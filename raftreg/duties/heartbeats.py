@@ -10,7 +10,6 @@ from raftreg.structs import FrozenStruct
 
 TTL_CALL: Final = "ttl"
 AGAIN_CALL: Final = "again"  # from the level `versions.INSTANCES` on
-_FIELDS: Final = 4
 
 
 def no_ttl(check_id: str) -> Refused:
@@ -25,20 +24,22 @@ class Heartbeat(FrozenStruct, frozen=True):
     check_id: str
     status: str
     output: str
+    # Identifies the check if the sender's state is outdated. 0 below the level `versions.HOSTS`.
+    create_index: int = 0
 
     def payload(self) -> list[str]:
         """Return the message to the leader."""
-        return [self.node, self.check_id, self.status, self.output]
+        fields = [self.node, self.check_id, self.status, self.output]
+        return [*fields, str(self.create_index)] if self.create_index else fields
 
     @classmethod
     def parse(cls, payload: object) -> "Heartbeat":
         """Parse a message. Raises Refused (500) for anything else."""
-        if (
-            isinstance(payload, list)
-            and len(payload) == _FIELDS
-            and all(isinstance(part, str) for part in payload)
-        ):
-            return cls(*payload)
+        match payload:
+            case [str(node), str(check_id), str(status), str(output)]:
+                return cls(node, check_id, status, output)
+            case [str(node), str(check_id), str(status), str(output), str(index)] if index.isdecimal():
+                return cls(node, check_id, status, output, int(index))
         raise Refused(500, "a heartbeat between nodes is malformed")
 
 

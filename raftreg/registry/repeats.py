@@ -44,7 +44,7 @@ class RepeatableRead:
     only for those that waited with it.
     """
 
-    __slots__ = ("_freshness", "_index", "_query", "_seen", "_state", "lasts", "mode", "note")
+    __slots__ = ("_freshness", "_index", "_query", "_seen", "_state", "is_for", "lasts", "mode", "note")
 
     def __init__(
         self,
@@ -62,6 +62,8 @@ class RepeatableRead:
         self._seen = state.index  # the newest state that was found to give this answer
         self.mode = mode
         self.lasts = lasts
+        # Takes a client connection. Set if some clients get another response to the same request.
+        self.is_for: Callable[[Any], bool] | None = None
         self.note: Callable[[], None] | None = (
             None  # to be called for each request that gets the answer again
         )

@@ -17,6 +17,7 @@ from raftreg.state.host import remove
 from raftreg.state.ids import Whereabouts
 from raftreg.state.rows import InstanceRows, PairRows
 from raftreg.state.silence import SilenceIndex
+from raftreg.state.sources import SourceIndex
 from raftreg.state.tombstones import Tombstones, as_name
 from raftreg.structs import MutableStruct
 
@@ -59,6 +60,7 @@ class Catalog:
         # Connect proxies and Connect-native services, by the folded name of the service behind them and their own.
         self._meshed: dict[str, dict[str, ServiceIds]] = {}
         self._meshed_at: dict[str, ServiceIds] = {}  # the same by their address, "" for that of their node
+        self.sources = SourceIndex()
         self.service_places = Whereabouts()
         self.check_places = Whereabouts()
         self.silence = SilenceIndex()
@@ -199,6 +201,7 @@ class Catalog:
         """Remove a service and its checks."""
         for check in host.checks_of(service.id):
             self.drop_check(changes, host, check)
+        self.sources.drop_service(host, host.services[service.id])
         host.drop_service(service.id)
         self._forget_service(service)
         self.service_places.remove(service.id, fold(service.node))
@@ -223,6 +226,7 @@ class Catalog:
     def drop_check(self, changes: Changes, host: Host, check: Check) -> None:
         """Remove a check."""
         self.silence.update(host, host.checks[check.id], None)
+        self.sources.drop_check(host, host.checks[check.id])
         host.drop_check(check)
         self.check_places.remove(check.id, fold(check.node))
         changes.records.append(("check", DELETE, check.node, check.id, check.service_id, check.service_name))
@@ -309,6 +313,7 @@ class Catalog:
         return host
 
     def _add_service(self, host: Host, service: Service) -> None:
+        self.sources.put_service(host, service)
         place, old = fold(service.node), host.services.get(service.id)
         if old is not None and _found_by(old) == _found_by(service) and not service.extra:
             host.put_service(service)
@@ -344,6 +349,7 @@ class Catalog:
             _drop_id(self._meshed_at, service.address, service)
 
     def _add_check(self, host: Host, check: Check) -> None:
+        self.sources.put_check(host, check)
         if check.id not in host.checks:
             self.check_places.add(check.id, fold(check.node))
         self.silence.update(host, host.checks.get(check.id), check)

@@ -15,19 +15,21 @@ from raftreg.model import OWN_HOST, REGISTERED_AT, SERF_HEALTH, Check, Service
 from raftreg.state.catalog import Host
 from raftreg.state.changes import Changes, fold
 from raftreg.state.ids import MARK
-from raftreg.state.instances import ending_of, place_of, services_called
+from raftreg.state.instances import drop_superseded, ending_of, is_id_taken, place_of, services_called
 from raftreg.state.tables import Core
 
 MOVED_MAX = 64  # services that one command moves, which takes some milliseconds
 
 
-def settle(core: Core, changes: Changes, host: Host, command: Register) -> tuple[Host, Register]:
+def settle(
+    core: Core, changes: Changes, host: Host, command: Register, *, by_source: bool = False
+) -> tuple[Host, Register]:
     """Move the record of an instance to the node.
 
     Return the node that keeps it, and the registration with the ids there.
 
     The record stays if a session depends on its checks and also on others. It stays too if the session depends on
-    serfHealth, and that is critical at the target.
+    serfHealth, and that is critical at the target. With `by_source`, it replaces no instance of another host.
     """
     service = command.service
     if service is None:
@@ -36,7 +38,10 @@ def settle(core: Core, changes: Changes, host: Host, command: Register) -> tuple
         return host, command
     name, here = service.id, place_of(host, service)
     known = [one for place, one in services_called(core.catalog, name) if place == here]
-    service = replace(service, id=_service_id(host, service, is_known=bool(known)))
+    if by_source and not known:
+        drop_superseded(core.catalog, changes, host, service)
+    keeps_others = bool(known) or (by_source and is_id_taken(host, service))
+    service = replace(service, id=_service_id(host, service, is_known=keeps_others))
     if known and not _is_at(known[-1], host, service) and _is_bound(core, known[-1], host):
         host = core.catalog.hosts[fold(known[-1].node)]
         service = replace(service, id=known[-1].id)

@@ -34,6 +34,7 @@ from raftreg.state.autopilot import AutopilotTable
 from raftreg.state.catalog import Counters
 from raftreg.state.changes import fold
 from raftreg.state.cutting import LaterRelease, objects
+from raftreg.state.departures import Departures
 from raftreg.state.events import Events
 from raftreg.state.results import Results
 from raftreg.state.sessions import LockDelay
@@ -169,7 +170,8 @@ class Loader:
         tables = _completed(self._tables, header, self._sections, self._limits, numbers)
         tables = replace(tables, acl=_acl_table(self._header[_ACL:_TIME], self._sections[18:23], self._lift))
         if self._lift is None:
-            tables = _with_times(tables, self._header[_TIME], *self._sections[23:])
+            tables = _with_times(tables, self._header[_TIME], *self._sections[23:26])
+            tables = replace(tables, departures=Departures(self._sections[26]))
         _refuse_twins(self._counts, tables, self._query_names)
         return tables
 
@@ -204,6 +206,7 @@ def _parsers(lift: int | None) -> tuple[Parse, ...]:
         _tuples(unsigned, unsigned) if kept else _nothing,
         _tuples(text, text, unsigned) if kept else _nothing,
         _tuples(raw, unsigned, unsigned) if kept else _nothing,
+        _tuples(raw, raw) if kept else _nothing,
     )
 
 

@@ -66,6 +66,7 @@ from raftreg.errors import NewerFormat, Refused
 from raftreg.state import acl, homes, loading, locks, registration, snapshot, transactions
 from raftreg.state.changes import EVERYTHING, RESET, Applied, Changes
 from raftreg.state.debris import free_some
+from raftreg.state.departures import Departures
 from raftreg.state.events import Events
 from raftreg.state.preconditions import holds
 from raftreg.state.restore import RESERVE, Staged, check_current, staged_again
@@ -74,7 +75,7 @@ from raftreg.state.tables import Core, Limits, Tables, empty
 from raftreg.state.times import Times
 from raftreg.state.tombstones import TOMBSTONES_MAX
 from raftreg.structs import FrozenStruct
-from raftreg.versions import INSTANCES, LOGINS, REMOVAL_HOLDS, TOKENS, closed_text
+from raftreg.versions import HOSTS, INSTANCES, LOGINS, REMOVAL_HOLDS, TOKENS, closed_text
 
 SessionCommand = (
     KVLock | KVUnlock | SessionCreate | SessionDestroy | SessionsKeep | SessionExpire | LockDelaysEnd
@@ -122,6 +123,7 @@ class State:
         self._results = tables.results
         self.events = tables.events
         self.times = tables.times
+        self.departures = tables.departures
         self._take_restored(tables)
 
     def _take_restored(self, tables: Tables) -> None:
@@ -161,6 +163,10 @@ class State:
                 for name in changes.gone:
                     if name not in self.catalog.hosts:
                         self.coordinates.forget(changes, name)
+                if removed := self.catalog.sources.removed:
+                    if self.level >= HOSTS and type(request.command) is not Rehome:
+                        self.departures.record(removed)
+                    removed.clear()
                 if changes.debris:
                     self.debris.extend(changes.debris)
                 result = Ok(self.index, value)  # A restore has raised it.
@@ -187,8 +193,10 @@ class State:
             case KVDeleteTree():
                 return self.kv.delete_tree(changes, command)
             case Register():
-                settle = partial(homes.settle, self.core, changes) if self.level >= INSTANCES else None
-                return registration.register(self.catalog, changes, command, settle)
+                settle = partial(homes.settle, self.core, changes, by_source=self.level >= HOSTS)
+                return registration.register(
+                    self.catalog, changes, command, settle if self.level >= INSTANCES else None
+                )
             case Deregister():
                 return registration.deregister(
                     self.catalog, changes, command, with_sidecars=self.level >= INSTANCES
@@ -322,6 +330,7 @@ class State:
             collected=None,
             level=1,
             times=Times(),
+            departures=Departures(),
         )
         return snapshot.freeze(kept)
 
@@ -392,6 +401,7 @@ class State:
             collected=None if self.staged is None else self.staged.collected(),
             level=self.level,
             times=self.times,
+            departures=self.departures,
         )
 
 

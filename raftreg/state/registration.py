@@ -58,7 +58,9 @@ def deregister(
     """
     host = catalog.host(command.node)
     if command.expected_modify_index is not None:
-        cause = host.checks.get(command.cause) if host is not None else None
+        cause: Check | Service | None = host.checks.get(command.cause) if host is not None else None
+        if host is not None and not command.cause and command.service_id:
+            cause = host.services.get(command.service_id)
         if cause is None or cause.modify_index != command.expected_modify_index:
             return False
     if host is None:

@@ -78,6 +78,7 @@ def freeze(tables: Tables) -> Callable[[], Iterator[bytes]]:
     prepared = _in_order(_PREPARED, tables.prepared.queries)
     of_acl = _acl_sections(tables)
     of_times = _time_sections(tables, hosts)
+    departures = tables.departures.hold()
 
     def encode() -> Iterator[bytes]:
         sections: list[Iterator[Any]] = [
@@ -93,6 +94,7 @@ def freeze(tables: Tables) -> Callable[[], Iterator[bytes]]:
             prepared,
             *of_acl,
             *of_times,
+            departures,
         ]
         yield from _parts(header, sections)
         while hosts:  # To free all at once, or all services of one node, would keep the event loop waiting.
@@ -154,7 +156,7 @@ def _time_sections(
 ) -> list[Iterator[Any]]:
     """Copy the times of commands, checks and locks. They are left out until a log entry had a time."""
     if not tables.times.now:
-        return []
+        return [iter(()) for _ in range(3)]
     held = [names.copy() for names in tables.kv.held.values()]
 
     def check_rows() -> Iterator[Any]:

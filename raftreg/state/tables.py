@@ -7,6 +7,7 @@ from raftreg.state.autopilot import AutopilotTable
 from raftreg.state.catalog import Catalog, Counters
 from raftreg.state.config_entries import ConfigEntries
 from raftreg.state.coordinates import Coordinates
+from raftreg.state.departures import Departures
 from raftreg.state.events import Events
 from raftreg.state.kv import KVTable
 from raftreg.state.prepared import PreparedTable
@@ -53,6 +54,7 @@ class Tables(FrozenStruct, frozen=True):
     collected: "CollectedParts | None" = None
     level: int = 1  # see `raftreg.versions`
     times: Times = field(default_factory=Times)
+    departures: Departures = field(default_factory=Departures)
 
 
 class CollectedParts(FrozenStruct, frozen=True):

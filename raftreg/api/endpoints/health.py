@@ -5,6 +5,7 @@ from functools import partial
 from operator import itemgetter
 
 from raftreg.api.context import ApiContext
+from raftreg.api.endpoints.agent.host_view import checks_for_host
 from raftreg.api.endpoints.catalog import metered, node_meta, required, row_filter, shown, wanted_tags
 from raftreg.api.endpoints.near import near_variant, nearest, wanted_near
 from raftreg.api.filter import selectors
@@ -50,6 +51,8 @@ async def _checks(
     wanted = row_filter(context, options, selectors.CHECK)
     meta, near = node_meta(request), wanted_near(context, request)
     answer: Answer[CheckRows] = await read(context, options, query)
+    if isinstance(query, ServiceChecks):
+        answer = checks_for_host(context, request, query.name, answer)
 
     def row(pair: tuple[Node, Check]) -> object:
         return shown(wanted, check_json(pair[1])) if has_pairs(pair[0].meta, meta) else LEFT_OUT

@@ -192,7 +192,7 @@ class HttpConnection(RequestHandler):
             return False
         known, now = self._server.known, self._loop.time()
         answer = known.find(data)
-        whole = None if answer is None else answer.current()
+        whole = None if answer is None else answer.current(transport)
         if answer is not None and whole is not None:
             if answer.read.is_fresh():
                 self._send(whole)
@@ -218,7 +218,7 @@ class HttpConnection(RequestHandler):
         (data, since), self._asked = self._asked, None
         known = self._server.known
         answer, wait = known.find(data), known.waits.open.get(data)
-        whole = None if answer is None or not is_fresh else answer.current()
+        whole = None if answer is None or not is_fresh else answer.current(self.transport)
         if answer is not None and whole is not None:
             self._send(whole)
             answer.count(self._loop.time() - since)
@@ -241,7 +241,8 @@ class HttpConnection(RequestHandler):
         if self._joined is not wait or self._asked is None:
             return
         (data, _), self._asked, self._joined = self._asked, None, None
-        if wait.answer is not None and wait.count is not None:
+        is_for_client = wait.is_for is None or wait.is_for(self.transport)
+        if wait.answer is not None and wait.count is not None and is_for_client:
             self._send(wait.answer)
             wait.count(0.0)
         elif not self._take_shortcut(data, has_waited=True):

@@ -63,9 +63,10 @@ class KnownAnswer:
         self._contact = (False, -1)
         self.size = 0  # bytes that are counted for it and its request
 
-    def current(self) -> bytes | None:
-        """Return the whole answer, or None if the local copy gives another one now."""
-        if not self.read.is_current():
+    def current(self, connection: ClientConnection | None = None) -> bytes | None:
+        """Return the whole answer, or None if the local copy gives another one now, or to this client."""
+        read = self.read
+        if not read.is_current() or (read.is_for is not None and not read.is_for(connection)):
             return None
         date, contact = rfc822_formatted_time(), self.read.contact()
         if date is not self._date or contact != self._contact:

@@ -191,6 +191,7 @@ class Listener:
         if self._keeps_answers and response.repeat is not None and response.count is not None:
             if plain.shared is not None:
                 plain.shared.answer, plain.shared.count = whole, response.count
+                plain.shared.is_for = response.repeat.is_for
             elif response.repeat.lasts and not plain.has_waited:
                 answer = KnownAnswer(response, response.repeat, response.count, body, lines)
                 self._known.keep(plain.whole, answer, len(body), generation)

@@ -6,7 +6,7 @@ wait themselves. When its answer is made, all get it. If others may not get that
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from raftreg.registry.repeats import Freshness, ReadMode
 from raftreg.runtime.turns import fan_out
@@ -37,6 +37,7 @@ class SharedWait:
         "_waits",
         "answer",
         "count",
+        "is_for",
         "least_s",
     )
 
@@ -49,6 +50,7 @@ class SharedWait:
         self._cancel: Callable[[], object] | None = None  # for an answer that is for the members only
         self.least_s = 0.0  # how long such a request waits at least
         self.answer: bytes | None = None  # for all members; None: each has its own made
+        self.is_for: Callable[[Any], bool] | None = None  # see `RepeatableRead`
         self.count: Callable[[float], object] | None = None  # called for each member that gets it
 
     # See `repeats.Sharing`.
