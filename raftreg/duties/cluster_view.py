@@ -20,6 +20,8 @@ SAMPLES_MAX: Final = 900  # one a second, for 15 minutes
 ELECTIONS_MAX: Final = 100
 _SILENT_S: Final = 1.0  # after which a member does not count as alive
 _FIGURES_S: Final = 5.0
+_QUOTA_S: Final = 1.0
+_QUOTA_RETRY_S: Final = 0.1
 _JUMP: Final = 500_000  # commands in a second that only a restore counts
 
 Figures = list[object]  # release, index of the last snapshot, free bytes on the disk
@@ -93,7 +95,13 @@ class ClusterDuty:
             led.heard_at = now - min(status.leader_contact_s, now - led.heard_at)
 
     async def on_figures(self, caller: str, payload: object) -> object:
-        """Keep the figures that a node sends about itself."""
+        """Keep the figures that a node sends about itself, or exchange storage quotas with it.
+
+        Earlier releases ignore a payload that is not a list.
+        """
+        if isinstance(payload, dict):
+            self._registry.quota.learn(payload)
+            return self._registry.quota.reports()
         if isinstance(payload, list):
             self._figures[caller] = payload
         return None
@@ -161,6 +169,32 @@ class FiguresDuty:
                 self._take_over(await self._registry.tell_leader(VIEW_CALL, None))
                 self._take_over = None
         return _FIGURES_S
+
+
+class QuotaDuty:
+    """Measures this node's disk, and exchanges storage quotas and disk states with the other members."""
+
+    name = "storage quota"
+
+    def __init__(self, registry: Registry) -> None:
+        self._registry = registry
+        self._retries = 10  # right after the start, when the other members may not have reported yet
+
+    def on_topics(self, topics: Sequence[Topic]) -> None:
+        """Ignore the state: no change of it wakes this duty."""
+
+    async def step(self) -> float:
+        """Send the leader what this node knows, and take over what the leader knows."""
+        registry, quota = self._registry, self._registry.quota
+        quota.refresh()
+        if registry.state.level >= TIMES:
+            reports = await registry.tell_leader(FIGURES_CALL, quota.reports())
+            if isinstance(reports, dict):
+                quota.learn(reports)
+        if self._retries and len(quota.reports()) < len(registry.consensus.status().peers):
+            self._retries -= 1
+            return _QUOTA_RETRY_S
+        return _QUOTA_S
 
 
 def _named(figures: Figures | None) -> dict[str, object]:

@@ -4,10 +4,14 @@ from collections.abc import Sequence
 from itertools import starmap
 from typing import Protocol
 
-from raftreg.commands import Result, effort, encode_batch
+from raftreg.commands import Result, effort, encode_batch, kind_of
+from raftreg.commands.transactions import Transaction
 from raftreg.errors import NoLeader, OutcomeUnknown, Overloaded, RaftregError, copy_error
 from raftreg.registry.timing import BatchTiming, WriteTiming
 from raftreg.runtime.turns import WRITTEN, Wake, spread
+
+# The effort of a transaction that may read: its result takes up to 1 MiB, however small the request is.
+_READING_EFFORT = 4096
 
 Outcome = tuple[int, Result]  # the raft index of the entry, the result from the state machine
 
@@ -75,7 +79,8 @@ class ForwardedWrite(PendingWrite):
     def __init__(
         self, data: bytes, batch: ForwardedBatch, place: int, taken_at: float, timing: WriteTiming | None
     ) -> None:
-        super().__init__(data, effort(data), True, batch.done, taken_at, timing)
+        may_read = kind_of(data) is Transaction and b"get" in data
+        super().__init__(data, effort(data) + may_read * _READING_EFFORT, True, batch.done, taken_at, timing)
         self.batch, self.place = batch, place
 
     def succeed(self, outcome: Outcome) -> None:

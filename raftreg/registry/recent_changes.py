@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from typing import Final, Protocol
 
 from raftreg.state.changes import FIELDS, Applied, Change
+from raftreg.state.sizes import contents_size
 
 log = logging.getLogger(__name__)
 
@@ -21,9 +22,9 @@ BYTES_MAX: Final = 64 * 1024 * 1024
 UNSENT_MAX: Final = 4 * 1024 * 1024  # bytes of changes during which a client accepts nothing
 NOTICE_S: Final = 0.01
 PAUSE_S: Final = 0.1
-_CHANGE_BYTES: Final = 400  # a change without the value of a key
+_CHANGE_BYTES: Final = 400  # a usual change, without the value of a key
 _KEY_FIELDS: Final = 2 + len(FIELDS["key"])  # only a key that was set has so many
-_SIZE: Final = 2 + FIELDS["key"].index("Size")
+_KEY, _SIZE = 2 + FIELDS["key"].index("Key"), 2 + FIELDS["key"].index("Size")
 
 Row = tuple[
     int, tuple[Change, ...], int, int
@@ -51,6 +52,7 @@ class RecentChanges:
     def __init__(self, floor: int) -> None:
         self._rows: deque[Row] = deque()
         self._bytes = 0
+        self.bytes_max: int | None = None  # a lower limit than BYTES_MAX, for a node with little memory
         self.taken = 0  # bytes since the start
         self.floor = floor
         self.readers: set[Reading] = set()
@@ -73,12 +75,15 @@ class RecentChanges:
             if changes := one.records:
                 size = 0
                 for change in changes:
-                    size += _CHANGE_BYTES + change[_SIZE] if len(change) == _KEY_FIELDS else _CHANGE_BYTES
+                    if len(change) == _KEY_FIELDS:
+                        size += _CHANGE_BYTES + change[_SIZE] + len(change[_KEY])
+                    else:
+                        size += max(_CHANGE_BYTES, contents_size(change[2:]))
                 rows.append((one.result.index, changes, size, time_ms))
                 taken += size
         self._bytes += taken
         self.taken += taken
-        while len(rows) > COMMANDS_MAX or self._bytes > BYTES_MAX:
+        while len(rows) > COMMANDS_MAX or self._bytes > min(BYTES_MAX, self.bytes_max or BYTES_MAX):
             self.floor, _, size, _ = rows.popleft()
             self._bytes -= size
         if taken and self.readers:

@@ -53,6 +53,16 @@ def untracked(records: list[T]) -> list[T]:
     return records
 
 
+def drop_tracebacks(error: BaseException) -> None:
+    """Detach a handled error, and those that led to it, from their frames.
+
+    A frame usually refers to the future or request that holds the error. That is a reference cycle.
+    """
+    link: BaseException | None = error
+    while link is not None:
+        link.__traceback__, link = None, link.__context__
+
+
 def collect_young() -> None:
     """Look at the objects that were made since the last collection. Those that live on are old from then on."""
     gc.collect(1 if gc.get_threshold()[2] == _NEVER else 0)

@@ -1,15 +1,78 @@
-"""Frees large amounts of memory in steps, because the system takes 10 ms or more for 150 MB."""
+"""How much memory this process may use, how that is divided, and how large amounts are freed in steps."""
 
+import ctypes
+import os
+import resource
 from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from raftreg.runtime.turns import spread
+from raftreg.structs import FrozenStruct
 
 _AT_ONCE: Final = 4  # pieces to free in one turn of the event loop: a quarter of a millisecond
+_BASE_BYTES: Final = 512 << 20  # for the interpreter, caches, requests in flight and the Raft log
+_M_ARENA_MAX: Final = -8  # from malloc.h
+
+
+class MemoryBudget(FrozenStruct, frozen=True):
+    """The bytes that each of the large consumers may take."""
+
+    state: int
+    raft_log: int
+    recent_changes: int
+
+
+def budget_for(memory: int) -> MemoryBudget:
+    """Divide the memory of a process.
+
+    The state gets a small share because up to four copies exist at once: while a snapshot is installed or restored,
+    there are the old state, the new one, the encoded snapshot, and records that a snapshot being written still holds.
+    The Raft log may reach twice its share while a member catches up.
+    """
+    return MemoryBudget(max(memory // 8, (memory - _BASE_BYTES) // 4), memory // 16, memory // 32)
+
+
+def memory_limit(root: Path = Path("/")) -> int:
+    """Return the least of the machine's RAM, the limits of this process's cgroups, and its own resource limits."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *_cgroup_limits(root)]
+    limits += [resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA)]
+    return min(limit for limit in limits if limit > 0)
+
+
+def _cgroup_limits(root: Path) -> Iterator[int]:
+    """Yield the memory limits of this process's cgroup and of its ancestors, for cgroup v1 and v2."""
+    try:
+        lines = (root / "proc/self/cgroup").read_text("utf-8").splitlines()
+    except OSError:
+        return
+    for line in lines:
+        _, controllers, path = line.split(":", 2)
+        if controllers and "memory" not in controllers.split(","):
+            continue
+        mount = root / "sys/fs/cgroup" / controllers
+        group = Path(path.lstrip("/"))
+        for directory in (group, *group.parents):
+            for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
+                # Files are missing above a container's own cgroup, and hold "max" without a limit.
+                with suppress(OSError, ValueError):
+                    yield int((mount / directory / name).read_text("ascii"))
+
+
+def share_malloc_arena() -> None:
+    """Under an address-space limit, stop glibc from reserving 64 MiB for each thread. Call it before threads start."""
+    if resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY:
+        mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+        if mallopt is not None:
+            mallopt(_M_ARENA_MAX, 1)
 
 
 class FreedInSteps(list[bytes]):
-    """A list of large pieces. After its last reference is gone, it frees them over several turns of the event loop."""
+    """A list of large pieces. After its last reference is gone, it frees them over several turns of the event loop.
+
+    The system takes 10 ms or more to free 150 MB at once.
+    """
 
     __slots__ = ()
 

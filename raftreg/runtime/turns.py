@@ -46,17 +46,20 @@ def fan_out(
     Without rests the node and these clients take all processors of a small machine. Each step of a write then waits
     for a time slice of the system, and the p99 of writes is four times as long.
     """
+    _fan_out(answers, at_once, between_rests, may_rest, 0)
 
-    def go_on(unrested: int) -> None:
-        if sum(1 for _ in islice(answers, at_once)) < at_once:
-            return
-        loop, unrested = asyncio.get_running_loop(), unrested + at_once
-        if unrested >= between_rests and may_rest():
-            loop.call_later(_REST_S, go_on, 0)
-        else:
-            loop.call_soon(go_on, unrested)
 
-    go_on(0)
+def _fan_out(
+    answers: Iterator[object], at_once: int, between_rests: int, may_rest: Callable[[], bool], unrested: int
+) -> None:
+    # Not a closure: one that schedules itself is a reference cycle.
+    if sum(1 for _ in islice(answers, at_once)) < at_once:
+        return
+    loop, unrested = asyncio.get_running_loop(), unrested + at_once
+    if unrested >= between_rests and may_rest():
+        loop.call_later(_REST_S, _fan_out, answers, at_once, between_rests, may_rest, 0)
+    else:
+        loop.call_soon(_fan_out, answers, at_once, between_rests, may_rest, unrested)
 
 
 class Wake(asyncio.Future[None]):
@@ -79,12 +82,14 @@ class Wake(asyncio.Future[None]):
             self.set_result(None)
         else:
             self.set_exception(error)
-        if self.go_on is None:
+        # The callback refers to the coroutine, which refers to this future.
+        go_on, self.go_on = self.go_on, None
+        if go_on is None:
             return
         if asyncio.current_task() is None:
-            self.go_on()
+            go_on()
         else:
-            self.get_loop().call_soon(self.go_on)
+            self.get_loop().call_soon(go_on)
 
 
 async def paced(items: Iterable[T], at_once: int) -> AsyncIterator[T]:

@@ -88,6 +88,10 @@ class Range(Generic[Row]):
         self.names: Pieces[bytes] = Pieces([block.names for block in blocks])
         self.rows: Pieces[Row] = Pieces([block.rows for block in blocks])
 
+    def size(self, size_of: Callable[[Row], int]) -> int:
+        """Return the total size of the records. `size_of` is the table's; only partial blocks need it."""
+        return sum(block.size_bytes or sum(map(size_of, block.rows)) for block in self._blocks)
+
     @property
     def newest(self) -> int:
         """The greatest index of the records, or 0. It may have to look at each."""
@@ -97,11 +101,14 @@ class Range(Generic[Row]):
 class _Block(Generic[Row]):
     """Names in order, and their records at the same positions."""
 
-    __slots__ = ("_newest", "names", "rows", "shared")
+    __slots__ = ("_newest", "names", "rows", "shared", "size_bytes")
 
-    def __init__(self, names: list[bytes], rows: list[Row], newest: int | None = None) -> None:
+    def __init__(
+        self, names: list[bytes], rows: list[Row], newest: int | None = None, size_bytes: int = 0
+    ) -> None:
         self.names = names
         self.rows = rows
+        self.size_bytes = size_bytes  # kept up to date by the table; 0 in a partial copy
         self.shared = False  # whether a reader may hold the lists
         self._newest = newest
 
@@ -126,18 +133,19 @@ class _Block(Generic[Row]):
         """Return a new block with some of the records."""
         return _Block(self.names[begin:end], self.rows[begin:end])
 
-    def put(self, place: int, name: bytes, row: Row) -> bool:
-        """Set the record of a name at its known position. Return whether the name is new."""
+    def put(self, place: int, name: bytes, row: Row) -> Row | None:
+        """Set the record of a name at its known position. Return the record that it replaces."""
         if self._newest is not None and row.modify_index > self._newest:
             self._newest = row.modify_index
         if place < len(self.names) and self.names[place] == name:
-            if self.rows[place].modify_index == self._newest != row.modify_index:
+            old = self.rows[place]
+            if old.modify_index == self._newest != row.modify_index:
                 self._newest = None
             self.rows[place] = row
-            return False
+            return old
         self.names.insert(place, name)
         self.rows.insert(place, row)
-        return True
+        return None
 
     def delete(self, begin: int, end: int) -> None:
         """Remove the records between two positions."""
@@ -146,16 +154,21 @@ class _Block(Generic[Row]):
         del self.names[begin:end], self.rows[begin:end]
 
     def copy(self) -> "_Block[Row]":
-        return _Block(untracked(self.names.copy()), untracked(self.rows.copy()), self._newest)
+        return _Block(
+            untracked(self.names.copy()), untracked(self.rows.copy()), self._newest, self.size_bytes
+        )
 
 
 class OrderedTable(Generic[Row]):
     """The table of this module.
 
     Names are bytes: they are listed in bytewise order, and a prefix may end within a character.
+    `size_bytes` is the sum of `size_of` over all records.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, size_of: Callable[[Row], int] = lambda row: 0) -> None:
+        self._size_of = size_of
+        self.size_bytes = 0
         self._starts = [b""]  # for each block, the least name that belongs into it
         self._blocks: list[_Block[Row]] = [_Block([], [], 0)]
         self._length = 0
@@ -165,11 +178,11 @@ class OrderedTable(Generic[Row]):
 
     def copy(self) -> "OrderedTable[Row]":
         """Return a copy with the same records. It costs one step for each block."""
-        table = OrderedTable[Row]()
+        table = OrderedTable[Row](self._size_of)
         for block in self._blocks:
             block.shared = True
         table._starts, table._blocks = self._starts.copy(), self._blocks.copy()
-        table._length = self._length
+        table._length, table.size_bytes = self._length, self.size_bytes
         return table
 
     def __contains__(self, name: bytes) -> bool:
@@ -197,7 +210,11 @@ class OrderedTable(Generic[Row]):
         names = block.names
         # Most new names come after all others, and need no search.
         place = len(names) if not names or names[-1] < name else bisect_left(names, name)
-        if block.put(place, name, row):
+        old = block.put(place, name, row)
+        growth = self._size_of(row) if old is None else self._size_of(row) - self._size_of(old)
+        block.size_bytes += growth
+        self.size_bytes += growth
+        if old is None:
             self._length += 1
             if len(names) > BLOCK_MAX:
                 self._split(number)
@@ -205,7 +222,7 @@ class OrderedTable(Generic[Row]):
     def replace(self, names: Sequence[bytes], make: Callable[[Sequence[Row]], Iterable[Row]]) -> None:
         """Replace the records of these names, which exist and come in order.
 
-        `make` gets the old records of one block after the other, and returns the new ones.
+        `make` gets the old records of one block after the other, and returns new ones of the same sizes.
         """
         for number, part in self._by_block(names):
             block = self._own(number)
@@ -225,10 +242,10 @@ class OrderedTable(Generic[Row]):
             places = block.places(part)
             removed.append([block.rows[place] for place in places])
             if isinstance(places, range):
-                block.delete(places.start, places.stop)
+                self._delete(block, places.start, places.stop)
             else:
                 for place in reversed(places):
-                    block.delete(place, place + 1)
+                    self._delete(block, place, place + 1)
             self._drop_empty(number)
         self._length -= len(names)
         return list(chain.from_iterable(reversed(removed)))
@@ -251,7 +268,7 @@ class OrderedTable(Generic[Row]):
         if place == len(block.names) or block.names[place] != name:
             raise KeyError(name)
         row = block.rows[place]
-        block.delete(place, place + 1)
+        self._delete(block, place, place + 1)
         self._length -= 1
         self._drop_empty(number)
         return row
@@ -272,15 +289,22 @@ class OrderedTable(Generic[Row]):
         found = self.under(prefix)
         first, begin, last, end = self._bounds(prefix)
         if first == last:
-            self._own(first).delete(begin, end)
+            self._delete(self._own(first), begin, end)
         else:
-            self._own(first).delete(begin, len(self._blocks[first].names))
-            self._own(last).delete(0, end)
+            self._delete(self._own(first), begin, len(self._blocks[first].names))
+            self._delete(self._own(last), 0, end)
+            self.size_bytes -= sum(block.size_bytes for block in self._blocks[first + 1 : last])
             del self._starts[first + 1 : last], self._blocks[first + 1 : last]
             self._drop_empty(first + 1)
         self._drop_empty(first)
         self._length -= len(found.rows)
         return found
+
+    def _delete(self, block: _Block[Row], begin: int, end: int) -> None:
+        freed = sum(map(self._size_of, block.rows[begin:end]))
+        block.size_bytes -= freed
+        self.size_bytes -= freed
+        block.delete(begin, end)
 
     def _bounds(self, prefix: bytes) -> tuple[int, int, int, int]:
         """Return block and position of the first record with the prefix, then those behind the last one."""
@@ -313,6 +337,8 @@ class OrderedTable(Generic[Row]):
         ]
         for part in parts:
             part.newest()  # computed now, so that the first reader does not look at every record
+        parts[1].size_bytes = sum(map(self._size_of, parts[1].rows))
+        parts[0].size_bytes = block.size_bytes - parts[1].size_bytes
         self._blocks[number : number + 1] = parts
         self._starts.insert(number + 1, parts[1].names[0])
 

@@ -16,11 +16,13 @@ from raftreg.state.host import Host as Host
 from raftreg.state.host import remove
 from raftreg.state.ids import Whereabouts
 from raftreg.state.rows import InstanceRows, PairRows
+from raftreg.state.sizes import check_size, node_size, service_size
 from raftreg.state.tombstones import Tombstones, as_name
 from raftreg.structs import MutableStruct
 
 _FEW: Final = 500  # instances, whose rows take a quarter of a millisecond
 CHECK_CHANGES_MAX: Final = 4_096  # a reader that missed more reads all checks, in pages
+_LISTED_NAMES_MAX: Final = 1024  # characters
 # The fields by which lookups find a service without Connect.
 _found_by: Final = attrgetter("name", "tags", "extra")
 ServiceIds = dict[str, list[str]]  # the ids of a service's instances in order, by folded node name
@@ -45,6 +47,7 @@ class Catalog:
     def __init__(self, nodes_gone: Tombstones, services_gone: Tombstones, counters: Counters) -> None:
         self.hosts: dict[str, Host] = {}  # by folded node name
         self.counters = counters
+        self.size_bytes = 0  # of all records, see `raftreg.state.sizes`
         self.nodes_gone = nodes_gone
         self.services_gone = services_gone
         self.node_indexes: dict[str, int] = {}  # last change of anything on the node, by folded name
@@ -62,6 +65,9 @@ class Catalog:
         self.check_places = Whereabouts()
         # The last changes of checks: number of the command, folded node name, check id.
         self.check_changes: deque[tuple[int, str, str]] = deque(maxlen=CHECK_CHANGES_MAX)
+        self.unlisted_check_change = (
+            0  # number of the last change that is left out because its names are too long
+        )
 
     # Lookups.
 
@@ -147,6 +153,7 @@ class Catalog:
             self.nodes_gone.forget(as_name(name))
         else:
             self._forget_id(host.node)
+            self.size_bytes += node_size(node) - node_size(host.node)
             host.node = node
         if node.id:
             self.name_of_id[node.id] = name
@@ -164,8 +171,9 @@ class Catalog:
         """
         for service_id in host.ordered_services.copy():
             self.drop_service(changes, host, host.services[service_id])
-        for check_id in host.ordered_checks.copy():
-            self.drop_check(changes, host, host.checks[check_id])
+        for check in host.take_checks(NODE_LEVEL):
+            self.drop_check(changes, host, check)
+        self.size_bytes -= node_size(host.node)
         name = fold(host.node.name)
         del self.hosts[name]
         remove(self._names, name)
@@ -188,27 +196,33 @@ class Catalog:
         self._add_service(host, service)
         self.services_gone.forget(as_name(name))
         self._touch_service_table(changes, SET, service)
-        for check in host.checks_of(service.id):
-            if (check.service_name, check.service_tags) != (service.name, service.tags):
-                bound = replace(check, service_name=service.name, service_tags=service.tags)
-                self.put_check(changes, host, replace(bound, modify_index=changes.index))
+        label = service.name, service.tags
+        outdated = [
+            one for one in host.checks_of(service.id) if (one.service_name, one.service_tags) != label
+        ]
+        for check in outdated:
+            bound = replace(check, service_name=service.name, service_tags=service.tags)
+            self.put_check(changes, host, replace(bound, modify_index=changes.index), regroup=False)
+        if outdated:
+            host.regroup(service.id)
 
     def drop_service(self, changes: Changes, host: Host, service: Service) -> None:
         """Remove a service and its checks."""
-        for check in host.checks_of(service.id):
+        for check in host.take_checks(service.id):
             self.drop_check(changes, host, check)
+        self.size_bytes -= service_size(host.services[service.id])
         host.drop_service(service.id)
         self._forget_service(service)
         self.service_places.remove(service.id, fold(service.node))
         self._touch_service_table(changes, DELETE, service)
         self._drop_instance(changes, service)
 
-    def put_check(self, changes: Changes, host: Host, check: Check) -> None:
-        """Add a check, or replace its record. The service that it names must exist."""
+    def put_check(self, changes: Changes, host: Host, check: Check, *, regroup: bool = True) -> None:
+        """Add a check, or replace its record. The service that it names must exist. See `Host.put_check`."""
         old = host.checks.get(check.id)
         if old is not None and old.service_id != check.service_id:
             self._touch_check(changes, host, old)
-        self._add_check(host, check)
+        self._add_check(host, check, regroup=regroup)
         was = None if old is None else old.status
         if changes.time and was != check.status:
             host.note_since(check.id, changes.time)
@@ -220,6 +234,7 @@ class Catalog:
 
     def drop_check(self, changes: Changes, host: Host, check: Check) -> None:
         """Remove a check."""
+        self.size_bytes -= check_size(host.checks[check.id])
         host.drop_check(check)
         self.check_places.remove(check.id, fold(check.node))
         changes.records.append(("check", DELETE, check.node, check.id, check.service_id, check.service_name))
@@ -248,7 +263,10 @@ class Catalog:
     def _touch_check(self, changes: Changes, host: Host, check: Check) -> None:
         place = fold(check.node)
         self.counters.checks = changes.index
-        self.check_changes.append((changes.index, place, check.id))
+        if len(place) + len(check.id) <= _LISTED_NAMES_MAX:
+            self.check_changes.append((changes.index, place, check.id))
+        else:
+            self.unlisted_check_change = changes.index
         changes.touch(CHECKS)
         self._touch_node(changes, place)
         service = host.services.get(check.service_id)
@@ -258,6 +276,9 @@ class Catalog:
             self._touch_services_of(changes, host)
 
     def _touch_services_of(self, changes: Changes, host: Host) -> None:
+        if host.node.name in changes.touched_nodes:
+            return
+        changes.touched_nodes += (host.node.name,)
         for name in sorted(set(map(fold, {service.name for service in host.listed_services}))):
             self._touch_service(changes, name)
 
@@ -294,6 +315,10 @@ class Catalog:
             host = self.hosts.get(fold(check.node))
             if host is None or (check.service_id != NODE_LEVEL and check.service_id not in host.services):
                 raise ValueError("a check names a node or service that is not there")
+            service = host.services.get(check.service_id)
+            if service is not None and service.tags and check.service_tags == service.tags:
+                # Share the tags again, as before the snapshot.
+                check = replace(check, service_tags=service.tags)
             self._add_check(host, check)
 
     # Changes of the tables alone.
@@ -303,10 +328,12 @@ class Catalog:
         if name not in self.hosts:
             insort(self._names, name)
         host = self.hosts[name] = Host(node)
+        self.size_bytes += node_size(node)
         return host
 
     def _add_service(self, host: Host, service: Service) -> None:
         place, old = fold(service.node), host.services.get(service.id)
+        self.size_bytes += service_size(service) - (0 if old is None else service_size(old))
         if old is not None and _found_by(old) == _found_by(service) and not service.extra:
             host.put_service(service)
             return
@@ -340,10 +367,12 @@ class Catalog:
         if names:
             _drop_id(self._meshed_at, service.address, service)
 
-    def _add_check(self, host: Host, check: Check) -> None:
-        if check.id not in host.checks:
+    def _add_check(self, host: Host, check: Check, *, regroup: bool = True) -> None:
+        old = host.checks.get(check.id)
+        if old is None:
             self.check_places.add(check.id, fold(check.node))
-        host.put_check(check)
+        self.size_bytes += check_size(check) - (0 if old is None else check_size(old))
+        host.put_check(check, regroup=regroup)
 
     def check_indexes(self) -> None:
         """Raise ValueError unless the nodes and services with an index are exactly the existing ones."""

@@ -87,6 +87,8 @@ class Changes(MutableStruct):
     gone: list[str] = field(default_factory=list)
     debris: list[Sequence[object]] = field(default_factory=list)
     records: list[Change] = field(default_factory=list)
+    # Nodes whose services were all touched already. A command with many checks of one node does that only once.
+    touched_nodes: tuple[str, ...] = ()
 
     def touch(self, topic: Topic) -> None:
         """Note that the answer to some query on this topic is different now."""

@@ -22,7 +22,8 @@ class ChecksSince(FrozenStruct, frozen=True):
 
     def run(self, state: State) -> Found[dict[str, Check | None] | None]:
         changes, place = state.catalog.check_changes, fold(self.node)
-        if len(changes) == changes.maxlen and changes[0][0] > self.since:
+        has_overflowed = len(changes) == changes.maxlen and changes[0][0] > self.since
+        if has_overflowed or state.catalog.unlisted_check_change > self.since:
             return Found(state.index, None)
         host = state.catalog.host(self.node)
         checks = {} if host is None else host.checks

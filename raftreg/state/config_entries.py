@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from raftreg.commands.cluster import ConfigDelete, ConfigSet
 from raftreg.model import ConfigEntry
 from raftreg.state.changes import CONFIG, DELETE, SET, Changes, fold
+from raftreg.state.sizes import SizedDict
 
 
 class ConfigEntries:
@@ -14,12 +15,12 @@ class ConfigEntries:
 
     def __init__(self, changed: int = 1, rows: Iterable[ConfigEntry] = ()) -> None:
         self.changed = changed
-        self.entries: dict[tuple[str, str], ConfigEntry] = {}
+        self.entries: SizedDict[tuple[str, str], ConfigEntry] = SizedDict()
         self.restore(rows)
 
     def restore(self, rows: Iterable[ConfigEntry]) -> None:
         """Add entries of a snapshot."""
-        self.entries |= {(row.kind, fold(row.name)): row for row in rows}
+        self.entries.put_all(((row.kind, fold(row.name)), row) for row in rows)
 
     def set(self, changes: Changes, command: ConfigSet) -> bool:
         """Store an entry. Return False if `cas` does not match. Storing an equal entry again counts as a change."""

@@ -91,8 +91,11 @@ class Host(MutableStruct):
         at = bisect_left(self.ordered_services, service_id)
         del self.ordered_services[at], self.listed_services[at]
 
-    def put_check(self, check: Check) -> None:
-        """Add a check, or replace its record. The service that it names must exist."""
+    def put_check(self, check: Check, *, regroup: bool = True) -> None:
+        """Add a check, or replace its record. The service that it names must exist.
+
+        A caller that replaces all checks of a service passes `regroup=False`, and then calls `regroup` once.
+        """
         self._let_go()
         old, at = self.checks.get(check.id), bisect_left(self.ordered_checks, check.id)
         if old is None:
@@ -108,9 +111,20 @@ class Host(MutableStruct):
             self.failing[check.id] = check
         else:
             self.failing.pop(check.id, None)
-        own = self.checks_of(check.service_id)
-        at = bisect_left(own, check.id, key=_id)
-        self._keep(check.service_id, (*own[:at], check, *own[at if old is None else at + 1 :]))
+        if regroup:
+            own = self.checks_of(check.service_id)
+            at = bisect_left(own, check.id, key=_id)
+            self._keep(check.service_id, (*own[:at], check, *own[at if old is None else at + 1 :]))
+
+    def regroup(self, service_id: str) -> None:
+        """Make `checks_of` return the current records of a service's checks."""
+        self._keep(service_id, tuple([self.checks[check.id] for check in self.checks_of(service_id)]))
+
+    def take_checks(self, service_id: str) -> tuple[Check, ...]:
+        """Detach and return the checks of a service, for a caller that drops them all. This avoids quadratic work."""
+        checks = self.checks_of(service_id)
+        self._keep(service_id, ())
+        return checks
 
     def note_since(self, check_id: str, time: int) -> None:
         """Set since when a check has its status."""

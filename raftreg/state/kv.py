@@ -11,6 +11,7 @@ from raftreg.model import KVEntry
 from raftreg.state.blocks import OrderedTable, Range
 from raftreg.state.changes import DELETE, SET, TREE, Changes
 from raftreg.state.changes import TOPICS_MAX as TOPICS_MAX
+from raftreg.state.sizes import entry_size
 from raftreg.state.tombstones import Tombstones, as_name, as_text
 
 
@@ -26,7 +27,7 @@ class KVTable:
     def __init__(self, gone: Tombstones, changed: int = 1, entries: Iterable[KVEntry] = ()) -> None:
         self.changed = self.locks_changed = changed
         self.gone = gone
-        self.entries: OrderedTable[KVEntry] = OrderedTable()
+        self.entries: OrderedTable[KVEntry] = OrderedTable(entry_size)
         self.held: dict[str, dict[bytes, tuple[int, int] | None]] = {}
         self.restore(entries)
 
@@ -180,7 +181,8 @@ class KVTable:
 
         This scans the locks or the keys, whichever are fewer.
         """
-        if sum(map(len, self.held.values())) < len(removed.rows):
+        count = len(removed.rows)
+        if len(self.held) < count and sum(map(len, self.held.values())) < count:
             held = [(name, session_id) for session_id, names in self.held.items() for name in names]
             gone = [(name, session_id) for name, session_id in held if name.startswith(prefix)]
         else:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from raftreg.commands import codec, result_from_row
 from raftreg.commands.codec import MALFORMED, Shape, raw, text, unsigned
-from raftreg.errors import NewerFormat
+from raftreg.errors import NewerFormat, Refused
 from raftreg.model import (
     Autopilot,
     Check,
@@ -38,7 +38,7 @@ from raftreg.state.events import Events
 from raftreg.state.results import Results
 from raftreg.state.sessions import LockDelay
 from raftreg.state.snapshot import END
-from raftreg.state.tables import CollectedParts, Limits, Tables, empty
+from raftreg.state.tables import CollectedParts, Limits, Tables, empty, size_of
 from raftreg.state.times import Times
 
 Rows = list[Any]
@@ -52,20 +52,29 @@ _EVENTS_FIRED, _LEVEL = 9, 17  # positions of two counters that are no indexes
 _ACL, _TIME = 18, 22
 
 
-def load(pieces: Iterable[bytes], limits: Limits) -> Tables:
+def load(pieces: Iterable[bytes], limits: Limits, size_max: int | None = None) -> Tables:
     """Decode a dump.
 
-    Raises ValueError if the pieces are not a whole dump of this format, NewerFormat for a newer release.
+    Raises ValueError if the pieces are not a whole dump of this format, NewerFormat for a newer release. Raises
+    Refused as soon as the records take more than `size_max` bytes.
     """
     loader = Loader(limits)
     try:
         for part in objects(pieces):
             loader.feed(part)
+            if size_max is not None and loader.size_bytes > size_max:
+                raise over_quota(size_max)
         return loader.finish()
     except LaterRelease as error:
         raise NewerFormat(f"state: {error}") from None
     except ValueError as error:
         raise ValueError(f"state: {error}") from None
+
+
+def over_quota(size_max: int) -> Refused:
+    """Return the error for a snapshot that is too large to be restored."""
+    what = f"storage quota exceeded: the snapshot needs more than {size_max} bytes"
+    return Refused(507, f"{what}. Raise max-state-bytes or the memory limit of the nodes.")
 
 
 class Loader:
@@ -86,6 +95,11 @@ class Loader:
         self._query_names: list[str] = []
         self._last = 0
         self._ended = False
+
+    @property
+    def size_bytes(self) -> int:
+        """The estimated size of the records so far."""
+        return size_of(self._tables)
 
     def feed(self, data: bytes) -> None:
         """Take the next part, which consists of whole msgpack objects.
@@ -147,7 +161,7 @@ class Loader:
                 case 15:
                     tables.sessions.restore(records)
                 case 16:
-                    tables.sessions.delays.update(records)
+                    tables.sessions.restore_delays(records)
                 case 17:
                     tables.prepared.restore(records)
                     self._query_names += [fold(one.name) for one in records if one.name or one.template.type]

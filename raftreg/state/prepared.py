@@ -8,6 +8,7 @@ from raftreg.commands.prepared_queries import QueryDelete, QueryPut
 from raftreg.errors import Refused
 from raftreg.model import PreparedQuery
 from raftreg.state.changes import DELETE, PREPARED, SET, Changes, fold
+from raftreg.state.sizes import SizedDict
 
 
 class PreparedTable:
@@ -19,7 +20,7 @@ class PreparedTable:
 
     def __init__(self, changed: int = 1, queries: Iterable[PreparedQuery] = ()) -> None:
         self.changed = changed
-        self.queries: dict[str, PreparedQuery] = {}
+        self.queries: SizedDict[str, PreparedQuery] = SizedDict()
         self._id_of_name: dict[str, str] = {}
         self._id_of_prefix: dict[str, str] = {}
         self._ids_of_session: dict[str, set[str]] = {}

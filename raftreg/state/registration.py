@@ -40,11 +40,12 @@ def register(catalog: Catalog, changes: Changes, command: Register, settle: Sett
             for check in host.checks_of(service.id):
                 if check.id not in kept:
                     catalog.drop_check(changes, host, check)
+    keep_status = set(command.keep_status)
     for check in command.checks:
         if service is not None and not _has_service(host, check.service_id):
             # The check names the instance by an id that it has just lost.
             check = replace(check, service_id=service.id)
-        put_check(catalog, changes, host, check, keep_status=check.id in command.keep_status)
+        put_check(catalog, changes, host, check, keep_status=check.id in keep_status)
     return True
 
 

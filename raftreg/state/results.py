@@ -6,11 +6,14 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
-from raftreg.commands import Ok, Result
+from raftreg.commands import Failed, Ok, Result
+from raftreg.state.sizes import text_size
 
 RESULTS_MAX = 65_536
 LARGE_BYTES = 512  # outcomes of transactions above this size count as large
 LARGE_BYTES_MAX = 16 * 1024 * 1024  # of all large outcomes together
+ERROR_BYTES_MAX = 4 * 1024 * 1024  # of all large error messages together
+_SHORT_ERROR = 60  # characters that are kept of an older large error message
 PART = 256  # results
 
 Part = tuple[list[bytes], list[Result]]  # ids, and the result of each at the same place
@@ -20,7 +23,7 @@ class Results:
     """The last `size_max` results, first in, first out.
 
     Outcomes of transactions may be large. If they take too much memory, the oldest are replaced by b"": then only the
-    fact that they were applied is known.
+    fact that they were applied is known. Likewise, the oldest large error messages are truncated.
 
     `floor` is the highest number of a dropped result. A request that entered the cluster when `floor` or more commands
     were applied cannot have a dropped result; an older one may.
@@ -37,6 +40,8 @@ class Results:
         self._dropped = 0  # dropped parts
         self._large: deque[tuple[bytes, int, int]] = deque()  # id, number of the part, place in it
         self._large_bytes = 0
+        self._errors: deque[tuple[bytes, int, int]] = deque()  # the same for large error messages
+        self._error_bytes = 0
         # Return the kept result of that request, or None.
         self.find: Callable[[bytes], Result | None] = self._results.get
         for request_id, result in rows:  # one by one: a single call for all would delay other threads
@@ -52,6 +57,8 @@ class Results:
             self._forget_oldest()
         while self._large_bytes > LARGE_BYTES_MAX:
             self._empty_oldest()
+        while self._error_bytes > ERROR_BYTES_MAX:
+            self._truncate_oldest()
 
     def _append(self, request_id: bytes, result: Result) -> None:
         parts = self._parts
@@ -61,6 +68,9 @@ class Results:
         if type(result) is Ok and type(result.value) is bytes and len(result.value) > LARGE_BYTES:
             self._large.append((request_id, self._dropped + len(parts) - 1, len(ids)))
             self._large_bytes += len(result.value)
+        elif type(result) is Failed and text_size(result.text) > LARGE_BYTES:
+            self._errors.append((request_id, self._dropped + len(parts) - 1, len(ids)))
+            self._error_bytes += text_size(result.text)
         ids.append(request_id)
         results.append(result)
 
@@ -68,6 +78,8 @@ class Results:
         oldest = self._parts[0][0][self._forgotten]
         if self._large and self._large[0][0] == oldest:
             self._empty_oldest()
+        if self._errors and self._errors[0][0] == oldest:
+            self._truncate_oldest()
         self.floor = self._results.pop(oldest).index
         self._forgotten += 1
         if self._forgotten == PART:
@@ -79,9 +91,19 @@ class Results:
         result = self._results[request_id]
         self._large_bytes -= _outcome_size(result)
         if isinstance(result, Ok):
-            ids, results = self._parts[number - self._dropped]
-            emptied = self._results[request_id] = replace(result, value=b"")
-            self._parts[number - self._dropped] = ids, [*results[:place], emptied, *results[place + 1 :]]
+            self._replace(request_id, number, place, replace(result, value=b""))
+
+    def _truncate_oldest(self) -> None:
+        request_id, number, place = self._errors.popleft()
+        result = self._results[request_id]
+        if isinstance(result, Failed):
+            self._error_bytes -= text_size(result.text)
+            self._replace(request_id, number, place, replace(result, text=result.text[:_SHORT_ERROR]))
+
+    def _replace(self, request_id: bytes, number: int, place: int, result: Result) -> None:
+        ids, results = self._parts[number - self._dropped]
+        self._results[request_id] = result
+        self._parts[number - self._dropped] = ids, [*results[:place], result, *results[place + 1 :]]
 
     def copy(self) -> Iterator[tuple[bytes, Result]]:
         """Return the present ids and results, oldest first. Only the last part is copied."""

@@ -16,6 +16,7 @@ from raftreg.state.changes import (
     Changes,
     fold,
 )
+from raftreg.state.sizes import SizedDict
 from raftreg.state.tombstones import as_text
 from raftreg.structs import FrozenStruct
 
@@ -49,8 +50,10 @@ class SessionTable:
         self.changed = changed
         self.keeper = keeper
         self.delays_changed = delays_changed
-        self.sessions: dict[str, Session] = {}
-        self.delays = dict(delays)
+        self.sessions: SizedDict[str, Session] = SizedDict()
+        self.delays: dict[bytes, LockDelay] = {}
+        self.delay_bytes = 0  # of their names, which may outlive the keys
+        self.restore_delays(delays)
         self._on_node: dict[str, set[str]] = {}
         self._on_check: dict[tuple[str, str], set[str]] = {}
         self.restore(sessions)
@@ -59,6 +62,12 @@ class SessionTable:
         """Add sessions of a snapshot, without touching the restored indexes."""
         for session in sessions:
             self._add(session)
+
+    def restore_delays(self, delays: Iterable[tuple[bytes, LockDelay]]) -> None:
+        """Add lock delays of a snapshot."""
+        added = dict(delays)
+        self.delays |= added
+        self.delay_bytes += sum(map(len, added))
 
     def get(self, session_id: str) -> Session | None:
         """Return the session, or None."""
@@ -108,6 +117,7 @@ class SessionTable:
         if not names:
             return
         self.delays |= dict.fromkeys(names, LockDelay(delay_ns, changes.index))
+        self.delay_bytes += sum(map(len, names))
         self.delays_changed = changes.index
         changes.touch(LOCK_DELAYS)
         if len(names) > TOPICS_MAX:
@@ -118,6 +128,7 @@ class SessionTable:
     def end_delay(self, changes: Changes, name: bytes) -> None:
         """End the lock delay of a key that has one."""
         del self.delays[name]
+        self.delay_bytes -= len(name)
         self._touch_delay(changes, name)
 
     def _of(self, session_ids: Iterable[str]) -> tuple[Session, ...]:

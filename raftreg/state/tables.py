@@ -1,5 +1,7 @@
 """The tables that make up a state."""
 
+from typing import TYPE_CHECKING
+
 from msgspec import field
 
 from raftreg.state.acl import AclTable
@@ -13,8 +15,12 @@ from raftreg.state.prepared import PreparedTable
 from raftreg.state.results import Results
 from raftreg.state.sessions import SessionTable
 from raftreg.state.times import Times
-from raftreg.state.tombstones import Tombstones
+from raftreg.state.tombstones import TOMBSTONE_BYTES_MAX, Tombstones
 from raftreg.structs import FrozenStruct
+from raftreg.versions import BOUNDED_TOMBSTONES
+
+if TYPE_CHECKING:
+    from raftreg.state.machine import State
 
 
 class Limits(FrozenStruct, frozen=True):
@@ -61,6 +67,32 @@ class CollectedParts(FrozenStruct, frozen=True):
     id: str
     index: int
     chunks: tuple[bytes, ...]
+
+
+def size_of(tables: "Tables | State") -> int:
+    """Return the estimated bytes of all records. Tables with a fixed maximum size do not count."""
+    acl, sessions = tables.acl, tables.sessions
+    return (
+        tables.kv.entries.size_bytes
+        + tables.catalog.size_bytes
+        + sessions.sessions.size_bytes
+        + sessions.delay_bytes
+        + tables.prepared.queries.size_bytes
+        + tables.config.entries.size_bytes
+        + tables.coordinates.places.size_bytes
+        + acl.tokens.size_bytes
+        + acl.policies.size_bytes
+        + acl.roles.size_bytes
+        + acl.logins.methods.size_bytes
+        + acl.logins.rules.size_bytes
+    )
+
+
+def bound_tombstones(core: Core, level: int) -> None:
+    """Limit the bytes of tombstones if the feature level allows it. All members must drop the same ones."""
+    if level >= BOUNDED_TOMBSTONES:
+        for gone in (core.kv.gone, core.catalog.nodes_gone, core.catalog.services_gone):
+            gone.bytes_max = TOMBSTONE_BYTES_MAX
 
 
 def empty(limits: Limits) -> Tables:

@@ -9,6 +9,7 @@ from raftreg.runtime.garbage import untracked
 from raftreg.state.ordered import OrderedKeys, pairs_of
 
 TOMBSTONES_MAX = 16_384  # per table
+TOMBSTONE_BYTES_MAX = 4 * 1024 * 1024  # of the names in one table
 _FEW = 2048  # up to so many names are hashed, which takes a millisecond
 _RUNS_MAX = 8  # A lookup asks each of them. Of so many in a full table, one has few names left.
 
@@ -46,6 +47,8 @@ class Tombstones:
         self._order = OrderedKeys()  # of the names that are in no run
         self._runs: list[_Run] = []
         self._size = 0
+        self._bytes = 0
+        self.bytes_max: int | None = None  # if set, the oldest are also dropped while the names take more
         self.restore(rows)
 
     def restore(self, rows: Iterable[tuple[bytes, int]]) -> None:
@@ -55,6 +58,7 @@ class Tombstones:
         self._index_of.update(added.items())
         self._order.add_all(new)
         self._size += len(new)
+        self._bytes += sum(map(len, new))
 
     def bury(self, name: bytes, index: int) -> None:
         """Note that command `index` deleted the name. Indexes never decrease from call to call."""
@@ -62,7 +66,13 @@ class Tombstones:
         self._index_of[name] = index
         self._order.add(name)
         self._size += 1
+        self._bytes += len(name)
         if self._size > self._size_max:
+            self._drop_oldest(1)
+        self._fit()
+
+    def _fit(self) -> None:
+        while self.bytes_max is not None and self._bytes > self.bytes_max:
             self._drop_oldest(1)
 
     def bury_all(self, names: Sequence[bytes], index: int) -> None:
@@ -77,14 +87,16 @@ class Tombstones:
         if len(kept) < len(names):
             self.floor = index
         self._size += len(kept)
+        self._bytes += sum(map(len, kept))
         if len(kept) <= _FEW:
             self._index_of.update(zip(kept, repeat(index)))
             self._order.add_all(kept)
-            return
-        if len(self._runs) == _RUNS_MAX:
-            self._dissolve(min(self._runs, key=lambda run: len(run.names)))
-        self._runs.append(_Run(kept))
-        self._index_of[self._runs[-1]] = index
+        else:
+            if len(self._runs) == _RUNS_MAX:
+                self._dissolve(min(self._runs, key=lambda run: len(run.names)))
+            self._runs.append(_Run(kept))
+            self._index_of[self._runs[-1]] = index
+        self._fit()
 
     def _dissolve(self, run: _Run) -> None:
         """Put the names of a run in its place, each by itself."""
@@ -99,7 +111,7 @@ class Tombstones:
         """Fold so many tombstones into the floor."""
         index_of, dropped = self._index_of, []
         if count == self._size > 0:
-            self.floor, self._size = next(reversed(index_of.values())), 0
+            self.floor, self._size, self._bytes = next(reversed(index_of.values())), 0, 0
             self._index_of, self._order, self._runs = OrderedDict(), OrderedKeys(), []
             return
         while count > 0:
@@ -113,9 +125,11 @@ class Tombstones:
                 dropped.append(oldest)
                 count -= 1
         self._size -= len(dropped)
+        self._bytes -= sum(map(len, dropped))
         self._order.remove_all(dropped)
 
     def _cut(self, run: _Run, begin: int, count: int) -> None:
+        self._bytes -= sum(map(len, run.names[begin : begin + count]))
         del run.names[begin : begin + count]
         self._size -= count
         if not run.names:
@@ -128,6 +142,7 @@ class Tombstones:
             del self._index_of[name]
             self._order.remove(name)
             self._size -= 1
+            self._bytes -= len(name)
             return
         for run in self._runs:
             if (place := run.place(name)) is not None:

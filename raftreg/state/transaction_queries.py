@@ -2,7 +2,7 @@
 
 from raftreg.commands.transactions import TxnOperation, TxnOutcome
 from raftreg.state import transactions
-from raftreg.state.changes import Changes, Found, Topic
+from raftreg.state.changes import Found, Topic
 from raftreg.state.machine import State
 from raftreg.structs import FrozenStruct
 
@@ -22,4 +22,4 @@ class TransactionRead(FrozenStruct, frozen=True):
     def run(self, state: State) -> Found[TxnOutcome]:
         """Return the outcome. The index is that of the state."""
         assert not any(map(transactions.writes, self.operations)), "what writes goes through the log"
-        return Found(state.index, transactions.run(state.core, Changes(state.index), self.operations))
+        return Found(state.index, transactions.read(state.core, state.index, self.operations))

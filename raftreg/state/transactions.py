@@ -5,14 +5,16 @@ The tables have no undo. So a transaction that writes first runs on a small copy
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import chain
 from typing import Final, TypeVar
 
-from msgspec.structs import replace
+import msgspec
+from msgspec.structs import astuple, replace
 
-from raftreg.commands import KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock
-from raftreg.commands.records import Record
+from raftreg.commands import KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock, codec
+from raftreg.commands.records import Record, encode_record
 from raftreg.commands.transactions import (
     KVOperand,
     OperationError,
@@ -25,17 +27,24 @@ from raftreg.errors import Refused
 from raftreg.model import Check, KVEntry, Node, Service
 from raftreg.state import locks, registration
 from raftreg.state.blocks import Pieces
-from raftreg.state.catalog import NODE_LEVEL, Host
-from raftreg.state.changes import Changes
+from raftreg.state.catalog import NODE_LEVEL, Catalog, Host
+from raftreg.state.changes import Changes, fold
+from raftreg.state.sizes import entry_size, record_size
 from raftreg.state.tables import Core
 from raftreg.state.tombstones import as_name
 from raftreg.state.trial import copy_of
 
 OUTCOME_BYTES_MAX: Final = 1024 * 1024
+# A read-only transaction may return every record once, and this much more.
+REPEATED_BYTES_MAX: Final = 16 * 1024 * 1024
+REWRITTEN_CHECKS_MAX: Final = 1000  # that a transaction updates repeatedly, by setting their service again
 KV_WRITES: Final = frozenset({"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"})
 
 Found = Sequence[Record]
 _COPIED_MAX: Final = 1000  # results; more of them stay in the lists in which they were found
+_ENTRY_BYTES_MIN: Final = 10  # of an encoded entry, besides its key and value
+_VERSION: Final = bytes((codec.VERSION,))
+_encode: Final = msgspec.msgpack.Encoder().encode
 Row = TypeVar("Row", Node, Service, Check)
 
 
@@ -44,32 +53,120 @@ def writes(operation: TxnOperation) -> bool:
     return operation.verb in KV_WRITES if operation.kv is not None else operation.verb != "get"
 
 
+def check_work(catalog: Catalog, command: Transaction) -> None:
+    """Raise Refused if a transaction sets a service with many checks over and over. Call it before the proposal."""
+    seen: set[tuple[str, str]] = set()
+    rewritten = 0
+    for step in command.operations:
+        if step.service is None or step.verb not in ("set", "cas"):
+            continue
+        host, place = catalog.host(step.service.node), (fold(step.service.node), step.service.id)
+        if host is not None and place in seen:
+            rewritten += len(host.checks_of(step.service.id))
+        seen.add(place)
+    if rewritten > REWRITTEN_CHECKS_MAX:
+        text = f"Transaction updates the same checks too often ({rewritten} > {REWRITTEN_CHECKS_MAX})"
+        raise Refused(413, f"{text}. Set each service only once.")
+
+
 def transact(core: Core, changes: Changes, command: Transaction) -> bytes:
     """Apply a transaction and return its encoded outcome. Refused if that is too large."""
-    trial = Changes(changes.index)
-    outcome = run(copy_of(core, command.operations), trial, command.operations)
-    encoded = encode_outcome(outcome)
-    if len(encoded) > OUTCOME_BYTES_MAX:
-        text = f"Transaction result({len(encoded)} bytes) too large, max size: {OUTCOME_BYTES_MAX} bytes"
+    operations, size = command.operations, 0
+
+    def is_full(_: TxnOperation, found: Found) -> bool:
+        nonlocal size
+        size += _least_encoded(found, OUTCOME_BYTES_MAX - size)
+        return size > OUTCOME_BYTES_MAX
+
+    outcome = run(copy_of(core, operations), Changes(changes.index), operations, is_full)
+    if outcome.errors or size <= OUTCOME_BYTES_MAX:
+        encoded = _encoded(outcome)
+        size = len(encoded)
+    if size > OUTCOME_BYTES_MAX:
+        text = f"Transaction result({size} bytes) too large, max size: {OUTCOME_BYTES_MAX} bytes"
         raise Refused(413, f"{text}. Read what it should return in a transaction of its own.")
     if not outcome.errors:
-        again = run(core, changes, command.operations)
-        assert outcome == again, "a transaction does the same to the tables as to the copy"
+        again = run(core, changes, operations)
+        is_same = not again.errors and list(outcome.results) == list(again.results)
+        assert is_same, "a transaction does the same to the tables as to the copy"
     return encoded
 
 
-def run(core: Core, changes: Changes, operations: Sequence[TxnOperation]) -> TxnOutcome:
-    """Carry out the operations. If any of them fail, return only their errors."""
+def read(core: Core, index: int, operations: Sequence[TxnOperation]) -> TxnOutcome:
+    """Run a read-only transaction. Refused if it repeats records so often that the result outgrows the state."""
+    size, size_max = 0, core.kv.entries.size_bytes + core.catalog.size_bytes + REPEATED_BYTES_MAX
+
+    def is_full(operation: TxnOperation, found: Found) -> bool:
+        nonlocal size
+        if operation.kv is not None and operation.verb == "get-tree":
+            size += core.kv.under(operation.kv.key).size(entry_size)
+        else:
+            size += sum(map(record_size, found))
+        return size > size_max
+
+    outcome = run(core, Changes(index), operations, is_full)
+    if size > size_max and not outcome.errors:
+        text = f"Transaction result too large: it repeats more than {REPEATED_BYTES_MAX} bytes"
+        raise Refused(413, f"{text}. Remove operations that read the same records.")
+    return outcome
+
+
+def _least_encoded(found: Found, room: int) -> int:
+    """Return a lower bound for the encoded size of the records. Stops counting once it exceeds `room`."""
+    size = _ENTRY_BYTES_MIN * len(found)
+    for record in found:
+        if size > room:
+            break
+        if type(record) is KVEntry:
+            size += len(record.key) + len(record.value)
+        else:
+            size += len(encode_record(record)) - len(_VERSION) - _ENTRY_BYTES_MIN
+    return size
+
+
+def _encoded(outcome: TxnOutcome) -> bytes:
+    """Return what `encode_outcome` returns, several times faster for many keys."""
+    if isinstance(outcome.results, Pieces):
+        rows = [(0, astuple(one)) if type(one) is KVEntry else _raw(one) for one in outcome.results]
+        # msgspec rejects keys that are not UTF-8.
+        with suppress(UnicodeEncodeError):
+            return _VERSION + _encode((rows, ()))
+    return encode_outcome(outcome)
+
+
+def _raw(record: Record) -> msgspec.Raw:
+    return msgspec.Raw(encode_record(record).removeprefix(_VERSION))
+
+
+def run(
+    core: Core,
+    changes: Changes,
+    operations: Sequence[TxnOperation],
+    is_full: Callable[[TxnOperation, Found], bool] = lambda operation, found: False,
+) -> TxnOutcome:
+    """Carry out the operations. If any of them fail, return only their errors.
+
+    `is_full` gets each result. Once it returns True, no further results are collected. The remaining operations still
+    run if they can fail, because their errors take precedence over the size limit.
+    """
     delayed = _delayed(core, operations)
     if delayed:
         return TxnOutcome(errors=delayed)
     results: list[Sequence[Record]] = []
     errors: list[OperationError] = []
+    collects = True
     for number, operation in enumerate(operations):
+        if not collects and operation.kv is not None and operation.verb == "get-tree":
+            continue
         try:
-            results.append(_carry_out(core, changes, operation))
+            found = _carry_out(core, changes, operation)
         except Refused as refused:
             errors.append(OperationError(number, refused.text))
+            collects = False
+        else:
+            if collects:
+                results.append(found)
+                collects = not is_full(operation, found)
         if changes.lost:
             locks.end_bereft(core, changes)
     if errors:
@@ -242,7 +339,7 @@ def _check(core: Core, changes: Changes, verb: str, check: Check) -> Found:
         case "set" | "cas":
             place = _host(host)
             _refuse_stale(verb, check, old, f"failed to set {what}")
-            if check.service_id not in (NODE_LEVEL, *place.services):
+            if check.service_id != NODE_LEVEL and check.service_id not in place.services:
                 raise _failed("Missing service registration")
             if not check.id:
                 raise _failed("failed inserting check: object missing primary index")

@@ -175,7 +175,7 @@ def test_the_copy_to_try_a_transaction_on_holds_what_it_can_reach() -> None:
 
 
 def test_a_transaction_that_locks_a_key_copies_no_other_key_of_the_session() -> None:
-    """It costs the same for a session with thousands of locks. If the session may end, its keys are there."""
+    """It costs the same for a session with thousands of locks. That also holds if the session may end."""
     state, session = State(), "00000000-0000-0000-0000-000000000001"
     applied(state, Register("n1", Node("n1", "", "192.0.2.1")))
     applied(state, SessionCreate(Session(session, "n1")))
@@ -184,4 +184,4 @@ def test_a_transaction_that_locks_a_key_copies_no_other_key_of_the_session() -> 
     lock = TxnOperation("lock", kv=KVOperand("locked/7", session=session))
     assert ["locked/7"] == [row.key for row in copy_of(state.core, (lock,)).kv.under("").rows]
     end = TxnOperation("delete", node=Node("n1", "", ""))
-    assert 50 == len(copy_of(state.core, (lock, end)).kv.under("").rows)
+    assert 1 == len(copy_of(state.core, (lock, end)).kv.under("").rows)

@@ -36,6 +36,7 @@ Entry = tuple[bytes, int, int]  # data, index, term: pysyncobj's order
 _ADD, _TRUNCATE, _CLEAR, _META = 0, 1, 2, 3
 _FREED = 64  # entries freed in one turn of the loop; each may have half a megabyte
 _REPLAYED = 1024  # entries that recovery keeps in memory although a snapshot covers them
+_REPLAYED_BYTES = 8 << 20  # the same in bytes
 
 
 def _size(entries: Iterable[Entry]) -> int:
@@ -106,13 +107,15 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
 
     # -- recovery ------------------------------------------------------------------------------------------------
     def _replay(self, records: Iterable[bytes], covered: int) -> None:
-        entries = self.entries
+        entries, unpruned = self.entries, 0
         for record in records:
             fields = msgpack.unpackb(record)
             kind = fields[0]
             if kind == _ADD:
                 entries.append((fields[3], fields[1], fields[2]))
-                if len(entries) >= _REPLAYED and entries[0][1] < covered:
+                unpruned += len(record)
+                if (len(entries) >= _REPLAYED or unpruned > _REPLAYED_BYTES) and entries[0][1] < covered:
+                    unpruned = 0
                     del entries[: min(covered - entries[0][1], len(entries) - 1)]
             elif kind == _META:
                 self._term, self._vote = fields[1], fields[2]

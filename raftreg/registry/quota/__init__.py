@@ -1,0 +1,263 @@
+"""The storage quota: rejects writes that would grow the state beyond the memory or disk space of the cluster.
+
+The node that takes a write from its client decides, before the write is proposed. So the quota never affects what a
+committed command does. Every member holds the whole state, so the smallest quota of all members applies. Members
+exchange their quotas and free disk space through the leader (`raftreg.duties.cluster_view`).
+"""
+
+import logging
+import shutil
+from collections import OrderedDict
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from raftreg.commands import CheckUpdate, Command, Register
+from raftreg.commands.acl import PolicyPut, RolePut, TokenPut
+from raftreg.commands.acl_logins import Login
+from raftreg.commands.cluster import RestoreBegin
+from raftreg.commands.transactions import Transaction
+from raftreg.config.quota import AUTO
+from raftreg.consensus import Consensus
+from raftreg.errors import Refused
+from raftreg.model import SERF_HEALTH, SERVER_SERVICE
+from raftreg.registry.quota.growth import NEVER_GROW, growth_of
+from raftreg.runtime.memory import budget_for, memory_limit
+from raftreg.runtime.metrics import Metrics
+from raftreg.state import State
+from raftreg.state.instances import services_called
+from raftreg.state.sizes import HEALTH_BYTES
+from raftreg.state.tables import size_of
+from raftreg.state.transactions import check_work
+from raftreg.structs import FrozenStruct
+
+log = logging.getLogger(__name__)
+
+FULL: Final = 507  # HTTP status: Insufficient Storage
+# Writes that keep existing instances and permissions up to date may use this multiple of the quota.
+HEADROOM: Final = 1.25
+_SMALL_BYTES: Final = 1024  # A smaller command is not examined while the state is well below the quota.
+_WELL_BELOW: Final = 0.9
+_TRACKED_BYTES: Final = 4096  # Growth above this counts while its write is in flight.
+_IN_FLIGHT_S: Final = 10.0
+_DISK_MARGIN_BYTES: Final = 64 << 20  # one segment of the Raft log
+_MEASURE_EVERY_BYTES: Final = 1 << 20
+_REPORT_VALID_S: Final = 10.0
+_MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance:")
+
+
+class DiskSpace(FrozenStruct, frozen=True):
+    """Bytes of the file system that holds the data directory."""
+
+    free: int
+    total: int
+
+
+class Quota:
+    """The limits of this node and of its peers. Without `configure` there are none."""
+
+    def __init__(self, state: State, consensus: Consensus, node_name: str, now: Callable[[], float]) -> None:
+        self._state, self._consensus, self._name, self._now = state, consensus, node_name, now
+        self.limit: int | None = None  # bytes: the smallest quota of all members
+        self.limited_by = node_name
+        self.rejected = 0
+        self._own_limit: int | None = None
+        self._data_dir: Path | None = None
+        # By member: its quota, whether its disk is low, and when that was reported.
+        self._members: dict[str, tuple[int | None, bool, float]] = {}
+        self._low_disks: list[str] = []  # empty while a quorum has enough space
+        self._unmeasured = 0  # bytes admitted since the disk was measured
+        self._in_flight: OrderedDict[bytes, tuple[int, float]] = OrderedDict()  # by request id: growth, time
+        self._in_flight_bytes = 0
+        self._warned_at = float("-inf")
+
+    def configure(self, setting: int, data_dir: Path | None = None) -> None:
+        """Apply the setting `max-state-bytes`, and watch the free space of the data directory."""
+        self._own_limit = budget_for(memory_limit()).state if setting == AUTO else setting or None
+        self._data_dir = data_dir
+        self.refresh()
+
+    @property
+    def used(self) -> int:
+        """The estimated bytes of the state."""
+        return size_of(self._state)
+
+    def admit(self, command: Command, request_id: bytes, size: int) -> Command:
+        """Return the command to propose, or raise Refused. `size` is that of its encoding.
+
+        A health update is never rejected. If there is no room for its output, the returned command has a shorter one.
+        """
+        kind = type(command)
+        if kind in NEVER_GROW:
+            if kind is RestoreBegin and self._low_disks:
+                raise self._rejection(0)
+            return command
+        if isinstance(command, Transaction):
+            check_work(self._state.catalog, command)
+        self._unmeasured += size
+        if self._unmeasured > _MEASURE_EVERY_BYTES:
+            self.refresh()
+        limit = self.limit
+        if not self._low_disks and (
+            limit is None or (size < _SMALL_BYTES and self.used < limit * _WELL_BELOW)
+        ):
+            return command
+        growth = growth_of(self._state, command)
+        if not self._has_room(command, growth, size) and not self._state.remembers(request_id):
+            if isinstance(command, CheckUpdate):
+                output = _shortened(command.output)
+                return command if output == command.output else replace(command, output=output)
+            if not self._is_of_member(command):
+                raise self._rejection(growth)
+        if growth > _TRACKED_BYTES and request_id not in self._in_flight:
+            self._in_flight[request_id] = growth, self._now()
+            self._in_flight_bytes += growth
+        return command
+
+    def _has_room(self, command: Command, growth: int, size: int) -> bool:
+        self._forget_finished()
+        is_upkeep = _is_upkeep(self._state, command)
+        # Overwriting a large value does not grow the state, but it does grow the Raft log on disk.
+        if self._low_disks and not is_upkeep and (growth > 0 or (size > _TRACKED_BYTES and _stores(command))):
+            return False
+        if growth <= 0 or self.limit is None:
+            return True
+        return self.used + self._in_flight_bytes + growth <= self.limit * (HEADROOM if is_upkeep else 1)
+
+    def _forget_finished(self) -> None:
+        while self._in_flight:
+            request_id, (growth, since) = next(iter(self._in_flight.items()))
+            if not self._state.remembers(request_id) and self._now() - since < _IN_FLIGHT_S:
+                return
+            del self._in_flight[request_id]
+            self._in_flight_bytes -= growth
+
+    def _is_of_member(self, command: Command) -> bool:
+        """Return whether a member registers itself. A node must be able to join a full cluster."""
+        return (
+            isinstance(command, Register)
+            and command.node_name == self._name
+            and command.service is not None
+            and command.service.id == SERVER_SERVICE
+            and [check.id for check in command.checks] == [SERF_HEALTH]
+        )
+
+    def _rejection(self, growth: int) -> Refused:
+        if self._low_disks:
+            text = f"not enough free disk space on {', '.join(self._low_disks)}. Free some space there"
+        else:
+            text = (
+                f"storage quota exceeded: the state takes {self.used} of {self.limit} bytes, and this write adds "
+                f"{growth}. Delete data, or raise max-state-bytes or the memory limit of node {self.limited_by}"
+            )
+        self.rejected += 1
+        if self._now() - self._warned_at >= 60.0:
+            self._warned_at = self._now()
+            log.warning("writes are rejected: %s", text)
+        return Refused(FULL, f"{text}.")
+
+    # Disk space, and the other members.
+
+    def _measure_disk(self) -> DiskSpace | None:
+        if self._data_dir is None or not self._data_dir.is_dir():
+            return None
+        usage = shutil.disk_usage(self._data_dir)
+        return DiskSpace(usage.free, usage.total)
+
+    def disk_reserve(self, space: DiskSpace) -> int:
+        """Return the free bytes below which a disk is low: room for the next snapshot, and for logging deletions."""
+        return self.used + min(_DISK_MARGIN_BYTES, space.total // 10)
+
+    def refresh(self) -> None:
+        """Measure this node's disk, and derive the limits of the cluster again."""
+        space, now, self._unmeasured = self._measure_disk(), self._now(), 0
+        is_low = space is not None and space.free < self.disk_reserve(space)
+        self._members[self._name] = self._own_limit, is_low, now
+        voters = {peer.name: peer.voter for peer in self._consensus.status().peers} or {self._name: True}
+        self._members = {name: row for name, row in self._members.items() if name in {*voters, self._name}}
+        limits = [(limit, name) for name, (limit, _, _) in self._members.items() if limit is not None]
+        self.limit, self.limited_by = min(limits, default=(None, self._name))
+        low = [
+            name
+            for name, (_, is_low, at) in self._members.items()
+            if is_low and voters.get(name) and now - at < _REPORT_VALID_S
+        ]
+        # A node with a full disk only falls behind. Writes go on as long as a quorum can store them.
+        self._low_disks = sorted(low) if 2 * len(low) >= sum(voters.values()) else []
+
+    def reports(self) -> dict[str, list[Any]]:
+        """Return what this node knows of each member, as msgpack values: quota, low disk, age in seconds."""
+        now = self._now()
+        return {name: [limit, is_low, now - at] for name, (limit, is_low, at) in self._members.items()}
+
+    def learn(self, reports: Mapping[str, Any]) -> None:
+        """Take over the `reports` of another node where they are newer."""
+        now = self._now()
+        for name, (limit, is_low, age_s, *_) in reports.items():
+            known = self._members.get(name)
+            if known is None or known[2] < now - age_s:
+                self._members[name] = limit, is_low, now - age_s
+        self.refresh()
+
+    def disk_usage(self) -> float | None:
+        """Return how much of the space that is available to this node is taken or reserved. At 1 the disk is low."""
+        space, stored = self._measure_disk(), 0
+        if space is None or self._data_dir is None:
+            return None
+        for path in (*self._data_dir.glob("snapshot-*"), *self._data_dir.glob("log/*")):
+            # A snapshot may have replaced the file meanwhile.
+            with suppress(FileNotFoundError):
+                stored += path.stat().st_size
+        return round((stored + self.disk_reserve(space)) / max(1, stored + space.free), 4)
+
+    def add_metrics(self, metrics: Metrics) -> None:
+        """Add the gauges of the quota."""
+        metrics.add_gauge("state_bytes", "Estimated size of the state in memory.", lambda: self.used)
+        text = "Storage quota: the smallest max-state-bytes of all members; 0 without a quota."
+        metrics.add_gauge("state_quota_bytes", text, lambda: self.limit or 0)
+        text = (
+            "Share of the available disk space that this node uses or reserves; at 1 the disk counts as full."
+        )
+        metrics.add_gauge("disk_usage_ratio", text, lambda: self.disk_usage() or 0.0)
+        text = "Writes rejected with 507 because of the storage quota or low disk space."
+        metrics.add_counter("writes_over_quota", text, lambda: self.rejected)
+
+
+def _is_upkeep(state: State, command: Command) -> bool:
+    """Return whether the command reports health, registers a known instance again, changes permissions or logs in."""
+    match command:
+        case CheckUpdate() | Login():
+            return True
+        case TokenPut() | PolicyPut() | RolePut():
+            return not command.is_new
+        case Register():
+            catalog, service = state.catalog, command.service
+            host = catalog.host(command.node_name)
+            if host is None:
+                return False
+            if service is not None and service.id not in host.services:
+                # An instance that comes through another node moves there.
+                return command.moves and _runs_elsewhere(state, service.id, service.address)
+            return all(one.id in host.checks or one.id.startswith(_MAINTENANCE) for one in command.checks)
+    return False
+
+
+def _runs_elsewhere(state: State, service_id: str, address: str) -> bool:
+    return bool(address) and any(
+        one.address == address for _, one in services_called(state.catalog, service_id)
+    )
+
+
+def _stores(command: Command) -> bool:
+    """Return False for a transaction without values, such as one that deletes many keys."""
+    if isinstance(command, Transaction):
+        return any(step.kv is not None and step.kv.value for step in command.operations)
+    return True
+
+
+def _shortened(output: str) -> str:
+    """Return the beginning of a check's output, which fits into the space that every check reserves."""
+    return output[: HEALTH_BYTES - len("critical")].encode("ascii", "replace").decode()
