@@ -2,6 +2,7 @@
 
     python -m bench.growth                    up to 1,000,000 keys, 100,000 instances and 10,000 watchers
     python -m bench.growth --scale 0.1        a tenth of that
+    python -m bench.growth --cycles 1000000   instead: does memory stay flat while instances come and go?
 
 Three nodes get keys of 64 bytes, services of ten instances, and clients that wait for one change. The table, and
 `growth.svg`, tell how long it takes to fill them, the memory and the disk of a node, the restart of a node, and the
@@ -9,9 +10,15 @@ time until the last watcher has its answer. What a node takes without data is no
 
 The exit code is 1 if one of them grew more than the data did, by a quarter or more, or if the nodes would take more
 memory together than `--memory` allows.
+
+With `--cycles`, 128 clients register and deregister instances with distinct names, half through the catalog and half
+through the agent API. The exit code is 1 if a node's memory grows by 10 % or more after the first tenth of the cycles.
+It takes about 70,000 cycles to fill the tables that have a fixed size, so fewer than 700,000 in all will fail.
 """
 
 import argparse
+import asyncio
+import json
 import sys
 import tempfile
 import time
@@ -34,6 +41,7 @@ PER_SERVICE, PER_NODE = 10, 100
 VALUE = "x" * 64
 MOST = 1.25  # times the growth of the data
 WATCHED = "/v1/kv/watched"
+CYCLE_CLIENTS, CYCLE_STEPS, CYCLE_GROWTH_MAX = 128, 10, 0.1
 Row = dict[str, float]
 
 
@@ -122,6 +130,49 @@ def series(scale: float, memory_mib: float) -> list[Row]:
     return rows
 
 
+def _cycle(number: int) -> list[tuple[str, object]]:
+    """Return the paths and bodies of one registration and its removal."""
+    name = f"cycle-{number}"
+    if number % 2:
+        service = {"Name": name, "Address": "192.0.2.1", "Check": {"TTL": "1m"}}
+        return [("agent/service/register", service), (f"agent/service/deregister/{name}", {})]
+    host = {"Node": name, "Address": "192.0.2.1", "Service": {"Service": name}}
+    return [("catalog/register", host), ("catalog/deregister", {"Node": name})]
+
+
+async def _run_cycles(ports: list[int], numbers: Iterator[int]) -> None:
+    async def client(port: int) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        for cycle in numbers:
+            for path, body in _cycle(cycle):
+                data = json.dumps(body)
+                head = f"PUT /v1/{path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(data)}"
+                writer.write(f"{head}\r\n\r\n{data}".encode())
+                async with asyncio.timeout(60):
+                    response = await reader.readuntil(b"\r\n\r\n")
+                    length = response.partition(b"Content-Length: ")[2].partition(b"\r")[0]
+                    text = await reader.readexactly(int(length or 0))
+                assert response.startswith(b"HTTP/1.1 200"), f"{path}: {response[:12]!r} {text!r}"
+        writer.close()
+
+    await asyncio.gather(*(client(ports[place % len(ports)]) for place in range(CYCLE_CLIENTS)))
+
+
+def cycles(count: int, nodes: int) -> int:
+    """Print each node's memory after each tenth of the cycles, and return the exit code."""
+    rows: list[list[float]] = []
+    with tempfile.TemporaryDirectory(prefix="growth-") as folder, Cluster(Path(folder), nodes) as cluster:
+        cluster.start()
+        for step in range(CYCLE_STEPS):
+            begin, end = count * step // CYCLE_STEPS, count * (step + 1) // CYCLE_STEPS
+            asyncio.run(_run_cycles([node.http for node in cluster.running()], iter(range(begin, end))))
+            rows.append([node.resident_mib() for node in cluster.running()])
+            print(f"{end:,} cycles: {', '.join(f'{mib:.0f}' for mib in rows[-1])} MiB", flush=True)
+    growth = max(last / first - 1 for first, last in zip(rows[0], rows[-1], strict=True))
+    print(f"memory grew by {growth:.1%} after the first {count // CYCLE_STEPS:,} cycles")
+    return int(growth >= CYCLE_GROWTH_MAX)
+
+
 def grown(rows: list[Row]) -> dict[str, float]:
     """By how much more than the data each of them grew from the first row to the last."""
     first, last = rows[0], rows[-1]
@@ -158,7 +209,11 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--scale", type=float, default=1.0, help="of all sizes (1)")
     parser.add_argument("--memory", type=float, default=8192.0, metavar="MIB", help="of all nodes (8192)")
     parser.add_argument("--out", type=Path, default=Path("growth.svg"), metavar="FILE", help="(growth.svg)")
+    parser.add_argument("--cycles", type=int, metavar="COUNT", help="run register/deregister cycles instead")
+    parser.add_argument("--nodes", type=int, default=3, help="for --cycles (3)")
     options = parser.parse_args(arguments)
+    if options.cycles:
+        return cycles(options.cycles, options.nodes)
     try:
         rows = series(options.scale, options.memory)
     except TooLarge as error:

@@ -52,7 +52,7 @@ class RecentChanges:
     def __init__(self, floor: int) -> None:
         self._rows: deque[Row] = deque()
         self._bytes = 0
-        self.bytes_max: int | None = None  # a lower limit than BYTES_MAX, for a node with little memory
+        self.bytes_max = BYTES_MAX  # less on a node with little memory
         self.taken = 0  # bytes since the start
         self.floor = floor
         self.readers: set[Reading] = set()
@@ -83,7 +83,7 @@ class RecentChanges:
                 taken += size
         self._bytes += taken
         self.taken += taken
-        while len(rows) > COMMANDS_MAX or self._bytes > min(BYTES_MAX, self.bytes_max or BYTES_MAX):
+        while len(rows) > COMMANDS_MAX or self._bytes > self.bytes_max:
             self.floor, _, size, _ = rows.popleft()
             self._bytes -= size
         if taken and self.readers:

@@ -31,7 +31,9 @@ def budget_for(memory: int) -> MemoryBudget:
     there are the old state, the new one, the encoded snapshot, and records that a snapshot being written still holds.
     The Raft log may reach twice its share while a member catches up.
     """
-    return MemoryBudget(max(memory // 8, (memory - _BASE_BYTES) // 4), memory // 16, memory // 32)
+    return MemoryBudget(
+        max(memory // 8, (memory - _BASE_BYTES) // 4), memory // 16, min(memory // 32, 64 << 20)
+    )
 
 
 def memory_limit(root: Path = Path("/")) -> int:

@@ -315,10 +315,10 @@ class Catalog:
             host = self.hosts.get(fold(check.node))
             if host is None or (check.service_id != NODE_LEVEL and check.service_id not in host.services):
                 raise ValueError("a check names a node or service that is not there")
-            service = host.services.get(check.service_id)
-            if service is not None and service.tags and check.service_tags == service.tags:
+            owner = host.services.get(check.service_id)
+            if owner is not None and owner.tags and check.service_tags == owner.tags:
                 # Share the tags again, as before the snapshot.
-                check = replace(check, service_tags=service.tags)
+                check = replace(check, service_tags=owner.tags)
             self._add_check(host, check)
 
     # Changes of the tables alone.

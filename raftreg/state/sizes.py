@@ -58,14 +58,10 @@ def contents_size(values: Iterable[Any]) -> int:
     return size
 
 
-def key_size(key: str, value: bytes) -> int:
-    """Return the size of a key with this value. The table holds the key both as text and as bytes."""
-    return KEY_BYTES + len(value) + (2 * len(key) if key.isascii() else (_WIDE + 4) * len(key))
-
-
 def entry_size(entry: KVEntry) -> int:
-    """Return the size of an entry. Its lock does not count."""
-    return key_size(entry.key, entry.value)
+    """Return the size of an entry. The table holds its key both as text and as bytes. Its lock does not count."""
+    key = entry.key
+    return KEY_BYTES + len(entry.value) + len(key) * (2 if key.isascii() else _WIDE + 4)
 
 
 def node_size(node: Node) -> int:

@@ -1,9 +1,13 @@
 """Large lists of pieces are freed over several turns of the event loop."""
 
 import asyncio
+import resource
 from itertools import pairwise
+from pathlib import Path
 
-from raftreg.runtime.memory import FreedInSteps
+import pytest
+
+from raftreg.runtime.memory import FreedInSteps, budget_for, memory_limit
 
 COUNT = 50
 
@@ -51,3 +55,31 @@ def test_a_piece_that_is_used_elsewhere_stays() -> None:
         return last
 
     assert b"49" == asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("cgroup", "files"),
+    [
+        ("0::/a/b", {"a/b/memory.max": "max", "a/memory.max": "1000000"}),
+        ("0::/outside/the/container", {"memory.max": "1000000"}),
+        ("5:cpu:/\n4:memory:/a", {"memory/a/memory.limit_in_bytes": "1000000"}),
+    ],
+    ids=["v2 ancestor", "v2 container", "v1"],
+)
+def test_memory_limit_follows_cgroups(tmp_path: Path, cgroup: str, files: dict[str, str]) -> None:
+    """The least limit of the process's cgroup and its ancestors applies."""
+    assert memory_limit(tmp_path) > 1_000_000
+    for name, text in {"../../../proc/self/cgroup": cgroup, **files}.items():
+        path = (tmp_path / "sys/fs/cgroup" / name).resolve()
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(f"{text}\n")
+    assert 1_000_000 == memory_limit(tmp_path)
+
+
+def test_default_quota_follows_the_address_space_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The manual lists these values."""
+    monkeypatch.setattr(
+        resource, "getrlimit", lambda kind: (512 << 20 if kind == resource.RLIMIT_AS else -1, -1)
+    )
+    assert 64 << 20 == budget_for(memory_limit()).state
+    assert [128, 384, 1920] == [budget_for(gib << 30).state >> 20 for gib in (1, 2, 8)]

@@ -185,3 +185,21 @@ def test_a_transaction_that_locks_a_key_copies_no_other_key_of_the_session() -> 
     assert ["locked/7"] == [row.key for row in copy_of(state.core, (lock,)).kv.under("").rows]
     end = TxnOperation("delete", node=Node("n1", "", ""))
     assert 1 == len(copy_of(state.core, (lock, end)).kv.under("").rows)
+
+
+@pytest.mark.parametrize("key", ["k", "ключ", "\udcff"], ids=["ascii", "utf-8", "not utf-8"])
+def test_result_limit_is_exact(monkeypatch: pytest.MonkeyPatch, key: str) -> None:
+    """Stopping early changes no outcome, so Raft logs of earlier releases replay to the same state."""
+    state = State()
+    applied(state, Register("n1", Node("n1", "", "192.0.2.1")))
+    for number in range(1100):
+        applied(state, KVSet(f"{key}{number}", b"v" * (number % 3), flags=2**64 - 1 - number))
+    steps = (TxnOperation("get", node=Node("n1", "", "")), TxnOperation("get-tree", KVOperand(key)))
+    expected = encode_outcome(transactions.run(state.core, Changes(state.index), steps))
+    monkeypatch.setattr(transactions, "OUTCOME_BYTES_MAX", len(expected))
+    assert expected == applied(state, Transaction(steps)).value
+    monkeypatch.setattr(transactions, "OUTCOME_BYTES_MAX", len(expected) - 1)
+    assert 413 == applied(state, Transaction(steps)).status
+    monkeypatch.setattr(transactions, "OUTCOME_BYTES_MAX", 100)
+    errors = outcome_of(state, *steps, TxnOperation("get", KVOperand("missing"))).errors
+    assert [2] == [error.index for error in errors]

@@ -27,7 +27,7 @@ from raftreg.commands import acl_logins as login_commands
 from raftreg.commands import cluster as cluster_commands
 from raftreg.commands.prepared_queries import QueryDelete, QueryPut
 from raftreg.commands.transactions import KVOperand, Transaction, TxnOperation
-from raftreg.model import Check, Node, Service
+from raftreg.model import Check, KVEntry, Node, Service
 from raftreg.state.changes import fold
 from raftreg.state.host import Host
 from raftreg.state.machine import State
@@ -35,7 +35,6 @@ from raftreg.state.sizes import (
     HEALTH_BYTES,
     check_size,
     entry_size,
-    key_size,
     label_size,
     node_size,
     record_size,
@@ -54,7 +53,8 @@ def growth_of(state: State, command: Command) -> int:
 
 def _key(state: State, command: KVSet | KVLock | KVUnlock | KVOperand) -> int:
     old = state.kv.get(command.key)
-    return key_size(command.key, command.value) - (0 if old is None else entry_size(old))
+    new = KVEntry(command.key, command.value, 0, 0, None, 0, 0)
+    return entry_size(new) - (0 if old is None else entry_size(old))
 
 
 def _node(host: Host | None, node: Node) -> int:

@@ -122,6 +122,16 @@ def test_a_replay_keeps_little_of_what_a_snapshot_covers() -> None:
         assert after.first <= min(covered, after.last)
 
 
+def test_recovery_drops_large_entries_that_a_snapshot_covers() -> None:
+    """A few hundred of them would not fit into the memory of a small node."""
+    log = MemoryLog()
+    before = journal(log)
+    for index in range(2, 42):
+        before.add(bytes(500_000), index, 1)
+    after = RaftLog(log, list(log.records), GENESIS, None, 40)
+    assert (41, True, True) == (after.last, after.first <= 40, after.size_bytes < 9 << 20)
+
+
 def test_entries_must_follow_each_other() -> None:
     """A gap is a bug that must not reach the disk."""
     with pytest.raises(Fatal, match="append at index 3 after 1"):

@@ -1,0 +1,92 @@
+"""Estimates the work that a small catalog command causes on records that it does not name.
+
+All commands of a log entry are applied in one event loop iteration. Counting this work keeps hundreds of expensive
+commands, such as changes to a node with thousands of services, from sharing one entry.
+"""
+
+from typing import Final
+
+from raftreg.commands import CheckUpdate, Command, Deregister, Register, decode_request, kind_of
+from raftreg.commands.transactions import Transaction, TxnOperation
+from raftreg.errors import NewerFormat
+from raftreg.model import Check, Node, Service
+from raftreg.state.catalog import Catalog
+from raftreg.state.changes import fold
+from raftreg.state.host import NODE_LEVEL, Host
+
+_KINDS: Final = frozenset({Register, Deregister, CheckUpdate, Transaction})
+_EXAMINED_BYTES_MAX: Final = 4096  # Only a few larger commands fit into one entry anyway.
+# In the unit of `raftreg.commands.effort`: for changing a record, and for raising the index of a service.
+_RECORD, _INDEX = 128, 4
+
+
+def cascade_effort(catalog: Catalog, data: bytes) -> int:
+    """Return the effort of an encoded request, beyond what its size shows."""
+    if len(data) > _EXAMINED_BYTES_MAX or kind_of(data) not in _KINDS:
+        return 0
+    try:
+        command = decode_request(data).command
+    except (ValueError, NewerFormat):
+        return 0  # The error is reported when the request is applied.
+    return _effort(catalog, command)
+
+
+def _effort(catalog: Catalog, command: Command) -> int:
+    match command:
+        case Register():
+            host = catalog.host(command.node_name)
+            effort = 0 if command.node is None else _set_node(catalog, host, command.node)
+            if host is not None and command.service is not None:
+                effort += _set_service(host, command.service)
+            return effort + max((_set_check(host, check) for check in command.checks), default=0)
+        case Deregister():
+            return _removal(catalog.host(command.node), command.service_id, command.check_id)
+        case CheckUpdate():
+            return _removal(catalog.host(command.node), None, command.check_id)
+        case Transaction():
+            return sum(_operation(catalog, step) for step in command.operations if step.kv is None)
+    return 0
+
+
+def _operation(catalog: Catalog, step: TxnOperation) -> int:
+    if step.node is not None:
+        host = catalog.host(step.node.name)
+        return _removal(host) if step.verb.startswith("delete") else _set_node(catalog, host, step.node)
+    if step.service is not None:
+        return _removal(catalog.host(step.service.node), step.service.id)
+    return 0 if step.check is None else _set_check(catalog.host(step.check.node), step.check)
+
+
+def _removal(host: Host | None, service_id: str | None = None, check_id: str | None = None) -> int:
+    """Return the effort of removing a service, else a check, else the node."""
+    if host is None:
+        return 0
+    if service_id:
+        return _RECORD * len(host.checks_of(service_id))
+    if check_id:
+        check = host.checks.get(check_id)
+        return _INDEX * len(host.services) if check is not None and check.service_id == NODE_LEVEL else 0
+    return _RECORD * (len(host.services) + len(host.checks))
+
+
+def _set_node(catalog: Catalog, host: Host | None, node: Node) -> int:
+    former = catalog.name_of_id.get(node.id)
+    renaming = 0 if former in (None, fold(node.name)) else _removal(catalog.hosts.get(former or ""))
+    if host is None:
+        return renaming
+    old = host.node
+    is_same = (node.id or old.id, node.address, node.tagged_addresses, node.meta, node.extra) == (
+        old.id, old.address, old.tagged_addresses, old.meta, old.extra,
+    )  # fmt: skip
+    return renaming + (0 if is_same else _INDEX * len(host.services))
+
+
+def _set_service(host: Host, service: Service) -> int:
+    old = host.services.get(service.id)
+    if old is None or (old.name, old.tags) == (service.name, service.tags):
+        return 0
+    return _RECORD * len(host.checks_of(service.id))
+
+
+def _set_check(host: Host | None, check: Check) -> int:
+    return _INDEX * len(host.services) if host is not None and check.service_id == NODE_LEVEL else 0

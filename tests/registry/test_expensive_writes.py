@@ -1,0 +1,54 @@
+"""Small commands that cause much work do not share a log entry, which is applied without a pause."""
+
+import asyncio
+from collections.abc import Callable
+
+import pytest
+
+from raftreg.commands import Command, Register, WriteRequest, encode_request
+from raftreg.commands.transactions import KVOperand, Transaction, TxnOperation
+from raftreg.model import Check, Service
+from raftreg.registry.attempts import ForwardedBatch, ForwardedWrite
+from raftreg.registry.writes import READING_EFFORT
+from raftreg.runtime.turns import Wake
+from tests.api.in_process import Node, run
+
+
+def _tagged(number: int) -> Service:
+    return Service("n1", "s", "s", (str(number),))
+
+
+@pytest.mark.parametrize(
+    ("make", "entries"),
+    [
+        (lambda number: Register("n1", service=_tagged(number)), 10),
+        (lambda number: Transaction((TxnOperation("set", service=_tagged(number)),)), 10),
+        (lambda number: Register("n1", service=Service("n1", "s", "s", port=number)), 1),
+    ],
+    ids=["tags", "transaction", "port"],
+)
+def test_changes_that_rewrite_many_checks_get_their_own_entries(
+    make: Callable[[int], Command], entries: int
+) -> None:
+    """New tags are copied into every check of the service; a new port is not."""
+
+    async def scenario(node: Node) -> None:
+        checks = tuple(Check("n1", str(number), "", service_id="s") for number in range(300))
+        await node.registry.write(Register("n1", service=Service("n1", "s", "s"), checks=checks))
+        before = node.consensus.status().last_index
+        await asyncio.gather(*(node.registry.write(make(number)) for number in range(10)))
+        assert entries == node.consensus.status().last_index - before
+
+    run(scenario)
+
+
+def test_forwarded_transaction_that_reads_counts_as_at_its_origin() -> None:
+    """The leader merges the batches of several followers, and each such result may take 1 MiB."""
+
+    async def efforts() -> list[int]:
+        commands = [Transaction((TxnOperation(verb, KVOperand("a")),)) for verb in ("set", "get-tree")]
+        encoded = [encode_request(WriteRequest(b"id", 1, command)) for command in commands]
+        return [ForwardedWrite(data, ForwardedBatch(1, Wake()), 0, 0.0, None).effort for data in encoded]
+
+    writing, reading = asyncio.run(efforts())
+    assert writing < READING_EFFORT < reading

@@ -1,0 +1,204 @@
+"""Above the storage quota, or with too little disk space, only writes that grow the state are rejected."""
+
+import asyncio
+import shutil
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+from typing import get_args
+
+import pytest
+
+from raftreg.commands import CheckUpdate, Command, KVSet, Register, WriteRequest
+from raftreg.commands.acl import TokenDelete, TokenPut
+from raftreg.config.quota import AUTO, OFF, parse_quota
+from raftreg.consensus import PeerStatus
+from raftreg.duties.cluster_view import FIGURES_CALL, ClusterDuty, QuotaDuty
+from raftreg.errors import Refused
+from raftreg.model import Check, Service
+from raftreg.model import Node as NodeRecord
+from raftreg.model.acl import AclToken
+from raftreg.registry import Registry
+from raftreg.registry.quota.growth import MAY_GROW, NEVER_GROW
+from raftreg.registry.recent_changes import RecentChanges
+from raftreg.runtime.metrics import Metrics
+from raftreg.state import State
+from tests.api import trio
+from tests.api.in_process import Node, run
+from tests.state.test_transactions import applied
+
+WEB = {"Name": "web", "Tags": ["a"], "Check": {"TTL": "1m"}}
+HOST = {"Node": "h", "Address": "192.0.2.1", "Service": {"Service": "db"}}
+
+
+def _check(status: str) -> dict[str, object]:
+    return {"Check": {"Name": "c", "ServiceID": "db", "Status": status, "Output": status}}
+
+
+def test_every_command_type_is_classified() -> None:
+    """A new command type must say whether it can grow the state."""
+    assert (set(get_args(Command)), set()) == (MAY_GROW | NEVER_GROW, MAY_GROW & NEVER_GROW)
+
+
+@pytest.mark.parametrize("full", ["at the quota", "far above it", "disk"])
+def test_only_growth_is_rejected(full: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A rejected write never reaches the Raft log, and writes are accepted again once there is room."""
+    disk = SimpleNamespace(free=0, total=1 << 30)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: disk)
+
+    async def scenario(node: Node) -> None:
+        registry, quota = node.registry, node.registry.quota
+        await node.put("/v1/kv/large", bytes(100_000))
+        await node.put("/v1/kv/a", b"1")
+        await node.put("/v1/agent/service/register", WEB)
+        await node.put("/v1/catalog/register", HOST | _check("passing"))
+        session = (await node.put("/v1/session/create", {"TTL": "60s"})).json["ID"]
+        await node.sessions.step()
+        if full == "disk":
+            quota.configure(OFF, tmp_path)
+        else:
+            quota.configure(quota.used // (1 if full == "at the quota" else 2))
+        index = registry.state.index
+        for target, body in [
+            ("kv/new", b""),
+            ("kv/a", b"longer"),
+            (f"kv/lock?acquire={session}", b""),
+            ("txn", [{"KV": {"Verb": "set", "Key": "new"}}]),
+            ("agent/service/register", {"Name": "other"}),
+            ("catalog/register", HOST | {"Node": "other"}),
+            ("session/create", {}),
+            ("query", {"Name": "q", "Service": {"Service": "web"}}),
+            ("config", {"Kind": "service-defaults", "Name": "web"}),
+        ]:
+            reply = await node.call("POST" if target == "query" else "PUT", f"/v1/{target}", body)
+            assert (507, True) == (
+                reply.status,
+                ("disk" if full == "disk" else "max-state-bytes") in reply.text,
+            )
+        assert (index, 9) == (registry.state.index, quota.rejected)
+        for target, body in [
+            ("kv/a", b"2"),
+            (f"kv/a?acquire={session}", b"2"),
+            (f"kv/a?release={session}", b"2"),
+            (f"session/renew/{session}", None),
+            ("agent/service/register", WEB),
+            ("agent/check/pass/service:web?note=fine", None),
+            ("agent/check/update/service:web", {"Status": "critical", "Output": "x" * 4000}),
+            ("catalog/register", HOST | _check("critical")),
+            ("txn", [{"KV": {"Verb": "delete", "Key": "a"}}]),
+            ("agent/service/deregister/web", None),
+            (f"session/destroy/{session}", None),
+        ]:
+            assert 200 == (await node.put(f"/v1/{target}", body)).status, target
+        assert 200 == (await node.get("/v1/kv/large")).status
+        assert 200 == (await node.call("DELETE", "/v1/kv/large")).status
+        disk.free = disk.total
+        quota.refresh()
+        assert 200 == (await node.put("/v1/kv/new")).status
+
+    run(scenario)
+
+
+def test_health_change_without_room_keeps_its_status_and_loses_output() -> None:
+    """The node's own record can be written as well."""
+
+    async def scenario(node: Node) -> None:
+        registry = node.registry
+        registry.quota.configure(1)
+        await registry.write(CheckUpdate("n1", "serfHealth", "critical", "é" * 4000))
+        check = registry.state.catalog.hosts["n1"].checks["serfHealth"]
+        assert ("critical", True) == (check.status, len(check.output) < 256)
+        assert 200 == (await node.put("/v1/catalog/deregister", {"Node": "n1"})).status
+        await node.register_itself()
+        assert "n1" in registry.state.catalog.hosts
+
+    run(scenario)
+
+
+def test_concurrent_writes_and_copied_tags_count() -> None:
+    """Writes in flight take their room at once, and snapshots repeat a service's tags in each check."""
+
+    async def scenario(node: Node) -> None:
+        quota, checks = node.registry.quota, [Check("n1", str(n), "", service_id="s") for n in range(100)]
+        await node.registry.write(Register("n1", service=Service("n1", "s", "s"), checks=tuple(checks)))
+        quota.configure(quota.used + 250_000)
+        with pytest.raises(Refused, match="quota"):
+            await node.registry.write(Register("n1", service=Service("n1", "s", "s", ("t" * 10_000,))))
+        for key in "ab":
+            quota.admit(KVSet(key, bytes(100_000)), key.encode(), 100_000)
+        with pytest.raises(Refused, match="quota"):
+            quota.admit(KVSet("c", bytes(100_000)), b"c", 100_000)
+
+    run(scenario)
+
+
+async def _exchange(cluster: trio.Trio) -> dict[str, Registry]:
+    registries = {name: context.registry for name, context in cluster.contexts.items()}
+    peers = tuple(PeerStatus(name, name, "", True, True, 0.0) for name in registries)
+    for registry in registries.values():
+        registry.consensus.status = partial(replace, registry.consensus.status(), peers=peers)
+        registry.on_leader_call(FIGURES_CALL, ClusterDuty(registry).on_figures)
+    for _ in range(2):
+        await asyncio.gather(*(QuotaDuty(registry).step() for registry in registries.values()))
+    return registries
+
+
+def test_smallest_quota_applies_at_every_node() -> None:
+    """Tokens can still be restricted and deleted."""
+
+    async def scenario(cluster: trio.Trio) -> None:
+        large = cluster.contexts["b"].registry
+        await large.write(TokenPut(AclToken("t", "secret"), is_new=True))
+        cluster.contexts["c"].registry.quota.configure(large.quota.used)
+        await _exchange(cluster)
+        for name in trio.NODES:
+            reply = await cluster.ask(name, "PUT", "/v1/kv/a", "value")
+            assert (507, True) == (reply.status, "of node c" in reply.text)
+        await large.write(TokenPut(AclToken("t", "secret", policies=("deny",)), is_new=False))
+        await large.write(TokenDelete("t"))
+        cluster.contexts["c"].registry.quota.configure(OFF)
+        await _exchange(cluster)
+        await cluster.put("b", "/v1/kv/a", "x" * 10_000)
+
+    trio.run(scenario)
+
+
+def test_low_disks_stop_growth_once_no_quorum_has_room(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One full disk of three does not stop the cluster. The gauge reaches 1 when a disk is low."""
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=1 << 20, total=1 << 30))
+
+    async def scenario(cluster: trio.Trio) -> None:
+        for name, status in (("c", 200), ("a", 507)):
+            quota = cluster.contexts[name].registry.quota
+            quota.configure(OFF, tmp_path)
+            await _exchange(cluster)
+            assert status == (await cluster.ask("b", "PUT", f"/v1/kv/{name}", "value")).status
+        metrics = Metrics()
+        quota.add_metrics(metrics)
+        values = {source.name: source.read() for source in metrics.sources}
+        assert (quota.used, True) == (values["raftreg_state_bytes"], values["raftreg_disk_usage_ratio"] > 1)
+
+    trio.run(scenario)
+
+
+def test_recent_changes_count_names_and_tags() -> None:
+    """They outlive their records."""
+    state, recent = State(), RecentChanges(1)
+    recent.bytes_max = 100_000
+    applied(state, Register("n", NodeRecord("n", "", "")))
+    for number in range(10):
+        command = Register("n", service=Service("n", "s", "s", (str(number) * 40_000,)))
+        recent.add([state.apply(WriteRequest(b"r%d" % number, state.index, command))], 0)
+    assert 2 == len(list(recent.after(0)))
+
+
+def test_setting() -> None:
+    """It takes a number of bytes, with or without a unit."""
+    texts = ("auto", "off", "0", "1000", "512MiB", "2 GB")
+    assert [AUTO, OFF, OFF, 1000, 512 << 20, 2 * 10**9] == [parse_quota(text) for text in texts]
+    for text in ("", "-1", "1.5GiB", "MiB", "1x"):
+        with pytest.raises(ValueError, match="is not a size"):
+            parse_quota(text)

@@ -1,0 +1,244 @@
+"""Applying any command takes time and memory in proportion to the records that it names, changes or returns.
+
+Time is counted in executed lines of Python and memory with tracemalloc, so the results do not depend on the machine.
+The state is large enough that one pass over a table that the command does not concern exceeds the bound.
+"""
+
+import hashlib
+import sys
+import tracemalloc
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import cache
+from typing import get_args
+
+import pytest
+from msgspec.structs import replace
+
+from raftreg import commands as c
+from raftreg import model as m
+from raftreg.commands import acl, acl_logins, cluster
+from raftreg.commands.prepared_queries import QueryDelete, QueryPut
+from raftreg.commands.transactions import KVOperand, Transaction, TxnOperation
+from raftreg.errors import Refused
+from raftreg.model.acl import MANAGEMENT, AclPolicy, AclRole, AclToken
+from raftreg.model.acl_logins import AuthMethod, BindingRule
+from raftreg.state import State, transactions
+from raftreg.state.cutting import objects
+from raftreg.state.homes import MOVED_MAX
+from raftreg.state.transaction_queries import TransactionRead
+from raftreg.versions import LEVEL_MAX
+
+BASE_LINES, LINES_PER_RECORD = 300, 300
+BASE_BYTES, BYTES_PER_RECORD = 128 << 10, 2 << 10
+KEYS, MANY, OPERATIONS = 3000, 500, 128
+
+
+def _id(number: int) -> str:
+    return f"00000000-0000-0000-0000-{number:012d}"
+
+
+def _apply(state: State, command: c.Command) -> c.Result:
+    return state.apply(c.WriteRequest(b"%d" % state.index, state.index, command)).result
+
+
+def _node(name: str, address: str = "192.0.2.1", node_id: str = "") -> m.Node:
+    return m.Node(name, node_id, address)
+
+
+def _checks(node: str, service_id: str, count: int = MANY) -> tuple[m.Check, ...]:
+    return tuple(m.Check(node, f"c{n}", "", "passing", service_id=service_id) for n in range(count))
+
+
+def _contents() -> Iterable[c.Command]:
+    """Node `wide` has many services, `deep` a service with many checks, and `locks` many sessions with locks."""
+    yield cluster.LevelRaise(LEVEL_MAX)
+    yield from (c.KVSet(f"tree/{n}", b"") for n in range(KEYS))
+    yield from (c.KVSet(f"large/{n}", bytes(300_000)) for n in range(4))
+    yield c.Register("wide", _node("wide", node_id=_id(1)))
+    yield c.Register("deep", _node("deep"), m.Service("deep", "s", "s"), _checks("deep", "s"))
+    yield c.Register("locks", _node("locks"), checks=_checks("locks", "", 1))
+    yield acl.TokenPut(AclToken("root", "root secret", policies=(MANAGEMENT,)), is_new=True)
+    yield acl.PolicyPut(AclPolicy("p", "p"), is_new=True)
+    yield acl.RolePut(AclRole("r", "r", policies=("p",)), is_new=True)
+    yield acl_logins.AuthMethodPut(AuthMethod("jwt", "jwt"))
+    yield acl_logins.BindingRulePut(BindingRule("b", "jwt", "role", "r"), is_new=True)
+    for n in range(MANY):
+        yield c.Register("wide", service=m.Service("wide", f"s{n}", f"s{n}", address="192.0.2.2"))
+        yield c.Register(f"n{n}", _node(f"n{n}"))
+        yield cluster.CoordinatesUpdate((m.Coordinate(f"n{n}", "", (0.0,), 0.0, 0.0, 0.0),))
+        yield c.SessionCreate(m.Session(_id(n), "locks", node_checks=("c0",), lock_delay_ns=1))
+        yield c.KVLock(f"lock/{n}", b"", 0, _id(n))
+        yield acl_logins.Login(
+            AclToken(f"t{n}", f"secret {n}", policies=("p",), roles=("r",), auth_method="jwt")
+        )
+        yield QueryPut(m.PreparedQuery(f"q{n}", f"name{n}", m.ServiceQuery("s")), False)
+        yield cluster.ConfigSet(m.ConfigEntry("service-defaults", f"s{n}", {}))
+
+
+@cache
+def _dump() -> bytes:
+    state = State()
+    for command in _contents():
+        assert isinstance(_apply(state, command), c.Ok), command
+    return b"".join(state.freeze_archive()())
+
+
+def _large_state() -> State:
+    state = State()
+    state.load(_dump())
+    _apply(state, cluster.LevelRaise(LEVEL_MAX))
+    return state
+
+
+@dataclass(frozen=True)
+class Bound:
+    """A worst case. `records` is how many the command names, changes or returns; `before` prepares the state."""
+
+    command: c.Command
+    records: int = 1
+    status: int = 200
+    before: tuple[c.Command, ...] = ()
+
+
+def _kv(verb: str, key: str) -> TxnOperation:
+    return TxnOperation(verb, KVOperand(key))
+
+
+def _txn(*steps: TxnOperation) -> Transaction:
+    return Transaction(steps)
+
+
+_FAILS = _kv("get", "missing")
+_SMALL_DUMP = b"".join(objects([State().dump()]))
+_BEGIN, _CHUNK = cluster.RestoreBegin("r", 1), cluster.RestoreChunk("r", 0, _SMALL_DUMP)
+_NEW_TOKEN = AclToken("new", "new secret", policies=("p",))
+_NODE_CHECKS = _checks("wide", "", 100)
+
+BOUNDS: dict[str, Bound] = {
+    "set": Bound(c.KVSet("tree/1", b"1")),
+    "delete": Bound(c.KVDelete("tree/1")),
+    # Whole blocks of keys are removed at once.
+    "delete tree": Bound(c.KVDeleteTree("tree/"), KEYS // 10),
+    "lock": Bound(c.KVLock("tree/1", b"", 0, _id(1))),
+    "unlock": Bound(c.KVUnlock("lock/1", b"", 0, _id(1))),
+    "create session": Bound(c.SessionCreate(m.Session(_id(MANY), "locks"))),
+    "destroy session": Bound(c.SessionDestroy(_id(1)), 2),
+    "keep sessions": Bound(c.SessionsKeep()),
+    "expire session": Bound(c.SessionExpire(_id(1), 0), 2),
+    "end lock delays": Bound(c.LockDelaysEnd((("lock/1", 1),)), before=(c.Deregister("locks"),)),
+    "register on a wide node": Bound(c.Register("wide", service=m.Service("wide", "new", "new"), moves=True)),
+    "register a wide node again": Bound(c.Register("wide", _node("wide"))),
+    "change a wide node": Bound(c.Register("wide", _node("wide", "192.0.2.9")), MANY // 10),
+    "add checks to a wide node": Bound(c.Register("wide", checks=_NODE_CHECKS), 100 + MANY // 10),
+    "rename a wide node": Bound(c.Register("other", _node("other", node_id=_id(1))), MANY),
+    "retag a service with many checks": Bound(
+        c.Register("deep", service=m.Service("deep", "s", "s", ("t",))), MANY
+    ),
+    "deregister a small node": Bound(c.Deregister("n1")),
+    "deregister a wide node": Bound(c.Deregister("wide"), MANY),
+    "deregister a service with many checks": Bound(c.Deregister("deep", "s"), MANY),
+    "update one of many checks": Bound(c.CheckUpdate("deep", "c1", "critical", "")),
+    "fail the check of many sessions": Bound(c.CheckUpdate("locks", "c0", "critical", ""), 2 * MANY),
+    "rehome": Bound(c.Rehome("wide", "n1"), 2 * MOVED_MAX),
+    "list large values": Bound(_txn(_kv("set", "a"), *[_kv("get-tree", "large/")] * 127), OPERATIONS, 413),
+    "get a large value": Bound(_txn(_kv("set", "a"), *[_kv("get", "large/1")] * 127), OPERATIONS, 413),
+    # 1 MiB holds 70,000 of these keys, at a few lines each.
+    "list many keys": Bound(_txn(_kv("set", "a"), *[_kv("get-tree", "tree/")] * 127), 2000, 413),
+    "roll back tree deletions": Bound(_txn(*[_kv("delete-tree", "tree/")] * 127, _FAILS), OPERATIONS),
+    "roll back a wide node's deletion": Bound(_txn(TxnOperation("delete", node=_node("wide")), _FAILS), 3),
+    "roll back the end of sessions": Bound(_txn(TxnOperation("delete", node=_node("locks")), _FAILS), 3),
+    "change a wide node repeatedly": Bound(
+        _txn(*[TxnOperation("set", node=_node("wide", str(n))) for n in range(OPERATIONS)]), 2 * OPERATIONS
+    ),
+    "delete many nodes": Bound(
+        _txn(*[TxnOperation("delete", node=_node(f"n{n}")) for n in range(OPERATIONS)]), 3 * OPERATIONS
+    ),
+    "set checks of a wide node": Bound(_txn(*[TxnOperation("set", check=one) for one in _NODE_CHECKS]), 300),
+    "fire event": Bound(cluster.FireEvent(m.Event("e", "e", b""))),
+    "set config": Bound(cluster.ConfigSet(m.ConfigEntry("service-defaults", "s1", {"a": 1}))),
+    "delete config": Bound(cluster.ConfigDelete("service-defaults", "s1")),
+    "update coordinates": Bound(cluster.CoordinatesUpdate((m.Coordinate("n1", "a", (0.0,), 0.0, 0.0, 0.0),))),
+    "set autopilot": Bound(cluster.AutopilotSet(m.Autopilot())),
+    "raise level": Bound(cluster.LevelRaise(LEVEL_MAX)),
+    "begin restore": Bound(_BEGIN, 3),
+    "restore chunk": Bound(_CHUNK, before=(_BEGIN,)),
+    "commit restore": Bound(
+        cluster.RestoreCommit("r", hashlib.sha256(_SMALL_DUMP).hexdigest()), 2, before=(_BEGIN, _CHUNK)
+    ),
+    "abandon restore": Bound(cluster.RestoreAbandon("r"), before=(_BEGIN, _CHUNK)),
+    "put query": Bound(QueryPut(m.PreparedQuery("q", "name", m.ServiceQuery("s")), False)),
+    "delete query": Bound(QueryDelete("q1")),
+    "put token": Bound(acl.TokenPut(_NEW_TOKEN, is_new=True)),
+    "delete token": Bound(acl.TokenDelete("t1")),
+    "put a policy of many tokens": Bound(acl.PolicyPut(AclPolicy("p", "renamed"), is_new=False)),
+    "delete a policy of many tokens": Bound(acl.PolicyDelete("p")),
+    "put a role of many tokens": Bound(acl.RolePut(AclRole("r", "renamed"), is_new=False)),
+    "delete a role of many tokens": Bound(acl.RoleDelete("r")),
+    # These look for another management token, at a few lines per token.
+    "delete the last management token": Bound(acl.TokenDelete("root"), MANY // 20, 409),
+    "set ACL mode": Bound(acl.AclModeSet("deny"), MANY // 20),
+    "bootstrap": Bound(acl.AclBootstrap(_NEW_TOKEN)),
+    "put auth method": Bound(acl_logins.AuthMethodPut(AuthMethod("jwt", "jwt", "renamed"))),
+    "delete an auth method of many tokens": Bound(acl_logins.AuthMethodDelete("jwt"), MANY),
+    "put binding rule": Bound(acl_logins.BindingRulePut(BindingRule("new", "jwt", "role", "r"), is_new=True)),
+    "delete binding rule": Bound(acl_logins.BindingRuleDelete("b")),
+    "log in": Bound(acl_logins.Login(replace(_NEW_TOKEN, auth_method="jwt"))),
+}
+
+
+def _measure(state: State, command: c.Command) -> tuple[c.Result, int, int]:
+    """Return the result, the executed lines, and the peak of allocated bytes."""
+    lines = 0
+
+    def count(*_: object) -> object:
+        nonlocal lines
+        lines += 1
+        return count
+
+    previous = sys.gettrace()
+    tracemalloc.start()
+    sys.settrace(count)
+    try:
+        result = _apply(state, command)
+    finally:
+        sys.settrace(previous)
+        peak = tracemalloc.get_traced_memory()[1]
+        tracemalloc.stop()
+    return result, lines, peak
+
+
+def test_every_command_type_has_a_bound() -> None:
+    """A new command type needs its worst case in BOUNDS."""
+    assert set(get_args(c.Command)) == {type(bound.command) for bound in BOUNDS.values()}
+
+
+@pytest.mark.parametrize("name", BOUNDS)
+def test_command_stays_within_its_bound(name: str) -> None:
+    """Work and memory do not depend on records that the command leaves alone, or on how often it names one."""
+    bound, state = BOUNDS[name], _large_state()
+    for command in bound.before:
+        assert isinstance(_apply(state, command), c.Ok)
+    result, lines, peak = _measure(state, bound.command)
+    assert bound.status == (result.status if isinstance(result, c.Failed) else 200), result
+    assert lines <= BASE_LINES + LINES_PER_RECORD * bound.records
+    assert peak <= BASE_BYTES + BYTES_PER_RECORD * bound.records
+
+
+def test_read_only_transaction_may_return_everything_but_not_many_times() -> None:
+    """It is not bound by the 1 MiB of a write, so large trees can still be read atomically."""
+    state = _large_state()
+    assert KEYS + MANY + 4 == len(TransactionRead((_kv("get-tree", ""),)).run(state).value.results)
+    for step in (_kv("get-tree", "large/"), _kv("get-tree", "tree/"), _kv("get", "large/1")):
+        with pytest.raises(Refused, match="Transaction result too large") as refused:
+            TransactionRead((step,) * OPERATIONS).run(state)
+        assert 413 == refused.value.status
+
+
+def test_setting_a_service_with_many_checks_repeatedly_is_rejected_before_the_proposal() -> None:
+    """Each repetition would rewrite all its checks."""
+    catalog = _large_state().catalog
+    steps = [TxnOperation("set", service=m.Service("deep", "s", "s", (str(n),))) for n in range(OPERATIONS)]
+    transactions.check_work(catalog, _txn(*steps[:2]))
+    with pytest.raises(Refused, match="same checks too often"):
+        transactions.check_work(catalog, _txn(*steps))
