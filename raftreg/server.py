@@ -35,6 +35,7 @@ from raftreg.runtime.audit_file import AuditFile, wait_for_restart
 from raftreg.runtime.fallbacks import slow_libraries
 from raftreg.runtime.garbage import FullCollections
 from raftreg.runtime.later import load_later
+from raftreg.runtime.memory import budget_for, memory_limit, share_malloc_arena
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.parts import Parts
 from raftreg.runtime.ports import check_free
@@ -61,6 +62,7 @@ def run(config: Config, load: Callable[[], Config] | None = None) -> int:
     """
     logs.configure(config.log_level, as_json=config.log_json)
     sys.setswitchinterval(SWITCH_S)
+    share_malloc_arena()
     gc.freeze()  # The modules stay, so that no collection has to look at them.
     for warning in config.warnings:
         log.warning(warning)
@@ -188,6 +190,7 @@ class Server:
         certificate = await self._read_certificate(metrics)
         await self._parts.start(self._traces.start, self._traces.stop)
         replica = Replica(self.state)
+        replica.recent.bytes_max = budget_for(memory_limit()).recent_changes
         consensus = self._consensus = _make_consensus(
             config, replica, clock, self._on_fatal, self.reloads, metrics
         )
@@ -205,6 +208,7 @@ class Server:
         access = _make_access(config, registry, clock)
         audit = await self._start_audit(metrics)
         await self._parts.start(consensus.start, consensus.stop)
+        registry.quota.configure(config.max_state_bytes, config.data_dir)
         node_id = _node_id(consensus.status().id, clock)
         duties = Duties(
             registry,
@@ -317,6 +321,7 @@ def _make_consensus(
         heartbeat_s=heartbeat,
         snapshot_entries=config.snapshot_entries,
         measured=metrics.observe,
+        log_bytes=budget_for(memory_limit()).raft_log,
     )
     add_disk_figures(metrics, config.data_dir, config.data_dir / LOG_DIRECTORY)
     node = RaftNode(settings, machine, clock, on_fatal)

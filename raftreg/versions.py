@@ -30,6 +30,7 @@ INSTANCES = 3
 TOKENS = 4  # tokens, policies, roles, and the mode of access control
 TIMES = 5  # the time in each log entry, and since when checks have their status and locks their holder
 ENCRYPTION = 5  # nodes with a cluster key speak TLS, and answer nothing else
+BOUNDED_TOMBSTONES = 6  # tombstones are limited in bytes, not only in number
 LOGINS = 5  # auth methods, binding rules, and tokens from logins
 HOSTS = 6  # instances of different hosts never replace each other, and the state remembers departed ones
 PRECONDITIONS = 6  # a write names the ACL state that authorized it, and is rejected if that has changed

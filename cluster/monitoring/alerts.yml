@@ -50,6 +50,22 @@ groups:
           summary: The disk of {{ $labels.node }} takes {{ $value | humanizeDuration }} for a write to the log.
           command: iostat -x 1
 
+      - alert: RaftregStateNearQuota
+        expr: max(raftreg_state_bytes / (raftreg_state_quota_bytes > 0)) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The state takes {{ $value | humanizePercentage }} of the storage quota. At 100%, writes that grow it are rejected.
+          command: raftreg doctor
+
+      - alert: RaftregDiskNearlyFull
+        expr: raftreg_disk_usage_ratio >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.node }} uses {{ $value | humanizePercentage }} of the disk space that is available to it.
+          command: raftreg doctor
+
       - alert: RaftregFollowerLags
         expr: raftreg_raft_peer_lag_entries > 10000
         for: 1m

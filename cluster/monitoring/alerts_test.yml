@@ -145,6 +145,32 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: 2 services have no instance that works., command: raftreg services list}
 
+  - name: Memory and disk fill up
+    interval: 1m
+    input_series:
+      - {series: 'raftreg_state_bytes{node="n1"}', values: 70x4 85x5}
+      - {series: 'raftreg_state_quota_bytes{node="n1"}', values: 100x10}
+      - {series: 'raftreg_state_bytes{node="unlimited"}', values: 70x10}
+      - {series: 'raftreg_state_quota_bytes{node="unlimited"}', values: 0x10}
+      - {series: 'raftreg_disk_usage_ratio{node="n1"}', values: 0.5x4 0.9x5}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: RaftregStateNearQuota}
+      - {eval_time: 4m, alertname: RaftregDiskNearlyFull}
+      - eval_time: 8m
+        alertname: RaftregStateNearQuota
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The state takes 85% of the storage quota. At 100%, writes that grow it are rejected.
+              command: raftreg doctor
+      - eval_time: 8m
+        alertname: RaftregDiskNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1}
+            exp_annotations:
+              summary: Node n1 uses 90% of the disk space that is available to it.
+              command: raftreg doctor
+
   - name: Nobody makes backups
     interval: 10m
     input_series:

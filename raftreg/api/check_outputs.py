@@ -23,7 +23,7 @@ class CheckOutputs:
         """Keep the new output of a check that is otherwise unchanged."""
         key = (check.node, check.id)
         self._outputs.pop(key, None)
-        if output == check.output:
+        if output == check.output or len(check.id) > 1024:  # The ID would outlive its check here.
             return
         self._outputs[key] = (check.modify_index, output)
         if len(self._outputs) > REMEMBERED_MAX:

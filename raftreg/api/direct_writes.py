@@ -103,7 +103,7 @@ class _Written(Pending[Body]):
         try:
             self._write = registry.begin_write(command, self, self._timing)
         except RaftregError as error:
-            asyncio.get_running_loop().call_soon(self.end, error)
+            asyncio.get_running_loop().call_soon(self.end, error.with_traceback(None))
 
     def end(self, error: BaseException | None = None) -> None:
         """Take note that the write has its outcome, or failed."""
@@ -118,7 +118,7 @@ class _Written(Pending[Body]):
 
     def go_on(self) -> Body | Pending[Body]:
         """Return the whole answer, now that the write has ended."""
-        write, self._write = self._write, None  # They refer to each other.
+        write, self._write, self._on_end = self._write, None, None  # Both refer back to this object.
         error = self._error
         if error is None and write is not None and write.outcome is not None:
             result = write.outcome[1]

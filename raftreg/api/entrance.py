@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from raftreg.access import Access
 from raftreg.access.conditional import ConditionalRegistry
+from raftreg.access.guard import StrangersRegistry
 from raftreg.access.missing import KNOWN_TOKEN
 from raftreg.api.context import ApiContext, CachedReads, Handler
 from raftreg.api.errors import NO_LEADER
@@ -147,6 +148,8 @@ def _admit(context: ApiContext, access: Access, request: Request, route: Route, 
 
 
 def _with_registry(context: ApiContext, registry: ConditionalRegistry) -> ApiContext:
+    if isinstance(registry, StrangersRegistry):  # It serves one request: a cached context would be a cycle.
+        return replace(context, registry=registry, cached_reads=CachedReads())
     if registry.holder is None:
         registry.holder = replace(context, registry=registry, cached_reads=CachedReads())
     own: ApiContext = registry.holder

@@ -15,6 +15,7 @@ from raftreg.errors import (
     Refused,
     Removed,
 )
+from raftreg.runtime.garbage import drop_tracebacks
 from raftreg.runtime.redaction import redact
 
 log = logging.getLogger(__name__)
@@ -30,6 +31,7 @@ FAILED_READ_HEADERS = {
 
 def failure_response(error: RaftregError) -> Response:
     """Return the response to an expected error."""
+    drop_tracebacks(error)
     match error:
         case Denied():
             response = text_response(error.status, error.text)

@@ -81,6 +81,7 @@ class Config(FrozenStruct, frozen=True):
     audit: AuditOptions | None = None
     limits: ClientLimits = field(default_factory=ClientLimits)
     hold_removals_above: float | None = 30.0  # in percent; None: off
+    max_state_bytes: int = -1  # see `raftreg.config.quota`
 
     @property
     def https_address(self) -> Address | None:
@@ -283,6 +284,7 @@ def _config(
         log_json=values.get("log-json", bool),
         warnings=(*doubts, *(() if acl == "deny" else exposure(http, https))),
         acl=acl,
+        max_state_bytes=values.get("max-state-bytes", int),
         management_token=management_token,
         management_token_file=values.optional("acl-management-token-file", Path),
         register_address=values.get("register-address", str),

@@ -21,6 +21,7 @@ from raftreg.config.dns import (
     parse_ttl,
 )
 from raftreg.config.parsers import one_of, parse_count, parse_path, parse_percent, parse_switch, parse_timeout
+from raftreg.config.quota import parse_quota
 from raftreg.patterns import late_pattern
 from raftreg.structs import FrozenStruct
 
@@ -411,6 +412,15 @@ SETTINGS: tuple[Setting, ...] = (
         parse_count,
         default="20000",
         metavar="COUNT",
+    ),
+    Setting(
+        "max-state-bytes",
+        "Storage quota, such as 512MiB; above it, writes that grow the state get 507. `auto` derives it from the "
+        "memory limit; `off` disables it.",
+        parse_quota,
+        default="auto",
+        metavar="SIZE",
+        in_dev=True,
     ),
     Setting(
         "enable-script-checks",

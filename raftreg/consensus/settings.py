@@ -36,6 +36,7 @@ class RaftSettings(FrozenStruct, frozen=True):
     advertise: str = ""
     other_cluster_keys: Sequence[bytes] = ()
     measured: Callable[[str, float], None] = _ignore
+    log_bytes: int | None = None  # of the Raft log in memory before a snapshot is due, if below the default
 
     @property
     def reached_at(self) -> str:

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 from raftreg.duties.acl import AclDuty
 from raftreg.duties.autopilot import AutopilotDuty
 from raftreg.duties.checks import CheckDuty
-from raftreg.duties.cluster_view import FIGURES_CALL, VIEW_CALL, ClusterDuty, FiguresDuty
+from raftreg.duties.cluster_view import FIGURES_CALL, VIEW_CALL, ClusterDuty, FiguresDuty, QuotaDuty
 from raftreg.duties.heartbeats import AGAIN_CALL, TTL_CALL
 from raftreg.duties.levels import LevelDuty
 from raftreg.duties.liveness import LivenessDuty
@@ -103,7 +103,7 @@ class Duties:
         `hold_removals_above` is that setting in percent, or None for off.
         """
         self._registry = registry
-        workers = [DutyWorker() for _ in range(11)]
+        workers = [DutyWorker() for _ in range(12)]
         checks = CheckDuty(registry, workers[0].wake, hold_removals_above)
         self.holds = checks.holds
         self.sessions = SessionDuty(registry, workers[1].wake)
@@ -131,6 +131,7 @@ class Duties:
             self._acl,
             self.cluster,
             FiguresDuty(registry, free_bytes, self.cluster.take_over),
+            QuotaDuty(registry),
         ]
         self._pairs = list(zip(workers, duties, strict=True))
         self._tasks: list[asyncio.Task[None]] = []

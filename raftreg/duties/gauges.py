@@ -8,6 +8,7 @@ from raftreg.runtime.metrics import Metrics
 def add_gauges(metrics: Metrics, registry: Registry, duties: Duties) -> None:
     """Add what tells whether the cluster serves, how far its members are, and how much it may still lose."""
     status = registry.consensus.status
+    registry.quota.add_metrics(metrics)
     metrics.add_gauge("raft_term", "Current term.", lambda: status().term)
     metrics.add_gauge("raft_is_leader", "1 on the leader, else 0.", lambda: status().role == "leader")
     metrics.add_gauge(

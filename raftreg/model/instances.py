@@ -22,13 +22,19 @@ LOOPBACK = "127.0.0.1"  # the source of local clients in a cluster whose nodes a
 NOMAD_PREFIX = "_nomad-"  # Nomad removes every record with this ID prefix that it sees and does not know.
 
 
-@lru_cache(maxsize=4096)
 def fold_address(address: str) -> str:
     """Return the form in which addresses are compared: one for all spellings of an IP address, lower case for names."""
-    if ":" in address:  # An IPv4 address has one spelling only.
-        with suppress(ValueError):
-            ip = ipaddress.IPv6Address(address)
-            return str(ip.ipv4_mapped or ip)
+    # An IPv4 address has one spelling only. Long texts stay out of the cache.
+    if ":" in address and len(address) < 256:
+        return _fold_ipv6(address)
+    return address.lower().removesuffix(".")
+
+
+@lru_cache(maxsize=4096)
+def _fold_ipv6(address: str) -> str:
+    with suppress(ValueError):
+        ip = ipaddress.IPv6Address(address)
+        return str(ip.ipv4_mapped or ip)
     return address.lower().removesuffix(".")
 
 

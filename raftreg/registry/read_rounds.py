@@ -109,7 +109,8 @@ class ReadRounds:
                     await self._wait_applied(await self._consensus.read_index(confirm=self._confirm))
             except Removed as removed:
                 error = removed
-            except NoLeader:
+            except NoLeader as failed:
+                failed.__traceback__ = None  # It refers to the future that holds the error.
                 rounds = await self._fail(rounds)
                 continue
             except TimeoutError:

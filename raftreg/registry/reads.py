@@ -218,7 +218,8 @@ class Reader:
         timer = asyncio.get_running_loop().call_at(deadline, _expire, waiter.future)
         try:
             await waiter.future
-        except TimeoutError:
+        except TimeoutError as expired:
+            expired.__traceback__ = None  # It refers to the waiter, whose future holds the error.
             return False
         finally:
             timer.cancel()

@@ -17,12 +17,14 @@ from raftreg.registry.gates import refuse_too_new
 from raftreg.registry.leader_changes import LeaderChanges
 from raftreg.registry.leader_messages import MESSAGES, LeaderCall, Messenger
 from raftreg.registry.membership import Membership
+from raftreg.registry.quota import Quota
 from raftreg.registry.reads import Reader
 from raftreg.registry.replica import Replica
 from raftreg.registry.standing import NOT_CAUGHT_UP, check_not_removed, standing_outside
 from raftreg.registry.timing import WriteTiming
 from raftreg.registry.writes import FORWARDED_WRITES, Writer
 from raftreg.state import Found, StateQuery, Topic
+from raftreg.state.cascades import cascade_effort
 from raftreg.state.changes import Change
 from raftreg.state.cluster_queries import Nothing
 from raftreg.state.preconditions import holds
@@ -64,12 +66,14 @@ class Registry:
         self.node_name = node_name
         self.datacenter = datacenter
         self.recent = replica.recent
+        self.quota = Quota(self.state, consensus, node_name, clock.now)
         replica.now = clock.now
         self._replica = replica
         self._changes = LeaderChanges(consensus)
         self._tracer = tracer
         self._writer = Writer(consensus, self._changes, write_timeout_s, self._time_ms, clock.now)
         self._writer.result_of, replica.on_applied = replica.state.result_of, self._writer.note_applied
+        self._writer.cascade_effort = lambda data: cascade_effort(replica.state.catalog, data)
         replica.watch.is_writing = lambda: self._writer.in_flight > 0
         self._messenger = Messenger(self._changes, write_timeout_s)
         self.membership = Membership(consensus, self._messenger, write_timeout_s)
@@ -133,7 +137,8 @@ class Registry:
         if (size := sum(map(len, pieces))) > COMMAND_BYTES_MAX:
             text = f"Request too large: {size} bytes in the log, max size: {COMMAND_BYTES_MAX} bytes"
             raise Refused(413, text)
-        return pieces
+        admitted = self.quota.admit(command, identity, size)
+        return pieces if admitted is command else self._encode(admitted, identity, precondition)
 
     def _has_role_of_leader(self) -> bool:
         return self.consensus.status().role == "leader"

@@ -90,6 +90,7 @@ class Writer:
         self._timer: asyncio.Handle | None = None
         self._forwarded: dict[Attempts, float] = {}  # that the leader has, and when they were sent
         self.result_of: Callable[[bytes], Result | None] = lambda request_id: None  # what this node applied
+        self.cascade_effort: Callable[[bytes], int] = lambda data: 0  # work that depends on the state
         self._commands_in_flight = 0
         self._bytes_in_flight = 0
         self.refused = 0  # how often too many were in flight
@@ -228,6 +229,8 @@ class Writer:
         size = work = 0
         for write in queue:
             size += len(write.data)
+            if len(queue) > 1:
+                write.effort += self.cascade_effort(write.data)
             work += write.effort
             if batch and (
                 len(batch) == BATCH_COMMANDS_MAX or size > BATCH_BYTES_MAX or work > BATCH_EFFORT_MAX

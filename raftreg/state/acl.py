@@ -44,6 +44,7 @@ from raftreg.model.acl import (
 from raftreg.model.acl_templates import MANAGEMENT_RULES
 from raftreg.state.acl_logins import LoginTable
 from raftreg.state.changes import ACL, Changes, Topic
+from raftreg.state.sizes import SizedDict
 
 _ANONYMOUS: Final = AclToken(ANONYMOUS, ANONYMOUS_SECRET, "Anonymous Token", create_index=1, modify_index=1)
 _MANAGEMENT: Final = AclPolicy(
@@ -77,9 +78,9 @@ class AclTable:
         logins: LoginTable | None = None,
     ) -> None:
         self.changed, self.mode, self.bootstrapped = changed, mode, bootstrapped
-        self.tokens = {token.accessor: token for token in (_ANONYMOUS, *tokens)}
-        self.policies = {policy.id: policy for policy in (_MANAGEMENT, *policies)}
-        self.roles = {role.id: role for role in roles}
+        self.tokens = SizedDict((token.accessor, token) for token in (_ANONYMOUS, *tokens))
+        self.policies = SizedDict((policy.id, policy) for policy in (_MANAGEMENT, *policies))
+        self.roles = SizedDict((role.id, role) for role in roles)
         self.logins = logins or LoginTable()
         self.accessors = {token.secret: token.accessor for token in self.tokens.values()}
         self.policy_ids = {policy.name: policy.id for policy in self.policies.values()}
@@ -251,6 +252,8 @@ class AclTable:
 
     def _refuse_last_role(self, role: str) -> None:
         """Raise Refused if all management tokens have their rights by that role."""
+        if role not in self.roles or MANAGEMENT not in self.roles[role].policies:
+            return
         managers = [token for token in self.tokens.values() if self.is_management(token)]
         if managers and not any(self.is_management(token, without=role) for token in managers):
             raise Refused(409, _LAST_ROLE)

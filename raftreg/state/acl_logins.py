@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from raftreg.commands.acl_logins import BindingRulePut
 from raftreg.errors import Refused
 from raftreg.model.acl_logins import AuthMethod, BindingRule
+from raftreg.state.sizes import SizedDict
 
 
 class LoginTable:
@@ -16,8 +17,8 @@ class LoginTable:
         self, changed: int = 0, methods: Iterable[AuthMethod] = (), rules: Iterable[BindingRule] = ()
     ) -> None:
         self.changed = changed
-        self.methods = {method.name: method for method in methods}
-        self.rules = {rule.id: rule for rule in rules}
+        self.methods = SizedDict((method.name, method) for method in methods)
+        self.rules = SizedDict((rule.id, rule) for rule in rules)
 
     def fork(self) -> "LoginTable":
         """Return a copy that changes apart from this one. The records are shared."""
@@ -46,7 +47,8 @@ class LoginTable:
     def delete_method(self, index: int, name: str) -> None:
         """Delete an auth method with its binding rules."""
         del self.methods[name]
-        self.rules = {key: rule for key, rule in self.rules.items() if rule.method != name}
+        for rule in [one for one in self.rules.values() if one.method == name]:
+            del self.rules[rule.id]
         self.changed = index
 
     def delete_rule(self, index: int, rule_id: str) -> None:

@@ -71,7 +71,7 @@ from raftreg.state.events import Events
 from raftreg.state.preconditions import holds
 from raftreg.state.restore import RESERVE, Staged, check_current, staged_again
 from raftreg.state.results import RESULTS_MAX, Results
-from raftreg.state.tables import Core, Limits, Tables, empty
+from raftreg.state.tables import Core, Limits, Tables, bound_tombstones, empty
 from raftreg.state.times import Times
 from raftreg.state.tombstones import TOMBSTONES_MAX
 from raftreg.structs import FrozenStruct
@@ -138,6 +138,7 @@ class State:
         self.autopilot = tables.autopilot
         self.prepared = tables.prepared
         self.acl = tables.acl
+        bound_tombstones(self.core, self.level)
 
     def apply(self, request: WriteRequest) -> Applied:
         """Apply one command under the next number. Total: a command that cannot be applied gives a Failed result.
@@ -221,6 +222,7 @@ class State:
                 return self.autopilot.set(changes, command)
             case LevelRaise():
                 self.level = max(self.level, command.level)
+                bound_tombstones(self.core, self.level)
                 return self.level
             case QueryPut():
                 return self.prepared.put(changes, command, self.sessions.sessions.keys())
@@ -334,13 +336,13 @@ class State:
         )
         return snapshot.freeze(kept)
 
-    def check_archive(self, pieces: Iterable[bytes]) -> int:
+    def check_archive(self, pieces: Iterable[bytes], size_max: int | None = None) -> int:
         """Return the index of a dump that this cluster could restore. Raises ValueError for other bytes.
 
         Changes nothing, so it may run in any thread.
         """
         try:
-            tables = loading.load(pieces, self._limits)
+            tables = loading.load(pieces, self._limits, size_max)
         except NewerFormat as newer:
             raise ValueError(str(newer)) from None
         if self.level < INSTANCES and _has_later_fields(tables):

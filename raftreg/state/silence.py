@@ -4,6 +4,7 @@ The count is derived from the check records, so it is the same on all nodes and 
 """
 
 from bisect import bisect_left, insort
+from collections.abc import Sequence
 from typing import Final
 
 from raftreg.model import SILENT_SINCE, Check
@@ -66,6 +67,13 @@ class SilenceIndex:
             self._set(old, 0)
         if new is not None and (since := mark_of(new, SILENT_SINCE)):
             self._set(new, since)
+
+    def remove_instance(self, checks: Sequence[Check]) -> None:
+        """Account for the removal of an instance with all of its checks."""
+        self.monitored -= any(map(is_monitored, checks))
+        for check in checks:
+            if is_monitored(check) and mark_of(check, SILENT_SINCE):
+                self._set(check, 0)
 
     def silent(self, wall_s: float) -> int:
         """Return how many instances went silent within WINDOW_S before that time, and still are."""

@@ -51,6 +51,7 @@ FAULTS = {
     "lag": ("warning", planted(AppliedIndex=100)),
     "clock-skew": ("warning", [*HEALTHY[:2], replace(HEALTHY[2], offset_s=-4.0)]),
     "slow-disk": ("warning", planted(SyncSeconds=0.06)),
+    "state-quota": ("warning", planted(StateBytes=81 << 20, StateQuota=100 << 20, StateQuotaNode="n3")),
     "disk-room": ("warning", planted(DiskFree=500 << 20)),
     "open-files": ("warning", planted(OpenFilesMax=1023)),
     "settings-differ": ("warning", planted(Settings={"dc": "dc1", "timing": "wan"})),

@@ -5,6 +5,7 @@ from hypothesis import strategies as st
 
 from raftreg.commands import Command, KVSet, WriteRequest
 from raftreg.state import Found, State, StateQuery, Topic, queries
+from raftreg.state.changes import ACL
 from tests.state.strategies import all_queries, commands, entry, registrations, requests_of
 
 QUERIES = all_queries()
@@ -74,7 +75,9 @@ def test_topics_name_only_what_changed(sequence: list[Command]) -> None:
         after = answers(state)
         assert len(set(topics)) == len(topics)
         for topic in topics:
-            woken = [query for query in QUERIES if notified(query, (topic,))]
+            # The topic of a token is for the permits of blocking queries. It changes along with that of the ACLs.
+            changed = ACL if topic[0] == "token" else topic
+            woken = [query for query in QUERIES if notified(query, (changed,))]
             assert woken, topic
             assert any(before[query].index != after[query].index for query in woken), topic
         before = after

@@ -91,20 +91,20 @@ async def put(context: ApiContext, request: Request) -> Response:
 
 async def restore(context: ApiContext, body: list[bytes]) -> None:
     """Replace the state by that of an archive, whose pieces are taken off the list. Refused if it is wrong."""
-    chunks, index = await asyncio.to_thread(_read, context.registry.state, body)
+    chunks, index = await asyncio.to_thread(_read, context.registry.state, body, context.registry.quota.limit)
     await _replicate(context, chunks, index)
 
 
-def _read(state: State, body: list[bytes]) -> tuple[deque[bytes], int]:
+def _read(state: State, body: list[bytes], quota: int | None) -> tuple[deque[bytes], int]:
     """Return the parts of a dump and its index. Raises Refused for any mistake in the archive.
 
     For a thread of its own.
     """
     from raftreg.api.schema import archive
 
-    dump = archive.unpack(body)
+    dump = archive.unpack(body, quota)
     try:
-        index = state.check_archive(with_rests(dump))
+        index = state.check_archive(with_rests(dump), quota)
     except ValueError as error:
         raise Refused(500, f"failed to read snapshot file: {error}") from None
     dump.reverse()

@@ -25,8 +25,10 @@ import msgpack
 
 from raftreg.clock import rest
 from raftreg.errors import Refused
+from raftreg.state.loading import over_quota
 from raftreg.structs import FrozenStruct
 
+_BESIDE_RECORDS: Final = 16 << 20  # bytes of tombstones and headers, which the storage quota does not count
 UNPACKED_MAX: Final = 1024 * 1024 * 1024  # bytes of a whole archive without its compression
 MAGIC: Final = b"raftreg state\0"
 _VERSION: Final = 1
@@ -163,19 +165,19 @@ def _meta_json(meta: Meta, size: int) -> dict[str, object]:
     }
 
 
-def unpack(archive: list[bytes]) -> list[bytes]:
+def unpack(archive: list[bytes], quota: int | None = None) -> list[bytes]:
     """The dump in an archive, which is forgotten: the list is empty then. For a thread of its own.
 
     Refused, with what is wrong with it, for anything else.
     """
-    return unpack_all(archive)[1]
+    return unpack_all(archive, quota)[1]
 
 
-def unpack_all(archive: list[bytes]) -> tuple[Meta, list[bytes]]:
+def unpack_all(archive: list[bytes], quota: int | None = None) -> tuple[Meta, list[bytes]]:
     """The description of an archive, and its dump. Otherwise as `unpack`."""
     is_whole = _is_whole(archive)
     try:
-        files = _files(_decompress(archive))
+        files = _files(_decompress(archive, quota))
     except tarfile.TarError:
         raise _unreadable("failed to read or write snapshot data: unexpected EOF") from None
     _check_sums(files)
@@ -207,7 +209,7 @@ def _unreadable(why: str) -> Refused:
     return Refused(500, f"failed to read snapshot file: {why}")
 
 
-def _decompress(archive: list[bytes]) -> list[bytes]:
+def _decompress(archive: list[bytes], quota: int | None) -> list[bytes]:
     """The tar. It may be cut short; what is missing is noticed later."""
     packed_size = sum(map(len, archive))
     if not packed_size:
@@ -218,6 +220,8 @@ def _decompress(archive: list[bytes]) -> list[bytes]:
         with gzip.GzipFile(fileobj=_file_of(archive)) as stream:
             while piece := stream.read(_PIECE):
                 size += len(piece)
+                if quota is not None and size > quota + _BESIDE_RECORDS:
+                    raise over_quota(quota)
                 if size > UNPACKED_MAX:
                     raise Refused(
                         413, f"the snapshot is larger than {UNPACKED_MAX} bytes without its compression"

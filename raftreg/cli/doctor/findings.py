@@ -14,6 +14,7 @@ _SKEW_S_MAX: Final = 0.5
 _SYNC_S_MAX: Final = 0.05
 _FREE_MIN: Final = 1 << 30  # bytes
 _FREE_LEAST: Final = 100 << 20
+_USAGE_MAX: Final = 0.8  # of the storage quota, and of the available disk space
 _OPEN_FILES_MIN: Final = 1024
 _LATE_S_MAX: Final = 0.05
 _RESOLVING_S_MAX: Final = 1.0
@@ -128,16 +129,30 @@ def _slow_disks(reports: Reports) -> Iterator[Finding]:
 
 def _full_disks(reports: Reports) -> Iterator[Finding]:
     for name, facts in _answers(reports):
-        free = facts["DiskFree"]
-        if free is not None and free < _FREE_MIN:
+        free, usage = facts["DiskFree"], facts.get("DiskUsage") or 0.0
+        if free is not None and (free < _FREE_MIN or usage >= _USAGE_MAX):
             yield Finding(
                 "disk-room",
-                "error" if free < _FREE_LEAST else "warning",
+                "error" if free < _FREE_LEAST or usage >= 1 else "warning",
                 name,
                 f"its disk has {free >> 20} MiB left",
                 "a node stops when it cannot write its log",
                 "free some room there, or move data-dir to a larger disk",
             )
+
+
+def _full_state(reports: Reports) -> Iterator[Finding]:
+    limited = [facts for _, facts in _answers(reports) if facts.get("StateQuota")]
+    facts = min(limited, key=lambda facts: facts["StateQuota"], default=None)
+    if facts is not None and (usage := facts["StateBytes"] / facts["StateQuota"]) >= _USAGE_MAX:
+        yield Finding(
+            "state-quota",
+            "error" if usage >= 0.99 else "warning",
+            facts["StateQuotaNode"],
+            f"the state takes {usage:.0%} of its storage quota of {facts['StateQuota'] >> 20} MiB",
+            "at the quota, writes that grow the state are rejected with 507",
+            "delete data, or raise the memory limit or max-state-bytes of this node",
+        )
 
 
 def _few_files(reports: Reports) -> Iterator[Finding]:
@@ -333,6 +348,7 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "clock-skew": _skewed,
     "slow-disk": _slow_disks,
     "disk-room": _full_disks,
+    "state-quota": _full_state,
     "open-files": _few_files,
     "settings-differ": _differing_settings,
     "version-differs": _differing_versions,

@@ -46,6 +46,7 @@ class Snapshotter:
     ) -> None:
         self.member, self.progress, self.machine, self.store = member, progress, machine, store
         self.send_snapshot: Callable[[str], None] = lambda peer: None  # set by `snapshot_transfer`
+        self.log_bytes: int | None = None  # a lower limit than LOG_BYTES, for a node with little memory
         self.durable_index = 0  # of the newest snapshot that is on disk
         # Of the state machine there, and of its state.
         self._effort, self._size_bytes = self.machine.effort(), 0
@@ -115,9 +116,13 @@ class Snapshotter:
         return (effort - round(self._turn * many)) % many * self._members < many
 
     @property
+    def _log_max(self) -> int:
+        return min(LOG_BYTES, self.log_bytes or LOG_BYTES)
+
+    @property
     def log_is_large(self) -> bool:
         """Whether the log takes so much memory that a snapshot is due for that alone; not for all members at once."""
-        return bool(self.member.log.size_bytes > LOG_BYTES * (1.0 - self._turn / 2))
+        return bool(self.member.log.size_bytes > self._log_max * (1.0 - self._turn / 2))
 
     def checkSerializing(self) -> tuple[Any, int | None]:  # pysyncobj's name
         """State of the snapshot being written, asked at each tick; pysyncobj cuts its log after SUCCESS."""
@@ -134,7 +139,10 @@ class Snapshotter:
     def _must_wait(self) -> bool:
         """While a member catches up the log is not cut, within reason: it needs what follows its snapshot."""
         log = self.member.log
-        if len(log) >= self.member.snapshot_entries * LONGEST_LOG or log.size_bytes > LOG_BYTES * LARGEST_LOG:
+        if (
+            len(log) >= self.member.snapshot_entries * LONGEST_LOG
+            or log.size_bytes > self._log_max * LARGEST_LOG
+        ):
             return False
         return self.progress.needs_log
 

@@ -157,7 +157,9 @@ class RaftRunner:
                 want_advance=self._want_turn,
             )
             timing, entries = settings.timing, settings.snapshot_entries
-            return Raft(member_id, genesis, wal, records, store, machine, callbacks, timing, entries, lost)
+            raft = Raft(member_id, genesis, wal, records, store, machine, callbacks, timing, entries, lost)
+            raft.snapshotter.log_bytes = settings.log_bytes
+            return raft
 
         return recover(open_wal, raft_on)
 

@@ -51,6 +51,10 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         if folder is None
         else round(await asyncio.to_thread(measurements.sync_s, clock, folder), 4),
         "DiskFree": None if folder is None else measurements.free_bytes(folder),
+        "DiskUsage": context.registry.quota.disk_usage(),
+        "StateBytes": context.registry.quota.used,
+        "StateQuota": context.registry.quota.limit,
+        "StateQuotaNode": context.registry.quota.limited_by,
         "OpenFilesMax": measurements.open_files_max(),
         "Names": await _names(context, view),
         "DNS": await _dns(context),
