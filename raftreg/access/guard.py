@@ -185,7 +185,7 @@ class GuardedRegistry(ConditionalRegistry):
         finally:
             self._note(judge.lacks)
         caller = self.caller
-        if looks_up:
+        if looks_up and not judge.writes_all("node", "service", "query"):
             return Precondition(
                 caller.accessor, caller.version, owners_of(self.state, caller.rights, command)
             )

@@ -19,6 +19,7 @@ from raftreg.api.server.aiohttp_server import rfc822_formatted_time
 from raftreg.api.server.eager import Pending
 from raftreg.api.server.known_heads import Plain
 from raftreg.commands import Command, Failed, KVSet
+from raftreg.commands.preconditions import OUTDATED
 from raftreg.errors import RaftregError, Refused
 from raftreg.registry import Registry
 from raftreg.registry.attempts import PendingWrite
@@ -131,7 +132,8 @@ class _Written(Pending[Body]):
                     f"Server-Timing: {self._timing}\r\nDate: {rfc822_formatted_time()}\r\n"
                     f"Content-Length: {len(body)}\r\n\r\n"
                 ).encode() + body
-            error = Refused(result.status, result.text)
+            # After ACLs were enabled, the handler authorizes the request and writes again.
+            error = None if result.text == OUTDATED else Refused(result.status, result.text)
         return self._fail(replace(self._plain, failure=error, is_usual=False))
 
     def cancel(self) -> None:

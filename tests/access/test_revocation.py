@@ -100,6 +100,8 @@ GUARDED = [f"{method} {route.path}" for route in ROUTES for method in route.meth
 
 @pytest.mark.parametrize("name", [*GUARDED, "PUT /v1/raftreg/acl/mode"])
 def test_every_route_rejects_a_token_whose_deletion_the_node_has_not_applied(name):
+    """The request waits for the node to catch up, or the leader rejects it."""
+
     async def scenario(pair):
         await pair.enable()
         for path, body in (
@@ -129,6 +131,8 @@ def test_every_route_rejects_a_token_whose_deletion_the_node_has_not_applied(nam
     ],
 )
 def test_a_write_needs_its_permission_at_its_position_in_the_log(command, level):
+    """Below the feature level for preconditions, a read barrier has the same effect."""
+
     async def scenario(pair):
         await pair.enable(KEYS)
         assert 403 == (await pair.after(command, "PUT", "/v1/kv/a/b", b"forged")).status
@@ -138,6 +142,8 @@ def test_a_write_needs_its_permission_at_its_position_in_the_log(command, level)
 
 
 def test_a_permission_that_came_through_a_role_goes_with_it():
+    """The version of a token covers its roles."""
+
     async def scenario(pair):
         await pair.enable(KEYS, policies=(), roles=("r",))
         await pair.leader.write(RolePut(AclRole("r", "r", policies=("p",)), is_new=True))
@@ -152,6 +158,8 @@ def test_a_permission_that_came_through_a_role_goes_with_it():
 
 
 def test_a_write_that_is_still_allowed_after_a_change_is_applied_once():
+    """The second attempt has another request ID, and a repeated request finds it."""
+
     async def scenario(pair):
         await pair.enable(KEYS)
         request, key = ("PUT", "/v1/kv/new?cas=0", b"1"), {"Idempotency-Key": "k"}
@@ -163,6 +171,8 @@ def test_a_write_that_is_still_allowed_after_a_change_is_applied_once():
 
 
 def test_a_change_to_another_token_costs_no_second_attempt():
+    """Frequent logins therefore do not starve other writes."""
+
     async def scenario(pair):
         await pair.enable(KEYS)
         before = len(pair.cluster.log)
@@ -175,6 +185,8 @@ def test_a_change_to_another_token_costs_no_second_attempt():
 
 @pytest.mark.parametrize(("token", "status", "value"), [("", 403, b"treasure"), (ADMIN, 200, b"new")])
 def test_a_write_is_authorized_if_acls_are_enabled_before_it_is_applied(token, status, value):
+    """The node accepted it while it still believed that ACLs were disabled."""
+
     async def scenario(pair):
         assert status == (await pair.after(AclModeSet("deny"), "PUT", "/v1/kv/a/b", b"new", token)).status
         assert value == pair.value("a/b")
@@ -183,6 +195,8 @@ def test_a_write_is_authorized_if_acls_are_enabled_before_it_is_applied(token, s
 
 
 def test_a_write_does_not_reach_a_record_that_got_another_owner_on_its_way():
+    """The write was authorized, and then the ID went to another service."""
+
     async def scenario(pair):
         await pair.enable(rule("service", "web"))
         await pair.leader.write(Register("n1", service=Service("n1", "x", "web")))
@@ -198,6 +212,8 @@ def test_a_write_does_not_reach_a_record_that_got_another_owner_on_its_way():
 
 
 def test_a_new_permission_for_a_service_counts_at_a_node_that_lags():
+    """The node catches up before it returns an empty result."""
+
     async def scenario(pair):
         await pair.enable("")
         await pair.leader.write(Register("n1", service=Service("n1", "web", "web")))
@@ -209,6 +225,8 @@ def test_a_new_permission_for_a_service_counts_at_a_node_that_lags():
 
 
 def test_without_a_leader_a_token_reads_stale_data_but_downloads_no_snapshot_and_operates_nothing():
+    """Last known ACLs are enough for stale reads only."""
+
     async def scenario(pair):
         await pair.enable()
         pair.cluster.elect(None)
@@ -243,6 +261,8 @@ async def waiting(pair, target, token=SECRET):
 
 @pytest.mark.parametrize("target", WAITS)
 def test_a_waiting_request_ends_when_its_token_is_deleted(target):
+    """It gets 403 at once, not at the next change or the end of its wait."""
+
     async def scenario(pair):
         await pair.enable()
         response = await waiting(pair, target)
@@ -257,6 +277,8 @@ def test_a_waiting_request_ends_when_its_token_is_deleted(target):
 
 @pytest.mark.parametrize("target", [target for target in WAITS if "/acl/" not in target])
 def test_a_waiting_request_without_a_token_ends_when_acls_are_enabled(target):
+    """It is then authorized like a new request."""
+
     async def scenario(pair):
         response = await waiting(pair, target, token="")
         await pair.enable()
@@ -267,6 +289,8 @@ def test_a_waiting_request_without_a_token_ends_when_acls_are_enabled(target):
 
 
 def test_a_blocking_query_ends_when_its_permission_goes():
+    """The token still exists, but its policy does not."""
+
     async def scenario(pair):
         await pair.enable(KEYS + rule("service", "web"))
         response = await waiting(pair, WAITS[0])
@@ -277,6 +301,8 @@ def test_a_blocking_query_ends_when_its_permission_goes():
 
 
 def test_a_blocking_query_ends_when_its_token_expires():
+    """No entry in the Raft log has to wake it."""
+
     async def scenario(pair):
         await pair.enable(expires_ns=round((pair.registry.clock.wall() + 0.7) * 1e9))
         assert 403 == (await (await waiting(pair, WAITS[0]))).status
@@ -286,6 +312,8 @@ def test_a_blocking_query_ends_when_its_token_expires():
 
 @pytest.mark.parametrize("target", ["/v1/agent/monitor", "/v1/raftreg/events"])
 def test_a_silent_stream_ends_when_its_token_is_deleted(target):
+    """The stream does not depend on a later message to notice."""
+
     async def scenario(pair):
         await pair.enable()
         stream = (await pair.send("GET", target)).stream
@@ -301,5 +329,6 @@ def test_a_silent_stream_ends_when_its_token_is_deleted(target):
     "precondition", [None, ACLS_OFF, Precondition("a", 2**64 - 1, (("service", "n", "\udcff", "web>"),))]
 )
 def test_a_precondition_survives_encoding(command, precondition):
+    """Text that is not UTF-8 takes the slow path of the codec."""
     request = WriteRequest(b"i" * 16, 7, command, precondition)
     assert request == decode_request(encode_request(request))

@@ -52,9 +52,13 @@ class Follower:
         ("GET", "/v1/catalog/services?stale", 500),
         ("GET", "/v1/snapshot?stale", 500),
         ("GET", "/v1/event/list", 500),
+        ("GET", "/v1/agent/services", 500),
+        ("GET", "/v1/agent/checks", 500),
     ],
 )
 def test_a_restarted_node_serves_nothing_until_it_has_caught_up_once(method, target, status):
+    """Afterwards, the same requests work without a leader."""
+
     async def scenario(cluster):
         follower = Follower(cluster)
         follower.node.lags = True
@@ -74,6 +78,8 @@ def test_a_restarted_node_serves_nothing_until_it_has_caught_up_once(method, tar
 
 @pytest.mark.parametrize(("method", "target"), FOLLOWED)
 def test_a_removed_node_sends_proxies_and_monitoring_away(method, target):
+    """Its state will never be current again."""
+
     async def scenario(cluster):
         follower = Follower(cluster)
         await follower.access.catch_up()
@@ -86,6 +92,8 @@ def test_a_removed_node_sends_proxies_and_monitoring_away(method, target):
 
 
 def test_blocking_queries_fail_once_the_node_has_had_no_leader_for_the_read_timeout():
+    """Stale ones go on waiting."""
+
     async def scenario(cluster):
         follower = Follower(cluster)
         index = (await follower.leader.write(KVSet("k", b"v"))).index
@@ -107,6 +115,8 @@ def test_blocking_queries_fail_once_the_node_has_had_no_leader_for_the_read_time
 
 
 def test_a_node_that_has_lost_the_cluster_sends_xds_clients_to_another():
+    """Streams and polls both get an error, after which clients keep what they have."""
+
     async def scenario(cluster):
         follower = Follower(cluster)
         version = json.loads((await follower.send(*FOLLOWED[0])).body)["version_info"]

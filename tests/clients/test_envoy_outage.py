@@ -18,6 +18,7 @@ ALONE_S = 6.0  # long enough for Envoy to poll the single node, or to connect to
 
 @pytest.mark.parametrize("transport", ["rest", "grpc"])
 def test_no_request_fails_when_all_nodes_stop_and_one_starts_before_the_others(tmp_path, backends, transport):  # noqa: F811
+    """The single node must not tell Envoy that no service exists."""
     with Cluster(tmp_path) as nodes:
         places = [f"127.0.0.1:{port}" for port in free_ports(3)]
         for node, place in zip(nodes.nodes.values(), places, strict=True):

@@ -12,9 +12,8 @@ from raftreg.api.responses import empty_response, json_response, text_response
 from raftreg.api.schema.acl import UUID, decoded, token_json
 from raftreg.api.schema.decode import STRING, Object
 from raftreg.commands.acl import AclBootstrap, AclModeSet
-from raftreg.errors import Denied, Refused
+from raftreg.errors import Refused
 from raftreg.model.acl import MANAGEMENT, MODES, AclToken
-from raftreg.model.acl_rules import WRITE
 from raftreg.state.acl_queries import AclGet
 
 _MODE: Final = Object("AclMode", {"Mode": STRING})
@@ -93,14 +92,13 @@ async def put_mode(context: ApiContext, request: Request) -> Response:
     if access is None:
         return await refuse(context, request)
     await context.registry.read(AclGet("tokens", ""))
-    caller = access.caller(request.secret, request.peer or "")
-    if caller.rights.level("acl", "") != WRITE:
-        raise Denied("acl:write")
+    guard = access.enter(request.secret, "" if request.secret else request.peer or "")
+    guard.require("acl", "write")
     least = access.minimum()
     if MODES.index(mode) < MODES.index(least):
         text = f"a member has the setting acl = {least}, below which the mode cannot fall: change the setting first"
         raise Refused(409, text)
-    await context.registry.whole.write(AclModeSet(mode))
+    await guard.write(AclModeSet(mode))
     return await get_summary(context, request)
 
 

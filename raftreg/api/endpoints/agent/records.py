@@ -24,6 +24,7 @@ from raftreg.errors import NoLeader, NotApplied, OutcomeUnknown, Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Service
 from raftreg.model.acl import ANONYMOUS
 from raftreg.registry import ReadOptions
+from raftreg.registry.standing import NOT_CAUGHT_UP
 from raftreg.state.instance_queries import ChecksCalled, ServicesCalled
 from raftreg.state.instances import place_of
 from raftreg.state.queries import CheckById, NodeChecks, NodeServices
@@ -35,10 +36,18 @@ _CONDITIONAL_REMOVALS: Final = 3  # attempts to remove a record only if it is un
 
 
 async def catch_up(context: ApiContext) -> None:
-    """Wait until the local copy has all writes that were acknowledged before. Without a leader it stays as it is."""
-    if context.registry.consensus.has_leader():
+    """Wait until the local copy has all writes that were acknowledged before. Without a leader it stays as it is.
+
+    Raises NoLeader if this node has not caught up since it started: its lists would be wrongly empty.
+    """
+    registry = context.registry
+    if registry.consensus.has_leader():
         with contextlib.suppress(NoLeader):
             await read_barrier(context)
+    else:
+        await registry.try_catch_up()
+    if not registry.standing.has_caught_up:
+        raise NoLeader(NOT_CAUGHT_UP)
 
 
 async def read_barrier(context: ApiContext) -> None:
