@@ -207,6 +207,23 @@ def test_a_closed_cluster_checks_each_write():
     run(scenario)
 
 
+def test_a_write_is_rejected_if_acls_are_enabled_before_it_is_applied():
+    """A lagging follower accepts it without a token, and then authorizes it like any other."""
+
+    async def scenario(cluster, door):
+        leader = cluster.registry("a")
+        await leader.write(LevelRaise(LEVEL_MAX))
+        wire = await door.client(door.direct, put("/v1/kv/a"))
+        door.node.lags = True
+        await leader.write(TokenPut(AclToken("a" * 36, "secret", "", (MANAGEMENT,)), True))
+        await leader.write(AclModeSet("deny"))
+        asyncio.get_running_loop().call_later(0.02, door.node.catch_up)
+        assert b"403 Forbidden" in await heard(wire, put("/v1/kv/a", b"2"))
+        assert (1, b"1") == (door.begun, leader.state.kv.get("a").value)
+
+    run(scenario, names=("a", "b"))
+
+
 def test_a_node_that_limits_requests_sees_each():
     """The limit is the handler's."""
 
