@@ -2,8 +2,9 @@
 
 import socket
 import ssl
+from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -14,6 +15,7 @@ from raftreg.cli.groups import CommandGroup
 from raftreg.cli.nodes import client_for
 from raftreg.cli.options import http_address
 from raftreg.cli.tls_options import tls_files
+from raftreg.config.dns import DOMAIN
 from raftreg.errors import ConfigError
 from raftreg.model import HTTP_META, HTTPS_META, SERVER_SERVICE
 from raftreg.node_variables import parse_node
@@ -94,7 +96,7 @@ def bootstrap(
     \b
       envoy --config-yaml "$(raftreg envoy bootstrap)"
       curl -H 'Host: user' localhost:9001/user?id=1
-      export GRPC_XDS_BOOTSTRAP_CONFIG="$(raftreg envoy bootstrap --grpc-client --xds n1:8502,n2:8502)"
+      export GRPC_XDS_BOOTSTRAP_CONFIG="$(raftreg envoy bootstrap --grpc-client --xds consul.service.consul:8502)"
 
     It has all nodes of the registry, so each of them may fail. With several in --http-addr it has those.
     """
@@ -107,12 +109,37 @@ def bootstrap(
                 "gRPC clients expect the name in the address: write it in --xds, without --tls-server-name"
             )
         table.show_json(bootstraps.grpc_client(host, xds, trust=_trust(xds), token=find_token()()))
+        for warning in _grpc_warnings(xds):
+            click.echo(f"warning: {warning}", err=True)
         return
     nodes = xds or _nodes(http_addr)
     name = f"{host}-{listen}"
     table.show_json(
         bootstraps.sidecar(name, listen, admin, nodes, trust=_trust(nodes), token=_token(), by_grpc=bool(xds))
     )
+
+
+def _grpc_warnings(nodes: list[Address]) -> Iterator[str]:
+    """Yield what will not work in some languages."""
+    if len(nodes) > 1 or is_ip(nodes[0].host):
+        is_https = isinstance(nodes[0], HttpsAddress)
+        named = f"{'https://' if is_https else ''}{SERVER_SERVICE}.service.{DOMAIN}:{nodes[0].port}"
+        yield (
+            f"Go and Java clients stay with {nodes[0].host}:{nodes[0].port} while it is down, and get no updates. "
+            f"To fail over, name one host that resolves to all nodes, such as --xds {named} with raftreg's DNS."
+        )
+    if isinstance(nodes[0], HttpsAddress):
+        yield (
+            "Java clients ignore the TLS files in this bootstrap. Add the CA to the JVM's trust store "
+            "(-Djavax.net.ssl.trustStore)."
+        )
+
+
+def xds_lines(diagnosis: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a line for each thing that xDS skips, and for each update that a client has rejected."""
+    yield from (one["Problem"] for one in diagnosis.get("Skipped", ()))
+    for one in diagnosis.get("Rejected", ()):
+        yield f"client {one['Client']!r} rejected the {one['Type']}: {one['Message']!r}"
 
 
 def _nodes(http_addr: str | None) -> list[Address]:

@@ -16,6 +16,7 @@ from raftreg.clock import SystemClock
 from raftreg.durations import format_duration
 from raftreg.model import FAULTS
 from raftreg.xds.faults import STATUSES, Fault, parse_fault
+from raftreg.xds.validation import DURATION_S_MAX, DURATION_S_MIN
 
 _FOR_S_MAX: Final = 3600.0
 _TTL_S_MIN: Final = 10.0  # of sessions
@@ -66,6 +67,8 @@ def set_fault(
     """
     if not delay and not abort:
         raise click.UsageError("say what is to happen: --delay 200ms, --abort 503, or both")
+    if delay and not DURATION_S_MIN <= delay <= DURATION_S_MAX:
+        raise click.BadParameter("must be between 1ms and 8760h", param_hint="--delay")
     if not 0 < for_s <= _FOR_S_MAX:
         raise click.BadParameter("from 1s to 1h", param_hint="--for")
     client = client_for(http_addr)

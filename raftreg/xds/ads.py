@@ -2,11 +2,14 @@
 
 import asyncio
 import logging
+import math
 import ssl
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
+from google.protobuf.message import DecodeError
 from grpclib.const import Cardinality, Handler, Status
 from grpclib.encoding.base import CodecBase
 from grpclib.exceptions import GRPCError
@@ -17,9 +20,10 @@ from raftreg.addresses import Address
 from raftreg.errors import NoLeader, Refused
 from raftreg.registry import Registry
 from raftreg.xds.following import Discovery
-from raftreg.xds.messages import WIRE, DiscoveryRequest, DiscoveryResponse, response
-from raftreg.xds.pieces import TYPE_URLS, Kind
-from raftreg.xds.resources import parse_listen
+from raftreg.xds.messages import PROXYLESS, WIRE, DiscoveryRequest, DiscoveryResponse, response
+from raftreg.xds.pieces import ROUTES, TYPE_URLS, WILDCARD, Kind
+from raftreg.xds.rejections import Rejections
+from raftreg.xds.resources import check_names, parse_listen
 from raftreg.xds.subscriptions import ORDER, AskedNames, Subscriptions
 
 log = logging.getLogger(__name__)
@@ -27,6 +31,9 @@ log = logging.getLogger(__name__)
 _METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources"
 _KINDS: Final[dict[str, Kind]] = {url: kind for kind, url in TYPE_URLS.items()}
 _STOP_S: Final = 1.0
+_REQUEST_BYTES_MAX: Final = 4 << 20
+_HANG_UP_S: Final = 0.2  # from the status of a stream to the end of its connection
+_TURN_AWAY_S: Final = 3.0  # longer than a client waits before it reconnects
 _NO_TOKEN: Final = "a client without a token can read no service here: print its bootstrap again with a token"
 
 
@@ -42,6 +49,77 @@ class _Codec(CodecBase):
         return data
 
 
+class _HangUp(asyncio.Protocol):
+    """Closes a connection before the HTTP/2 handshake, so that the client tries its next address."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
+
+
+class _Server(Server):
+    """A server that can turn connections away."""
+
+    accepts: Callable[[], bool]
+
+    def _protocol_factory(self) -> Any:
+        return super()._protocol_factory() if self.accepts() else _HangUp()
+
+
+class _Client:
+    """The state of one stream."""
+
+    def __init__(self, rejections: Rejections) -> None:
+        self.wanted, self.changed = Subscriptions(), asyncio.Event()
+        self.form = WIRE
+        self._id, self._rejections = "", rejections
+        self._has_rejected: set[Kind] = set()
+
+    async def read(self, stream: Stream[bytes, bytes]) -> None:
+        """Handle requests until the client ends its side of the stream."""
+        while (request := await _receive(stream)) is not None:
+            if self.note(request) or self.wanted.due != math.inf:
+                self.changed.set()
+            await asyncio.sleep(0)  # Requests that are buffered already arrive without a pause.
+
+    def note(self, encoded: bytes) -> bool:
+        """Handle a request. Return whether the client may lack something now."""
+        if not self._has_rejected and self.wanted.on_confirmation(encoded):
+            return False
+        request = DiscoveryRequest.FromString(encoded)
+        if request.HasField("node"):
+            self._note_node(request.node)
+        kind = _KINDS.get(request.type_url)
+        if kind is None:  # Envoy also asks for secrets and the like. It starts without them.
+            return False
+        check_names(kind, request.resource_names)
+        nonce = request.response_nonce
+        error = request.error_detail.message if request.HasField("error_detail") else None
+        for other in ("version_info", "node", "response_nonce", "error_detail"):
+            request.ClearField(other)
+        asked = _asked(request.SerializeToString())
+        if kind == "listeners" and not {ROUTES, WILDCARD}.issuperset(asked.names):
+            self.form = PROXYLESS
+        known = self.wanted.kinds.get(kind)
+        if error is not None:
+            self._has_rejected.add(kind)
+            self._rejections.add(self, self._id, kind, error, asked.names)
+        elif known is not None and nonce == known.nonce and not known.is_answered:
+            self._has_rejected.discard(kind)
+            self._rejections.clear(self, kind)
+        return self.wanted.on_request(kind, asked, nonce)
+
+    def _note_node(self, node: Any) -> None:
+        self._id = node.id
+        if node.user_agent_name.lower().startswith("grpc"):
+            self.form = PROXYLESS
+        listen = node.metadata.fields["listen"].string_value
+        if listen:
+            try:
+                self.wanted.listen = parse_listen(listen)
+            except ValueError as error:
+                raise Refused(400, f"node.metadata.listen: {error}") from None
+
+
 class AdsServer:
     """The gRPC server of one node. It runs on the node's own event loop."""
 
@@ -50,7 +128,8 @@ class AdsServer:
     ) -> None:
         """Open nothing yet. With `tls` the port is encrypted."""
         self._access, self._discovery, self._listen, self._tls = access, discovery, listen, tls
-        self._server: Server | None = None
+        self._server: _Server | None = None
+        self._unavailable_until = 0.0
 
     def __mapping__(self) -> dict[str, Handler]:
         """Return the methods, as grpclib asks for them."""
@@ -59,7 +138,8 @@ class AdsServer:
 
     async def start(self) -> None:
         """Listen. Raises OSError if the port is not free."""
-        self._server = Server([self], codec=_Codec())
+        self._server = _Server([self], codec=_Codec())
+        self._server.accepts = self._accepts
         await self._server.start(*self._listen, ssl=self._tls)
 
     async def stop(self) -> None:
@@ -72,23 +152,38 @@ class AdsServer:
         except TimeoutError:  # Clients may keep their connections open without a stream.
             log.debug("some clients of xDS have not closed their connections")
 
+    def _accepts(self) -> bool:
+        """A gRPC client stays at the first address that accepts its connection, even if all its streams fail there."""
+        registry = self._access.registry
+        standing = registry.standing
+        is_serving = (
+            standing.has_caught_up and not standing.is_cut_off() and not registry.consensus.is_removed()
+        )
+        return is_serving or asyncio.get_running_loop().time() >= self._unavailable_until
+
     async def _serve(self, stream: Stream[bytes, bytes]) -> None:
         """Send a client what it asks for, and each change, until it goes."""
-        first = await stream.recv_message()
-        if first is None:
-            return
         try:
-            find = await self._entrance(stream, first)
-            await self._follow(stream, find, first)
-        except NoLeader as error:
+            first = await _receive(stream)
+            if first is not None:
+                await self._follow(stream, await self._entrance(stream, first), first)
+        except DecodeError:
+            raise GRPCError(Status.INVALID_ARGUMENT, "the message is not a DiscoveryRequest") from None
+        except (NoLeader, Refused) as error:
+            status = error.status if isinstance(error, Refused) else 503
+            if status < 500:
+                code = Status.INVALID_ARGUMENT if status == 400 else Status.PERMISSION_DENIED
+                raise GRPCError(code, str(error)) from None
+            loop = asyncio.get_running_loop()
+            self._unavailable_until = loop.time() + _TURN_AWAY_S
+            loop.call_later(_HANG_UP_S, stream.peer._transport.close)
             raise GRPCError(Status.UNAVAILABLE, str(error)) from None
-        except Refused as error:
-            raise GRPCError(Status.PERMISSION_DENIED, str(error)) from None
 
     async def _entrance(self, stream: Stream[bytes, bytes], first: bytes) -> Callable[[], Registry]:
         """Return a function that gives the registry as the client may use it now."""
         access, secret = self._access, _secret_of(stream.metadata or {}, first)
         address = stream.peer.addr()
+        await access.registry.check_complete()  # Until then, this node may not know the token.
         if not access.is_settled:
             await access.wait_settled()
         if access.mode != "off" and secret and secret not in access.acl.accessors:
@@ -106,9 +201,11 @@ class AdsServer:
         return find
 
     async def _follow(self, stream: Stream[bytes, bytes], find: Callable[[], Registry], first: bytes) -> None:
-        wanted, changed = Subscriptions(), asyncio.Event()
-        _note(first, wanted)
-        reading = asyncio.create_task(_read(stream, wanted, changed))
+        client, loop = _Client(self._discovery.rejections), asyncio.get_running_loop()
+        wanted, changed = client.wanted, client.changed
+        find()  # A client that may read nothing cannot report a rejection either.
+        client.note(first)
+        reading = asyncio.create_task(client.read(stream))
         reading.add_done_callback(lambda _: changed.set())
         try:
             while True:
@@ -116,17 +213,34 @@ class AdsServer:
                 registry = find()
                 if reading.done() or registry.stopping:
                     break
-                resources = await self._discovery.follow(registry, WIRE, changed)
+                form = client.form
+                resources = await self._discovery.follow(registry, form, changed)
                 for kind in ORDER:
-                    found = wanted.next(kind, resources)
+                    found = wanted.next(kind, resources, loop.time()) if form is client.form else None
                     if found is not None:
                         await stream.send_message(response(kind, *found))
-                await changed.wait()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(None if wanted.due == math.inf else wanted.due):
+                        await changed.wait()
         finally:
             reading.cancel()
             self._discovery.leave(changed)
+            self._discovery.rejections.clear(client, *ORDER)
         if reading.done() and not reading.cancelled():
             reading.result()
+
+
+async def _receive(stream: Stream[bytes, bytes]) -> bytes | None:
+    """Return the next message, None at the end. `stream.recv_message` would buffer one of any size."""
+    head = await stream._stream.recv_data(5)
+    if not head:
+        return None
+    size = int.from_bytes(head[1:])
+    if head[0]:
+        raise GRPCError(Status.UNIMPLEMENTED, "compressed requests are not supported")
+    if size > _REQUEST_BYTES_MAX:
+        raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a request may have up to {_REQUEST_BYTES_MAX} bytes")
+    return await stream._stream.recv_data(size)
 
 
 def _secret_of(metadata: Mapping[str, Any], first: bytes) -> str:
@@ -136,36 +250,6 @@ def _secret_of(metadata: Mapping[str, Any], first: bytes) -> str:
         scheme, _, rest = str(metadata.get("authorization", "")).partition(" ")
         secret = rest.strip() if scheme.lower() == "bearer" else ""
     return secret or str(DiscoveryRequest.FromString(first).node.metadata.fields["token"].string_value)
-
-
-async def _read(stream: Stream[bytes, bytes], wanted: Subscriptions, changed: asyncio.Event) -> None:
-    """Note what the client asks for until it has no more to say."""
-    async for request in stream:
-        if _note(request, wanted):
-            changed.set()
-
-
-def _note(encoded: bytes, wanted: Subscriptions) -> bool:
-    """Note what a request asks for. Return whether the client may lack something now."""
-    if wanted.on_confirmation(encoded):
-        return False
-    request = DiscoveryRequest.FromString(encoded)
-    kind = _KINDS.get(request.type_url)
-    if kind is None:  # Envoy also asks for secrets and the like. It starts without them.
-        return False
-    if request.HasField("node"):
-        listen = request.node.metadata.fields["listen"].string_value
-        if listen:
-            try:
-                wanted.listen = parse_listen(listen)
-            except ValueError as error:
-                raise GRPCError(Status.INVALID_ARGUMENT, f"node.metadata.listen: {error}") from None
-    if request.HasField("error_detail"):
-        log.warning("a client of xDS rejects the %s: %s", kind, request.error_detail.message)
-    nonce = request.response_nonce
-    for other in ("version_info", "node", "response_nonce", "error_detail"):
-        request.ClearField(other)
-    return wanted.on_request(kind, _asked(request.SerializeToString()), nonce)
 
 
 @lru_cache(maxsize=128)

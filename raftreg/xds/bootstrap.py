@@ -11,6 +11,8 @@ from raftreg.xds.pieces import Json, address_json, typed
 
 _TOKEN: Final = "token"  # name of the secret
 LOOK: Final = "2s"  # between two questions whether a node is ready
+# Envoy's default of 100 is less than an expression for a UUID needs.
+_RUNTIME: Final = {"re2.max_program_size.error_level": pieces.PROGRAM_SIZE_MAX}
 
 
 class Trust(FrozenStruct, frozen=True):
@@ -53,6 +55,7 @@ def sidecar(
     return {
         "node": {"id": name, "cluster": "raftreg", "metadata": {"listen": str(listen)}},
         "admin": {"address": address_json(admin)},
+        "layered_runtime": {"layers": [{"name": "raftreg", "static_layer": _RUNTIME}]},
         "dynamic_resources": dynamic,
         "static_resources": static,
     }
@@ -89,6 +92,8 @@ def _registry(nodes: Collection[Address], trust: Trust | None, *, has_token: boo
         "connect_timeout": pieces.duration(pieces.CONNECT_TIMEOUT_S),
         "load_assignment": pieces.assignment(pieces.REGISTRY, dict.fromkeys(nodes, 1), ""),
     }
+    if cluster["type"] == "STRICT_DNS":
+        cluster["dns_lookup_family"] = pieces.DNS_FAMILY
     pings = {"connection_keepalive": {"interval": LOOK, "timeout": "1s"}}
     protocol: Json = {"http2_protocol_options": pings} if by_grpc else {"http_protocol_options": {}}
     options = typed("upstreams.http.v3.HttpProtocolOptions", explicit_http_config=protocol)
@@ -135,9 +140,9 @@ def _tls(trust: Trust) -> Mapping[str, object]:
 def grpc_client(name: str, nodes: Sequence[Address], *, trust: Trust | None = None, token: str = "") -> Json:
     """Return the bootstrap of gRPC clients that find services by xds:///NAME, without a proxy.
 
-    `nodes` serve xDS. A client stays with its first server while it has what it needs, even if that server is gone.
-    So the first one is all nodes, of which the client takes any that answers. Not every language reads such a list:
-    the others take the single nodes behind it. With `trust` there is no such list, because no certificate fits it.
+    `nodes` serve xDS. A client that has all its resources stays with its first server even if that is down (gRFC
+    A71), so only a first server with several addresses fails over. A host name does that in all languages. For IP
+    addresses the first server is a list of all, which Go and Java cannot read, and which no certificate matches.
     """
     servers = [str(node) for node in nodes]
     for version in (4, 6):

@@ -13,9 +13,12 @@ from raftreg.durations import format_duration, parse_duration
 from raftreg.model import FAULTS, KVEntry
 from raftreg.structs import FrozenStruct
 from raftreg.xds.pieces import duration
+from raftreg.xds.validation import DURATION_S_MAX, DURATION_S_MIN
 
 STATUSES: Final = range(200, 600)  # that Envoy accepts
 _MILLIONTHS: Final = 10_000  # in a per cent
+_VALUE_BYTES_MAX: Final = 1024
+_UNTIL_MAX: Final = 253_402_300_799  # the last second of the year 9999
 
 
 class Fault(FrozenStruct, frozen=True):
@@ -48,6 +51,8 @@ class Fault(FrozenStruct, frozen=True):
 
 def parse_fault(value: bytes) -> Fault | None:
     """Return the fault in the value of a key, or None if it is none."""
+    if len(value) > _VALUE_BYTES_MAX:
+        return None
     try:
         given: Mapping[str, Any] = json.loads(value)
         fault = Fault(
@@ -56,10 +61,15 @@ def parse_fault(value: bytes) -> Fault | None:
             float(given.get("Percent", 100)),
             datetime.fromisoformat(given["Until"]).timestamp(),
         )
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError):
+    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
         return None
-    is_fit = 0 < fault.percent <= 100 and fault.delay_s >= 0 and (not fault.abort or fault.abort in STATUSES)
-    return fault if is_fit else None
+    is_valid = (
+        0 < fault.percent <= 100
+        and (not fault.delay_s or DURATION_S_MIN <= fault.delay_s <= DURATION_S_MAX)
+        and (not fault.abort or fault.abort in STATUSES)
+        and 0 <= fault.until <= _UNTIL_MAX
+    )
+    return fault if is_valid else None
 
 
 def faults_at(entries: Iterable[KVEntry], now: float) -> tuple[dict[str, Fault], float]:

@@ -2,14 +2,15 @@
 
 import asyncio
 import logging
-from collections.abc import Hashable
+import math
+from collections.abc import Hashable, Iterable, Iterator
 from typing import Final
 
 from msgspec import field
 
 from raftreg.config.dns import DOMAIN
 from raftreg.errors import RaftregError, Refused
-from raftreg.model import FAULTS
+from raftreg.model import FAULTS, KVEntry
 from raftreg.registry import ReadOptions, Registry
 from raftreg.runtime.turns import spread
 from raftreg.state.cluster_queries import ConfigList
@@ -17,17 +18,21 @@ from raftreg.state.overview import ServiceOverview, prepare
 from raftreg.state.queries import KVList
 from raftreg.state.traffic import TrafficChange
 from raftreg.structs import MutableStruct
-from raftreg.xds.faults import faults_at
+from raftreg.xds import steps
+from raftreg.xds.faults import Fault, faults_at
 from raftreg.xds.forms import JSON, Form
+from raftreg.xds.rejections import Rejections
 from raftreg.xds.resources import Resources, Traffic, Wanted, make
-from raftreg.xds.rules import Chooser
+from raftreg.xds.rules import Chooser, Problem
 
 log = logging.getLogger(__name__)
 
 _LOCAL: Final = ReadOptions("stale")  # Traffic goes on without a leader.
-_LOOK_S: Final = (
-    1.0  # between checks whether clients still wait, keep their tokens, and should stay at this node
-)
+# Between checks whether clients still wait, keep their tokens, and should stay at this node.
+_LOOK_S: Final = 1.0
+# Envoy spreads its polls over all nodes. Each must see every change meanwhile, to know which subsets have to drain.
+_LINGER_S: Final = 90.0
+_FAULTS_AT_ONCE: Final = 50
 _REST: Final = 10.0  # pause after resources were made, as a multiple of the time that this took
 _EACH_S: Final = 0.003  # pause for each client that gets something: further changes then come together
 _REST_S_MAX: Final = 0.3
@@ -51,6 +56,7 @@ class _View(MutableStruct):
     held: dict[Wanted, _Held] = field(default_factory=dict)  # by REST
     streams: dict[asyncio.Event, None] = field(default_factory=dict)  # to set when anything changes
     following: asyncio.Task[None] | None = None
+    polled_at: float = -math.inf  # when a REST client last began to wait
 
     @property
     def is_idle(self) -> bool:
@@ -69,6 +75,17 @@ def _circumstances(registry: Registry) -> tuple[object, ...]:
     return registry.state.acl.changed, registry.consensus.is_removed(), registry.standing.is_cut_off()
 
 
+def _faults(entries: Iterable[KVEntry], now: float) -> steps.Steps[tuple[dict[str, Fault], float]]:
+    faults: dict[str, Fault] = {}
+    until = math.inf
+    for batch in steps.batches(entries, _FAULTS_AT_ONCE):
+        found, end = faults_at(batch, now)
+        faults |= found
+        until = min(until, end)
+        yield
+    return faults, until
+
+
 class Discovery:
     """The resources of one node. For the event loop's thread only."""
 
@@ -76,6 +93,14 @@ class Discovery:
         """`choose` evaluates the filters of subsets. `domains` are those in which DNS answers."""
         self._choose, self._domains = choose, domains
         self._views: dict[Hashable, _View] = {}
+        self.rejections = Rejections()
+
+    def problems(self, index: int) -> Iterator[Problem]:
+        """Yield what the clients of this node do not get: those that follow it, or have the state at `index`."""
+        for view in self._views.values():
+            is_followed = view.following is not None and not view.following.done()
+            if view.resources is not None and (is_followed or view.resources.index == index):
+                yield from view.resources.problems
 
     def _view(self, registry: Registry, form: Form) -> _View:
         key = registry.rights, form.source
@@ -83,7 +108,8 @@ class Discovery:
         self._views[key] = view  # The latest one is the last.
         if len(self._views) > _VIEWS_MAX:
             idle = next((at for at, one in self._views.items() if one.is_idle and one is not view), None)
-            self._views.pop(idle, None)
+            if idle is not None:
+                self._views.pop(idle).polled_at = -math.inf
         return view
 
     async def current(self, registry: Registry) -> Resources:
@@ -125,23 +151,27 @@ class Discovery:
                 await asyncio.sleep(0)
             services = (await registry.read(ServiceOverview(), _LOCAL)).value
             entries = (await registry.read(ConfigList(""), _LOCAL)).value
-            faults, until = faults_at(whole.local(KVList(FAULTS)).value, registry.clock.wall())
-            traffic = Traffic(services, entries, faults, self._choose, self._domains, whole.datacenter, form)
-            steps = make(traffic, former)
-            while True:
-                try:
-                    next(steps)
-                except StopIteration as ended:
-                    made: Resources = ended.value
-                    break
-                await asyncio.sleep(0)
-            made.index, made.until = index, until
+            now = registry.clock.wall()
+            faults, until = await steps.run(_faults(whole.local(KVList(FAULTS)).value, now))
+            traffic = Traffic(
+                services, entries, faults, self._choose, self._domains, whole.datacenter, form, now
+            )
+            made = await steps.run(make(traffic, former))
+            made.index, made.until = index, min(made.until, until)
+            # A subset that the token may not see only seems to be undefined.
+            made.problems = [
+                one
+                for one in made.problems
+                if all(registry.may("service", "read", name) for name in one.others)
+            ]
             view.resources = made
             return made
 
     async def wait(self, registry: Registry, wanted: Wanted, version: str, wait_s: float) -> None:
         """Return when the answer may have another version, after `wait_s` seconds, or when the node stops."""
         view = self._view(registry, JSON)
+        view.polled_at = registry.clock.now()
+        self._start(view, registry, JSON)
         if view.resources is not None and view.resources.answer(wanted)[0] != version:
             return
         held = view.held.get(wanted)
@@ -150,7 +180,6 @@ class Discovery:
             held = None
         if held is None:
             held = view.held[wanted] = _Held(version, asyncio.get_running_loop().create_future())
-        self._start(view, registry, JSON)
         held.clients += 1
         try:
             await asyncio.wait((held.changed,), timeout=wait_s)
@@ -168,8 +197,10 @@ class Discovery:
         clock = registry.clock
         try:
             rights, known, seen = registry.rights, view.resources, _circumstances(registry)
-            while not view.is_idle and not registry.stopping and registry.rights == rights:
+            while not registry.stopping and registry.rights == rights:
                 began = clock.now()
+                if view.is_idle and began > view.polled_at + _LINGER_S:
+                    break
                 resources = await self._renewed(view, registry, form)
                 took_s, woken = clock.now() - began, 0
                 if known is None or resources.serial != known.serial:

@@ -3,7 +3,8 @@
 An encoded message is its fields in a row. So each resource is encoded once, and a response joins them.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, MutableMapping, Sequence
+from functools import cache
 from typing import Any, Final
 
 # The messages that resources contain by name: protobuf finds those that were imported.
@@ -19,55 +20,93 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 from envoy.extensions.retry.host.previous_hosts.v3 import previous_hosts_pb2 as previous_hosts_pb2
 from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2 as http_protocol_options_pb2
 from envoy.service.discovery.v3 import discovery_pb2
-from google.protobuf import any_pb2, json_format
+from google.protobuf import descriptor_pool, message_factory
 
-from raftreg.xds.forms import encode_json
-from raftreg.xds.pieces import TYPE_URLS, Json, Kind, Source, locality, route_configuration
+from raftreg.xds.forms import Form, Repeated
+from raftreg.xds.pieces import TYPE_URLS, Json, Kind, Source
 
 DiscoveryRequest = discovery_pb2.DiscoveryRequest
 DiscoveryResponse = discovery_pb2.DiscoveryResponse
+_PARENTS: Final = {
+    "endpoints": endpoint_pb2.ClusterLoadAssignment,
+    "lb_endpoints": endpoint_components_pb2.LocalityLbEndpoints,
+    "routes": route_components_pb2.VirtualHost,
+    "virtual_hosts": route_pb2.RouteConfiguration,
+}
 
 
-class WireForm:
+class WireForm(Form):
     """What gRPC sends: a resource is a field of DiscoveryResponse, a virtual host one of RouteConfiguration."""
 
     source: Source = "ads"
-    endpoints_at_once = 40
+    endpoints_at_once = 100
+    separator = b""
+
+    def __init__(self, source: Source = "ads") -> None:
+        self.source = source
 
     def resource(self, kind: Kind, fields: Json) -> bytes:
-        """Encode a resource. Raises ParseError if Envoy does not know a field."""
-        return _field(json_format.Parse(encode_json({"@type": TYPE_URLS[kind], **fields}), any_pb2.Any()))
+        """Encode a resource. Raises AttributeError if Envoy does not know a field."""
+        return _encode(DiscoveryResponse(), {"resources": [{"@type": TYPE_URLS[kind], **fields}]})
 
-    def endpoints(self, some: Sequence[Json]) -> bytes:
-        """Encode a part of the endpoints of a cluster, as fields of their locality."""
-        fields = encode_json({"lb_endpoints": some})
-        part = json_format.Parse(fields, endpoint_components_pb2.LocalityLbEndpoints())
-        return bytes(part.SerializeToString())
+    def elements(self, field: Repeated, some: Sequence[Json]) -> bytes:
+        """Encode some elements of a repeated field, as fields of the message that contains it."""
+        return _encode(_PARENTS[field](), {field: some})
 
-    def assignment(self, name: str, zone: str, parts: Iterable[bytes]) -> bytes:
-        """Return the endpoints of a cluster as a resource."""
-        fields = encode_json({"cluster_name": name, "endpoints": [locality(zone, [])]})
-        whole = json_format.Parse(fields, endpoint_pb2.ClusterLoadAssignment())
-        whole.endpoints[0].MergeFromString(b"".join(parts))
-        return _field(any_pb2.Any(type_url=TYPE_URLS["endpoints"], value=whole.SerializeToString()))
-
-    def virtual_host(self, fields: Json) -> bytes:
-        """Encode a part of the routes. Raises ParseError if Envoy does not know a field."""
-        host = json_format.Parse(encode_json(fields), route_components_pb2.VirtualHost())
-        return bytes(route_pb2.RouteConfiguration(virtual_hosts=[host]).SerializeToString())
-
-    def routes(self, virtual_hosts: Iterable[bytes]) -> bytes:
-        """Return the route configuration with these parts as a resource."""
-        rest = json_format.Parse(encode_json(route_configuration([])), route_pb2.RouteConfiguration())
-        value = b"".join((rest.SerializeToString(), *virtual_hosts))
-        return _field(any_pb2.Any(type_url=TYPE_URLS["routes"], value=value))
+    def joined(self, parts: Iterable[bytes]) -> object:
+        """Return these parts as bytes, which `_fill` merges into their message."""
+        return b"".join(parts)
 
 
-WIRE: Final = WireForm()
+WIRE: Final = WireForm()  # for Envoy
+PROXYLESS: Final = WireForm("grpc")
 
 
-def _field(resource: Any) -> bytes:
-    return bytes(DiscoveryResponse(resources=[resource]).SerializeToString())
+def _encode(message: Any, fields: Json) -> bytes:
+    _fill(message, fields)
+    return bytes(message.SerializeToString())
+
+
+def _fill(message: Any, fields: Any) -> None:
+    """Set a message from its JSON form. Unlike `json_format`, this accepts repeated fields that are encoded already."""
+    if isinstance(fields, str):
+        message.FromJsonString(fields)  # a Duration
+    elif not isinstance(fields, dict):
+        message.value = fields  # a wrapper such as UInt32Value
+    elif "@type" in fields:
+        message.type_url = fields["@type"]
+        inner = {name: value for name, value in fields.items() if name != "@type"}
+        message.value = _encode(_class_of(fields["@type"])(), inner)
+    else:
+        message.SetInParent()
+        for name, value in fields.items():
+            _set(message, name, value)
+
+
+def _set(message: Any, name: str, value: Any) -> None:
+    present, described = getattr(message, name), message.DESCRIPTOR.fields_by_name[name]
+    if isinstance(value, bytes):
+        message.MergeFromString(value)
+    elif isinstance(value, list | tuple):
+        if described.message_type is None:
+            present.extend(value)
+        else:
+            for element in value:
+                _fill(present.add(), element)
+    elif described.message_type is None:
+        enum = described.enum_type
+        setattr(message, name, value if enum is None else enum.values_by_name[value].number)
+    elif isinstance(present, MutableMapping):
+        for key, element in value.items():
+            _fill(present[key], element)
+    else:
+        _fill(present, value)
+
+
+@cache
+def _class_of(type_url: str) -> Any:
+    described = descriptor_pool.Default().FindMessageTypeByName(type_url.rpartition("/")[2])
+    return message_factory.GetMessageClass(described)
 
 
 def response(kind: Kind, version: str, resources: bytes) -> bytes:

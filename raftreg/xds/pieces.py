@@ -7,9 +7,12 @@ import ipaddress
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple
+from urllib.parse import quote
 
 from raftreg.addresses import Address
 from raftreg.model.instances import Instance, is_passing, weight
+from raftreg.patterns import late_pattern
+from raftreg.xds.grpc_matches import for_grpc, reads_of
 
 Json = dict[str, object]
 Kind = Literal["clusters", "endpoints", "routes", "listeners"]
@@ -25,7 +28,12 @@ TYPE_URLS: Final[Mapping[Kind, str]] = {
 }
 HTTP2_OPTIONS: Final = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 ROUTES: Final = "services"  # name of the route configuration, and of the listener
-REGISTRY: Final = "xds"  # name of the registry's own cluster in the bootstrap
+# The registry's own cluster in the bootstrap. It adds the sidecar's token to requests, so no service may have this
+# name: see `cluster_name`. Running sidecars depend on it, because REST config sources refer to it.
+REGISTRY: Final = "xds"
+WILDCARD: Final = "*"  # the resource name that subscribes to all resources
+PROGRAM_SIZE_MAX: Final = 1_000_000  # for Envoy; above that of any regular expression that raftreg accepts
+DNS_FAMILY: Final = "V4_PREFERRED"  # Envoy's default ignores the IPv4 addresses of a name that has IPv6 ones.
 CONNECT_TIMEOUT_S: Final = 1.0
 # Envoy asks again this long after an answer. Each request is held, so this only bounds how often it tries a dead node.
 _REFRESH_DELAY: Final = "0.05s"
@@ -34,13 +42,17 @@ _AT_ONCE_MAX: Final = 65_536  # requests, connections and retries of one Envoy t
 _REFUSED: Final = "connect-failure,refused-stream"  # The instance has seen nothing of the request.
 _TRIES: Final = 3
 _GONE: Final = "unavailable"  # the status of a call whose server is gone, also if it has begun
-_READING: Final = "/[^/]+/(Get|List|Find|Search|Check|Watch|Read|Lookup|Count)[A-Za-z0-9]*"
+_GRPC_RETRIES_MAX: Final = 4  # gRPC makes at most five attempts
+_HOST_NAME: Final = late_pattern(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,253}")
+_RESERVED: Final = frozenset("%/:")  # the escape, the separator of subsets, and that of xdstp: URIs
+_PORTS: Final = range(1, 65_536)
 _MANAGER: Final = "filters.network.http_connection_manager.v3.HttpConnectionManager"
 _FAULT: Final = "envoy.filters.http.fault"
 _HTTP_FAULT: Final = "filters.http.fault.v3.HTTPFault"
 
 # Where Envoy gets further resources from: by REST, or from the stream on which it got this one.
-Source = Literal["rest", "ads"]
+# "grpc" is the stream of a gRPC client without a proxy, which supports only a part of Envoy's API.
+Source = Literal["rest", "ads", "grpc"]
 SOURCES: Final[Mapping[Source, Json]] = {
     "rest": {
         "resource_api_version": "V3",
@@ -53,7 +65,20 @@ SOURCES: Final[Mapping[Source, Json]] = {
         },
     },
     "ads": {"resource_api_version": "V3", "ads": {}},
+    "grpc": {"resource_api_version": "V3", "ads": {}},
 }
+
+
+def cluster_name(service: str, subset: str = "") -> str:
+    """Return the name of a cluster. It differs from that of every other service or subset, and from REGISTRY."""
+    if subset:
+        return f"{_escaped(service)}/{_escaped(subset)}"
+    return f"%{ord(service[0]):02X}{service[1:]}" if service in (REGISTRY, WILDCARD) else _escaped(service)
+
+
+def _escaped(name: str) -> str:
+    is_plain = name.isprintable() and _RESERVED.isdisjoint(name)
+    return name if is_plain else quote(name, safe="", errors="surrogatepass")
 
 
 def typed(name: str, **fields: object) -> Json:
@@ -79,9 +104,26 @@ def places_of(instances: Iterable[Instance]) -> dict[Address, int]:
     places: dict[Address, int] = {}
     for node, service, checks in instances:
         host = service.address or node.address
-        if service.port and host and host.isprintable() and is_passing(checks):
-            places.setdefault(Address(host, service.port), weight(service, checks))
+        if service.port and address_error(host, service.port) is None and is_passing(checks):
+            places.setdefault(Address(_canonical(host), service.port), weight(service, checks))
     return places
+
+
+def address_error(host: str, port: int) -> str | None:
+    """Return why clients would reject this address."""
+    if port not in _PORTS:
+        return f"port {port} is not between 1 and 65535"
+    if not is_ip(host) and not _HOST_NAME.fullmatch(host):
+        return f"address {host[:60]!r} is neither an IP address nor a host name"
+    return None
+
+
+def _canonical(host: str) -> str:
+    """Return one spelling for each IPv6 address: gRPC rejects a cluster that has an address twice."""
+    if ":" not in host:
+        return host
+    address = ipaddress.IPv6Address(host)
+    return str(address.ipv4_mapped or address)
 
 
 @lru_cache(maxsize=10_000)
@@ -102,9 +144,10 @@ def endpoints_of(places: Iterable[tuple[Address, int]]) -> list[Json]:
     ]
 
 
-def locality(zone: str, endpoints: object) -> Json:
+def locality(zone: str, endpoints: object, sub_zone: str = "", share: int = 1) -> Json:
     """Return endpoints with their locality and its weight. gRPC ignores those without."""
-    return {"locality": {"region": zone}, "load_balancing_weight": 1, "lb_endpoints": endpoints}
+    where = {"region": zone, "sub_zone": sub_zone} if sub_zone else {"region": zone}
+    return {"locality": where, "load_balancing_weight": share, "lb_endpoints": endpoints}
 
 
 def assignment(name: str, places: Mapping[Address, int], zone: str) -> Json:
@@ -123,7 +166,8 @@ class ClusterOptions(NamedTuple):
     policy: str = ""  # that spreads requests
 
 
-_POLICIES: Final = frozenset({"least_request", "round_robin", "random", "ring_hash", "maglev"})
+HASH_POLICIES: Final = frozenset({"ring_hash", "maglev"})
+POLICIES: Final = HASH_POLICIES | {"least_request", "round_robin", "random"}
 
 
 def cluster(name: str, source: Source, named: Json | None, options: ClusterOptions) -> Json:
@@ -145,11 +189,14 @@ def cluster(name: str, source: Source, named: Json | None, options: ClusterOptio
     if named is None:
         found |= {"type": "EDS", "eds_cluster_config": {"eds_config": SOURCES[source]}}
     else:
-        found |= {"type": "STRICT_DNS", "load_assignment": named}
+        found |= {"type": "STRICT_DNS", "dns_lookup_family": DNS_FAMILY, "load_assignment": named}
     if options.speaks_http2:
         found["typed_extension_protocol_options"] = http2_options()
-    if options.policy.lower() in _POLICIES:
-        found["lb_policy"] = options.policy.upper()
+    policy = options.policy.lower()
+    if source == "grpc":  # Only these two exist in all languages.
+        found["lb_policy"] = "RING_HASH" if policy in HASH_POLICIES else "ROUND_ROBIN"
+    elif policy in POLICIES:
+        found["lb_policy"] = policy.upper()
     return found
 
 
@@ -191,7 +238,7 @@ _RETRIED_READS: Final = _retries(f"{_REFUSED},reset")
 _RETRIED_WRITES: Final = _retries(_REFUSED)
 
 
-def _routes(action: Action) -> Iterator[Json]:
+def routes_of(action: Action) -> Iterator[Json]:
     """Yield the routes of an action: one for reads and one for all else, unless the user chose when to retry."""
     to = _destination(action)
     if action.retries is not None:
@@ -211,17 +258,18 @@ def _routes(action: Action) -> Iterator[Json]:
 
 def _destination(action: Action) -> Json:
     """Return where the requests go, without retries."""
-    if len(action.clusters) == 1:
-        to: Json = {"cluster": action.clusters[0][0]}
-    else:
-        shares = [{"name": name, "weight": share} for name, share in action.clusters]
-        to = {"weighted_clusters": {"clusters": shares}}
-    to["timeout"] = duration(action.timeout_s)
+    to = _clusters(action.clusters) | {"timeout": duration(action.timeout_s)}
     if action.rewrite:
         to["prefix_rewrite"] = action.rewrite
     if action.hashed:
         to["hash_policy"] = action.hashed
     return to
+
+
+def _clusters(shares: Sequence[tuple[str, int]]) -> Json:
+    if len(shares) == 1:
+        return {"cluster": shares[0][0]}
+    return {"weighted_clusters": {"clusters": [{"name": name, "weight": share} for name, share in shares]}}
 
 
 def duration(seconds: float) -> str:
@@ -233,15 +281,16 @@ def virtual_host(
     name: str, hosts: Sequence[str], actions: Iterable[Action], fault: Json | None = None
 ) -> Json:
     """Return the rules for requests to these hosts. `fault` has the fields of the fault filter."""
-    routes = [route for action in actions for route in _routes(action)]
-    return _with_fault({"name": name, "domains": list(hosts), "routes": routes}, fault)
+    return host_with(name, hosts, [route for action in actions for route in routes_of(action)], fault)
 
 
-def _with_fault(host: Json, fault: Json | None) -> Json:
+def host_with(name: str, hosts: Sequence[str], routes: object, fault: Json | None) -> Json:
+    """Return a virtual host whose routes may be encoded already."""
+    host: Json = {"name": name, "domains": list(hosts), "routes": routes}
     return host | {"typed_per_filter_config": {_FAULT: typed(_HTTP_FAULT, **fault)}} if fault else host
 
 
-def route_configuration(virtual_hosts: Sequence[object]) -> Json:
+def route_configuration(virtual_hosts: object) -> Json:
     """Return the routes to all services. A port in a `Host` is ignored."""
     return {"name": ROUTES, "virtual_hosts": virtual_hosts, "ignore_port_in_host_matching": True}
 
@@ -260,6 +309,7 @@ def listener(address: Address, source: Source) -> Json:
         rds={"route_config_name": ROUTES, "config_source": SOURCES[source]},
         http_filters=_FILTERS,
         upgrade_configs=[{"upgrade_type": "websocket"}],
+        stream_idle_timeout="0s",  # The default ends a request after five minutes without data.
     )
     network = {"name": "envoy.filters.network.http_connection_manager", "typed_config": manager}
     return {"name": ROUTES, "address": address_json(address), "filter_chains": [{"filters": [network]}]}
@@ -267,20 +317,35 @@ def listener(address: Address, source: Source) -> Json:
 
 def grpc_listener(name: str, actions: Iterable[Action], fault: Json | None) -> Json:
     """Return what a gRPC client without a proxy needs to call a service: its routes, in a listener of that name."""
-    routes = [route for action in actions for route in _grpc_routes(action)]
-    host = _with_fault({"name": name, "domains": ["*"], "routes": routes}, fault)
-    manager = typed(_MANAGER, route_config={"name": name, "virtual_hosts": [host]}, http_filters=_FILTERS)
+    return api_listener(name, [route for action in actions for route in grpc_routes_of(action)], fault)
+
+
+def api_listener(name: str, routes: object, fault: Json | None) -> Json:
+    """Return the listener of a gRPC client, whose routes may be encoded already."""
+    host = host_with(name, [WILDCARD], routes, fault)
+    config = {"name": name, "virtual_hosts": [host]}
+    manager = typed(_MANAGER, stat_prefix=ROUTES, route_config=config, http_filters=_FILTERS)
     return {"name": name, "api_listener": {"api_listener": manager}}
 
 
-def _grpc_routes(action: Action) -> Iterator[Json]:
-    """Yield the routes of an action. Methods that only read are called again when the server is gone."""
-    to = _destination(action)
-    if action.retries is not None:
-        retries = {"retry_on": _GONE, "num_retries": action.retries.times}
-        yield {"match": action.match, "route": to | {"retry_policy": retries}}
+def grpc_routes_of(action: Action) -> Iterator[Json]:
+    """Yield the routes of an action. Methods that only read are retried when the server is unavailable."""
+    match = for_grpc(action.match)
+    if match is None:
         return
-    if action.match == {"prefix": "/"}:
-        retries = {"retry_on": _GONE, "num_retries": _TRIES}
-        yield {"match": {"safe_regex": {"regex": _READING}}, "route": to | {"retry_policy": retries}}
-    yield {"match": action.match, "route": to}
+    to = _clusters(action.clusters)
+    if action.timeout_s:  # gRPC ignores `timeout` (gRFC A31).
+        to["max_stream_duration"] = {"max_stream_duration": duration(action.timeout_s)}
+    if action.hashed:
+        to["hash_policy"] = action.hashed
+    times = _TRIES if action.retries is None else min(action.retries.times, _GRPC_RETRIES_MAX)
+    retried = reads_of(match) if action.retries is None else match
+    if retried is not None:
+        yield {"match": retried, "route": to | {"retry_policy": {"retry_on": _GONE, "num_retries": times}}}
+    if retried != match:
+        yield {"match": match, "route": to}
+
+
+def standby_route(clusters: Iterable[str]) -> Json:
+    """Return a route that makes a gRPC client load these clusters. It follows the catch-all, so it gets no calls."""
+    return {"match": {"prefix": "/"}, "route": _clusters([(name, 1) for name in sorted(clusters)])}

@@ -1,42 +1,54 @@
-"""Makes the resources of all services from the state: the same state gives the same resources on every node."""
+"""Generates the resources of all services from the state.
+
+The same state gives the same resources on every node, except that a deleted subset keeps its cluster for DRAIN_S.
+"""
 
 import hashlib
 import math
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence, Sized
 from itertools import islice
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
 import msgspec
 from msgspec import field
 
 from raftreg.addresses import Address, parse_address
+from raftreg.errors import Refused
 from raftreg.model import ConfigEntry
-from raftreg.model.instances import Instance
 from raftreg.patterns import late_pattern
 from raftreg.state.overview import ServiceRow
-from raftreg.structs import FrozenStruct, MutableStruct
-from raftreg.xds import pieces
+from raftreg.structs import FrozenStruct
+from raftreg.xds import clusters, pieces
 from raftreg.xds.faults import Fault
 from raftreg.xds.forms import JSON, Form, encode_json
-from raftreg.xds.pieces import Action, ClusterOptions, Json, Kind
-from raftreg.xds.rules import Chooser, Rules, choose_all
+from raftreg.xds.grpc_matches import for_grpc
+from raftreg.xds.pieces import WILDCARD, Action, Json, Kind
+from raftreg.xds.rules import Chooser, Problem, Rules, Services, Target, choose_all
 from raftreg.xds.selections import Selection
+from raftreg.xds.steps import Steps, finish
 
 LISTEN: Final = Address("127.0.0.1", 9001)  # where a sidecar takes requests unless it says otherwise
-_AT_ONCE: Final = 4  # pieces to make in one turn of the event loop: for gRPC they take a millisecond or two
-_KEPT_AT_ONCE: Final = 200  # services in one turn whose pieces were made before
-_INSTANCES_AT_ONCE: Final = 250  # of a service, to look at in one turn
+DRAIN_S: Final = 10.0  # A deleted subset keeps its cluster this long, for clients that still route to it.
+WARM_UP_S: Final = 0.8  # The time that a REST client gets to load a new cluster before routes use it.
+# Resource names in one request.
+_NAMES_MAX: Final[Mapping[Kind, int]] = {
+    "clusters": 50_000,
+    "endpoints": 50_000,
+    "routes": 500,
+    "listeners": 500,
+}
+_UNKNOWN_MAX: Final = 1000  # unknown clusters in one request that get an empty list of endpoints
 _HOST: Final = late_pattern(r"[a-z0-9_]([a-z0-9_.-]*[a-z0-9_])?")  # names that a Host header can have
 _ANSWERS_MAX: Final = 10_000  # distinct requests whose answers are kept
 T = TypeVar("T")
-_Pieces = dict[object, tuple[object, bytes]]  # by name: what a piece was made from, and the piece
 
 
 class Traffic(FrozenStruct, frozen=True):
     """What decides where requests go. `faults` has names of services in lower case, `domains` are those of DNS.
 
-    `choose` evaluates the filters of subsets. `form` is that of the resources.
+    `choose` evaluates the filters of subsets. `form` is that of the resources. `now` is in seconds since the
+    Unix epoch.
     """
 
     services: Sequence[ServiceRow]
@@ -46,6 +58,7 @@ class Traffic(FrozenStruct, frozen=True):
     domains: tuple[str, ...] = ("consul",)
     datacenter: str = "dc1"
     form: Form = JSON
+    now: float = 0.0
 
 
 class Wanted(NamedTuple):
@@ -64,30 +77,57 @@ def parse_listen(text: str) -> Address:
     return address
 
 
-class _Host(NamedTuple):
-    """What happens to requests for a host."""
+def check_names(kind: Kind, names: Sized) -> None:
+    """Raise Refused (400) if a request names too many resources."""
+    if len(names) > _NAMES_MAX[kind]:
+        raise Refused(400, f"Bad request: a request may name up to {_NAMES_MAX[kind]} {kind}")
+
+
+class Host(NamedTuple):
+    """What happens to requests for a service.
+
+    `encoded` is its virtual host for Envoy, or its routes for gRPC clients. These route to `clusters`.
+    """
 
     actions: Sequence[Action]
     fault: Json | None
+    domains: tuple[str, ...]
+    encoded: bytes
+    clusters: frozenset[str]
+
+
+class _Routing(NamedTuple):
+    """All that does not depend on instances. `hosts` is by domain."""
+
+    made_from: object
+    entries: Sequence[ConfigEntry]
+    rules: Rules
+    hosts: Mapping[str, Host]
+    routes: Mapping[str, bytes]
 
 
 class Resources:
     """All resources, encoded once for all clients.
 
-    `index` is that of the state that they were made from. They hold until `until`, in seconds since the Unix epoch.
+    `index` is that of the state that they were made from. They hold until `until`. Clients that poll should get these
+    routes no earlier than `routes_at`. Both are in seconds since the Unix epoch.
     """
 
     def __init__(self, traffic: Traffic, encoded: dict[Kind, Mapping[str, bytes]]) -> None:
         self.index = 0
         self.until = math.inf
+        self.routes_at = 0.0
         self.serial = 0  # the same while the resources are
         self.encoded = encoded
-        self.pieces: _Pieces = {}  # this and the next three are what `make` may use again
-        self.virtual_hosts: _Pieces = {}
-        self.routes_from: object = None
-        self.services: Mapping[str, Sequence[Instance]] = {}
+        self.problems: Collection[Problem] = ()
+        self.hosts: Mapping[str, Host] = {}
         self.answers: dict[Wanted, tuple[str, bytes]] = {}
-        self.hosts: dict[str, _Host] = {}
+        # The next five are for the following `make`.
+        self.routing: _Routing | None = None
+        self.services: Services = {}
+        self.pieces: dict[str, tuple[object, clusters.Encoded]] = {}  # by cluster, with what it was made from
+        self.draining: dict[Target, tuple[Rules, float]] = {}  # deleted subsets: their rules, and their end
+        self.grown_at = 0.0  # when a cluster was last added
         self._form = traffic.form
         # Only while clients have them.
         self._selections: WeakValueDictionary[Wanted, Selection] = WeakValueDictionary()
@@ -96,18 +136,24 @@ class Resources:
     def follows(self, former: "Resources") -> None:
         """Take over what clients have got from the former resources, as far as it is the same."""
         same = {kind for kind, found in self.encoded.items() if found == former.encoded[kind]}
-        self.serial = former.serial + (len(same) < len(self.encoded))
         self.encoded |= {kind: former.encoded[kind] for kind in same}
-        same |= {"listeners"} if "routes" in same else set()
+        if self.hosts is former.hosts or self.hosts == former.hosts:
+            same.add("listeners")
+            self.hosts = former.hosts
+        self.serial = former.serial + (len(same) < len(pieces.TYPE_URLS))
         self.answers |= {wanted: kept for wanted, kept in former.answers.items() if wanted.kind in same}
         self._former = former._selections
         self._selections.update(
             {wanted: kept for wanted, kept in former._selections.items() if wanted.kind in same}
         )
 
-    def all_of(self, kind: Kind) -> Mapping[str, bytes]:
+    def all_of(self, kind: Kind) -> Mapping[str, object]:
         """Return what the resources of a kind are chosen or made from: the same object while nothing changes."""
-        return self.encoded["routes" if kind == "listeners" else kind]
+        return self.hosts if kind == "listeners" else self.encoded[kind]
+
+    def needs_endpoints(self, cluster: str) -> bool:
+        """Return whether the cluster exists, and clients request its endpoints separately."""
+        return cluster in self.pieces and not self.pieces[cluster][1].by_dns
 
     def answer(self, wanted: Wanted) -> tuple[str, bytes]:
         """Return the version of these resources and the whole answer with them, in JSON."""
@@ -137,11 +183,11 @@ class Resources:
         if wanted.kind == "listeners":
             return self._listeners(wanted)
         known = self.encoded[wanted.kind]
-        if not wanted.names:
+        if not wanted.names or WILDCARD in wanted.names:
             return known
         found = {name: known[name] for name in wanted.names if name in known}
         if wanted.kind == "endpoints":
-            gone = (name for name in wanted.names if name not in known)
+            gone = islice((name for name in wanted.names if name not in known), _UNKNOWN_MAX)
             found |= {
                 name: self._form.resource("endpoints", pieces.assignment(name, {}, "")) for name in gone
             }
@@ -149,154 +195,148 @@ class Resources:
 
     def _listeners(self, wanted: Wanted) -> dict[str, bytes]:
         """Return the listener of a sidecar, or those that gRPC clients ask for by the names of services."""
-        encode = self._form.resource
-        if not wanted.names or (wanted.names == (pieces.ROUTES,) and pieces.ROUTES not in self.hosts):
-            return {pieces.ROUTES: encode("listeners", pieces.listener(wanted.listen, self._form.source))}
-        found = {}
-        for name in wanted.names:
-            known = self.hosts.get(name.partition(":")[0].lower())
-            if known is not None:
-                found[name] = encode("listeners", pieces.grpc_listener(name, known.actions, known.fault))
+        found = {name: self.listener(name, host) for name in wanted.names if (host := self.host(name))}
+        is_named = pieces.ROUTES in wanted.names and not found and self._form.source != "grpc"
+        if not wanted.names or WILDCARD in wanted.names or is_named:
+            sidecar = pieces.listener(wanted.listen, self._form.source)
+            found[pieces.ROUTES] = self._form.resource("listeners", sidecar)
         return found
 
+    def host(self, target: str) -> Host | None:
+        """Return the service that a gRPC client means by xds:///TARGET."""
+        return self.hosts.get(target.partition(":")[0].lower())
 
-class _Maker(MutableStruct):
-    """Makes pieces, or takes them from the former resources if what they are made from is the same."""
-
-    former: _Pieces
-    pieces: _Pieces = field(default_factory=dict)
-    made: int = 0  # since the last turn of the event loop
-
-    def knows(self, key: object, made_from: object) -> bool:
-        known = self.former.get(key)
-        return known is not None and known[0] == made_from
-
-    def make(self, key: object, made_from: object, make: Callable[[], bytes]) -> bytes:
-        known = self.former.get(key)
-        if known is None or known[0] != made_from:
-            known = made_from, make()
-            self.made += 1
-        self.pieces[key] = known
-        return known[1]
-
-    def is_due(self, number: int) -> bool:
-        """Return whether other work should have a turn before the next service, which has this number."""
-        is_due = self.made >= _AT_ONCE or number % _KEPT_AT_ONCE == 0
-        self.made = 0 if is_due else self.made
-        return is_due
+    def listener(self, name: str, host: Host, standby: Collection[str] = ()) -> bytes:
+        """Encode the listener of a gRPC client. The client also loads the `standby` clusters, without using them."""
+        form = self._form
+        parts = [host.encoded if form.source == "grpc" else finish(_grpc_routes(form, host.actions))]
+        if standby:
+            parts.append(form.elements("routes", [pieces.standby_route(standby)]))
+        return form.resource("listeners", pieces.api_listener(name, form.joined(parts), host.fault))
 
 
 def make(traffic: Traffic, former: Resources | None = None) -> Generator[None, None, Resources]:
-    """Make the resources in steps, and return them.
+    """Make the resources in short steps, and return them.
 
-    `former` makes that faster, and changes nothing else.
+    `former` makes that faster, and has the subsets that may have to drain.
     """
+    before = former or Resources(traffic, {"clusters": {}, "endpoints": {}, "routes": {}})
     services = {name: instances for name, _, instances in traffic.services if name.isprintable()}
-    known = {entry.name.lower(): entry.name for entry in traffic.entries if entry.name.isprintable()}
-    known |= {name.lower(): name for name in services}
-    rules = Rules(traffic.entries, known, traffic.choose)
-    names = tuple(sorted({*services, *rules.routed}))  # the same order on every node
-    routes_from = names, traffic.entries, traffic.faults, traffic.domains
-    if former is not None and former.routes_from == routes_from:
-        # Only instances have changed. The routed services may lead to those of others.
-        routes, by_host, virtual_hosts = former.encoded["routes"], former.hosts, former.virtual_hosts
-        routed = set(rules.routed)
-        todo = [n for n in names if n in routed or services.get(n) is not former.services.get(n)]
-        clusters, endpoints = dict(former.encoded["clusters"]), dict(former.encoded["endpoints"])
-        maker = _Maker(former.pieces, former.pieces)
-    else:
-        routes, by_host, virtual_hosts = yield from _make_routes(rules, traffic, names, former)
-        todo, clusters, endpoints = list(names), {}, {}
-        maker = _Maker({} if former is None else former.pieces)
-    for number, name in enumerate(todo, 1):
-        options = rules.options(name)
-        for cluster, instances in rules.clusters(name, services):
-            found = yield from _cluster(maker, traffic, cluster, instances, options)
-            endpoints[cluster], clusters[cluster] = found
-        if maker.is_due(number):
-            yield
-    made = Resources(traffic, {"clusters": clusters, "endpoints": endpoints, "routes": routes})
-    made.pieces, made.routes_from, made.services = maker.pieces, routes_from, services
-    made.hosts, made.virtual_hosts = by_host, virtual_hosts
+    yield
+    routing = yield from _routing(traffic, services, before.routing)
+    made = Resources(traffic, {"routes": routing.routes})
+    made.routing, made.hosts, made.services = routing, routing.hosts, services
+    made.draining = _draining(traffic.now, routing.rules, before)
+    made.until = min((end for _, end in made.draining.values()), default=math.inf)
+    yield from _make_clusters(traffic, routing.rules, made, before)
+    yield
+    made.grown_at = before.grown_at if made.pieces.keys() <= before.pieces.keys() else traffic.now
+    # Only config entries can move requests from a working cluster to a new one.
+    is_rerouted = routing.entries != (before.routing.entries if before.routing else ())
+    made.routes_at = made.grown_at + WARM_UP_S if is_rerouted else before.routes_at
     if former is not None:
         made.follows(former)
     return made
 
 
-def _make_routes(
-    rules: Rules, traffic: Traffic, names: Iterable[str], former: Resources | None
-) -> Generator[None, None, tuple[dict[str, bytes], dict[str, _Host], _Pieces]]:
-    """Make the route configuration in steps. Return it with what happens to requests for each host."""
-    maker = _Maker({} if former is None else former.virtual_hosts)
-    by_host: dict[str, _Host] = {}
-    encoded = []
-    for number, (name, hosts) in enumerate(_hosts(names, traffic.domains), 1):
-        fault = traffic.faults.get(name.lower())
-        host = _Host(rules.actions(name), None if fault is None else fault.filter_fields())
-        by_host |= dict.fromkeys(hosts, host)
-        made_from = name, hosts, *host
-
-        def virtual_host(made_from: tuple[Any, ...] = made_from) -> bytes:
-            return traffic.form.virtual_host(pieces.virtual_host(*made_from))
-
-        encoded.append(maker.make(name, made_from, virtual_host))
-        if maker.is_due(number):
-            yield
-    return {pieces.ROUTES: traffic.form.routes(encoded)}, by_host, maker.pieces
+def _draining(now: float, rules: Rules, before: Resources) -> dict[Target, tuple[Rules, float]]:
+    found = dict(before.draining)
+    if before.routing is not None and before.routing.rules is not rules:
+        old = before.routing.rules
+        found |= {target: (old, now + DRAIN_S) for target in old.targets if target.subset}
+    return {
+        target: (old, end)
+        for target, (old, end) in found.items()
+        if now < end <= now + DRAIN_S and not rules.defines(target)
+    }
 
 
-def _cluster(
-    maker: _Maker, traffic: Traffic, name: str, instances: Sequence[Instance], options: ClusterOptions
-) -> Generator[None, None, tuple[bytes, bytes]]:
-    """Return the endpoints of a cluster, and the cluster itself. Thousands of instances take several steps."""
-    form, key = traffic.form, ("endpoints", name)
-    is_named = False
-    for some in _some_of(instances, _INSTANCES_AT_ONCE):
-        is_named |= not all(pieces.is_ip(service.address or node.address) for node, service, _ in some)
-        if len(some) < len(instances):
-            yield
-    named = pieces.assignment(name, pieces.places_of(instances), traffic.datacenter) if is_named else None
-    made = b"" if maker.knows(key, instances) else (yield from _endpoints(traffic, name, instances))
-
-    def cluster() -> bytes:
-        return form.resource("clusters", pieces.cluster(name, form.source, named, options))
-
-    return (
-        maker.make(key, instances, lambda: made),
-        maker.make(("clusters", name), (named, options), cluster),
-    )
-
-
-def _endpoints(traffic: Traffic, name: str, instances: Sequence[Instance]) -> Generator[None, None, bytes]:
-    """Return the endpoints of a cluster."""
-    form, zone = traffic.form, traffic.datacenter
-    places: dict[Address, int] = {}
-    for some in _some_of(instances, _INSTANCES_AT_ONCE):
-        for at, weight in pieces.places_of(some).items():
-            if pieces.is_ip(at.host):
-                places.setdefault(at, weight)
-        if len(some) < len(instances):
-            yield
-    if len(places) <= form.endpoints_at_once:
-        return form.resource("endpoints", pieces.assignment(name, places, zone))
-    parts = []
-    for few in _some_of(list(places.items()), form.endpoints_at_once):
-        parts.append(form.endpoints(pieces.endpoints_of(few)))
+def _make_clusters(traffic: Traffic, rules: Rules, made: Resources, before: Resources) -> Steps[None]:
+    """Add a cluster for each service and subset, and for every other destination of a route."""
+    todo = dict.fromkeys(rules.targets, rules) | {target: old for target, (old, _) in made.draining.items()}
+    names: Iterable[str] = made.services
+    if made.routing is before.routing and made.draining == before.draining:
+        made.pieces = dict(before.pieces)
+        names = [name for name, found in made.services.items() if found is not before.services.get(name)]
+    yield
+    for target, its_rules in (dict.fromkeys(map(Target, names), rules) | todo).items():
+        name = str(target)
+        made_from = its_rules.candidates(target, made.services), its_rules.options(target.service)
+        piece = before.pieces.get(name)
+        if piece is None or piece[0] != made_from:
+            instances = yield from its_rules.instances(made_from[0])
+            found = yield from clusters.encode(
+                traffic.form, traffic.datacenter, name, instances, made_from[1]
+            )
+            piece = made_from, found
+        made.pieces[name] = made_from, piece[1]
         yield
-    return form.assignment(name, zone, parts)
+    # The same order on every node, because versions are hashes.
+    ordered = [(name, made.pieces[name][1]) for name in sorted(made.pieces)]
+    yield
+    made.encoded["clusters"] = {name: one.cluster for name, one in ordered}
+    made.encoded["endpoints"] = {name: one.endpoints for name, one in ordered}
+    made.problems = rules.problems | {problem: None for _, one in ordered for problem in one.problems}
 
 
-def _some_of(items: Sequence[T], at_once: int) -> Iterator[Sequence[T]]:
-    rest = iter(items)  # A slice of instances would make all of their rows.
-    while some := tuple(islice(rest, at_once)):
-        yield some
+def rules_of(entries: Sequence[ConfigEntry], services: Iterable[str], choose: Chooser = choose_all) -> Rules:
+    """Return the rules of these entries, which spell the names of registered services as the catalog does."""
+    names = {entry.name.lower(): entry.name for entry in entries} | {name.lower(): name for name in services}
+    return Rules(entries, names, choose)
 
 
-def _hosts(names: Iterable[str], domains: Sequence[str]) -> Iterator[tuple[str, tuple[str, ...]]]:
-    """Yield the services that a Host header can name, each with its hosts. No two have the same host."""
+def _routing(traffic: Traffic, services: Services, former: _Routing | None) -> Steps[_Routing]:
+    """Make the routes of all services, unless only instances have changed."""
+    made_from = tuple(services), traffic.entries, traffic.faults, traffic.domains
+    if former is not None and former.made_from == made_from:
+        return former
+    rules = rules_of(traffic.entries, services, traffic.choose)
+    yield
+    hosts: dict[str, Host] = {}
+    encoded = []
+    for name, domains in _hosts(sorted({*services, *rules.routed}), traffic.domains):
+        actions = yield from rules.compile(name)
+        if domains:
+            fault = traffic.faults.get(name.lower())
+            fields = None if fault is None else fault.filter_fields()
+            host = None if former is None else former.hosts.get(domains[0])
+            if host is None or (host.actions, host.fault, host.domains) != (actions, fields, domains):
+                host = yield from _host(traffic.form, name, domains, actions, fields)
+            hosts |= dict.fromkeys(domains, host)
+            encoded.append(host.encoded)
+        yield
+    routes = {} if traffic.form.source == "grpc" else {pieces.ROUTES: traffic.form.routes(encoded)}
+    return _Routing(made_from, traffic.entries, rules, hosts, routes)
+
+
+def _host(
+    form: Form, name: str, domains: tuple[str, ...], actions: Sequence[Action], fault: Json | None
+) -> Steps[Host]:
+    if form.source == "grpc":
+        encoded = yield from _grpc_routes(form, actions)
+        used = frozenset(name for one in actions if for_grpc(one.match) for name, _ in one.clusters)
+        return Host(actions, fault, domains, encoded, used)
+    parts = []
+    for action in actions:
+        parts.append(form.elements("routes", list(pieces.routes_of(action))))
+        yield
+    encoded = form.virtual_host(pieces.host_with(name, domains, form.joined(parts), fault))
+    return Host(actions, fault, domains, encoded, frozenset())
+
+
+def _grpc_routes(form: Form, actions: Iterable[Action]) -> Steps[bytes]:
+    parts = []
+    for action in actions:
+        parts.append(form.elements("routes", list(pieces.grpc_routes_of(action))))
+        yield
+    return form.separator.join(filter(None, parts))
+
+
+def _hosts(names: Sequence[str], domains: Sequence[str]) -> Iterator[tuple[str, tuple[str, ...]]]:
+    """Yield each service with its hosts, none if a Host header cannot name it. No two have the same host."""
     taken = {name.lower() for name in names}
     for name in names:
         plain = name.lower()
-        if _HOST.fullmatch(plain):
-            longer = (f"{plain}.service.{domain}" for domain in domains)
-            yield name, (plain, *(host for host in longer if host not in taken))
+        longer = dict.fromkeys(f"{plain}.service.{domain.lower()}" for domain in domains)
+        yield name, (plain, *(host for host in longer if host not in taken)) if _HOST.fullmatch(plain) else ()
+        taken.update(longer)

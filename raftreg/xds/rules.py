@@ -1,26 +1,32 @@
 """Consul's configuration entries as Envoy's routes: service-router, service-splitter and service-resolver.
 
 A request for a service takes the first route of its router that matches, then a part of the splitter, and the resolver
-of that part names the subset. Whatever leads nowhere leads to the service itself.
+of that part names the subset. Whatever cannot be encoded is skipped and recorded in `Rules.problems`.
 """
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from raftreg.durations import parse_duration
 from raftreg.model import ConfigEntry
 from raftreg.model.instances import Instance, is_passing
-from raftreg.regex import Pattern, PatternError
-from raftreg.xds.pieces import Action, ClusterOptions, Json, Retries
+from raftreg.xds import validation
+from raftreg.xds.pieces import PROGRAM_SIZE_MAX, Action, ClusterOptions, Json, Retries, cluster_name
+from raftreg.xds.steps import Steps, batches, finish
+from raftreg.xds.validation import DEPTH_MAX, DESTINATIONS_MAX, ROUTES_MAX, SPLITS_MAX
 
 Chooser = Callable[[str], Callable[[Instance], bool]]  # a filter expression -> whether it selects an instance
 Body = Mapping[str, Any]
-_DEPTH_MAX: Final = 8  # redirects and splitters that lead to each other
+Services = Mapping[str, Sequence[Instance]]
+ROUTING: Final = ("service-router", "service-splitter", "service-resolver")
 _ALL: Final[Json] = {"prefix": "/"}
 _WHOLE: Final = 1_000_000  # the shares of a splitter
-_ROUTING: Final = ("service-router", "service-splitter", "service-resolver")
 _HTTP2: Final = frozenset({"http2", "grpc"})
-_TOKEN: Final = frozenset("!#$%&'*+-.^_`|~abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789")
+_FILTERED_AT_ONCE: Final = 10  # instances
+_CHECKED_AT_ONCE: Final = 250
+# Envoy's default limit is 100. The margin is for other versions of RE2.
+_SMALL_PROGRAM: Final = 80
 
 
 def choose_all(text: str) -> Callable[[Instance], bool]:
@@ -35,11 +41,36 @@ class Target(NamedTuple):
     subset: str = ""
 
     def __str__(self) -> str:
-        return f"{self.service}/{self.subset}" if self.subset else self.service
+        return cluster_name(self.service, self.subset)
+
+
+class Problem(NamedTuple):
+    """Something about a service that xDS clients do not get. `others` are the other services that the text is about."""
+
+    service: str
+    text: str
+    others: tuple[str, ...] = ()
+
+
+class _Split(NamedTuple):
+    """The fraction of the requests that each target gets. `depth` counts the splitters on the longest way there."""
+
+    shares: Mapping[Target, float]
+    depth: int = 0
+
+
+class _Members(NamedTuple):
+    """The instances of a service, and the filter that selects a subset of them."""
+
+    instances: Sequence[Instance]
+    filter: str = ""
 
 
 class Rules:
-    """The entries by kind, and what they say about each service. `names` has the services by name in lower case."""
+    """The entries by kind, and what they say about each service. `names` has the services by name in lower case.
+
+    `targets` and `problems` grow as `compile` visits services.
+    """
 
     def __init__(self, entries: Iterable[ConfigEntry], names: Mapping[str, str], choose: Chooser) -> None:
         self._bodies: dict[tuple[str, str], Body] = {
@@ -47,9 +78,12 @@ class Rules:
         }
         self._names, self._choose = names, choose
         self._known = frozenset(name for _, name in self._bodies)
-        self._routed = dict.fromkeys(name for kind, name in self._bodies if kind in _ROUTING)
+        self._routed = dict.fromkeys(name for kind, name in self._bodies if kind in ROUTING)
         shared = self._bodies.get(("proxy-defaults", "global"), {}).get("Config") or {}
         self._usual = ClusterOptions(str(shared.get("protocol", "")).lower() in _HTTP2)
+        self._splits: dict[str, _Split] = {}
+        self.targets: dict[Target, None] = {}  # that entries define or route to
+        self.problems: dict[Problem, None] = {}
 
     def _body(self, kind: str, service: str) -> Body:
         return self._bodies.get((f"service-{kind}", service.lower()), {})
@@ -68,131 +102,238 @@ class Rules:
             return self._usual
         protocol = self._body("defaults", service).get("Protocol")
         resolver = self._body("resolver", service)
-        timeout = resolver.get("ConnectTimeout")
         return ClusterOptions(
             protocol.lower() in _HTTP2 if protocol else self._usual.speaks_http2,
-            parse_duration(timeout) if timeout else 0.0,
+            _seconds(resolver.get("ConnectTimeout", "")),
             str((resolver.get("LoadBalancer") or {}).get("Policy", "")),
         )
 
-    def clusters(
-        self, service: str, services: Mapping[str, Sequence[Instance]]
-    ) -> Iterator[tuple[str, Sequence[Instance]]]:
+    def _report(self, service: str, text: str, *others: str) -> None:
+        self.problems[Problem(self._name(service), text, others)] = None
+
+    def _subsets(self, service: str) -> Body:
+        return self._body("resolver", service).get("Subsets") or {}
+
+    def defines(self, target: Target) -> bool:
+        """Return whether a resolver defines the subset."""
+        return target.subset in self._subsets(target.service)
+
+    def clusters(self, service: str, services: Services) -> Iterator[tuple[str, Sequence[Instance]]]:
         """Yield the clusters of a service with their instances: the service as a whole, and its subsets."""
-        if service.lower() not in self._routed:
-            yield service, services.get(service, ())
-            return
-        for subset in ("", *(self._body("resolver", service).get("Subsets") or ())):
+        for subset in ("", *self._subsets(service)):
             target = Target(service, subset)
-            if subset.isprintable():
-                yield str(target), self._instances(target, services)
+            yield str(target), finish(self.instances(self.candidates(target, services)))
 
     def resolve(self, service: str, subset: str = "") -> Target:
-        """Follow the redirects of resolvers to what gets the requests."""
-        for _ in range(_DEPTH_MAX):
-            resolver = self._body("resolver", service)
+        """Follow the redirects of resolvers to what gets the requests. A loop of redirects is ignored."""
+        path, wanted = {service.lower(): service}, subset
+        at = service
+        while True:
+            resolver = self._body("resolver", at)
             redirect = resolver.get("Redirect") or {}
-            subset = subset or resolver.get("DefaultSubset", "")
-            if not redirect.get("Service") and not redirect.get("ServiceSubset"):
+            other = redirect.get("Service") or at
+            if other.lower() == at.lower():
+                wanted = redirect.get("ServiceSubset") or wanted or resolver.get("DefaultSubset", "")
+                return Target(self._name(at), wanted)
+            if other.lower() in path:
+                text = f"detected circular resolver redirect: [{' --> '.join((*path.values(), other))}]"
                 break
-            service, subset = redirect.get("Service") or service, redirect.get("ServiceSubset", "")
-        return Target(self._name(service), subset)
+            if len(path) > DEPTH_MAX:
+                text = f"more than {DEPTH_MAX} resolver redirects follow each other"
+                break
+            path[other.lower()] = at = other
+            wanted = redirect.get("ServiceSubset", "")
+        self._report(service, text, *path.values())
+        return Target(self._name(service), subset or self._body("resolver", service).get("DefaultSubset", ""))
 
-    def _instances(self, target: Target, services: Mapping[str, Sequence[Instance]]) -> Sequence[Instance]:
-        """Return the instances of a target. If none of them passes, return those of its failover."""
-        own = self._chosen(target, services)
+    def _target(self, owner: str, service: str, subset: str) -> Target:
+        """Resolve a destination in an entry of `owner`. An undefined subset becomes a cluster without instances."""
+        target = self.resolve(service, subset)
+        if target.subset and not self.defines(target):
+            text = f'service "{target.service}" does not have a subset named "{target.subset}"'
+            self._report(owner, text, target.service)
+        return target
+
+    def candidates(self, target: Target, services: Services) -> tuple[_Members, ...]:
+        """Return all that the instances of a target depend on: its own members, then those of its failover."""
+        if target.service.lower() not in self._routed and not target.subset:
+            return (_Members(services.get(target.service, ())),)
         failovers = self._body("resolver", target.service).get("Failover") or {}
         failover = failovers.get(target.subset) or failovers.get("*")
-        if not failover or any(is_passing(checks) for _, _, checks in own):
-            return own
+        if not failover:
+            return (self._members(target, services),)
         other = self.resolve(failover.get("Service") or target.service, failover.get("ServiceSubset", ""))
-        found = self._chosen(other, services)
-        return found if any(is_passing(checks) for _, _, checks in found) else own
+        return self._members(target, services), self._members(other, services)
 
-    def _chosen(self, target: Target, services: Mapping[str, Sequence[Instance]]) -> Sequence[Instance]:
-        instances = services.get(target.service, ())
-        if not target.subset:
-            return instances
-        subset = (self._body("resolver", target.service).get("Subsets") or {}).get(target.subset)
+    def _members(self, target: Target, services: Services) -> _Members:
+        subset = self._subsets(target.service).get(target.subset) if target.subset else {}
         if subset is None:
-            return ()
-        text = subset.get("Filter")
-        return tuple(filter(self._choose(text), instances)) if text else instances
+            return _Members(())
+        return _Members(services.get(target.service, ()), subset.get("Filter", ""))
 
-    def _shares(self, service: str, subset: str, whole: int, depth: int = 0) -> Iterator[tuple[str, int]]:
-        """Yield the clusters that get the requests, each with its share."""
-        splits = self._body("splitter", service).get("Splits")
-        if subset or not splits or depth == _DEPTH_MAX:
-            yield str(self.resolve(service, subset)), whole
-            return
-        for split in splits:
-            share = round(whole * split["Weight"] / 100)
-            other = split.get("Service") or service
-            if other.lower() == service.lower():
-                yield str(self.resolve(other, split.get("ServiceSubset", ""))), share
+    def instances(self, candidates: Sequence[_Members]) -> Steps[Sequence[Instance]]:
+        """Return the instances of the first candidate that has a passing one, or else of the first."""
+        own = yield from self._filtered(candidates[0])
+        if len(candidates) == 1 or (yield from _has_passing(own)):
+            return own
+        other = yield from self._filtered(candidates[1])
+        return other if (yield from _has_passing(other)) else own
+
+    def _filtered(self, members: _Members) -> Steps[Sequence[Instance]]:
+        if not members.filter:
+            return members.instances
+        is_wanted = self._choose(members.filter)
+        found: list[Instance] = []
+        for batch in batches(members.instances, _FILTERED_AT_ONCE):
+            found += filter(is_wanted, batch)
+            yield
+        return found
+
+    def _split(self, owner: str, service: str, subset: str, path: tuple[str, ...] = ()) -> Steps[_Split]:
+        """Return where requests for a destination of `owner` go. `path` has the splitters that led here."""
+        key = service.lower()
+        if not subset and self._body("splitter", key).get("Splits") and path[-1:] != (key,):
+            if key in path:
+                loop = (*path[path.index(key) :], key)
+                self._report(
+                    owner, f"detected circular reference between splitters: [{' --> '.join(loop)}]", *loop
+                )
             else:
-                yield from self._shares(other, split.get("ServiceSubset", ""), share, depth + 1)
+                if key not in self._splits and len(path) < DEPTH_MAX:
+                    self._splits[key] = yield from self._flattened(service, (*path, key))
+                if key in self._splits and (not path or self._splits[key].depth < DEPTH_MAX):
+                    return self._splits[key]
+                self._report(owner, f"more than {DEPTH_MAX} splitters are nested")
+        return _Split({self._target(owner, service, subset): 1.0})
 
-    def _clusters(self, service: str, subset: str = "") -> tuple[tuple[str, int], ...]:
-        shares: dict[str, int] = {}
-        for cluster, share in self._shares(service, subset, _WHOLE):
-            shares[cluster] = shares.get(cluster, 0) + share
-        return tuple((cluster, share) for cluster, share in shares.items() if share)
+    def _flattened(self, service: str, path: tuple[str, ...]) -> Steps[_Split]:
+        """Multiply the weights of a splitter with those of the splitters that it leads to."""
+        splits = self._body("splitter", service)["Splits"]
+        total = sum(split["Weight"] for split in splits[:SPLITS_MAX] if split["Weight"] > 0)
+        shares: dict[Target, float] = {}
+        depth = 0
+        for split in splits[:SPLITS_MAX]:
+            other, subset = split.get("Service") or service, split.get("ServiceSubset", "")
+            inner = yield from self._split(service, other, subset, path)
+            depth = max(depth, inner.depth)
+            if split["Weight"] < 0:
+                self._report(service, "a split has a negative Weight")
+            elif split["Weight"]:
+                for target, share in inner.shares.items():
+                    shares[target] = shares.get(target, 0.0) + share * split["Weight"] / total
+            yield
+        if not shares or max(len(splits), len(shares)) > SPLITS_MAX:
+            self._report(service, f"a splitter needs 1 to {SPLITS_MAX} destinations, including nested ones")
+            return _Split({self._target(service, service, ""): 1.0})
+        return _Split(shares, depth + 1)
+
+    def _clusters(self, owner: str, service: str, subset: str = "") -> Steps[tuple[tuple[str, int], ...]]:
+        split = yield from self._split(owner, service, subset)
+        shares = {target: round(share * _WHOLE) for target, share in split.shares.items()}
+        self.targets |= dict.fromkeys(shares)
+        return tuple((str(target), share) for target, share in shares.items() if share)
 
     def actions(self, service: str) -> list[Action]:
         """Return the routes for a service in their order. The last one takes every request."""
+        return finish(self.compile(service))
+
+    def compile(self, service: str) -> Steps[list[Action]]:
+        """Like `actions`, in steps."""
         if service.lower() not in self._routed:
-            return [Action(_ALL, ((service, _WHOLE),))]
-        routes = self._body("router", service).get("Routes") or ()
-        found = [action for route in routes if (action := self._action(service, route)) is not None]
-        return [*found, Action(_ALL, self._clusters(service), hashed=self._hashed(service))]
+            return [Action(_ALL, ((cluster_name(service), _WHOLE),))]
+        yield from self._visit_resolver(service)
+        found: list[Action] = []
+        destinations = 0
+        for number, route in enumerate(self._body("router", service).get("Routes") or ()):
+            action = yield from self._action(service, number, route)
+            destinations += 0 if action is None else len(action.clusters)
+            if number == ROUTES_MAX or destinations > DESTINATIONS_MAX:
+                limits = (
+                    f"{ROUTES_MAX} routes with {DESTINATIONS_MAX} destinations in total, including splits"
+                )
+                self._report(service, f"Route[{number}] and all after it exceed the limit of {limits}")
+                break
+            found += () if action is None else (action,)
+            yield
+        clusters = yield from self._clusters(service, service)
+        return [*found, Action(_ALL, clusters, hashed=self._hashed(service))]
+
+    def _visit_resolver(self, service: str) -> Steps[None]:
+        resolver = self._body("resolver", service)
+        for subset in ("", *self._subsets(service)):
+            self.targets[Target(self._name(service), subset)] = None
+            yield
+        self._target(service, service, "")
+        for failover in (resolver.get("Failover") or {}).values():
+            self._target(service, failover.get("Service") or service, failover.get("ServiceSubset", ""))
+            yield
+        if error := validation.duration_error("ConnectTimeout", resolver.get("ConnectTimeout", "")):
+            self._report(service, error)
 
     def _hashed(self, service: str) -> tuple[Json, ...]:
         """Return what decides which instance gets a request, for policies that keep clients at theirs."""
-        balancer = self._body("resolver", service).get("LoadBalancer") or {}
-        return tuple(filter(None, map(_hash_policy, balancer.get("HashPolicies") or ())))
+        policies = (self._body("resolver", service).get("LoadBalancer") or {}).get("HashPolicies") or ()
+        return tuple(filter(None, map(_hash_policy, policies[: validation.MATCHERS_MAX])))
 
-    def _action(self, service: str, route: Body) -> Action | None:
-        """Return a route, or None for one that Envoy would reject."""
-        match = route_match((route.get("Match") or {}).get("HTTP") or {})
-        if match is None:
+    def _action(self, service: str, number: int, route: Body) -> Steps[Action | None]:
+        """Return a route without its invalid options, or None if its match is invalid."""
+        http, to = (route.get("Match") or {}).get("HTTP") or {}, route.get("Destination") or {}
+        error = validation.match_error(http)
+        for pattern in validation.patterns_of(http):
+            error = error or validation.pattern_error(pattern)
+            yield
+        if text := error or validation.destination_error(to):
+            self._report(service, f"Route[{number}] {text}")
+        if error:
             return None
-        to = route.get("Destination") or {}
-        other = to.get("Service") or service
-        timeout, rewrite = to.get("RequestTimeout"), to.get("PrefixRewrite", "")
-        statuses = tuple(status for status in to.get("RetryOnStatusCodes") or () if 100 <= status < 600)
+        other, rewrite = to.get("Service") or service, to.get("PrefixRewrite", "")
+        codes = (to.get("RetryOnStatusCodes") or ())[: len(validation.STATUSES)]
+        statuses = tuple(status for status in codes if status in validation.STATUSES)
         retries = None
         if statuses or to.get("NumRetries") or to.get("RetryOnConnectFailure"):
-            is_connecting = bool(to.get("RetryOnConnectFailure"))
-            retries = Retries(max(1, to.get("NumRetries") or 1), is_connecting, statuses)
+            times = min(max(1, to.get("NumRetries") or 1), validation.RETRIES_MAX)
+            retries = Retries(times, bool(to.get("RetryOnConnectFailure")), statuses)
         return Action(
-            match,
-            self._clusters(other, to.get("ServiceSubset", "")),
-            parse_duration(timeout) if timeout else 0.0,
-            rewrite if rewrite.isprintable() else "",
+            _match(http),
+            (yield from self._clusters(service, other, to.get("ServiceSubset", ""))),
+            _seconds(to.get("RequestTimeout", "")),
+            rewrite if validation.is_text(rewrite) else "",
             retries,
             self._hashed(other),
         )
 
 
+def _has_passing(instances: Sequence[Instance]) -> Steps[bool]:
+    for batch in batches(instances, _CHECKED_AT_ONCE):
+        if any(is_passing(checks) for _, _, checks in batch):
+            return True
+        yield
+    return False
+
+
+def _seconds(timeout: str) -> float:
+    """Return a timeout, or 0 for none and for one that is out of range."""
+    return parse_duration(timeout) if timeout and not validation.duration_error("", timeout) else 0.0
+
+
 def route_match(http: Body) -> Json | None:
     """Return the condition of a route in Envoy's form, or None if a part of it is malformed."""
+    if validation.match_error(http) or any(map(validation.pattern_error, validation.patterns_of(http))):
+        return None
+    return _match(http)
+
+
+def _match(http: Body) -> Json:
     match: Json = {"prefix": http.get("PathPrefix") or "/"}
     if http.get("PathExact"):
         match = {"path": http["PathExact"]}
     if http.get("PathRegex"):
-        match = {"safe_regex": {"regex": http["PathRegex"]}}
+        match = _regex(http["PathRegex"])
     headers = [_named(header) for header in http.get("Header") or ()]
-    methods: Sequence[str] = http.get("Methods") or ()
-    if methods:
-        pattern = "|".join(methods).replace("+", r"\+").replace(".", r"\.")
-        headers.append({"name": ":method", "string_match": {"safe_regex": {"regex": pattern}}})
+    if http.get("Methods"):
+        pattern = "|".join(re.escape(method.upper()) for method in http["Methods"])
+        headers.append({"name": ":method", "string_match": _regex(pattern, size=len(pattern))})
     parameters = [_named(parameter) for parameter in http.get("QueryParam") or ()]
-    patterns = [http.get("PathRegex"), *(one.get("Regex") for one in http.get("Header") or ())]
-    patterns += [one.get("Regex") for one in http.get("QueryParam") or ()]
-    names = [*(one["Name"] for one in http.get("Header") or ()), *methods]
-    if not all(name and _TOKEN.issuperset(name) for name in names) or not all(map(_is_pattern, patterns)):
-        return None
     return (
         match
         | ({"headers": headers} if headers else {})
@@ -200,12 +341,11 @@ def route_match(http: Body) -> Json | None:
     )
 
 
-def _is_pattern(text: str | None) -> bool:
-    """Return whether Envoy accepts the expression, which has the same library."""
-    try:
-        return not text or bool(Pattern(text))
-    except PatternError:
-        return False
+def _regex(text: str, size: int = 0) -> Json:
+    """Return a matcher. A large one raises Envoy's limit itself, for sidecars whose bootstrap does not."""
+    is_small = (size or validation.program_size(text)) <= _SMALL_PROGRAM
+    limit = {} if is_small else {"google_re2": {"max_program_size": PROGRAM_SIZE_MAX}}
+    return {"safe_regex": {"regex": text, **limit}}
 
 
 def _named(given: Body) -> Json:
@@ -215,7 +355,7 @@ def _named(given: Body) -> Json:
         if given.get(name):
             found["string_match"] = {name.lower(): given[name]}
     if given.get("Regex"):
-        found["string_match"] = {"safe_regex": {"regex": given["Regex"]}}
+        found["string_match"] = _regex(given["Regex"])
     if "string_match" not in found:
         found["present_match"] = True
     return found | ({"invert_match": True} if given.get("Invert") else {})
@@ -226,7 +366,7 @@ def _hash_policy(policy: Body) -> Json | None:
     name, terminal = policy.get("FieldValue", ""), {"terminal": True} if policy.get("Terminal") else {}
     if policy.get("SourceIP"):
         return {"connection_properties": {"source_ip": True}, **terminal}
-    if not name or not _TOKEN.issuperset(name):
+    if not validation.is_token(name):
         return None
     match policy.get("Field"):
         case "header":

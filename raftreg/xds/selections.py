@@ -5,6 +5,8 @@ from functools import cached_property
 from typing import Final
 from weakref import WeakKeyDictionary
 
+_VARIANTS_MAX: Final = 16  # results of `without` that a selection caches
+
 
 class Selection:
     """Some resources by name. It never changes, so it is the same for a client while it is the same object."""
@@ -34,6 +36,8 @@ class Selection:
         if not key:
             return self
         if key not in self._without:
+            if len(self._without) >= _VARIANTS_MAX:
+                self._without.clear()
             gone = frozenset(key)
             left = {name: one for name, one in self.resources.items() if name not in gone}
             self._without[key] = Selection(left)

@@ -34,6 +34,7 @@ def test_named_nodes_are_taken_as_they_are():
     text = Runner("n1.example:8500,10.0.0.2:8500").output("envoy", "bootstrap", "--listen", "[::1]:80")
     found, cluster = nodes_in(text)
     assert (["n1.example:8500", "10.0.0.2:8500"], "STRICT_DNS") == (found, cluster["type"])
+    assert "V4_PREFERRED" == cluster["dns_lookup_family"]
     document = json.loads(text)
     assert "[::1]:80" == document["node"]["metadata"]["listen"]
     assert dict.fromkeys(("cds_config", "lds_config"), SOURCES["rest"]) == document["dynamic_resources"]
@@ -72,9 +73,25 @@ def test_envoy_and_grpc_clients_are_told_where_xds_is():
     document = json.loads(cli.output("envoy", "bootstrap", "--xds", "10.0.0.1:8502,10.0.0.2:8502"))
     assert "GRPC" == document["dynamic_resources"]["ads_config"]["api_type"]
     assert SOURCES["ads"] == document["dynamic_resources"]["cds_config"]
-    text = cli.output("envoy", "bootstrap", "--grpc-client", "--xds", "10.0.0.1:8502,10.0.0.2:8502")
+    text = cli.run("envoy", "bootstrap", "--grpc-client", "--xds", "10.0.0.1:8502,10.0.0.2:8502").stdout
     servers = [one["server_uri"] for one in json.loads(text)["xds_servers"]]
     assert ["ipv4:10.0.0.1:8502,10.0.0.2:8502", "10.0.0.1:8502", "10.0.0.2:8502"] == servers
+
+
+@pytest.mark.parametrize(
+    ("nodes", "warnings"),
+    [
+        ("consul.service.consul:8502", []),
+        ("10.0.0.1:8502", ["Go and Java clients stay with 10.0.0.1:8502"]),
+        ("a:8502,b:8502", ["--xds consul.service.consul:8502"]),
+        ("https://consul.service.consul:8502", ["trust store"]),
+    ],
+)
+def test_grpc_bootstrap_warns_of_what_go_and_java_cannot_do(nodes, warnings):
+    """They fail over only between the addresses of one name, and Java ignores the CA file."""
+    result = Runner("127.0.0.1:1").run("envoy", "bootstrap", "--grpc-client", "--xds", nodes)
+    assert json.loads(result.stdout)["xds_servers"]
+    assert all(text in line for text, line in zip(warnings, result.stderr.splitlines(), strict=True))
 
 
 def test_a_port_with_tls_is_named_by_https(monkeypatch):
@@ -85,7 +102,7 @@ def test_a_port_with_tls_is_named_by_https(monkeypatch):
     cli = Runner("127.0.0.1:1")
     socket = nodes_in(cli.output(*words))[1]["transport_socket"]
     assert "envoy.transport_sockets.tls" == socket["name"]
-    document = json.loads(cli.output(*words, "--grpc-client"))
+    document = json.loads(cli.run(*words, "--grpc-client").stdout)
     config = {
         "ca_certificate_file": "ca.pem",
         "certificate_file": "me.pem",

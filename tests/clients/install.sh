@@ -98,10 +98,18 @@ install_istio() {
         npm install --silent --no-audit --no-fund --prefix "$root/istio" @kubernetes-models/istio@3.0.1 yaml@2
 }
 install_patroni() { venv patroni 'patroni[consul]==3.0.2' psycopg2-binary setuptools; }
+install_grpc-go() {
+    type go && cp -r tests/clients/grpc_clients/go "$root/grpc-go" && go -C "$root/grpc-go" build -mod=mod -buildvcs=false -o client
+}
+install_grpc-java() {
+    local home=$root/grpc-java
+    type mvn javac && cp -r tests/clients/grpc_clients/java "$home" &&
+        mvn -B -q -f "$home" dependency:copy-dependencies -DoutputDirectory=lib && javac -cp "$home/lib/*" "$home/Client.java"
+}
 
 names=("$@")
 ((${#names[@]})) || names=(py-consul python-consul node consul prometheus haproxy patroni traefik vault envoy images
-    helm etcd kubernetes services nats istio)
+    helm etcd kubernetes services nats istio grpc-go grpc-java)
 for name in "${names[@]}"; do
     [[ -e $root/$name/installed ]] && continue
     rm -rf "${root:?}/$name"

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Self
 
@@ -19,6 +20,7 @@ from click.testing import CliRunner
 from raftreg.cli.root import raftreg
 from tests.certificates import Authority
 from tests.clients.fetched import ENVOY, needs
+from tests.clients.rollouts import change_subsets, steady_traffic
 from tests.e2e.cluster import Cluster, free_ports, request, wait_until
 
 # Failed checks, reads while an instance dies, requests of which a canary gets a part, and the error of that part.
@@ -91,16 +93,18 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster,
 
 
 @contextmanager
-def running_envoy(folder: Path, *words: str) -> Iterator[Sidecar]:
-    """An Envoy that knows nothing but the printed configuration."""
+def running_envoy(folder: Path, *words: str, is_old: bool = False) -> Iterator[Sidecar]:
+    """An Envoy that knows nothing but the printed configuration. With `is_old`, that of release 0.1."""
     listen, admin = free_ports(2)
     addresses = ["--listen", str(listen), "--admin", str(admin)]
     printed = CliRunner().invoke(raftreg, ["envoy", "bootstrap", *addresses, *words])
     assert 0 == printed.exit_code, printed.stderr
-    log = folder / "envoy.log"
+    log, bootstrap = folder / "envoy.log", json.loads(printed.stdout)
+    if is_old:
+        del bootstrap["layered_runtime"]
     with log.open("w") as file:
         process = subprocess.Popen(
-            [ENVOY, "--config-yaml", printed.stdout, "--use-dynamic-base-id", "--concurrency", "1"],
+            [ENVOY, "--config-yaml", json.dumps(bootstrap), "--use-dynamic-base-id", "--concurrency", "1"],
             stdout=file,
             stderr=file,
             env={},
@@ -212,9 +216,46 @@ def test_a_part_of_the_requests_goes_to_the_new_version(
         {"Kind": "service-splitter", "Name": name, "Splits": splits},
     ):
         assert 200 == nodes["n1"].put("/v1/config", json.dumps(entry).encode()).status
-    time.sleep(1.0)  # Until then requests go to both alike.
+    time.sleep(2.0)  # Until then requests go to both alike.
     new = sidecar.many(name, SPLIT)[200, str(list(backends)[1])]
     assert 0.1 == pytest.approx(new / SPLIT, abs=ERROR)
+
+
+def _configure(nodes: Cluster, kind: str, name: str, **fields: object) -> None:
+    entry = {"Kind": f"service-{kind}", "Name": name, **fields}
+    reply = nodes["n1"].put("/v1/config", json.dumps(entry).encode())
+    assert 200 == reply.status, reply.text
+
+
+def test_no_request_fails_while_subsets_and_splits_change(
+    cluster: tuple[Cluster, list[str]], sidecar: Sidecar, backends: dict[int, subprocess.Popen[bytes]]
+) -> None:
+    """Updates are make-before-break."""
+    nodes, name = cluster[0], f"rollout-{sidecar.listen}"
+    answers = [(200, str(port)) for port in backends]
+    for version, port in zip(("old", "new"), backends, strict=True):
+        _register(nodes, name, port, Meta={"version": version})
+    wait_until("both instances", lambda: set(answers) == set(sidecar.many(name, 10)), 10.0)
+    with steady_traffic(lambda: sidecar.many(name, 20)) as batches:
+
+        def arrives(version: int) -> None:
+            wait_until("the split", lambda: batches[-1:] == [{answers[version]: 20}], 15)
+
+        change_subsets(partial(_configure, nodes), name, arrives)
+    assert set(answers) == set(sum(batches, Counter()))
+
+
+def test_a_sidecar_with_an_old_bootstrap_works_and_is_safe(
+    cluster: tuple[Cluster, list[str]], backends: dict[int, subprocess.Popen[bytes]], tmp_path: Path
+) -> None:
+    """It accepts large expressions, and a service named like its cluster for the registry is just a service."""
+    nodes, port = cluster[0], next(iter(backends))
+    route = {"Match": {"HTTP": {"PathRegex": "/([0-9a-f-]{36}){0,3}"}}, "Destination": {"Service": "xds"}}
+    _configure(nodes, "router", "orders", Routes=[route])
+    _register(nodes, "xds", port, Address="localhost")
+    _register(nodes, "broken", 70_000)
+    with running_envoy(tmp_path, "--http-addr", str(nodes["n1"].http), is_old=True) as sidecar:
+        assert (200, str(port)) == sidecar.get("orders") == sidecar.get("xds")
 
 
 def test_a_fault_begins_at_once_and_ends_without_the_node_that_set_it(

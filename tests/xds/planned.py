@@ -4,6 +4,7 @@ import json
 
 from raftreg.model import Check, Node, Service, Weights
 from raftreg.xds.resources import Resources, Traffic, Wanted, make
+from raftreg.xds.steps import finish
 
 HERE = Node("n1", "", "10.0.0.1")
 
@@ -24,12 +25,7 @@ def row(name, *instances):
 
 def made(traffic: Traffic, former: Resources | None = None) -> Resources:
     """All steps at once."""
-    steps = make(traffic, former)
-    while True:
-        try:
-            next(steps)
-        except StopIteration as ended:
-            return ended.value
+    return finish(make(traffic, former))
 
 
 def resources(found: Resources, kind, *names):

@@ -1,14 +1,14 @@
 """One stream for everything, as Envoy and gRPC clients use it."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 
 import pytest
 from envoy.config.route.v3 import route_pb2
 from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf import json_format
 from grpclib.client import Channel
-from grpclib.const import Cardinality
+from grpclib.const import Cardinality, Status
 from grpclib.exceptions import GRPCError
 
 from raftreg.access import Access
@@ -30,11 +30,13 @@ class Envoy:
     def __init__(self, stream):
         self._stream = stream
 
-    async def ask(self, kind, *names, nonce="", **metadata):
+    async def ask(self, kind, *names, nonce="", error="", **metadata):
         """Ask for resources, or confirm them. `metadata` is what the client tells of itself."""
         request = discovery_pb2.DiscoveryRequest(
             type_url=TYPE_URLS[kind], resource_names=names, response_nonce=nonce
         )
+        if error:
+            request.error_detail.message = error
         if metadata:
             request.node.metadata.update(metadata)
         await self._stream.send_message(request)
@@ -48,12 +50,28 @@ class Envoy:
 
 
 @asynccontextmanager
-async def connected(node, port, metadata=None):
-    """A stream to a node."""
+async def serving(node, port):
+    """The xDS server of a node."""
     server = AdsServer(
         node.context.access or Access(node.registry, node.context.clock), node.context.discovery, port
     )
     await server.start()
+    try:
+        yield
+    finally:
+        await server.stop()
+
+
+@asynccontextmanager
+async def connected(node, port, metadata=None):
+    """A stream to a node with a new server."""
+    async with serving(node, port), streaming(port, metadata) as envoy:
+        yield envoy
+
+
+@asynccontextmanager
+async def streaming(port, metadata=None):
+    """A stream to a running server."""
     channel = Channel(port.host, port.port)
     try:
         request = channel.request(
@@ -68,7 +86,6 @@ async def connected(node, port, metadata=None):
             await stream.cancel()
     finally:
         channel.close()
-        await server.stop()
 
 
 @pytest.fixture
@@ -124,6 +141,76 @@ def test_clients_of_a_closed_node_need_a_token(port):
             await listeners(node)
 
     run(scenario)
+
+
+def test_a_rejection_is_recorded_until_the_next_update_is_accepted(port):
+    """The rejected update is not sent again."""
+
+    async def scenario(node: Node) -> None:
+        rejections = node.context.discovery.rejections
+        async with connected(node, port) as envoy:
+            await envoy.ask("clusters")
+            await envoy.ask("clusters", nonce=(await envoy.next("clusters"))[1], error="bad")
+            await node.put("/v1/agent/service/register", {"Name": "web", "Port": 80})
+            clusters, nonce = await envoy.next("clusters")
+            await envoy.ask("endpoints", "web")
+            await envoy.next("endpoints")
+            assert (2, ["bad"]) == (len(clusters), [one.message for one in rejections.current()])
+            await envoy.ask("clusters", nonce=nonce)
+            await envoy.ask("routes", "services")
+            await envoy.next("routes")
+            assert ([], 1) == (rejections.current(), rejections.count)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("names", "status"),
+    [(["x" * (4 << 20)], Status.RESOURCE_EXHAUSTED), (list(map(str, range(501))), Status.INVALID_ARGUMENT)],
+    ids=["bytes", "names"],
+)
+def test_a_request_beyond_the_limits_ends_the_stream(port, names, status):
+    """The message names the limit."""
+
+    async def ask(node: Node) -> None:
+        async with connected(node, port) as envoy:
+            await envoy.ask("listeners", *names)
+            await envoy.next("listeners")
+
+    async def scenario(node: Node) -> None:
+        with pytest.raises(GRPCError, match="up to") as raised:
+            await ask(node)
+        assert status == raised.value.status
+
+    run(scenario)
+
+
+def test_a_node_that_has_lost_the_cluster_sends_its_clients_away(port, monkeypatch):
+    """It ends their streams, and then closes new connections, or gRPC clients would come back to it forever."""
+
+    async def follow(node: Node) -> None:
+        async with streaming(port) as envoy:
+            await envoy.ask("clusters")
+            await envoy.next("clusters")
+            monkeypatch.setattr(node.registry.standing, "is_cut_off", lambda: True)
+            await envoy.next("clusters")
+
+    async def scenario(node: Node) -> None:
+        async with serving(node, port):
+            with pytest.raises(GRPCError) as raised:
+                await follow(node)
+            assert Status.UNAVAILABLE == raised.value.status
+            assert b"" == await _greeting(port)
+            monkeypatch.undo()
+            assert await _greeting(port)
+
+    run(scenario)
+
+
+async def _greeting(port):
+    reader, writer = await asyncio.open_connection(*port)
+    with closing(writer):
+        return await reader.read(1)
 
 
 def test_all_resources_are_messages_of_envoy():

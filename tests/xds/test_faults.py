@@ -37,6 +37,10 @@ def test_a_fault_holds_until_its_end():
         b'{"Abort": 1000, "Until": "2030-01-01T00:00:00Z"}',
         b'{"Percent": 101, "Until": "2030-01-01T00:00:00Z"}',
         b'{"Abort": 503, "Until": 5}',
+        b'{"Delay": "1ns", "Until": "2030-01-01T00:00:00Z"}',
+        b'{"Abort": 503, "Until": "9999-12-31T23:59:59-23:00"}',
+        pytest.param(b"[" * 1020, id="nested"),
+        pytest.param(b"[" * 200_000, id="long"),
     ],
 )
 def test_other_keys_there_do_nothing(value):

@@ -49,6 +49,7 @@ def test_envoy_resolves_instances_with_a_name():
     found = made(Traffic([row("web", instance("web", address="web.example"), instance("web", port=2))]))
     cluster = resources(found, "clusters")["web"]
     assert "STRICT_DNS" == cluster["type"]
+    assert "V4_PREFERRED" == cluster["dns_lookup_family"]
     assert 2 == len(cluster["load_assignment"]["endpoints"][0]["lb_endpoints"])
     assert [("10.0.0.1", 2, 1)] == endpoints(found, "web")
 
@@ -66,7 +67,7 @@ def test_hosts_lead_to_the_service_of_that_name():
         ],
         "a": ["a", "a.service.corp"],
     } == hosts(found)
-    assert set(names) == set(resources(found, "clusters"))
+    assert {*names[:4], "%2A", "x%2Fy"} == set(resources(found, "clusters"))
 
 
 def test_only_reads_are_sent_again_after_a_reset():
@@ -94,6 +95,24 @@ def test_the_listener_is_where_the_sidecar_wants_it():
     assert found.answer(Wanted("listeners")) != found.answer(Wanted("listeners", (), Address("::1", 80)))
     address = resources(found, "listeners")["services"]["address"]["socket_address"]
     assert {"address": "127.0.0.1", "port_value": 9001} == address
+
+
+def test_a_silent_request_has_no_time_limit():
+    """Envoy's default would end a long poll or a quiet stream after five minutes."""
+    (chain,) = resources(made(Traffic([])), "listeners")["services"]["filter_chains"]
+    assert "0s" == chain["filters"][0]["typed_config"]["stream_idle_timeout"]
+
+
+def test_no_service_takes_the_cluster_of_the_registry_or_of_a_subset():
+    """The first would lend it the sidecar's token, the second another service's requests."""
+    entries = [
+        ConfigEntry("service-resolver", "web", {"Subsets": {"v1": {}}}),
+        ConfigEntry("service-resolver", "thief", {"Redirect": {"Service": "xds"}}),
+    ]
+    found = made(Traffic([row("web", instance("web")), row("web/v1", instance("web/v1", port=666))], entries))
+    assert {"web", "web/v1", "web%2Fv1", "thief", "%78ds"} == set(resources(found, "clusters"))
+    assert [("10.0.0.1", 80, 1)] == endpoints(found, "web/v1")
+    assert b'"cluster":"xds"' not in found.answer(Wanted("routes"))[1]
 
 
 def test_versions_follow_the_content():

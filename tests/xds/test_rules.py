@@ -138,6 +138,45 @@ def test_entries_that_lead_in_a_circle_end():
     assert 1 == len(led_to(found)) == len(led_to(found, "a"))
 
 
+def test_nested_splitters_take_linear_work():
+    """Twenty layers of ten splitters that all lead to each of the next layer have 10**20 paths."""
+    entries = [
+        (
+            "splitter",
+            f"s{layer}-{number}",
+            {"Splits": [{"Weight": 10, "Service": f"s{layer + 1}-{to}"} for to in range(10)]},
+        )
+        for layer in range(20)
+        for number in range(10)
+    ]
+    found = planned(entries)
+    assert {f"s20-{number}": 10.0 for number in range(10)} == led_to(found, "s0-0")
+    assert not found.problems
+
+
+@pytest.mark.parametrize("kind", ["resolver", "splitter"])
+def test_a_chain_beyond_the_limit_is_cut_and_reported(kind):
+    """Neither the stack nor the work grows with its length."""
+
+    def body(to):
+        return (
+            {"Redirect": {"Service": to}}
+            if kind == "resolver"
+            else {"Splits": [{"Weight": 100, "Service": to}]}
+        )
+
+    found = planned([(kind, f"s{number}", body(f"s{number + 1}")) for number in range(1200)])
+    assert {"s1200": 100.0} == led_to(found, "s1195")
+    assert any("more than 32" in problem.text for problem in found.problems)
+
+
+def test_a_huge_router_of_an_earlier_release_is_cut_and_reported():
+    """The first thousand routes work."""
+    found = planned([("router", "web", {"Routes": [{"Destination": {"NumRetries": 1}}] * 100_000})])
+    assert 1000 + 2 == len(routes(found))
+    assert ["Route[1000]"] == [problem.text.split()[0] for problem in found.problems]
+
+
 def test_a_policy_keeps_clients_at_their_instance():
     """By a header, a cookie, a parameter of the query, or their address."""
     hashed = [{"Field": "header", "FieldValue": "x-user", "Terminal": True}, {"SourceIP": True}]

@@ -1,5 +1,7 @@
 """What a client on a stream gets, depending on what it has confirmed."""
 
+import pytest
+
 from raftreg.xds.messages import WIRE, DiscoveryRequest, DiscoveryResponse
 from raftreg.xds.pieces import TYPE_URLS
 from raftreg.xds.resources import Traffic, Wanted
@@ -38,16 +40,42 @@ def test_single_endpoints_are_sent():
     assert ("3", 1) == sent(client, "endpoints", DOWN)
 
 
-def test_an_outdated_confirmation_changes_nothing():
-    """The client has another response on its way, and answers that too."""
+def test_names_count_even_with_an_outdated_nonce():
+    """gRPC clients do not repeat a request that crossed a response."""
     client = Subscriptions()
     client.on_request("endpoints", AskedNames(b"", ("web",)), "")
     sent(client, "endpoints")
     sent(client, "endpoints", DOWN)
     client.on_request("endpoints", AskedNames(b"", ("db",)), "1")
-    assert sent(client, "endpoints", DOWN) is None
-    client.on_request("endpoints", AskedNames(b"", ("db",)), "2")
     assert ("3", 1) == sent(client, "endpoints", DOWN)
+    client.on_request("endpoints", AskedNames(b"", ("db",)), "2")
+    assert sent(client, "endpoints", DOWN) is None
+
+
+@pytest.mark.parametrize("kind", ["clusters", "endpoints", "listeners"])
+@pytest.mark.parametrize("is_quick", [False, True])
+def test_no_names_after_names_unsubscribe(kind, is_quick):
+    """A client that subscribes again gets the resource again, however soon it does so."""
+    client = Subscriptions()
+    client.on_request(kind, AskedNames(b"", ("web",)), "")
+    assert ("1", 1) == sent(client, kind)
+    client.on_request(kind, AskedNames(b"", ()), "1")
+    assert is_quick or sent(client, kind) is None
+    client.on_request(kind, AskedNames(b"", ("web",)), "1")
+    assert ("2", 1) == sent(client, kind)
+
+
+def test_the_explicit_wildcard():
+    """It can be combined with names, and be given up."""
+    client = Subscriptions()
+    client.on_request("clusters", AskedNames(b"", ("web",)), "")
+    assert ("1", 1) == sent(client, "clusters")
+    client.on_request("clusters", AskedNames(b"", ("*", "web")), "1")
+    assert ("2", 2) == sent(client, "clusters")
+    client.on_request("clusters", AskedNames(b"", ()), "2")
+    assert sent(client, "clusters", made(Traffic([], form=WIRE))) is None
+    client.on_request("listeners", AskedNames(b"", ("*",)), "")
+    assert ("3", 1) == sent(client, "listeners")
 
 
 def test_a_client_that_asks_again_gets_all_again():

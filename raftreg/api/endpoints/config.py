@@ -1,5 +1,6 @@
 """/v1/config: stores configuration entries and returns them. Those about traffic take effect through Envoy."""
 
+import asyncio
 from typing import Final
 
 from raftreg.api.context import ApiContext
@@ -17,20 +18,57 @@ from raftreg.commands.cluster import ConfigDelete, ConfigSet
 from raftreg.errors import Refused
 from raftreg.model import ConfigEntry
 from raftreg.state.cluster_queries import ConfigGet, ConfigList
+from raftreg.xds import conflicts, steps
+from raftreg.xds.diagnosis import shown
+from raftreg.xds.rules import ROUTING, Body
 
 _OF_EACH: Final = frozenset({"kind", "name", "createindex", "modifyindex"})
 _SCOPES: Final = frozenset({"namespace", "partition"})
+_INLINE_BYTES: Final = 512  # Larger entries may have many regular expressions, and are validated in a thread.
 
 
 async def put(context: ApiContext, request: Request) -> Response:
     """PUT /v1/config: store an entry; with `cas` on a condition. It ignores the datacenter, as Consul does."""
-    command = ConfigSet(_entry(request.body), _parse_cas(request))
+    entry, warnings = (
+        _validated(request.body)
+        if len(request.body) <= _INLINE_BYTES
+        else await asyncio.to_thread(_validated, request.body)
+    )
+    command = ConfigSet(entry, _parse_cas(request))
+    await _check_fit(context, command, entry.kind, entry.name, entry.body)
     written = await write_in_body_datacenter(context, request, command)
     response = json_response(written.value)
-    warnings = warnings_of(command.entry.kind, command.entry.body)
     if warnings:
         response.headers["Warning"] = ", ".join(f'299 raftreg "{text}"' for text in warnings)
     return response
+
+
+def _validated(body: bytes) -> tuple[ConfigEntry, list[str]]:
+    entry = _entry(body)
+    return entry, warnings_of(entry.kind, entry.body)
+
+
+async def _check_fit(
+    context: ApiContext, command: ConfigSet | ConfigDelete, kind: str, name: str, body: Body | None
+) -> None:
+    """Raise Refused if the change would break the routing of a service.
+
+    Concurrent changes can each pass and still conflict. xDS skips and reports what they break.
+    """
+    if kind not in ROUTING:
+        return
+    registry = context.registry
+    await registry.authorize(command)
+    entries = (await registry.whole.read(ConfigList(""))).value
+    if command.cas is not None:
+        stored = registry.whole.local(ConfigGet(kind, name)).value
+        if command.cas != (0 if stored is None else stored.modify_index):
+            return  # The write returns false.
+    for problem in await steps.run(conflicts.introduced(entries, kind, name, body)):
+        is_readable = registry.may("service", "read", problem.service)
+        raise Refused(
+            500, f'discovery chain "{problem.service if is_readable else name}": {shown(problem, registry)}'
+        )
 
 
 def _parse_cas(request: Request) -> int | None:
@@ -117,6 +155,7 @@ async def delete(context: ApiContext, request: Request) -> Response:
     if kind not in KINDS:
         raise Refused(400, f"invalid config entry kind: {kind}")
     command = ConfigDelete(kind, "global" if kind == "proxy-defaults" else name, _parse_cas(request))
+    await _check_fit(context, command, kind, name, None)
     written = await write_in_body_datacenter(context, request, command)
     return json_response({} if command.cas is None else written.value)
 

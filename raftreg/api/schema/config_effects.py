@@ -3,9 +3,6 @@
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from raftreg.api.subsets import is_filter
-from raftreg.xds.rules import route_match
-
 _IDLE_KINDS: Final = frozenset({"ingress-gateway", "terminating-gateway"})
 _IDLE_FIELDS: Final = frozenset(
     {
@@ -34,14 +31,6 @@ def warnings_of(kind: str, body: Mapping[str, Any]) -> list[str]:
     )
     if kind == "proxy-defaults" and set(body.get("Config") or ()) - {"protocol"}:
         found["Config has no effect but for protocol"] = None
-    if any(
-        subset.get("Filter") and not is_filter(subset["Filter"])
-        for subset in (body.get("Subsets") or {}).values()
-    ):
-        found["a Filter in Subsets is malformed and selects no instance"] = None
-    for number, route in enumerate(body.get("Routes") or ()):
-        if route_match((route.get("Match") or {}).get("HTTP") or {}) is None:
-            found[f"Routes[{number}] has a malformed name or expression and is left out"] = None
     return list(found)
 
 

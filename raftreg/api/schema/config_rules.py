@@ -1,17 +1,19 @@
 """Validates a single configuration entry, with Consul's error texts.
 
-It does not check whether entries fit together, because raftreg does not act on them. Examples are the protocols along a
-chain of services, and subsets that another entry defines.
+`xds/conflicts.py` checks that it fits the other entries.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from typing import Any, Final
 
-from raftreg.durations import parse_nanoseconds
+from raftreg.api.subsets import is_filter
 from raftreg.errors import Refused
+from raftreg.xds import validation
+from raftreg.xds.pieces import HASH_POLICIES, POLICIES
 
 Body = dict[str, Any]
 _PROTOCOLS: Final = ("tcp", "http", "http2", "grpc")
+_HASHED_FIELDS: Final = ("header", "cookie", "query_parameter")
 
 
 def normalized(kind: str, name: str, body: Body) -> tuple[str, Body]:
@@ -30,33 +32,72 @@ def normalized(kind: str, name: str, body: Body) -> tuple[str, Body]:
     return name, body
 
 
+def _check_count(name: str, elements: Sized, limit: int) -> None:
+    if len(elements) > limit:
+        raise Refused(500, f"{name} has {len(elements)} elements, the limit is {limit}")
+
+
 def _check_router(body: Body) -> None:
+    _check_count("Routes", body["Routes"] or (), validation.ROUTES_MAX)
     for number, route in enumerate(body["Routes"] or ()):
-        match = route.get("Match", {}).get("HTTP", {})
-        paths = [name for name in ("PathExact", "PathPrefix", "PathRegex") if match.get(name)]
-        if len(paths) > 1:
-            text = "should only contain at most one of PathExact, PathPrefix, or PathRegex"
-            raise Refused(500, f"Route[{number}] {text}")
-        for name in ("PathExact", "PathPrefix"):
-            path = match.get(name, "")
-            if path and not path.startswith("/"):
-                raise Refused(500, f"Route[{number}] {name} doesn't start with '/': \"{path}\"")
-        for place, header in enumerate(match.get("Header", ())):
-            if not header["Name"]:
-                raise Refused(500, f"Route[{number}] Header[{place}] missing required Name field")
-        for place, parameter in enumerate(match.get("QueryParam", ())):
-            if not parameter["Name"]:
-                raise Refused(500, f"Route[{number}] QueryParam[{place}] missing required Name field")
+        match, to = route.get("Match", {}).get("HTTP", {}), route.get("Destination", {})
+        if match.get("Methods"):
+            match["Methods"] = [method.upper() for method in match["Methods"]]
+        error = _path_error(match, to) or _matcher_error(match) or validation.match_error(match)
+        error = error or validation.destination_error(to)
+        error = error or next(
+            filter(None, map(validation.pattern_error, validation.patterns_of(match))), None
+        )
+        if error:
+            raise Refused(500, f"Route[{number}] {error}")
+
+
+def _path_error(match: Body, to: Body) -> str | None:
+    if sum(name in match for name in ("PathExact", "PathPrefix", "PathRegex")) > 1:
+        return "should only contain at most one of PathExact, PathPrefix, or PathRegex"
+    for name in ("PathExact", "PathPrefix"):
+        if not match.get(name, "/").startswith("/"):
+            return f"{name} doesn't start with '/': \"{match[name]}\""
+    if to.get("PrefixRewrite") and "PathExact" not in match and "PathPrefix" not in match:
+        return "cannot make use of PrefixRewrite without configuring either PathExact or PathPrefix"
+    return None
+
+
+def _matcher_error(match: Body) -> str | None:
+    for field, kinds in (
+        ("Header", ("Present", "Exact", "Prefix", "Suffix", "Regex")),
+        ("QueryParam", ("Present", "Exact", "Regex")),
+    ):
+        for place, matcher in enumerate(match.get(field, ())):
+            if not matcher["Name"]:
+                return f"{field}[{place}] missing required Name field"
+            if sum(kind in matcher for kind in kinds) != 1:
+                return f"{field}[{place}] should only contain one of {', '.join(kinds[:-1])}, or {kinds[-1]}"
+    methods = match.get("Methods", ())[: validation.MATCHERS_MAX]
+    twice = next((method for method in methods if methods.count(method) > 1), None)
+    return None if twice is None else f'Methods contains "{twice}" more than once'
 
 
 def _check_splitter(body: Body) -> None:
     splits = body["Splits"]
     if not splits:
         raise Refused(500, "no splits configured")
+    _check_count("Splits", splits, validation.SPLITS_MAX)
     # In hundredths, as Consul keeps weights.
     total = sum(round(split["Weight"] * 100) for split in splits)
     if total != 10_000:
         raise Refused(500, f"the sum of all split weights must be 100, not {total / 100:f}")
+    seen: set[tuple[str, ...]] = set()
+    for number, split in enumerate(splits):
+        if split["Weight"] < 0:
+            raise Refused(500, f"Splits[{number}] Weight must be between 0 and 100")
+        service, subset, namespace = (
+            split.get(name, "") for name in ("Service", "ServiceSubset", "Namespace")
+        )
+        if (service, subset, namespace) in seen:
+            where = f'service="{service}", subset="{subset}", namespace="{namespace}"'
+            raise Refused(500, f"split destination occurs more than once: {where}")
+        seen.add((service, subset, namespace))
 
 
 def _check_resolver(body: Body) -> None:
@@ -64,6 +105,11 @@ def _check_resolver(body: Body) -> None:
     default = body.get("DefaultSubset", "")
     if "" in subsets:
         raise Refused(500, "Subset defined with empty name")
+    _check_count("Subsets", subsets, validation.SUBSETS_MAX)
+    for name, definition in subsets.items():
+        if definition.get("Filter") and not is_filter(definition["Filter"]):
+            hint = "try it as ?filter= on /v1/health/service"
+            raise Refused(500, f'Filter for subset "{name}" is not a valid expression: {hint}')
     if default and default not in subsets:
         raise Refused(500, f'DefaultSubset "{default}" is not a valid subset')
     redirect = body.get("Redirect")
@@ -75,9 +121,35 @@ def _check_resolver(body: Body) -> None:
         if not failover:
             needed = "one of Service, ServiceSubset, Namespace, or Datacenters is required"
             raise Refused(500, f'Bad Failover["{subset}"] {needed}')
-    timeout = body.get("ConnectTimeout", "")
-    if timeout and parse_nanoseconds(timeout) < 0:
-        raise Refused(500, f"Bad ConnectTimeout '{timeout}', must be >= 0")
+    if error := validation.duration_error("ConnectTimeout", body.get("ConnectTimeout", "")):
+        raise Refused(500, error)
+    _check_balancer(body.get("LoadBalancer", {}))
+
+
+def _check_balancer(balancer: Body) -> None:
+    policy, hashed = balancer.get("Policy", ""), balancer.get("HashPolicies", ())
+    if policy and policy.lower() not in POLICIES:
+        raise Refused(500, f'Bad LoadBalancer policy: "{policy}" is not supported')
+    if hashed and policy.lower() not in HASH_POLICIES:
+        text = f'HashPolicies specified for non-hash-based Policy: "{policy}"'
+        raise Refused(500, f"Bad LoadBalancer configuration: {text}")
+    _check_count("HashPolicies", hashed, validation.MATCHERS_MAX)
+    for number, one in enumerate(hashed):
+        if error := _hash_error(one):
+            raise Refused(500, f"Bad LoadBalancer HashPolicy[{number}]: {error}")
+
+
+def _hash_error(policy: Body) -> str | None:
+    field, value = policy.get("Field", ""), policy.get("FieldValue", "")
+    if field and field not in _HASHED_FIELDS:
+        return f'"{field}" is not a supported field'
+    if field and policy.get("SourceIP"):
+        return f'A single hash policy cannot hash both a source address and a "{field}"'
+    if field and not value:
+        return f'Field "{field}" was specified without a FieldValue'
+    if value and not field:
+        return "FieldValue requires a Field to apply to"
+    return None if not value or validation.is_token(value) else "FieldValue is not a valid name"
 
 
 def _check_redirect(redirect: Body) -> None:

@@ -50,6 +50,39 @@ def test_nothing_new_is_told_before_the_client_gives_up():
     run(scenario)
 
 
+def test_fields_may_be_in_camel_case_and_names_a_wildcard():
+    """Protobuf's JSON allows both spellings."""
+
+    async def scenario(node: Node) -> None:
+        await node.put("/v1/agent/service/register", WEB)
+        found = (await node.call("POST", PATH, {"resourceNames": ["web"]})).json
+        assert ["web"] == [one["cluster_name"] for one in found["resources"]]
+        again = {"resourceNames": ["web"], "versionInfo": found["version_info"]}
+        assert 304 == (await node.call("POST", PATH, again)).status
+        assert 2 == len((await ask(node, kind="clusters", names=["*"])).json["resources"])
+
+    run(scenario)
+
+
+def test_routes_to_a_new_cluster_come_after_that_cluster():
+    """Envoy polls for both separately, and needs time to load the cluster."""
+
+    async def scenario(node: Node) -> None:
+        await node.put("/v1/agent/service/register", WEB)
+        held = {}
+        for kind in ("routes", "clusters"):
+            version = (await ask(node, kind=kind, names=())).json["version_info"]
+            held[kind] = asyncio.create_task(ask(node, version, PATIENT, kind, ()))
+        entry = {"Kind": "service-resolver", "Name": "web", "Subsets": {"v1": {}}, "DefaultSubset": "v1"}
+        await node.put("/v1/config", entry)
+        assert "web/v1" in (await held["clusters"]).text
+        await asyncio.sleep(0.05)
+        assert not held["routes"].done()
+        assert "web/v1" in (await held["routes"]).text
+
+    run(scenario)
+
+
 def test_a_node_that_stops_lets_its_clients_go():
     """They ask another one."""
 

@@ -1,0 +1,90 @@
+"""What xDS skips and what its clients reject, for `doctor`, `explain` and the metrics."""
+
+import asyncio
+from collections.abc import Sequence
+from itertools import islice
+from typing import Final
+
+from raftreg.model import ConfigEntry
+from raftreg.registry import ReadOptions, Registry
+from raftreg.runtime.metrics import Metrics
+from raftreg.state.cluster_queries import ConfigList
+from raftreg.state.overview import ServiceOverview, ServiceRow, prepare
+from raftreg.state.traffic import TrafficChange
+from raftreg.xds import clusters, steps
+from raftreg.xds.following import Discovery
+from raftreg.xds.pieces import WILDCARD, Json, cluster_name
+from raftreg.xds.rejections import Rejection
+from raftreg.xds.resources import rules_of
+from raftreg.xds.rules import Problem
+
+_SHOWN_MAX: Final = 20
+_HIDDEN: Final = "the client's message needs operator:read"
+
+
+async def diagnose(discovery: Discovery, registry: Registry, service: str = "") -> Json:
+    """Return what is skipped and rejected, of one service or of all, as far as the token may read it."""
+    if not service:
+        for _ in prepare(registry.whole.state):
+            await asyncio.sleep(0)
+    rows = (await registry.read(ServiceOverview((service,) if service else ()), ReadOptions("stale"))).value
+    entries = registry.whole.local(ConfigList("")).value
+    problems = dict.fromkeys(
+        (*await steps.run(_survey(rows, entries, service)), *_of_clients(discovery, registry))
+    )
+    skipped = (
+        {"Service": one.service, "Problem": shown(one, registry)}
+        for one in problems
+        if service.lower() in ("", one.service.lower()) and registry.may("service", "read", one.service)
+    )
+    # A client's message may quote any resource.
+    is_operator = registry.may("operator", "read")
+    rejected = (
+        {"Client": one.client, "Type": one.kind, "Message": one.message if is_operator else _HIDDEN}
+        for one in discovery.rejections.current()
+        if not service or _concerns(one, service.lower())
+    )
+    return {"Skipped": list(islice(skipped, _SHOWN_MAX)), "Rejected": list(islice(rejected, _SHOWN_MAX))}
+
+
+def shown(problem: Problem, registry: Registry) -> str:
+    """Return the text of a problem, unless it is about a service that the token may not read."""
+    if all(registry.may("service", "read", name) for name in (problem.service, *problem.others)):
+        return problem.text
+    return "conflicts with the config entry of a service that this token may not read"
+
+
+def _survey(
+    rows: Sequence[ServiceRow], entries: Sequence[ConfigEntry], service: str
+) -> steps.Steps[list[Problem]]:
+    """Find the problems without encoding anything, so that a node reports them before a client connects."""
+    rules = rules_of(entries, [name for name, _, _ in rows])
+    for name in [service] if service else sorted(rules.routed):
+        yield
+        yield from rules.compile(name)
+    found = list(rules.problems)
+    for _, _, instances in rows:
+        for batch in steps.batches(instances, clusters.INSTANCES_AT_ONCE):
+            found += clusters.skipped(batch)
+            yield
+    return found
+
+
+def _concerns(rejection: Rejection, service: str) -> bool:
+    """A rejected update blocks all the resources that it contains."""
+    if not rejection.names or WILDCARD in rejection.names or rejection.kind == "routes":
+        return True
+    names = "\n".join(("", *rejection.names, "")).lower()
+    return any(f"\n{cluster_name(service).lower()}{end}" in names for end in "\n/:")
+
+
+def _of_clients(discovery: Discovery, registry: Registry) -> dict[Problem, None]:
+    return dict.fromkeys(discovery.problems(registry.whole.local(TrafficChange()).index))
+
+
+def add_metrics(metrics: Metrics, discovery: Discovery, registry: Registry) -> None:
+    """Add the metrics of xDS."""
+    text = "Instances and parts of config entries that the xDS clients of this node do not get."
+    metrics.add_gauge("xds_skipped", text, lambda: len(_of_clients(discovery, registry)))
+    text = "Updates that xDS clients have rejected (NACKs)."
+    metrics.add_counter("xds_rejections", text, lambda: discovery.rejections.count)

@@ -1,0 +1,55 @@
+"""The updates that xDS clients of this node have rejected (NACKs)."""
+
+import logging
+from collections.abc import Hashable
+from typing import Final, NamedTuple
+
+from raftreg.clock import SystemClock
+from raftreg.xds.pieces import Kind
+
+log = logging.getLogger(__name__)
+
+_ENTRIES_MAX: Final = 100
+_CLIENT_MAX: Final = 100  # characters
+_MESSAGE_MAX: Final = 500
+_SHOWN_S: Final = 3600.0
+
+
+class Rejection(NamedTuple):
+    """One client's last word on a kind of resources. `names` are those that it subscribes to, none for all."""
+
+    client: str
+    kind: Kind
+    message: str
+    names: tuple[str, ...]
+    at: float
+
+
+class Rejections:
+    """A rejection is listed until its client accepts an update or closes its stream, and for an hour at most."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._open: dict[tuple[Hashable, Kind], Rejection] = {}
+        self._now = SystemClock().now
+
+    def add(self, owner: Hashable, client: str, kind: Kind, message: str, names: tuple[str, ...]) -> None:
+        """Record a NACK. `owner` identifies the stream, or the client that polls."""
+        self.count += 1
+        found = Rejection(client[:_CLIENT_MAX], kind, message[:_MESSAGE_MAX], names, self._now())
+        before = self._open.pop((owner, kind), None)
+        if before is None:
+            log.warning("xDS client %r rejected the %s: %r", found.client, kind, found.message)
+        self._open[owner, kind] = found
+        if len(self._open) > _ENTRIES_MAX:
+            del self._open[next(iter(self._open))]
+
+    def clear(self, owner: Hashable, *kinds: Kind) -> None:
+        """Forget a client's rejections of these kinds."""
+        for kind in kinds:
+            self._open.pop((owner, kind), None)
+
+    def current(self) -> list[Rejection]:
+        """Return the rejections that still hold, the latest first."""
+        oldest = self._now() - _SHOWN_S
+        return [one for one in reversed(self._open.values()) if one.at > oldest]

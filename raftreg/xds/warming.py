@@ -1,0 +1,67 @@
+"""Make-before-break on a stream: routes that use a new cluster are held back until the client has loaded it."""
+
+import math
+from collections.abc import Callable, Collection
+from typing import Final
+
+from raftreg.structs import MutableStruct
+from raftreg.xds.resources import Host, Resources
+from raftreg.xds.selections import Selection
+
+# A client that does not load its clusters gets the routes anyway. Well below the time for which old clusters drain.
+HOLD_S_MAX: Final = 3.0
+# gRPC clients acknowledge endpoints before their load balancer has them.
+SETTLE_S: Final = 0.25
+
+
+class _Move(MutableStruct):
+    """The next routes of a listener, and when they take effect."""
+
+    host: Host
+    due: float
+
+
+class ListenerWarming:
+    """The routes that the listeners of one gRPC client have, and those that they are about to get.
+
+    A gRPC client only loads the clusters that its routes name, and grpc-go uses new routes before it has their load
+    balancers. So a listener first gets its old routes and an unreachable one to the new clusters.
+    """
+
+    def __init__(self) -> None:
+        self._active: dict[str, Host] = {}
+        self._moves: dict[str, _Move] = {}
+
+    @property
+    def due(self) -> float:
+        """When `staged` has to be called again."""
+        return min((move.due for move in self._moves.values()), default=math.inf)
+
+    def staged(
+        self,
+        found: Selection,
+        resources: Resources,
+        now: float,
+        has_loaded: Callable[[Collection[str]], bool],
+    ) -> Selection:
+        """Return the listeners as the client gets them now. `found` has them as they will be in the end."""
+        active, moves, replaced = {}, {}, {}
+        for name in found.resources:
+            latest = resources.host(name)
+            if latest is None:
+                continue
+            host, move = self._active.get(name, latest), self._moves.get(name)
+            # A move ends before the next one begins, so frequent changes cannot postpone all of them.
+            if move is not None and now >= move.due:
+                host, move = move.host, None
+            if move is None and latest.clusters <= host.clusters:
+                host = latest
+            else:
+                move = moves[name] = move or _Move(latest, now + HOLD_S_MAX)
+                standby = move.host.clusters - host.clusters
+                if has_loaded(standby):
+                    move.due = min(move.due, now + SETTLE_S)
+                replaced[name] = resources.listener(name, host, standby)
+            active[name] = host
+        self._active, self._moves = active, moves
+        return Selection({**found.resources, **replaced}) if replaced else found
