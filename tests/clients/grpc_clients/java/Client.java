@@ -28,10 +28,11 @@ public class Client {
         var options = CallOptions.DEFAULT.withDeadlineAfter(10, TimeUnit.SECONDS);
         var intercepted = ClientInterceptors.intercept(channel, MetadataUtils.newAttachHeadersInterceptor(headers));
         try {
-            return ClientCalls.blockingUnaryCall(intercepted, method, options, "");
-        } catch (StatusRuntimeException error) {
+            // Not blockingUnaryCall, which has hung beyond its deadline here. This turns a hang into a failed call.
+            return ClientCalls.futureUnaryCall(intercepted.newCall(method, options), "").get(12, TimeUnit.SECONDS);
+        } catch (Exception error) {
             System.err.println(error);
-            return String.valueOf(error.getStatus().getCode().value());
+            return String.valueOf(Status.fromThrowable(error).getCode().value());
         }
     }
 
