@@ -201,6 +201,7 @@ class Server:
             read_timeout_s=config.read_timeout_s,
             tracer=self._traces.tracer,
         )
+        clock = registry.clock  # cluster time, for all that follows
         access = _make_access(config, registry, clock)
         audit = await self._start_audit(metrics)
         await self._parts.start(consensus.start, consensus.stop)
@@ -212,6 +213,7 @@ class Server:
             raft_port=config.raft_advertise.port,
             rejoin=config.rejoin == "auto",
             admit=config.admit == "auto",
+            hold_removals_above=config.hold_removals_above,
             http_address=_advertised(config, config.http),
             https_address=_advertised(config, config.https_address),
             acl=access.least,
@@ -246,7 +248,7 @@ class Server:
         served = await asyncio.to_thread(ServedCertificate, self.config, self._clock)
         metrics.add_gauge(
             "certificate_expiration_timestamp_seconds",
-            "When the certificate for HTTPS runs out.",
+            "When the first certificate of the HTTPS chain expires.",
             lambda: served.expires.timestamp(),
         )
         self.reloads.add("certificate for HTTPS", served.reload, served.files)

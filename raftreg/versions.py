@@ -32,6 +32,9 @@ TIMES = 5  # the time in each log entry, and since when checks have their status
 ENCRYPTION = 5  # nodes with a cluster key speak TLS, and answer nothing else
 LOGINS = 5  # auth methods, binding rules, and tokens from logins
 PRECONDITIONS = 6  # a write names the ACL state that authorized it, and is rejected if that has changed
+REMOVAL_HOLDS = (
+    6  # records keep why a check is critical, and through which node a moved instance was registered
+)
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9

@@ -33,9 +33,9 @@ from raftreg.model.acl_rules import (
     Rights,
     RulesError,
     merge,
-    parse_rules,
+    stored_rules,
 )
-from raftreg.model.acl_templates import identity_rules
+from raftreg.model.acl_templates import identity_rules, policy_rules
 from raftreg.registry import ReadOptions, Registry
 from raftreg.state import Topic
 from raftreg.state.acl import AclTable, token_topic
@@ -314,7 +314,7 @@ class Access:
         for policy_id in ids:
             policy = acl.policies.get(policy_id)
             if policy is not None and self._holds_here(policy):
-                yield from _parsed(policy.name, policy.rules)
+                yield from _parsed(policy.name, policy_rules(policy))
         for identity in (*token.identities, *(one for role in roles for one in role.identities)):
             if self._holds_here(identity):
                 yield from _parsed(identity.kind, identity_rules(identity))
@@ -332,7 +332,7 @@ def _drop(guards: dict[str, GuardedRegistry]) -> None:
 def _parsed(name: str, rules: str) -> tuple[AclRule, ...]:
     """Return the rules. Those that this release cannot read deny everything."""
     try:
-        return parse_rules(rules)
+        return stored_rules(rules)
     except RulesError as error:
         log.error("the rules of %s cannot be read, so tokens with them may do nothing: %s", name, error)
         return _NOTHING

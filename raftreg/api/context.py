@@ -9,12 +9,14 @@ from msgspec import field
 from raftreg.access import Access
 from raftreg.api.check_outputs import CheckOutputs
 from raftreg.api.hints import Hints
+from raftreg.api.logins.key_cache import KeyCache
 from raftreg.api.message import Request, Response
 from raftreg.api.schema.event_messages import EventViews
 from raftreg.api.subsets import choose
 from raftreg.clock import Clock
 from raftreg.registry import Registry
 from raftreg.runtime.measurements import NodeSetup
+from raftreg.state.silence import HOLD_PERCENT, RemovalHold
 from raftreg.structs import FrozenStruct
 from raftreg.xds.following import Discovery
 
@@ -71,6 +73,7 @@ class ApiContext(FrozenStruct, frozen=True):
     cached_reads: CachedReads = field(default_factory=CachedReads)
     check_outputs: CheckOutputs = field(default_factory=CheckOutputs)
     hints: Hints = field(default_factory=Hints)
+    key_cache: KeyCache = field(default_factory=KeyCache)
     discovery: Discovery = field(default_factory=lambda: Discovery(choose))
     event_views: EventViews = field(default_factory=EventViews)
     cluster_view: Callable[[], dict[str, object]] | None = None  # of this node: see `duties.cluster_view`
@@ -78,6 +81,12 @@ class ApiContext(FrozenStruct, frozen=True):
     reload: Callable[[str], Awaitable[Sequence[str]]] | None = None  # reads files again, returns refusals
     certificate: "ServedCertificate | None" = None  # for HTTPS
     setup: NodeSetup = field(default_factory=NodeSetup)
+    hold_removals_above: float | None = HOLD_PERCENT  # in percent; None: off
+
+    @property
+    def removal_hold(self) -> RemovalHold | None:
+        """Why DeregisterCriticalServiceAfter is suspended for all instances, or None."""
+        return self.registry.state.catalog.silence.hold(self.clock.wall(), self.hold_removals_above)
 
     @property
     def exposure(self) -> tuple[str, ...]:

@@ -112,7 +112,7 @@ def clean_path(path: str) -> str:
 def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Answerer:
     """Return the function that answers every request. It raises only Fatal and cancellation."""
     router = Router(routes)
-    refusal, refused = refusals(context.allowed_hosts), context.hints.refused
+    refusal, refused = refusals(context.allowed_hosts, context.certificate), context.hints.refused
 
     async def answer(request: Request) -> Response:
         foreign = refusal(request)

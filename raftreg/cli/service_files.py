@@ -7,6 +7,7 @@ HTTP registration is accepted as well.
 import difflib
 import json
 import tomllib
+from collections import Counter
 from collections.abc import Callable
 from pathlib import PurePath
 from typing import Any
@@ -15,7 +16,7 @@ from raftreg.api.schema.agent import SERVICE_DEFINITION
 from raftreg.api.schema.decode import ListOf, MapOf, Object, Shape
 from raftreg.cli.client import CommandFailed
 from raftreg.cli.files import read_given
-from raftreg.hcl import parse_hcl
+from raftreg.hcl import grouped, parse_hcl
 
 _LISTS = ("service", "services")
 
@@ -42,25 +43,42 @@ def read_services(name: str) -> list[dict[str, Any]]:
 
 def _language(name: str, text: str) -> tuple[str, Callable[[str], Any]]:
     """Choose the language by the suffix, else by the first character."""
-    languages: dict[str, Callable[[str], Any]] = {"JSON": json.loads, "HCL": parse_hcl, "TOML": tomllib.loads}
+    languages: dict[str, Callable[[str], Any]] = {
+        "JSON": _parse_json,
+        "HCL": parse_hcl,
+        "TOML": tomllib.loads,
+    }
     by_start = {"{": "JSON", "[": "TOML"}.get(text.lstrip()[:1], "HCL")
     suffix = PurePath(name).suffix[1:].upper()
     chosen = suffix if suffix in languages else by_start
     return chosen, languages[chosen]
 
 
+def _parse_json(text: str) -> Any:
+    return json.loads(text, object_pairs_hook=_json_object)
+
+
+def _json_object(members: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Treat repeated keys as HCL does: objects form a list, and anything else is an error."""
+    counts = Counter(name for name, _ in members)
+    for name, value in members:
+        if counts[name] > 1 and not isinstance(value, dict):
+            raise ValueError(f"{name} is there twice")
+    return grouped(members)
+
+
 def _services(document: Any) -> list[Any]:
     """Return the definitions of a file. Raises ValueError if it has none."""
     if not isinstance(document, dict):
         raise ValueError('an object is expected, such as {"service": {"name": "web", "port": 80}}')
-    by_name = {name.lower(): value for name, value in document.items()}
     found: list[Any] = []
-    for name in _LISTS:
-        value = by_name.get(name, [])
-        found += value if isinstance(value, list) else [value]
+    for wanted in _LISTS:
+        for name, value in document.items():
+            if name.lower() == wanted:
+                found += value if isinstance(value, list) else [value]
     if found:
         return found
-    if "name" in by_name:
+    if "name" in map(str.lower, document):
         return [document]  # the body of an HTTP registration
     raise ValueError(
         'there is no service in it: write service { name = "web" }, or {"service": {"name": "web"}}'
@@ -99,6 +117,8 @@ def _named(value: Any, shape: Shape, where: str) -> Any:
         known = shape.find(name) or shape.find(name.replace("_", ""))
         if known is None and shape.strict:
             raise ValueError(f'unknown key "{where}{name}"{_did_you_mean(name, shape)}')
+        if known in named:
+            raise ValueError(f'the key "{where}{name}" is there twice, in different spellings')
         named[known or name] = _named(inner, shape.fields[known], f"{where}{name}.") if known else inner
     return named
 

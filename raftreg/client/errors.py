@@ -105,7 +105,7 @@ class LockLost(ClientError):
     key: str
 
     def __str__(self) -> str:
-        return f'the lock "{self.key}" is lost: it was not renewed in time, or its session was ended'
+        return f'the lock "{self.key}" is lost: it was deleted, released, or not renewed in time'
 
 
 @dataclass(eq=False)

@@ -22,6 +22,9 @@ def add_gauges(metrics: Metrics, registry: Registry, duties: Duties) -> None:
     metrics.add_gauge(
         "raft_members_index", "The entry that named the members.", lambda: status().members_index
     )
+    metrics.add_gauge(
+        "clock_skew_seconds", "How far the host's clock is ahead of the cluster's.", registry.clock.skew_s
+    )
     metrics.add_gauge("feature_level", "Of the cluster, as applied here.", lambda: status().level)
     metrics.add_gauge("raft_voters", "Members that vote.", lambda: sum(peer.voter for peer in status().peers))
     metrics.add_gauge(
@@ -40,6 +43,11 @@ def add_gauges(metrics: Metrics, registry: Registry, duties: Duties) -> None:
     )
     metrics.add_counter(
         "sessions_expired", "Sessions that this node ended after their TTL.", lambda: duties.sessions.expired
+    )
+    metrics.add_gauge(
+        "removals_held",
+        "1 while so many instances are silent that none is deregistered, else 0.",
+        lambda: duties.holds.current() is not None,
     )
     changes = _LeaderChanges(registry)
     metrics.add_gauge(

@@ -28,6 +28,9 @@ SIDECAR_ENDING = "-sidecar-proxy"  # ends the id and the name of such a proxy
 
 # Keys that `Check.definition` has beside those of a definition, because former releases can read them there.
 BESIDE_DEFINITION = ("ExposedPort", "PeerName")
+# Internal keys in `Check.definition` and in `Service.extra`, see `raftreg.state.outages`.
+SILENT_SINCE, PASSED_AT, FAILED_AT = "SilentSince", "PassedAt", "FailedAt"
+REGISTERED_AT = "RegisteredAt"
 
 
 class KVEntry(FrozenStruct, frozen=True, gc=False):

@@ -37,6 +37,8 @@ def setup_of(config: Config) -> NodeSetup:
     """Return what `raftreg doctor` compares between nodes."""
     names = ("dc", "timing", "acl", "admit", "rejoin", "register_address")
     settings = {name.replace("_", "-"): str(getattr(config, name)) for name in names}
+    percent = config.hold_removals_above
+    settings["hold-removals-above"] = "off" if percent is None else f"{percent:g}%"
     dns = config.dns_options
     settings |= {"dns-domain": dns.domain or "", "dns-only-passing": str(dns.only_passing).lower()}
     return NodeSetup(

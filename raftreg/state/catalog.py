@@ -16,6 +16,7 @@ from raftreg.state.host import Host as Host
 from raftreg.state.host import remove
 from raftreg.state.ids import Whereabouts
 from raftreg.state.rows import InstanceRows, PairRows
+from raftreg.state.silence import SilenceIndex
 from raftreg.state.tombstones import Tombstones, as_name
 from raftreg.structs import MutableStruct
 
@@ -60,6 +61,7 @@ class Catalog:
         self._meshed_at: dict[str, ServiceIds] = {}  # the same by their address, "" for that of their node
         self.service_places = Whereabouts()
         self.check_places = Whereabouts()
+        self.silence = SilenceIndex()
         # The last changes of checks: number of the command, folded node name, check id.
         self.check_changes: deque[tuple[int, str, str]] = deque(maxlen=CHECK_CHANGES_MAX)
 
@@ -220,6 +222,7 @@ class Catalog:
 
     def drop_check(self, changes: Changes, host: Host, check: Check) -> None:
         """Remove a check."""
+        self.silence.update(host, host.checks[check.id], None)
         host.drop_check(check)
         self.check_places.remove(check.id, fold(check.node))
         changes.records.append(("check", DELETE, check.node, check.id, check.service_id, check.service_name))
@@ -343,6 +346,7 @@ class Catalog:
     def _add_check(self, host: Host, check: Check) -> None:
         if check.id not in host.checks:
             self.check_places.add(check.id, fold(check.node))
+        self.silence.update(host, host.checks.get(check.id), check)
         host.put_check(check)
 
     def check_indexes(self) -> None:

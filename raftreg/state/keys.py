@@ -4,7 +4,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 
 from raftreg.state.blocks import Pieces, end_of
-from raftreg.state.tombstones import as_text
+from raftreg.state.tombstones import as_name, as_text
 
 
 class Keys(Iterable[str]):
@@ -29,6 +29,22 @@ class Keys(Iterable[str]):
         if not self._separator:
             return map(as_text, self._names)
         return self._cut()
+
+    def is_folder(self, name: str) -> bool:
+        """Return whether a name of this listing was cut, so that it stands for all keys that begin with it."""
+        return bool(self._separator) and as_name(name).find(self._separator, self._start) >= 0
+
+    def firsts(self, folder: bytes, bounds: Iterable[bytes]) -> Iterator[str]:
+        """Yield for each bound the first key that is not before it, if that key is in the folder."""
+        lists = self._names.lists
+        if not self._names:
+            return
+        # Only the first and the last list may be empty.
+        begin, end = int(not lists[0]), len(lists) - (not lists[-1])
+        for bound in bounds:
+            at = bisect_left(lists, bound, begin, end, key=lambda names: names[-1])
+            if at < end and (name := lists[at][bisect_left(lists[at], bound)]).startswith(folder):
+                yield as_text(name)
 
     def _cut(self) -> Iterator[str]:
         separator, beyond = self._separator, b""  # the least name that is not cut to the last one

@@ -12,6 +12,7 @@ from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, Service, moved_from
 from raftreg.state.catalog import NODE_LEVEL, Catalog, Host
 from raftreg.state.changes import Changes, fold
+from raftreg.state.outages import marked_definition
 from raftreg.state.sidecars import drop_sidecars
 
 Settle = Callable[[Host, Register], tuple[Host, Register]]
@@ -77,7 +78,7 @@ def deregister(
     return True
 
 
-def update_check(catalog: Catalog, changes: Changes, command: CheckUpdate) -> bool:
+def update_check(catalog: Catalog, changes: Changes, command: CheckUpdate, *, marks: bool = False) -> bool:
     """Set status and output. Return False if the check does not exist, or changed since the sender saw it."""
     host = catalog.host(command.node)
     check = host.checks.get(command.check_id) if host is not None else None
@@ -85,9 +86,10 @@ def update_check(catalog: Catalog, changes: Changes, command: CheckUpdate) -> bo
         return False
     if command.expected_modify_index is not None and command.expected_modify_index != check.modify_index:
         return False
-    if (check.status, check.output) != (command.status, command.output):
+    definition = marked_definition(catalog, changes, host, check, command) if marks else check.definition
+    if (check.status, check.output, check.definition) != (command.status, command.output, definition):
         updated = replace(check, status=command.status, output=command.output, modify_index=changes.index)
-        catalog.put_check(changes, host, updated)
+        catalog.put_check(changes, host, replace(updated, definition=definition))
     return True
 
 

@@ -108,6 +108,12 @@ def test_three_languages_mean_the_same(cli: Runner, tmp_path: Path, save: str) -
     assert all(result == results[0] for result in results)
 
 
+def test_repeated_services_in_json_are_all_registered(cli: Runner) -> None:
+    """As repeated blocks of HCL are, in any case."""
+    text = b'{"service": {"name": "a"}, "service": {"name": "b"}, "Service": {"name": "c"}}'
+    assert "registered a\nregistered b\nregistered c\n" == cli.output("services", "register", "-", given=text)
+
+
 @pytest.mark.parametrize(
     ("name", "content", "said"),
     [
@@ -120,6 +126,8 @@ def test_three_languages_mean_the_same(cli: Runner, tmp_path: Path, save: str) -
         ("a.json", b"\n", "a.json is empty"),
         ("a.json", b'{"service":{"port":80}}', "a service in it has no name"),
         ("a.json", b'{"service":{"name":" x"}}', 'the name " x" is none that could be found'),
+        ("a.json", b'{"service":{"name":"x","port":1,"port":2}}', "port is there twice"),
+        ("a.hcl", b'service { name = "x" port = 1 Port = 2 }', 'the key "Port" is there twice'),
         ("a.json", b"[]", "an object is expected"),
         ("a.json", b'{"service":null}', "a service is an object with a name, not null"),
         ("a.json", '{"service":{}}'.encode("utf-16"), "is text in UTF-16: save it as UTF-8"),

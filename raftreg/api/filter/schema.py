@@ -35,6 +35,10 @@ class Struct(FrozenStruct, frozen=True):
     fields: Mapping[str, "Kind"]
 
 
+class OptionalFields(Struct, frozen=True):
+    """A struct that supports the operators of a map, which test for the fields that the row has."""
+
+
 Kind = ScalarField | ListField | MapField | Struct
 
 STRING = ScalarField("string")
@@ -55,7 +59,7 @@ def operators_of(kind: Kind) -> frozenset[Operator]:
             return _TEXT
         case ScalarField():
             return _EQUALITY
-        case MapField():
+        case MapField() | OptionalFields():
             return _CONTAINER
         case ListField(ScalarField()):
             return _CONTAINER

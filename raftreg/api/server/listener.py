@@ -28,6 +28,7 @@ from raftreg.api.server.known_heads import Heads, Plain
 from raftreg.api.server.whole_response import WHOLE_MAX, Whole, head, one_piece
 from raftreg.runtime.memory import FreedInSteps
 from raftreg.runtime.packing import LARGE_BYTES
+from raftreg.runtime.ports import dual_stack
 from raftreg.runtime.turns import Turns
 
 log = logging.getLogger(__name__)
@@ -120,7 +121,8 @@ class Listener:
         host, port = self._address
         if host is None:
             return
-        self._server = await loop.create_server(self.connect, host, port, backlog=1024, reuse_address=True)
+        hosts, port = dual_stack(host, port)
+        self._server = await loop.create_server(self.connect, hosts, port, backlog=1024, reuse_address=True)
 
     def start_https(self) -> None:
         """Listen for HTTPS, if that is served, after `start`. Raises OSError if the address cannot be bound."""

@@ -235,7 +235,9 @@ METHODS = {
     "a private key": (CONFIG | {"JWTValidationPubKeys": ["PRIVATE KEY"]}, "give the public one"),
     "a shared secret": (CONFIG | {"JWTSupportedAlgs": ["HS256"]}, "Invalid supported algorithm: HS256"),
     "twins": (CONFIG | {"ClaimMappings": {"a": "x", "b": "x"}}, 'multiple mappings for key "x"'),
-    "keys elsewhere": ({"JWKSURL": "https://ci/keys"}, "opens no connections for logins: use the type jwt"),
+    "two sources": (CONFIG | {"JWKSURL": "https://127.0.0.1/keys"}, "exactly one of"),
+    "a file": ({"JWKSURL": "file:///keys"}, "JWKSURL must be a URL that begins with https://"),
+    "no CA": ({"JWKSURL": "https://127.0.0.1/keys", "JWKSCACert": "é"}, "JWKSCACert holds no certificate"),
     "a browser": (CONFIG | {"OIDCClientID": "x"}, "logins by a browser"),
 }
 
@@ -263,11 +265,11 @@ def test_other_types_are_refused_with_what_to_do():
             assert (501, True) == (reply.status, "JWTValidationPubKeys" in reply.text), kind
         texts = [
             (await ask(node, "PUT", "auth-method", {"Name": "x", "Type": "jwt", "Config": CONFIG} | one)).text
-            for one in ({"MaxTokenTTL": "1s"}, {"MaxTokenTTL": "25h"}, {"TokenNameFormat": "${value.x}"})
+            for one in ({"MaxTokenTTL": "1s"}, {"MaxTokenTTL": "900000h"}, {"TokenNameFormat": "${value.x}"})
         ]
         assert [
             "MaxTokenTTL 1s cannot be less than 1m0s",
-            "MaxTokenTTL 25h0m0s cannot be more than 24h0m0s",
+            "MaxTokenTTL 900000h0m0s cannot be more than 876000h0m0s",
         ] == texts[:2]
         assert "unknown variable accessed: value.x (known are auth_method_name" in texts[2]
 

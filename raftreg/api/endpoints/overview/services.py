@@ -13,7 +13,7 @@ from raftreg.api.request_options import parse_options, read
 from raftreg.api.responses import rows_response
 from raftreg.api.schema.event_messages import time_text
 from raftreg.model.instances import Instance, state_of
-from raftreg.state.catalog import Catalog
+from raftreg.state import State
 from raftreg.state.overview import CatalogChange, ServiceOverview, prepare
 
 _PER_ROW = 16  # instances that take as long as a usual row of a large answer
@@ -31,12 +31,12 @@ async def get_services(context: ApiContext, request: Request) -> Response:
             await asyncio.sleep(0)
     answer = await read(context, options, ServiceOverview(names))
 
-    catalog = context.registry.state.catalog
+    state = context.registry.state
 
     def rows() -> Iterator[object]:
         if not names:
             for service in answer.value:
-                yield from _row(catalog, *service)
+                yield from _row(state, *service)
             return
         found = {row[0].lower(): row for row in answer.value}
         for name in names:
@@ -44,12 +44,12 @@ async def get_services(context: ApiContext, request: Request) -> Response:
             if row is None:
                 yield {"Name": name, "Gone": True}
             else:
-                yield from _row(catalog, *row)
+                yield from _row(state, *row)
 
     return rows_response(options, answer, rows)
 
 
-def _row(catalog: Catalog, name: str, index: int, instances: Iterable[Instance]) -> Iterator[object]:
+def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> Iterator[object]:
     """Yield the row of a service, after LEFT_OUT for the time that its instances take."""
     states, tags = Counter[str](), set[str]()
     nodes: dict[str, Mapping[str, int]] = {}  # with the times since when their checks have their status
@@ -59,10 +59,10 @@ def _row(catalog: Catalog, name: str, index: int, instances: Iterable[Instance])
         tags.update(service.tags or ())
         known = nodes.get(node.name)
         if known is None:
-            host = catalog.host(node.name)
+            host = state.catalog.host(node.name)
             known = nodes[node.name] = {} if host is None else host.since
         for check in checks:
-            times[check.status].append(known.get(check.id, 0))
+            times[check.status].append(state.times.corrected(known.get(check.id, 0)))
         if count % _PER_ROW == 0:
             yield LEFT_OUT
     yield {
