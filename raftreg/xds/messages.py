@@ -23,7 +23,7 @@ from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf import descriptor_pool, message_factory
 
 from raftreg.xds.forms import Form, Repeated
-from raftreg.xds.pieces import TYPE_URLS, Json, Kind, Source
+from raftreg.xds.pieces import TYPE_URLS, Json, Kind, Source, route_configuration
 
 DiscoveryRequest = discovery_pb2.DiscoveryRequest
 DiscoveryResponse = discovery_pb2.DiscoveryResponse
@@ -56,6 +56,12 @@ class WireForm(Form):
     def joined(self, parts: Iterable[bytes]) -> object:
         """Return these parts as bytes, which `_fill` merges into their message."""
         return b"".join(parts)
+
+    def routes(self, virtual_hosts: Iterable[bytes]) -> bytes:
+        """Return the route configuration as a resource, without parsing thousands of virtual hosts again."""
+        value = b"".join((_encode(route_pb2.RouteConfiguration(), route_configuration([])), *virtual_hosts))
+        resource = {"type_url": TYPE_URLS["routes"], "value": value}
+        return bytes(DiscoveryResponse(resources=[resource]).SerializeToString())
 
 
 WIRE: Final = WireForm()  # for Envoy

@@ -83,7 +83,7 @@ def check_names(kind: Kind, names: Sized) -> None:
         raise Refused(400, f"Bad request: a request may name up to {_NAMES_MAX[kind]} {kind}")
 
 
-class Host(NamedTuple):
+class ServiceRoutes(NamedTuple):
     """What happens to requests for a service.
 
     `encoded` is its virtual host for Envoy, or its routes for gRPC clients. These route to `clusters`.
@@ -102,7 +102,7 @@ class _Routing(NamedTuple):
     made_from: object
     entries: Sequence[ConfigEntry]
     rules: Rules
-    hosts: Mapping[str, Host]
+    hosts: Mapping[str, ServiceRoutes]
     routes: Mapping[str, bytes]
 
 
@@ -120,7 +120,7 @@ class Resources:
         self.serial = 0  # the same while the resources are
         self.encoded = encoded
         self.problems: Collection[Problem] = ()
-        self.hosts: Mapping[str, Host] = {}
+        self.hosts: Mapping[str, ServiceRoutes] = {}
         self.answers: dict[Wanted, tuple[str, bytes]] = {}
         # The next five are for the following `make`.
         self.routing: _Routing | None = None
@@ -202,11 +202,11 @@ class Resources:
             found[pieces.ROUTES] = self._form.resource("listeners", sidecar)
         return found
 
-    def host(self, target: str) -> Host | None:
+    def host(self, target: str) -> ServiceRoutes | None:
         """Return the service that a gRPC client means by xds:///TARGET."""
         return self.hosts.get(target.partition(":")[0].lower())
 
-    def listener(self, name: str, host: Host, standby: Collection[str] = ()) -> bytes:
+    def listener(self, name: str, host: ServiceRoutes, standby: Collection[str] = ()) -> bytes:
         """Encode the listener of a gRPC client. The client also loads the `standby` clusters, without using them."""
         form = self._form
         parts = [host.encoded if form.source == "grpc" else finish(_grpc_routes(form, host.actions))]
@@ -292,7 +292,7 @@ def _routing(traffic: Traffic, services: Services, former: _Routing | None) -> S
         return former
     rules = rules_of(traffic.entries, services, traffic.choose)
     yield
-    hosts: dict[str, Host] = {}
+    hosts: dict[str, ServiceRoutes] = {}
     encoded = []
     for name, domains in _hosts(sorted({*services, *rules.routed}), traffic.domains):
         actions = yield from rules.compile(name)
@@ -311,17 +311,17 @@ def _routing(traffic: Traffic, services: Services, former: _Routing | None) -> S
 
 def _host(
     form: Form, name: str, domains: tuple[str, ...], actions: Sequence[Action], fault: Json | None
-) -> Steps[Host]:
+) -> Steps[ServiceRoutes]:
     if form.source == "grpc":
         encoded = yield from _grpc_routes(form, actions)
         used = frozenset(name for one in actions if for_grpc(one.match) for name, _ in one.clusters)
-        return Host(actions, fault, domains, encoded, used)
+        return ServiceRoutes(actions, fault, domains, encoded, used)
     parts = []
     for action in actions:
         parts.append(form.elements("routes", list(pieces.routes_of(action))))
         yield
     encoded = form.virtual_host(pieces.host_with(name, domains, form.joined(parts), fault))
-    return Host(actions, fault, domains, encoded, frozenset())
+    return ServiceRoutes(actions, fault, domains, encoded, frozenset())
 
 
 def _grpc_routes(form: Form, actions: Iterable[Action]) -> Steps[bytes]:

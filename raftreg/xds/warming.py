@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from raftreg.structs import MutableStruct
-from raftreg.xds.resources import Host, Resources
+from raftreg.xds.resources import Resources, ServiceRoutes
 from raftreg.xds.selections import Selection
 
 # A client that does not load its clusters gets the routes anyway. Well below the time for which old clusters drain.
@@ -17,7 +17,7 @@ SETTLE_S: Final = 0.25
 class _Move(MutableStruct):
     """The next routes of a listener, and when they take effect."""
 
-    host: Host
+    host: ServiceRoutes
     due: float
 
 
@@ -29,7 +29,7 @@ class ListenerWarming:
     """
 
     def __init__(self) -> None:
-        self._active: dict[str, Host] = {}
+        self._active: dict[str, ServiceRoutes] = {}
         self._moves: dict[str, _Move] = {}
 
     @property

@@ -214,6 +214,7 @@ def test_instances_join_and_leave(mesh: Mesh, client: Client, ports: list[int]) 
         client.reaches(UNAVAILABLE)
         mesh.register(client.service, second)
         client.reaches(second)
+    assert {str(second): 20} == client.call(20)
 
 
 @pytest.mark.parametrize("policy", ["", "random", "least_request", "maglev"])
@@ -334,4 +335,5 @@ def test_a_client_leaves_a_node_that_is_killed(mesh: Mesh, client: Client, ports
     mesh.register(client.service, second)
     mesh.deregister(client.service, first)
     client.reaches(second)
+    assert {str(second): 20} == client.call(20)
     mesh.nodes.start(node)
