@@ -44,6 +44,7 @@ from raftreg.runtime.redaction import known_secrets
 from raftreg.runtime.reload import Reloads
 from raftreg.systemd import Systemd
 from raftreg.tracing import Tracer
+from raftreg.xds import diagnosis
 from raftreg.xds.following import Discovery
 from raftreg.xds.serving import start_and_stop
 
@@ -109,6 +110,7 @@ class Front:
         await parts.start(systemd.start, systemd.stop)
         self.http_port, self.https_port = listener.port, https.port if https is not None else 0
         add_gauges(metrics, registry, self._duties)
+        diagnosis.add_metrics(metrics, context.discovery, registry)
         metrics.add_gauge("checks_probed", "Health checks that this node probes.", lambda: len(prober))
         text = "Probes of health checks that run now."
         metrics.add_gauge("checks_in_flight", text, lambda: prober.in_flight)

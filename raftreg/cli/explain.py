@@ -8,6 +8,7 @@ import click
 from raftreg.addresses import Address
 from raftreg.cli import table
 from raftreg.cli.client import CommandFailed
+from raftreg.cli.envoy import xds_lines
 from raftreg.cli.fault import told
 from raftreg.cli.nodes import client_for
 from raftreg.cli.options import http_address, output
@@ -43,6 +44,8 @@ def explain(
         table.say(f"  on purpose: {told(name, found['Fault'])}")
     if found.get("RemovalsHeld"):
         table.say(f"  in the cluster, {found['RemovalsHeld']['Text']}")
+    for line in xds_lines(found.get("XDS", {})):
+        table.say(f"  xDS: {line}")
     for instance in found["Instances"]:
         _tell(instance)
 

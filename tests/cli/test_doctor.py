@@ -77,6 +77,11 @@ FAULTS = {
         ],
     ),
     "busy": ("warning", planted(LateSeconds=0.2)),
+    "xds-skipped": ("warning", planted(XDS={"Skipped": [{"Service": "web", "Problem": "bad port"}]})),
+    "xds-rejected": (
+        "warning",
+        planted(XDS={"Rejected": [{"Client": "e", "Type": "routes", "Message": ""}]}),
+    ),
 }
 
 

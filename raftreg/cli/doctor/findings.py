@@ -341,6 +341,26 @@ def _busy(reports: Reports) -> Iterator[Finding]:
             )
 
 
+def _xds_skipped(reports: Reports) -> Iterator[Finding]:
+    found = (one for _, facts in _answers(reports) for one in facts.get("XDS", {}).get("Skipped", ()))
+    for what in dict.fromkeys(f"service {one['Service']}: {one['Problem']}" for one in found):
+        why = "Envoy and gRPC clients do not get this part of the service"
+        yield Finding("xds-skipped", "warning", "", what, why, "correct the instance or the config entry")
+
+
+def _xds_rejected(reports: Reports) -> Iterator[Finding]:
+    for name, facts in _answers(reports):
+        for one in facts.get("XDS", {}).get("Rejected", ()):
+            yield Finding(
+                "xds-rejected",
+                "warning",
+                name,
+                f"xDS client {one['Client']!r} rejected the {one['Type']}: {one['Message']!r}",
+                "that client keeps its previous configuration",
+                "correct what the message names, or upgrade the client",
+            )
+
+
 CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "node-unreachable": _unreachable,
     "no-leader": _leaderless,
@@ -360,6 +380,8 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "name-resolution": _slow_names,
     "dns-port": _silent_dns,
     "busy": _busy,
+    "xds-skipped": _xds_skipped,
+    "xds-rejected": _xds_rejected,
 }
 
 

@@ -19,6 +19,7 @@ from raftreg.runtime import measurements
 from raftreg.state.changes import SET
 from raftreg.state.cluster_queries import Nothing
 from raftreg.state.queries import StateChecks
+from raftreg.xds.diagnosis import diagnose
 
 _ROUNDS: Final = 5
 _ROUND_S_MAX: Final = 5.0
@@ -61,6 +62,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "Critical": await _critical(context),
         "Flapping": await _flapping(context),
         "RemovalsHeld": None if (hold := context.removal_hold) is None else hold.json(),
+        "XDS": await diagnose(context.discovery, context.registry),
         "Time": round(context.registry.clock.local.wall(), 3),  # last, so that it is that of the response
     }
     return json_response(document, pretty="pretty" in request.query)

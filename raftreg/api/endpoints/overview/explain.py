@@ -20,6 +20,7 @@ from raftreg.state.catalog import Catalog
 from raftreg.state.outages import TTL_EXPIRED, Outage, outages_of, registration_node
 from raftreg.state.overview import ReasonsRow, ServiceReasons
 from raftreg.state.queries import KVGet, ServiceTags
+from raftreg.xds.diagnosis import diagnose
 from raftreg.xds.faults import faults_at
 
 Json = dict[str, object]
@@ -57,12 +58,15 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
     ]
     before: Json = {"Service": shown, "Summary": await _summary(shown, instances), "Fault": fault}
     before["RemovalsHeld"] = None if hold is None else hold.json()
+    xds = await diagnose(context.discovery, context.registry, name)
+    if any(xds.values()):
+        before["XDS"] = xds
     response = rows_response(
         options,
         answer,
         lambda: instances,
         frame=Frame(before=before, name="Instances"),
-        variant=(service_id, node, str(fault), hold, tuple(outages.values())),
+        variant=(service_id, node, str(fault), hold, tuple(outages.values()), str(xds)),
     )
     # Holds, outages and faults change without a change of the service's index, so the response is not cached.
     response.repeat = None
