@@ -199,7 +199,9 @@ def _is_stored(host: Host | None, service: Service) -> bool:
 def _is_reserved(check: Check) -> bool:
     """Return whether a service check has an ID that would block the maintenance mode or health of something else."""
     if check.id.startswith(_SERVICE_MAINTENANCE):
-        return check.id != _SERVICE_MAINTENANCE + check.service_id
+        # The ID has the address as a suffix if another check has taken the plain one.
+        own = _SERVICE_MAINTENANCE + check.service_id
+        return check.id != own and check.id.rpartition(MARK)[0] != own
     return check.id in _NODE_CHECKS
 
 
