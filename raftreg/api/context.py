@@ -34,13 +34,15 @@ class CachedReads:
     """
 
     def __init__(self) -> None:
-        self._seen: OrderedDict[object, None] = OrderedDict()
+        self._seen: OrderedDict[int, None] = OrderedDict()
 
     def seen_before(self, query: object) -> bool:
         """Remember the query. Return whether it was known already."""
-        seen = query in self._seen
-        self._seen[query] = None
-        self._seen.move_to_end(query)
+        # Queries may be large. After a collision, a first read is stale, which `?cached` allows.
+        key = hash(query)
+        seen = key in self._seen
+        self._seen[key] = None
+        self._seen.move_to_end(key)
         if len(self._seen) > REMEMBERED_MAX:
             self._seen.popitem(last=False)
         return seen

@@ -8,7 +8,6 @@ import asyncio
 import hashlib
 import re
 from collections.abc import Hashable
-from functools import lru_cache
 from typing import Final, Literal, TypeVar
 
 from msgspec.structs import replace
@@ -23,6 +22,7 @@ from raftreg.durations import parse_duration
 from raftreg.errors import Denied, Refused
 from raftreg.registry import Answer, ReadOptions
 from raftreg.registry.timing import WriteTiming
+from raftreg.runtime.caches import bounded_cache
 from raftreg.runtime.packing import LARGE_BYTES
 from raftreg.state import StateQuery
 from raftreg.structs import FrozenStruct
@@ -69,7 +69,7 @@ def parse_options(context: ApiContext, request: Request) -> RequestOptions:
     return _lasting_options(query)
 
 
-@lru_cache(maxsize=512)
+@bounded_cache(512, 64 * 1024, lambda query: len(query.text))
 def _lasting_options(query: HttpQuery) -> RequestOptions:
     """Parse a query without an index. Its options are the same for every request, so they are cached."""
     return _read_options(None, query, "")

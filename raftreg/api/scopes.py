@@ -4,7 +4,6 @@ A client that names a namespace means only its keys and services. Without namesp
 or delete those of all clients. Requests may name the only one that exists: `default`.
 """
 
-from functools import lru_cache
 from typing import Final
 
 from multidict import istr
@@ -13,6 +12,7 @@ from raftreg.api.context import ApiContext
 from raftreg.api.message import QueryString, Request
 from raftreg.api.request_options import check_datacenter
 from raftreg.errors import Refused
+from raftreg.runtime.caches import bounded_cache
 
 _DEFAULT: Final = ("", "default")
 _REFUSED: Final = 'Invalid {}: "{}" - {} are a Consul Enterprise feature'
@@ -43,7 +43,7 @@ def check_scope(context: ApiContext, request: Request) -> None:
             raise Refused(400, _REFUSED.format("header", name, feature))
 
 
-@lru_cache(maxsize=512)
+@bounded_cache(512, 64 * 1024, lambda query: len(query.text))
 def _refusal(query: QueryString) -> str | None:
     """Return why a request with these parameters is refused, or None.
 

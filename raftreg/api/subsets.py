@@ -1,14 +1,15 @@
 """Evaluates the filters of a service-resolver's subsets, as those of /v1/health/service."""
 
 from collections.abc import Callable
-from functools import lru_cache
 
 from raftreg.api.filter import Filter, FilterError, compile_filter, selectors
 from raftreg.api.schema.views import health_json
 from raftreg.model.instances import Instance
+from raftreg.runtime.caches import bounded_cache
 
 
-@lru_cache(maxsize=1024)
+# A compiled regular expression takes about as much memory as a filter of 2,000 characters.
+@bounded_cache(1024, 1024 * 1024, lambda text: len(text) + 2000 * text.count("matches"))
 def _compiled(text: str) -> Filter | None:
     try:
         return compile_filter(text, selectors.HEALTH, is_stored=True)

@@ -9,8 +9,9 @@ queries, compare without regard to case, as in the catalog. So do the keywords, 
 
 import json
 from collections.abc import Iterable, Iterator
-from functools import lru_cache
 from typing import Final, NamedTuple
+
+from raftreg.runtime.caches import bounded_cache
 
 DENY, READ, LIST, WRITE = range(4)
 LEVELS: Final = {"deny": DENY, "read": READ, "list": LIST, "write": WRITE}
@@ -81,6 +82,7 @@ class _Reader:
                 self._unknown(given, value)
         for word, values in plain.items():
             self._add(word, "", [value for value in values if value != ""])
+        del self.errors[1:]  # Only the first is reported, and this object is cached.
 
     def _named(self, word: str, value: object) -> None:
         for names in _elements(value):
@@ -137,7 +139,7 @@ class _Reader:
         self.errors.append(f"Failed to parse ACL rules: {why}")
 
 
-@lru_cache(maxsize=4096)
+@bounded_cache(4096, 4 * 1024 * 1024, len)
 def _read(text: str) -> _Reader:
     return _Reader(text)
 
@@ -199,6 +201,10 @@ def merge(rules: Iterable[AclRule]) -> Merged:
     return frozenset(AclRule(*key, level) for key, level in levels.items())
 
 
+def _name_length(resource: str, name: str) -> int:
+    return len(name)
+
+
 class Rights:
     """The rights that merged rules give. `allows`: what no rule names is allowed, except for `acl`.
 
@@ -219,7 +225,7 @@ class Rights:
             resource: sorted({len(prefix) for prefix in prefixes}, reverse=True)
             for resource, prefixes in self._prefixes.items()
         }
-        self.level = lru_cache(maxsize=256)(self._level)
+        self.level = bounded_cache(256, 8192, _name_length)(self._level)
         # The resources of which at least one name may be written.
         self.writes_some = frozenset(
             {rule.resource for rule in rules if rule.level == WRITE}

@@ -1,0 +1,40 @@
+"""An LRU cache for keys that clients choose, which is bounded in bytes as well as in entries."""
+
+from collections.abc import Callable
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
+
+if TYPE_CHECKING:
+    from functools import _lru_cache_wrapper
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+SMALL_WEIGHT: Final = 256  # Entries up to this weight are bounded by their number alone.
+
+
+def bounded_cache(
+    entries_max: int, weight_max: int, weigh: Callable[..., int]
+) -> "Callable[[Callable[P, T]], _lru_cache_wrapper[T]]":
+    """Like `lru_cache`, but start again once large entries of `weight_max` in total were added.
+
+    `weigh` gets the arguments of a miss. A hit costs no more than with `lru_cache`.
+    """
+
+    def decorate(function: Callable[P, T]) -> "_lru_cache_wrapper[T]":
+        total = 0
+
+        @lru_cache(entries_max)
+        def cached(*arguments: P.args, **keywords: P.kwargs) -> T:
+            nonlocal total
+            weight = weigh(*arguments, **keywords)
+            if weight > SMALL_WEIGHT:
+                total += weight
+                if total > weight_max:
+                    cached.cache_clear()
+                    total = weight
+            return function(*arguments, **keywords)
+
+        return cached
+
+    return decorate
