@@ -27,6 +27,7 @@ from raftreg.api.server.eager import Pending, begin
 from raftreg.api.server.https_port import HttpsPort
 from raftreg.api.server.known_answers import KnownAnswer, KnownAnswers
 from raftreg.api.server.known_heads import Heads, Plain
+from raftreg.api.server.response_budget import HeldPieces, ResponseBudget
 from raftreg.api.server.whole_response import WHOLE_MAX, Whole, head, one_piece
 from raftreg.errors import RaftregError
 from raftreg.runtime.memory import FreedInSteps
@@ -96,6 +97,7 @@ class Listener:
         self._web: web.Server | None = None
         self._server: asyncio.Server | None = None
         self._turns, self._medium_turns = Turns(), Turns(_MEDIUM_BETWEEN_RESTS)
+        self._responses = ResponseBudget(self._turns)
         self._reading: set[asyncio.Task[Any]] = set()  # handlers that wait for more of a body
         self._streaming: set[asyncio.Task[Any]] = set()  # handlers with an endless answer
 
@@ -185,7 +187,9 @@ class Listener:
         lines = _LINES_BELOW_V1[self._policy()] if raw_path[:4] == "/v1/" else _LINES
         if pieces is not None:
             first = head(response.status, response.headers, sum(map(len, pieces)), lines=lines)
-            return FreedInSteps([first, *pieces])
+            whole_pieces = pieces if isinstance(pieces, HeldPieces) else FreedInSteps(pieces)
+            whole_pieces.insert(0, first)
+            return whole_pieces
         body = _dressed(request, response)
         whole = one_piece(response.status, response.headers, body, lines=lines)
         if self._keeps_answers and response.repeat is not None and response.count is not None:
@@ -275,11 +279,12 @@ class Listener:
         if compressed:
             response.headers["Content-Encoding"] = "gzip"
         try:
-            return response, await response.large.complete(self._turns, compressed=compressed)
+            pieces = await self._responses.complete(response.large, request.connection, compressed=compressed)
         except RaftregError as error:  # for example a filter that is too expensive for a row
             return failure_response(error), None
         except Exception as error:  # a bug in a handler fails this request only
             return unexpected_response(request, error), None
+        return response, pieces
 
     def _turns_for(self, pieces: Sequence[bytes]) -> Turns:
         """Return the turns in which an answer is sent. A rest after each piece allows only 500 pieces a second."""
