@@ -57,19 +57,19 @@ def grouped(members: Iterable[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _tokens(text: str) -> list[_Token]:
-    tokens, position, line = [], 0, 1
+    tokens: list[_Token] = []
+    position, line, new = 0, 1, tuple.__new__  # twice as fast as the constructor of a NamedTuple
     while position < len(text):
         match = _TOKENS.match(text, position)
         if match is None:
             _fail(line, f"{text[position : position + 20].splitlines()[0]!r} is not expected")
-        kind, found = match.lastgroup or "", match[0]
+        kind, found, end = match.lastgroup or "", match[0], match.end()
         if kind == "heredoc":
             found, end = _heredoc(text, match, line)
-        else:
-            end = match.end()
         if kind != "blank":
-            tokens.append(_Token(kind, found, line))
-        line += text.count("\n", position, end)
+            tokens.append(new(_Token, (kind, found, line)))
+        if kind != "sign":
+            line += text.count("\n", position, end)
         position = end
     return [*tokens, _Token("end", "the end of the file", line)]
 
@@ -184,7 +184,7 @@ class _Parser:
 def _number(text: str) -> int | float:
     if text.lstrip("-")[:2].lower() == "0x":
         return int(text, 16)
-    return float(text) if re.search("[.eE]", text) else int(text)
+    return int(text) if text.lstrip("-").isdecimal() else float(text)
 
 
 def _name(token: _Token) -> str:
@@ -192,6 +192,9 @@ def _name(token: _Token) -> str:
 
 
 def _unquoted(token: _Token) -> str:
+    if "\\" not in token.text:
+        return token.text[1:-1]
+
     def letter(found: re.Match[str]) -> str:
         code = found[1] or found[2] or found[3]
         if code or found[4]:
@@ -204,9 +207,9 @@ def _unquoted(token: _Token) -> str:
             _fail(token.line, f"{found[0]} is no escape")
         return _LETTERS[found[5]]
 
-    text, count = _ESCAPE.subn(letter, token.text[1:-1])
+    text = _ESCAPE.sub(letter, token.text[1:-1])
     # As in Go, hexadecimal and octal escapes are bytes of UTF-8.
-    return text.encode("utf-8", "surrogateescape").decode("utf-8", "surrogateescape") if count else text
+    return text.encode("utf-8", "surrogateescape").decode("utf-8", "surrogateescape")
 
 
 def _fail(line: int, what: str) -> NoReturn:

@@ -4,6 +4,7 @@ All commands of a log entry are applied in one event loop iteration. Counting th
 commands, such as changes to a node with thousands of services, from sharing one entry.
 """
 
+from collections.abc import Iterator
 from typing import Final
 
 from raftreg.commands import CheckUpdate, Command, Deregister, Register, decode_request, kind_of
@@ -18,6 +19,7 @@ _KINDS: Final = frozenset({Register, Deregister, CheckUpdate, Transaction})
 _EXAMINED_BYTES_MAX: Final = 4096  # Only a few larger commands fit into one entry anyway.
 # In the unit of `raftreg.commands.effort`: for changing a record, and for raising the index of a service.
 _RECORD, _INDEX = 128, 4
+_BATCH_RECORDS: Final = 64  # that one step of a large node's removal takes
 
 
 def cascade_effort(catalog: Catalog, data: bytes) -> int:
@@ -29,6 +31,56 @@ def cascade_effort(catalog: Catalog, data: bytes) -> int:
     except (ValueError, NewerFormat):
         return 0  # The error is reported when the request is applied.
     return _effort(catalog, command)
+
+
+def cascaded_records(catalog: Catalog, command: Register | Transaction) -> int:
+    """Return how many services and checks the command would remove or rewrite without naming them."""
+    if isinstance(command, Register):
+        return 0 if command.node is None else _records(_renamed(catalog, command.node))
+    counts: dict[tuple[str, str | None], int] = {}  # by node and service
+    for step in command.operations:
+        if step.verb == "get" or step.kv is not None:
+            continue
+        deletes = step.verb.startswith("delete")
+        if step.node is not None:
+            host = catalog.host(step.node.name) if deletes else _renamed(catalog, step.node)
+            if host is not None:
+                counts[host.node.name, None] = _records(host)
+        elif step.service is not None:
+            host = catalog.host(step.service.node)
+            if host is not None and step.service.id and (deletes or _set_service(host, step.service)):
+                counts[host.node.name, step.service.id] = len(host.checks_of(step.service.id))
+    return sum(counts.values())
+
+
+def removal_batches(host: Host) -> Iterator[Transaction]:
+    """Yield transactions that shrink a large node until one command can remove the rest.
+
+    Node checks go last, so that no instance looks healthier than it is.
+    """
+    steps: list[TxnOperation] = []
+    records = 0
+    services, checks = host.hold()[1], host.node_checks
+    for record in (*services, *checks):
+        if records >= _BATCH_RECORDS:
+            yield Transaction(tuple(steps))
+            steps, records = [], 0
+        if isinstance(record, Service):
+            steps.append(TxnOperation("delete", service=Service(record.node, record.id, "")))
+            records += 1 + len(host.checks_of(record.id))
+        else:
+            steps.append(TxnOperation("delete", check=Check(record.node, record.id, "")))
+            records += 1
+
+
+def _records(host: Host | None) -> int:
+    return 0 if host is None else len(host.services) + len(host.checks)
+
+
+def _renamed(catalog: Catalog, node: Node) -> Host | None:
+    """Return the node that has the same ID and another name. Setting `node` removes it."""
+    former = catalog.name_of_id.get(node.id)
+    return None if former is None or former == fold(node.name) else catalog.hosts.get(former)
 
 
 def _effort(catalog: Catalog, command: Command) -> int:
@@ -66,12 +118,11 @@ def _removal(host: Host | None, service_id: str | None = None, check_id: str | N
     if check_id:
         check = host.checks.get(check_id)
         return _INDEX * len(host.services) if check is not None and check.service_id == NODE_LEVEL else 0
-    return _RECORD * (len(host.services) + len(host.checks))
+    return _RECORD * _records(host)
 
 
 def _set_node(catalog: Catalog, host: Host | None, node: Node) -> int:
-    former = catalog.name_of_id.get(node.id)
-    renaming = 0 if former in (None, fold(node.name)) else _removal(catalog.hosts.get(former or ""))
+    renaming = _removal(_renamed(catalog, node))
     if host is None:
         return renaming
     old = host.node

@@ -5,6 +5,7 @@ lost. Its checks go with it, with their status, and so do the sessions that depe
 which node the client used. If another instance has the id there, the address is appended to the id (see `instances`).
 """
 
+from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from itertools import islice
 
@@ -142,9 +143,16 @@ def _check_id(host: Host, name: str, service: Service, *, takes: bool) -> str:
     With `takes`, it may replace one at the same address.
     """
     ending = ending_of(host, service)
-    for check in host.checks_of(service.id):
-        if _without(check.id, ending) == name:
-            return check.id
+    own = host.checks_of(service.id)
+    # The checks are sorted, and only the name itself or the name with endings can match.
+    for prefix in (name, name + ending):
+        at = bisect_left(own, prefix, key=lambda check: check.id)
+        while at < len(own) and own[at].id.startswith(prefix):
+            if _without(own[at].id, ending) == name:
+                return own[at].id
+            if prefix == name:
+                break
+            at += 1
     check_id = name
     while (other := host.checks.get(check_id)) is not None:
         owner = host.services.get(other.service_id)

@@ -135,6 +135,15 @@ BOUNDS: dict[str, Bound] = {
     "retag a service with many checks": Bound(
         c.Register("deep", service=m.Service("deep", "s", "s", ("t",))), MANY
     ),
+    "register many checks of an instance that moves": Bound(
+        c.Register(
+            "locks",
+            service=m.Service("locks", "s", "s", address="192.0.2.1"),
+            checks=_checks("locks", "s"),
+            moves=True,
+        ),
+        3 * MANY,
+    ),
     "deregister a small node": Bound(c.Deregister("n1")),
     "deregister a wide node": Bound(c.Deregister("wide"), MANY),
     "deregister a service with many checks": Bound(c.Deregister("deep", "s"), MANY),

@@ -25,15 +25,14 @@ from raftreg.api.schema.catalog import DEREGISTER, REGISTER, deregister_command,
 from raftreg.api.schema.decode import decode_body
 from raftreg.api.schema.views import Json, flat_service_json, node_json, service_json
 from raftreg.commands import Register
-from raftreg.commands.transactions import Transaction, TxnOperation
 from raftreg.errors import Refused
 from raftreg.model import Node, Service
 from raftreg.model.instances import has_pairs, has_tags
+from raftreg.state.cascades import removal_batches
 from raftreg.state.connect import ConnectNodes
 from raftreg.state.host_queries import AllInstances
 from raftreg.state.queries import Nodes, NodeServices, ServiceNodes, ServiceTags
 
-_SERVICES_AT_ONCE = 32
 _ROW_COST = 4000  # filter cost that takes about as long as encoding one row
 
 
@@ -71,22 +70,16 @@ async def deregister(context: ApiContext, request: Request) -> Response:
     command = deregister_command(body)
     if not command.service_id and not command.check_id:
         await context.registry.authorize(command)
-        await _leave_few_services(context, command.node)
+        await _shrink_node(context, command.node)
     return written_response(await write_in_body_datacenter(context, request, command))
 
 
-async def _leave_few_services(context: ApiContext, node_name: str) -> None:
-    """Remove most services of a large node by several writes.
-
-    Every node applies a write in one turn of its event loop, so one write must not remove too many.
-    """
-    found = context.registry.whole.local(NodeServices(node_name)).value
-    services = () if found is None else found[1]
-    for start in range(0, len(services) - _SERVICES_AT_ONCE, _SERVICES_AT_ONCE):
-        some = services[start : start + _SERVICES_AT_ONCE]
-        await context.registry.whole.write(
-            Transaction(tuple(TxnOperation("delete", service=service) for service in some))
-        )
+async def _shrink_node(context: ApiContext, node_name: str) -> None:
+    """Remove most records of a large node by several writes, because each is applied in one event loop iteration."""
+    registry = context.registry.whole
+    host = registry.state.catalog.host(node_name)
+    for batch in () if host is None else removal_batches(host):
+        await registry.write(batch)
 
 
 async def get_datacenters(context: ApiContext, request: Request) -> Response:

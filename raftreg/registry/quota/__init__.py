@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from raftreg.commands import CheckUpdate, Command, Register
+from raftreg.commands import CheckUpdate, Command, KVSet, Register
 from raftreg.commands.acl import PolicyPut, RolePut, TokenPut
 from raftreg.commands.acl_logins import Login
 from raftreg.commands.cluster import RestoreBegin
@@ -25,13 +25,13 @@ from raftreg.consensus import Consensus
 from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE
 from raftreg.registry.quota.growth import NEVER_GROW, growth_of
+from raftreg.registry.quota.work import MAINTENANCE, check_limits
 from raftreg.runtime.memory import budget_for, memory_limit
 from raftreg.runtime.metrics import Metrics
 from raftreg.state import State
 from raftreg.state.instances import services_called
 from raftreg.state.sizes import HEALTH_BYTES
 from raftreg.state.tables import size_of
-from raftreg.state.transactions import check_work
 from raftreg.structs import FrozenStruct
 
 log = logging.getLogger(__name__)
@@ -46,7 +46,6 @@ _IN_FLIGHT_S: Final = 10.0
 _DISK_MARGIN_BYTES: Final = 64 << 20  # one segment of the Raft log
 _MEASURE_EVERY_BYTES: Final = 1 << 20
 _REPORT_VALID_S: Final = 10.0
-_MAINTENANCE: Final = ("_node_maintenance", "_service_maintenance:")
 
 
 class DiskSpace(FrozenStruct, frozen=True):
@@ -95,8 +94,8 @@ class Quota:
             if kind is RestoreBegin and self._low_disks:
                 raise self._rejection(0)
             return command
-        if isinstance(command, Transaction):
-            check_work(self._state.catalog, command)
+        if kind is not KVSet and not self._is_of_member(command) and not self._state.remembers(request_id):
+            check_limits(self._state, command)
         self._unmeasured += size
         if self._unmeasured > _MEASURE_EVERY_BYTES:
             self.refresh()
@@ -241,7 +240,7 @@ def _is_upkeep(state: State, command: Command) -> bool:
             if service is not None and service.id not in host.services:
                 # An instance that comes through another node moves there.
                 return command.moves and _runs_elsewhere(state, service.id, service.address)
-            return all(one.id in host.checks or one.id.startswith(_MAINTENANCE) for one in command.checks)
+            return all(one.id in host.checks or one.id.startswith(MAINTENANCE) for one in command.checks)
     return False
 
 
