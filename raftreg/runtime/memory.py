@@ -3,6 +3,7 @@
 import ctypes
 import os
 import resource
+import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -34,6 +35,19 @@ def budget_for(memory: int) -> MemoryBudget:
     return MemoryBudget(
         max(memory // 8, (memory - _BASE_BYTES) // 4), memory // 16, min(memory // 32, 64 << 20)
     )
+
+
+def raft_log_budget(data_dir: Path) -> int:
+    """Return the size of the Raft log at which a snapshot is due. The directory need not exist yet.
+
+    The disk keeps the log since the last snapshot but one. On a small disk, that alone must not block writes.
+    """
+    path = data_dir.absolute()
+    existing = next(one for one in (path, *path.parents) if os.path.exists(one))
+    # Some network file systems report a size of 0.
+    disk = shutil.disk_usage(existing).total // 8
+    memory = budget_for(memory_limit()).raft_log
+    return min(memory, disk or memory)
 
 
 def memory_limit(root: Path = Path("/")) -> int:

@@ -2,12 +2,14 @@
 
 import asyncio
 import resource
+import shutil
 from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from raftreg.runtime.memory import FreedInSteps, budget_for, memory_limit
+from raftreg.runtime.memory import FreedInSteps, budget_for, memory_limit, raft_log_budget
 
 COUNT = 50
 
@@ -22,6 +24,16 @@ class Piece(bytes):
 
     def __del__(self) -> None:
         Piece.there -= 1
+
+
+@pytest.mark.parametrize("disk", [64 << 20, 1 << 60, 0])
+def test_the_raft_log_fits_on_a_small_disk(
+    disk: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On a large disk, or one of unknown size, the memory decides."""
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(total=disk))
+    expected = 8 << 20 if disk == 64 << 20 else budget_for(memory_limit()).raft_log
+    assert expected == raft_log_budget(tmp_path / "not" / "yet")
 
 
 def test_pieces_are_freed_in_several_turns() -> None:
