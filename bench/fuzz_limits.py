@@ -20,10 +20,12 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from functools import reduce
 from pathlib import Path
 from typing import Any, Final
 
 from bench.extreme_requests import Extreme, ExtremeRequests
+from bench.turns.probe import Turn
 from bench.turns.rows import probed, turn_of
 from raftreg.versions import LEVEL_MAX
 from tests.e2e.cluster import Cluster, Node, wait_until
@@ -114,13 +116,16 @@ def _fuzz(cluster: Cluster, requests: ExtremeRequests, seed: int, seconds: float
                 # A default read waits until the node has applied the request.
                 for node in nodes:
                     node.get("/v1/kv/barrier", X_Consul_Token=TOKENS["management"])
-                report.turns.append((max(turn_of(node).cpu for node in nodes), what))
+                longest = reduce(Turn.longest, map(turn_of, nodes))
+                report.turns.append((longest.cpu, what))
                 before, term = term, _status(nodes[0])["Term"]
             except (OSError, ValueError) as error:
                 report.problems.append(f"a node is down after {what}: {error!r}")
                 return
             if term != before:
-                report.problems.append(f"election after {what} ({report.turns[-1][0]:.0f} ms of CPU)")
+                # If the wall-clock time is far above the other two, the machine was too busy.
+                times = f"{longest.cpu:.0f} ms of CPU, {longest.blocked:.0f} behind other threads"
+                report.problems.append(f"election after {what} ({times}, {longest.wall:.0f} in all)")
     report.peak_mib = max(map(_peak_mib, nodes))
 
 
