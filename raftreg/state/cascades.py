@@ -61,7 +61,8 @@ def removal_batches(host: Host) -> Iterator[Transaction]:
     steps: list[TxnOperation] = []
     records = 0
     services, checks = host.hold()[1], host.node_checks
-    for record in (*services, *checks):
+    everything: list[Service | Check] = [*services, *checks]
+    for record in everything:
         if records >= _BATCH_RECORDS:
             yield Transaction(tuple(steps))
             steps, records = [], 0
