@@ -19,7 +19,7 @@ _KINDS: Final = frozenset({Register, Deregister, CheckUpdate, Transaction})
 _EXAMINED_BYTES_MAX: Final = 4096  # Only a few larger commands fit into one entry anyway.
 # In the unit of `raftreg.commands.effort`: for changing a record, and for raising the index of a service.
 _RECORD, _INDEX = 128, 4
-_BATCH_RECORDS: Final = 64  # that one step of a large node's removal takes
+_BATCH_RECORDS: Final = 32  # that one step of a large node's removal takes
 
 
 def cascade_effort(catalog: Catalog, data: bytes) -> int:

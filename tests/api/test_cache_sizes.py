@@ -38,6 +38,7 @@ def _retained() -> int:
 
 @pytest.mark.parametrize("name", REQUESTS)
 def test_long_requests_are_not_retained(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nothing is written meanwhile, which would clear the cached results."""
     monkeypatch.setattr(answers, "_ENCODED_MAX", 1 << 20)
 
     async def scenario(node: Node) -> None:
@@ -51,6 +52,7 @@ def test_long_requests_are_not_retained(name: str, monkeypatch: pytest.MonkeyPat
 
 @pytest.mark.parametrize("name", CALLS)
 def test_long_arguments_are_not_retained(name: str) -> None:
+    """These caches have room for more entries than the test adds."""
     tracemalloc.start()
     for number in range(2 * COUNT):
         CALLS[name](f"{number}{LONG}")
@@ -58,6 +60,7 @@ def test_long_arguments_are_not_retained(name: str) -> None:
 
 
 def test_small_entries_and_the_latest_large_one_stay_cached() -> None:
+    """Only large entries count against the weight."""
     cached = bounded_cache(100, 1000, len)(str.upper)
     for text in ("a" * 2000, "a" * 2000, "b" * 2000, *(str(n) * 100 for n in range(20)), "b" * 2000):
         assert text.upper() == cached(text)

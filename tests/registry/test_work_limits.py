@@ -30,6 +30,8 @@ def _services(verb: str, **fields: object) -> list[object]:
 
 
 def test_a_large_node_is_removed_in_batches_only() -> None:
+    """A rename or a transaction is atomic, so it is rejected instead."""
+
     async def scenario(node: Node) -> None:
         for name in ("", "s0", "s1", "s2", "s3", "s4"):
             await node.registry.write(_register(name, 500))
@@ -48,7 +50,7 @@ def test_a_large_node_is_removed_in_batches_only() -> None:
         index = state.index
         assert 200 == (await node.put("/v1/catalog/deregister", {"Node": "big"})).status
         assert state.catalog.host("big") is None
-        assert 5 + 500 // 64 + 1 == state.index - index
+        assert 5 + 500 // 32 + 1 == state.index - index
 
     run(scenario)
 
