@@ -33,57 +33,6 @@ def cascade_effort(catalog: Catalog, data: bytes) -> int:
     return _effort(catalog, command)
 
 
-def cascaded_records(catalog: Catalog, command: Register | Transaction) -> int:
-    """Return how many services and checks the command would remove or rewrite without naming them."""
-    if isinstance(command, Register):
-        return 0 if command.node is None else _records(_renamed(catalog, command.node))
-    counts: dict[tuple[str, str | None], int] = {}  # by node and service
-    for step in command.operations:
-        if step.verb == "get" or step.kv is not None:
-            continue
-        deletes = step.verb.startswith("delete")
-        if step.node is not None:
-            host = catalog.host(step.node.name) if deletes else _renamed(catalog, step.node)
-            if host is not None:
-                counts[host.node.name, None] = _records(host)
-        elif step.service is not None:
-            host = catalog.host(step.service.node)
-            if host is not None and step.service.id and (deletes or _set_service(host, step.service)):
-                counts[host.node.name, step.service.id] = len(host.checks_of(step.service.id))
-    return sum(counts.values())
-
-
-def removal_batches(host: Host) -> Iterator[Transaction]:
-    """Yield transactions that shrink a large node until one command can remove the rest.
-
-    Node checks go last, so that no instance looks healthier than it is.
-    """
-    steps: list[TxnOperation] = []
-    records = 0
-    services, checks = host.hold()[1], host.node_checks
-    everything: list[Service | Check] = [*services, *checks]
-    for record in everything:
-        if records >= _BATCH_RECORDS:
-            yield Transaction(tuple(steps))
-            steps, records = [], 0
-        if isinstance(record, Service):
-            steps.append(TxnOperation("delete", service=Service(record.node, record.id, "")))
-            records += 1 + len(host.checks_of(record.id))
-        else:
-            steps.append(TxnOperation("delete", check=Check(record.node, record.id, "")))
-            records += 1
-
-
-def _records(host: Host | None) -> int:
-    return 0 if host is None else len(host.services) + len(host.checks)
-
-
-def _renamed(catalog: Catalog, node: Node) -> Host | None:
-    """Return the node that has the same ID and another name. Setting `node` removes it."""
-    former = catalog.name_of_id.get(node.id)
-    return None if former is None or former == fold(node.name) else catalog.hosts.get(former)
-
-
 def _effort(catalog: Catalog, command: Command) -> int:
     match command:
         case Register():
@@ -142,3 +91,54 @@ def _set_service(host: Host, service: Service) -> int:
 
 def _set_check(host: Host | None, check: Check) -> int:
     return _INDEX * len(host.services) if host is not None and check.service_id == NODE_LEVEL else 0
+
+
+def cascaded_records(catalog: Catalog, command: Register | Transaction) -> int:
+    """Return how many services and checks the command would remove or rewrite without naming them."""
+    if isinstance(command, Register):
+        return 0 if command.node is None else _records(_renamed(catalog, command.node))
+    counts: dict[tuple[str, str | None], int] = {}  # by node and service
+    for step in command.operations:
+        if step.verb == "get" or step.kv is not None:
+            continue
+        deletes = step.verb.startswith("delete")
+        if step.node is not None:
+            host = catalog.host(step.node.name) if deletes else _renamed(catalog, step.node)
+            if host is not None:
+                counts[host.node.name, None] = _records(host)
+        elif step.service is not None:
+            host = catalog.host(step.service.node)
+            if host is not None and step.service.id and (deletes or _set_service(host, step.service)):
+                counts[host.node.name, step.service.id] = len(host.checks_of(step.service.id))
+    return sum(counts.values())
+
+
+def removal_batches(host: Host) -> Iterator[Transaction]:
+    """Yield transactions that shrink a large node until one command can remove the rest.
+
+    Node checks go last, so that no instance looks healthier than it is.
+    """
+    steps: list[TxnOperation] = []
+    records = 0
+    services, checks = host.hold()[1], host.node_checks
+    everything: list[Service | Check] = [*services, *checks]
+    for record in everything:
+        if records >= _BATCH_RECORDS:
+            yield Transaction(tuple(steps))
+            steps, records = [], 0
+        if isinstance(record, Service):
+            steps.append(TxnOperation("delete", service=Service(record.node, record.id, "")))
+            records += 1 + len(host.checks_of(record.id))
+        else:
+            steps.append(TxnOperation("delete", check=Check(record.node, record.id, "")))
+            records += 1
+
+
+def _records(host: Host | None) -> int:
+    return 0 if host is None else len(host.services) + len(host.checks)
+
+
+def _renamed(catalog: Catalog, node: Node) -> Host | None:
+    """Return the node that has the same ID and another name. Setting `node` removes it."""
+    former = catalog.name_of_id.get(node.id)
+    return None if former is None or former == fold(node.name) else catalog.hosts.get(former)
