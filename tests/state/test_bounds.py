@@ -131,7 +131,8 @@ BOUNDS: dict[str, Bound] = {
     "register a wide node again": Bound(c.Register("wide", _node("wide"))),
     "change a wide node": Bound(c.Register("wide", _node("wide", "192.0.2.9")), MANY // 10),
     "add checks to a wide node": Bound(c.Register("wide", checks=_NODE_CHECKS), 100 + MANY // 10),
-    "rename a wide node": Bound(c.Register("other", _node("other", node_id=_id(1))), MANY),
+    # Each removed service also adds a departure.
+    "rename a wide node": Bound(c.Register("other", _node("other", node_id=_id(1))), 2 * MANY),
     "retag a service with many checks": Bound(
         c.Register("deep", service=m.Service("deep", "s", "s", ("t",))), MANY
     ),
@@ -145,11 +146,11 @@ BOUNDS: dict[str, Bound] = {
         3 * MANY,
     ),
     "deregister a small node": Bound(c.Deregister("n1")),
-    "deregister a wide node": Bound(c.Deregister("wide"), MANY),
+    "deregister a wide node": Bound(c.Deregister("wide"), 2 * MANY),
     "deregister a service with many checks": Bound(c.Deregister("deep", "s"), MANY),
     "update one of many checks": Bound(c.CheckUpdate("deep", "c1", "critical", "")),
     "fail the check of many sessions": Bound(c.CheckUpdate("locks", "c0", "critical", ""), 2 * MANY),
-    "rehome": Bound(c.Rehome("wide", "n1"), 2 * MOVED_MAX),
+    "rehome": Bound(c.Rehome("wide", "n1"), 3 * MOVED_MAX),
     "list large values": Bound(_txn(_kv("set", "a"), *[_kv("get-tree", "large/")] * 127), OPERATIONS, 413),
     "get a large value": Bound(_txn(_kv("set", "a"), *[_kv("get", "large/1")] * 127), OPERATIONS, 413),
     # 1 MiB holds 70,000 of these keys, at a few lines each.
