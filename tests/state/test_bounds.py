@@ -114,6 +114,9 @@ _SMALL_DUMP = b"".join(objects([State().dump()]))
 _BEGIN, _CHUNK = cluster.RestoreBegin("r", 1), cluster.RestoreChunk("r", 0, _SMALL_DUMP)
 _NEW_TOKEN = AclToken("new", "new secret", policies=("p",))
 _NODE_CHECKS = _checks("wide", "", 100)
+_SHARED_ID = c.Register(
+    "n1", service=m.Service("n1", "s", "s", address="192.0.2.7"), checks=_checks("n1", "s"), moves=True
+)
 
 BOUNDS: dict[str, Bound] = {
     "set": Bound(c.KVSet("tree/1", b"1")),
@@ -136,15 +139,7 @@ BOUNDS: dict[str, Bound] = {
     "retag a service with many checks": Bound(
         c.Register("deep", service=m.Service("deep", "s", "s", ("t",))), MANY
     ),
-    "register many checks of an instance that moves": Bound(
-        c.Register(
-            "locks",
-            service=m.Service("locks", "s", "s", address="192.0.2.1"),
-            checks=_checks("locks", "s"),
-            moves=True,
-        ),
-        3 * MANY,
-    ),
+    "register many checks again, under a shared ID": Bound(_SHARED_ID, MANY, before=(_SHARED_ID,)),
     "deregister a small node": Bound(c.Deregister("n1")),
     "deregister a wide node": Bound(c.Deregister("wide"), 2 * MANY),
     "deregister a service with many checks": Bound(c.Deregister("deep", "s"), MANY),
