@@ -11,6 +11,7 @@ from raftreg.commands import Command, Failed, Ok, Result
 from raftreg.commands.preconditions import ACLS_OFF, OUTDATED, OUTDATED_STATUS, Precondition
 from raftreg.errors import Denied, Overloaded, Refused
 from raftreg.registry import Answer, ReadOptions, Registry
+from raftreg.registry.answers import Permit
 from raftreg.registry.timing import WriteTiming
 from raftreg.state import StateQuery
 from raftreg.state.cluster_queries import Nothing
@@ -106,6 +107,19 @@ def _is_outdated(result: Result | None) -> bool:
     return isinstance(result, Failed) and result.text == OUTDATED
 
 
+class _Unchecked(Registry):
+    """The registry itself, except that its blocking queries return early when the permit is outdated."""
+
+    def __init__(self, whole: Registry, permit: Permit) -> None:
+        vars(self).update(vars(whole))
+        self._permit = permit
+
+    def read(
+        self, query: "StateQuery[T]", options: ReadOptions = DEFAULT_READ
+    ) -> Coroutine[Any, Any, Answer[T]]:
+        return self._reader.read(query, replace(options, permit=self._permit) if options.index else options)
+
+
 class OpenRegistry(ConditionalRegistry):
     """The registry for clients while ACLs are disabled. Once they are enabled, it raises Refused with OUTDATED.
 
@@ -113,6 +127,15 @@ class OpenRegistry(ConditionalRegistry):
     """
 
     topic = None
+
+    def __init__(self, whole: Registry, access: "Access") -> None:
+        super().__init__(whole, access)
+        self._unchecked = _Unchecked(whole, self)
+
+    @property
+    def whole(self) -> Registry:
+        """The registry for a handler's own steps, which must not fail after its write has enabled ACLs."""
+        return self._unchecked
 
     def is_current(self) -> bool:
         """Return whether ACLs are still disabled."""

@@ -4,12 +4,15 @@ import asyncio
 
 from raftreg.api.endpoints.snapshot import CHUNK_BYTES, chunks_of
 from raftreg.api.message import QueryString, Request
-from raftreg.commands import KVSet, Register
+from raftreg.commands import Deregister, KVSet, Register
+from raftreg.commands.cluster import LevelRaise
 from raftreg.model import Check
 from raftreg.model import Node as NodeRecord
 from raftreg.state import State
 from raftreg.state.queries import NodeServices
-from tests.api.in_process import Node, run
+from raftreg.versions import LEVEL_MAX
+from tests.access.test_tables import close, guarded
+from tests.api.in_process import NODE, Node, run
 from tests.api.local_api import until
 from tests.state.restores import index_of, restore_commands
 from tests.state.test_restore import apply_all
@@ -155,5 +158,24 @@ def test_two_restores_at_once_leave_one_of_them() -> None:
         assert {200} <= {reply.status for reply in replies} <= {200, 500}
         values = {(await node.get(f"/v1/kv/k{number}?raw")).text for number in range(50)}
         assert 1 == len(values)
+
+    run(scenario)
+
+
+def test_a_restore_that_enables_acls_succeeds_without_a_token():
+    """The request was authorized before its own write changed the rules."""
+
+    async def scenario(node):
+        await close(node)
+        await node.registry.write(Deregister(NODE))  # so that the restored node waits for its own record
+        body = (await save(node))[2]
+        fresh = Node()
+        await fresh.start()
+        guarded(fresh)
+        await fresh.registry.write(LevelRaise(LEVEL_MAX))
+        restoring = asyncio.ensure_future(fresh.put("/v1/snapshot", body))
+        await until(lambda: fresh.registry.state.acl.mode == "deny")
+        await fresh.register_itself()
+        assert 200 == (await restoring).status
 
     run(scenario)
