@@ -260,6 +260,10 @@ class Access:
             guard.refresh()
         return guard
 
+    def known(self, secret: str) -> GuardedRegistry | None:
+        """Return the registry of a token if `enter` has returned it since the last change of the ACLs."""
+        return self._of_tokens.get(secret)
+
     def stranger(self, client: str, status: int) -> GuardedRegistry:
         """Return a registry that refuses every use with that status, because the token is unknown."""
         return StrangersRegistry(self.registry, self, self.caller("", client), status)

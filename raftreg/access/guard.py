@@ -18,6 +18,7 @@ from raftreg.commands import Command, Ok
 from raftreg.commands.preconditions import Precondition
 from raftreg.commands.transactions import Transaction, TxnOutcome, decode_outcome, encode_outcome
 from raftreg.errors import Denied, Refused
+from raftreg.model.acl_rules import LEVELS
 from raftreg.registry import Answer, ReadOptions, Registry
 from raftreg.registry.timing import WriteTiming
 from raftreg.state import Found, StateQuery
@@ -26,6 +27,7 @@ from raftreg.state.changes import Change
 from raftreg.state.cluster_queries import Nothing
 from raftreg.state.queries import KVGet
 from raftreg.state.transaction_queries import TransactionRead
+from raftreg.versions import PRECONDITIONS
 
 if TYPE_CHECKING:
     from raftreg.access.access import Access, AclCaller
@@ -130,12 +132,30 @@ class GuardedRegistry(ConditionalRegistry):
         self.refresh()
         return Judge(self.caller.rights, self.caller.strict)
 
+    def _plainly_may(self, resource: str, access: str, name: str) -> bool:
+        """Return whether the token has a permission under default deny, so that there is nothing to note."""
+        self.refresh()
+        caller = self.caller
+        return caller.strict is None and caller.rights.level(resource, name) >= LEVELS[access]
+
+    def permit_key_write(self, key: str) -> Precondition | None:
+        """Return the precondition for `begin_write` of a key, or None if only `write` can decide."""
+        if (
+            self.caller.expires_ns
+            or self.state.level < PRECONDITIONS
+            or not self._plainly_may("key", "write", key)
+        ):
+            return None
+        return Precondition(self.caller.accessor, self.caller.version)
+
     def _note(self, lacks: Collection[object]) -> None:
         if lacks:
             self._access.missing.note(self.caller.who, self.caller.accessor, tuple(map(str, lacks)))
 
     def require(self, resource: str, access: str, name: str = "") -> None:
         """Raise Denied unless the token has the right."""
+        if VERDICT.get() is None and self._plainly_may(resource, access, name):
+            return
         judge = self._judge()
         try:
             judge.require(resource, access, name)
@@ -144,6 +164,8 @@ class GuardedRegistry(ConditionalRegistry):
 
     def may(self, resource: str, access: str, name: str = "") -> bool:
         """Return whether the token has the right."""
+        if self._plainly_may(resource, access, name):
+            return True
         judge = self._judge()
         is_allowed = judge.may(resource, access, name)
         self._note(judge.lacks)
@@ -346,6 +368,9 @@ class StrangersRegistry(GuardedRegistry):
     def accessor(self) -> str:
         """Raise Refused."""
         raise Refused(self._status, UNKNOWN)
+
+    def _plainly_may(self, resource: str, access: str, name: str) -> bool:
+        return False
 
     def _judge(self) -> Judge:
         raise Refused(self._status, UNKNOWN)

@@ -2,6 +2,8 @@
 
 They take a quarter less time than by way of their handlers, and get the same answers. All others go that way. So do
 writes that failed, with their error, so that no refusal has two origins.
+
+With default deny, only keys take this path, and only for a token that is known to have the permission.
 """
 
 import asyncio
@@ -11,15 +13,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from raftreg.access import Access
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.catalog import usual_registration
+from raftreg.api.message import NO_QUERY, ClientConnection, Request
 from raftreg.api.origins import owned_hosts
 from raftreg.api.schema.json_text import json_bytes
 from raftreg.api.server.aiohttp_server import rfc822_formatted_time
 from raftreg.api.server.eager import Pending
 from raftreg.api.server.known_heads import Plain
 from raftreg.commands import Command, Failed, KVSet
-from raftreg.commands.preconditions import OUTDATED
+from raftreg.commands.preconditions import OUTDATED, Precondition
 from raftreg.errors import RaftregError, Refused
 from raftreg.registry import Registry
 from raftreg.registry.attempts import PendingWrite
@@ -31,7 +35,7 @@ Fail = Callable[[Plain], Body | Pending[Body]]  # answers a request by way of it
 
 _KEYS: Final = "/v1/kv/"
 _REGISTER: Final = "/v1/catalog/register"
-# Headers that change nothing about a write while access control is off.
+# Headers that change nothing about a write, and those that carry its token.
 _HEADERS: Final = frozenset(
     {"accept", "accept-encoding", "authorization", "connection", "content-length", "content-type", "host"}
     | {"user-agent", "x-consul-token"}
@@ -50,29 +54,48 @@ class DirectWrites:
         """Return whether a write with these headers needs no look at them."""
         return all(name.lower() in _HEADERS for name in headers) and self._is_ours(headers.get("Host", ""))
 
-    def begin(self, plain: Plain, fail: Fail) -> Pending[Body] | None:
+    def begin(
+        self, plain: Plain, fail: Fail, connection: ClientConnection | None = None
+    ) -> Pending[Body] | None:
         """Begin a write, and return its answer to come. Return None for a request that needs its handler.
 
         `fail` makes the answer if the write fails.
         """
         access = self._context.access
-        if access is None or access.mode != "off" or not access.is_settled:
+        if access is None or access.mode == "allow" or not access.is_settled:
             return None
         target = plain.target
         command: Command | None
+        precondition = None
         if target[:7] == _KEYS:
             if target == _KEYS or "%" in target or "?" in target or "//" in target or "/." in target:
                 return None
             family, command = "kv", KVSet(target[7:], plain.body)
-        elif target == _REGISTER:
+            if access.mode == "deny":
+                precondition = self._authorize(access, plain, connection)
+                if precondition is None:
+                    return None
+        elif target == _REGISTER and access.mode == "off":
             family, command = "catalog", usual_registration(self._context, plain.body)
         else:
             return None
         if command is None:
             return None
         written = _Written(plain, family, self._metrics, fail)
-        written.begin(self._context.registry, command)
+        written.begin(self._context.registry, command, precondition)
         return written
+
+    def _authorize(
+        self, access: Access, plain: Plain, connection: ClientConnection | None
+    ) -> Precondition | None:
+        """Return the precondition for writing a key, or None if the handler has to decide."""
+        request = Request("PUT", plain.target, plain.target, NO_QUERY, plain.headers, connection=connection)
+        secret = request.secret
+        guard = access.known(secret)
+        if guard is None:
+            return None
+        self._context.hints.warn_of_plain_token(request)
+        return guard.permit_key_write(plain.target[7:])
 
 
 class _Written(Pending[Body]):
@@ -86,6 +109,7 @@ class _Written(Pending[Body]):
         "_metrics",
         "_on_end",
         "_plain",
+        "_policy",
         "_timing",
         "_write",
     )
@@ -99,10 +123,11 @@ class _Written(Pending[Body]):
         self._is_over = False
         self._on_end: Callable[[], None] | None = None
 
-    def begin(self, registry: Registry, command: Command) -> None:
-        """Hand the command to the registry."""
+    def begin(self, registry: Registry, command: Command, precondition: Precondition | None = None) -> None:
+        """Hand the command to the registry. Without a precondition, ACLs are disabled."""
+        self._policy = "allow" if precondition is None else "deny"
         try:
-            self._write = registry.begin_write(command, self, self._timing)
+            self._write = registry.begin_write(command, self, self._timing, precondition)
         except RaftregError as error:
             asyncio.get_running_loop().call_soon(self.end, error.with_traceback(None))
 
@@ -127,12 +152,12 @@ class _Written(Pending[Body]):
                 self._metrics.count_request("PUT", self._family, 200, self._timing.seconds)
                 body = json_bytes(result.value)
                 return (
-                    "HTTP/1.1 200 OK\r\nServer: raftreg\r\nX-Consul-Default-ACL-Policy: allow\r\n"
+                    f"HTTP/1.1 200 OK\r\nServer: raftreg\r\nX-Consul-Default-ACL-Policy: {self._policy}\r\n"
                     f"Content-Type: application/json\r\nX-Consul-Index: {result.index}\r\n"
                     f"Server-Timing: {self._timing}\r\nDate: {rfc822_formatted_time()}\r\n"
                     f"Content-Length: {len(body)}\r\n\r\n"
                 ).encode() + body
-            # After ACLs were enabled, the handler authorizes the request and writes again.
+            # After a change of the ACLs, the handler authorizes the request and writes again.
             error = None if result.text == OUTDATED else Refused(result.status, result.text)
         return self._fail(replace(self._plain, failure=error, is_usual=False))
 

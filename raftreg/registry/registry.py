@@ -24,7 +24,7 @@ from raftreg.registry.standing import NOT_CAUGHT_UP, check_not_removed, standing
 from raftreg.registry.timing import WriteTiming
 from raftreg.registry.writes import FORWARDED_WRITES, Writer
 from raftreg.state import Found, StateQuery, Topic
-from raftreg.state.cascades import cascade_effort
+from raftreg.state.cascades import cascade_effort, command_effort
 from raftreg.state.changes import Change
 from raftreg.state.cluster_queries import Nothing
 from raftreg.state.preconditions import holds
@@ -111,18 +111,27 @@ class Registry:
         if len(pieces) > 1:
             await asyncio.sleep(0)
         data = b"".join(pieces)
-        result = await self._writer.submit(data, once=as_leader, reads=_reads(command), timing=timing)
+        cascade = command_effort(self.state.catalog, command)
+        result = await self._writer.submit(
+            data, once=as_leader, reads=_reads(command), timing=timing, cascade=cascade
+        )
         if isinstance(result, Failed):
             raise Refused(result.status, result.text)
         return result
 
-    def begin_write(self, command: Command, ended: Ended, timing: WriteTiming) -> PendingWrite:
+    def begin_write(
+        self, command: Command, ended: Ended, timing: WriteTiming, precondition: Precondition | None = None
+    ) -> PendingWrite:
         """Begin a write of which `ended` is told. Raises as `write`, but not what the write comes to.
 
-        It is for clients while ACLs are disabled, and fails with OUTDATED if they are enabled before it is applied.
+        It is for clients: without a `precondition`, it fails with OUTDATED if ACLs are enabled before it is applied.
         """
-        precondition = ACLS_OFF if self.state.level >= PRECONDITIONS else None
-        return self._writer.begin(b"".join(self._encode(command, None, precondition)), ended, timing=timing)
+        if precondition is None and self.state.level >= PRECONDITIONS:
+            precondition = ACLS_OFF
+        data = b"".join(self._encode(command, None, precondition))
+        return self._writer.begin(
+            data, ended, timing=timing, cascade=command_effort(self.state.catalog, command)
+        )
 
     def _encode(
         self, command: Command, request_id: bytes | None, precondition: Precondition | None

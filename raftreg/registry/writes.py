@@ -97,14 +97,20 @@ class Writer:
         self._abandoned = False
 
     async def submit(
-        self, data: bytes, *, once: bool = False, reads: bool = False, timing: WriteTiming | None = None
+        self,
+        data: bytes,
+        *,
+        once: bool = False,
+        reads: bool = False,
+        timing: WriteTiming | None = None,
+        cascade: int = 0,
     ) -> Result:
         """Return the result of one encoded request, once this node applied it. Raises as `Registry.write` does.
 
-        `reads`: the result may be much larger than the request.
+        `reads`: the result may be much larger than the request. `cascade`: see `raftreg.state.cascades`.
         """
         ended = Wake()
-        write = self.begin(data, ended, once=once, reads=reads, timing=timing)
+        write = self.begin(data, ended, once=once, reads=reads, timing=timing, cascade=cascade)
         await ended
         assert write.outcome is not None
         return write.outcome[1]
@@ -117,10 +123,11 @@ class Writer:
         once: bool = False,
         reads: bool = False,
         timing: WriteTiming | None = None,
+        cascade: int = 0,
     ) -> PendingWrite:
         """Begin one encoded request, see `submit`. `ended` is told when it has its outcome, or gets the error."""
         self._admit(1, len(data))
-        work = effort(data) + (READING_EFFORT if reads else 0)
+        work = effort(data) + cascade + (READING_EFFORT if reads else 0)
         write = PendingWrite(data, work, once, ended, self._now() if timing else 0.0, timing)
         self._enqueue(write)
         return write
@@ -143,7 +150,9 @@ class Writer:
         together = ForwardedBatch(len(requests), Wake())
         now = self._now() if timings else 0.0
         for place, data in enumerate(requests):
-            self._enqueue(ForwardedWrite(data, together, place, now, timings.get(place)))
+            write = ForwardedWrite(data, together, place, now, timings.get(place))
+            write.effort += self.cascade_effort(data)
+            self._enqueue(write)
         await together.done
         outcomes = [outcome for outcome in together.outcomes if outcome is not None]
         if together.errors:
@@ -229,8 +238,6 @@ class Writer:
         size = work = 0
         for write in queue:
             size += len(write.data)
-            if len(queue) > 1:
-                write.effort += self.cascade_effort(write.data)
             work += write.effort
             if batch and (
                 len(batch) == BATCH_COMMANDS_MAX or size > BATCH_BYTES_MAX or work > BATCH_EFFORT_MAX

@@ -28,10 +28,13 @@ def cascade_effort(catalog: Catalog, data: bytes) -> int:
         command = decode_request(data).command
     except (ValueError, NewerFormat):
         return 0  # The error is reported when the request is applied.
-    return _effort(catalog, command)
+    return command_effort(catalog, command)
 
 
-def _effort(catalog: Catalog, command: Command) -> int:
+def command_effort(catalog: Catalog, command: Command) -> int:
+    """Like `cascade_effort`, for a command that is at hand."""
+    if type(command) not in _KINDS:
+        return 0
     match command:
         case Register():
             host = catalog.host(command.node_name)

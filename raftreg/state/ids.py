@@ -40,6 +40,13 @@ class Whereabouts:
         """Return the nodes that have a record of that id, in order."""
         return sorted(self._places.get(record_id, ()))
 
+    def only_place(self, record_id: str) -> str | None:
+        """Return the node of the record with that ID, if no other record has the ID, with or without an ending."""
+        places = self._places.get(record_id)
+        if places is None or len(places) > 1 or record_id in self._longer:
+            return None
+        return next(iter(places))
+
     def like(self, record_id: str) -> list[str]:
         """Return the id, if a record has it, and then the ids that extend it by an ending, in order."""
         longer = sorted(self._longer.get(record_id, ()))

@@ -101,6 +101,11 @@ def own_services_called(catalog: Catalog, source: str, name: str) -> list[Servic
 
 def own_checks_called(catalog: Catalog, source: str, name: str) -> list[Check]:
     """Like `own_services_called`, for the checks of the host's services."""
+    # Most IDs are unique, and every heartbeat comes here.
+    node = catalog.check_places.only_place(name)
+    if node is not None and MARK not in name:
+        check = catalog.hosts[node].checks[name]
+        return [check] if check.service_id in catalog.sources.services(source).get(node, ()) else []
     return [
         check
         for host, service_id in _scanned(catalog, source)

@@ -71,14 +71,39 @@ def node_size(node: Node) -> int:
 
 def service_size(service: Service) -> int:
     """Return the size of a service without its checks."""
-    return SERVICE_BYTES + contents_size(astuple(service))
+    meta = service.meta or {}
+    texts = (
+        service.node,
+        service.id,
+        service.name,
+        service.address,
+        *(service.tags or ()),
+        *meta,
+        *meta.values(),
+    )
+    size = SERVICE_BYTES + _texts_size(texts)
+    if service.tagged_addresses or service.extra:
+        size += contents_size((service.tagged_addresses, service.extra))
+    return size + _MAPPING_BYTES if meta else size
+
+
+def _texts_size(texts: tuple[str, ...]) -> int:
+    """Like `contents_size` for strings in a collection, at a fraction of the cost. Every registration needs it."""
+    joined = "".join(texts)
+    return (_TEXT_BYTES + _NUMBER_BYTES) * len(texts) + (
+        len(joined) if joined.isascii() else sum(map(text_size, texts))
+    )
 
 
 def check_size(check: Check) -> int:
     """Return the size of a check, including its copy of the service's name and tags."""
     texts = check.node, check.id, check.name, check.notes, check.service_id, check.type
     health = max(HEALTH_BYTES, text_size(check.status) + text_size(check.output))
-    own = contents_size((*texts, check.definition, check.probe))
+    own, probe = _texts_size(texts), check.probe
+    if probe is not None:
+        own += _SEQUENCE_BYTES + _TEXT_BYTES + len(probe.kind)
+    if check.definition or (probe is not None and probe.options):
+        own += contents_size((check.definition, probe and probe.options))
     return CHECK_BYTES + health + own + label_size(check.service_name, check.service_tags)
 
 

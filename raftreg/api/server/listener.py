@@ -200,7 +200,7 @@ class Listener:
     def _shortcut(self, plain: Plain, connection: ClientConnection) -> Answer | Pending[Answer]:
         """Return the whole answer to a request that bypasses aiohttp, or the wait for it."""
         if plain.is_usual and plain.method == "PUT" and self._writes is not None:
-            written = self._writes.begin(plain, partial(self._shortcut, connection=connection))
+            written = self._writes.begin(plain, partial(self._shortcut, connection=connection), connection)
             if written is not None:
                 return written
         return begin(self._answer_plain(plain, connection))

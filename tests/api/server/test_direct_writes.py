@@ -13,10 +13,11 @@ from raftreg.api.middleware import listener_calls
 from raftreg.api.routes import EAGER
 from raftreg.api.server.listener import Listener
 from raftreg.clock import SystemClock
-from raftreg.commands.acl import AclModeSet, TokenPut
+from raftreg.commands import KVSet
+from raftreg.commands.acl import AclModeSet, PolicyPut, TokenDelete, TokenPut
 from raftreg.commands.cluster import LevelRaise
 from raftreg.config.clients import ClientLimits
-from raftreg.model.acl import MANAGEMENT, AclToken
+from raftreg.model.acl import MANAGEMENT, AclPolicy, AclToken
 from raftreg.runtime.metrics import Metrics
 from raftreg.versions import LEVEL_MAX
 from tests.api.local_api import until
@@ -205,6 +206,36 @@ def test_a_closed_cluster_checks_each_write():
         assert b"403 Forbidden" in await heard(wire, put("/v1/kv/a"))
 
     run(scenario)
+
+
+def test_a_token_writes_keys_directly_until_it_is_deleted():
+    """The response is that of the handler, also at a follower that has not applied the deletion."""
+
+    async def scenario(cluster, door):
+        leader = cluster.registry("a")
+        policy = AclPolicy("p", "p", rules='key "a" { policy = "write" }')
+        for command in (
+            LevelRaise(LEVEL_MAX),
+            TokenPut(AclToken("admin", "root", "", (MANAGEMENT,)), True),
+            PolicyPut(policy, True),
+            TokenPut(AclToken("some", "secret", "", ("p",)), True),
+            AclModeSet("deny"),
+        ):
+            await leader.write(command)
+        door.direct._policy = door.usual._policy = door.access.policy
+        allowed, other = (put(f"/v1/kv/{key}", b"1", b"X-Consul-Token: secret") for key in "ab")
+        wire, usual = await door.client(door.direct, allowed), await door.client(door.usual, allowed)
+        assert await heard(usual, allowed) == await heard(wire, allowed)
+        assert 1 == door.begun
+        assert b"403 Forbidden" in await heard(wire, other)
+        door.node.lags = True
+        await leader.write(TokenDelete("some"))
+        await leader.write(KVSet("a", b"kept"))
+        asyncio.get_running_loop().call_later(0.02, door.node.catch_up)
+        assert b"403 Forbidden" in await heard(wire, allowed)
+        assert (2, b"kept") == (door.begun, leader.state.kv.get("a").value)
+
+    run(scenario, names=("a", "b"))
 
 
 def test_a_write_is_rejected_if_acls_are_enabled_before_it_is_applied():
