@@ -29,6 +29,15 @@ def choose(text: str) -> Callable[[Instance], bool]:
     return is_wanted
 
 
+def filter_error(text: str) -> str | None:
+    """Return why a new subset may not have this filter."""
+    try:
+        compile_filter(text, selectors.HEALTH)
+    except FilterError as error:
+        return str(error)
+    return None
+
+
 def is_filter(text: str) -> bool:
-    """Return whether the text is a filter that can select instances."""
-    return _compiled(text) is not None
+    """Return whether the text is a filter that a new subset may have."""
+    return filter_error(text) is None

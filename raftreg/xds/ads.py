@@ -6,7 +6,6 @@ import math
 import ssl
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import lru_cache
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
@@ -20,7 +19,9 @@ from raftreg.addresses import Address
 from raftreg.errors import NoLeader, Refused
 from raftreg.registry import Registry
 from raftreg.runtime.ports import dual_stack
-from raftreg.xds.following import Discovery
+from raftreg.xds import steps
+from raftreg.xds.caches import SizedCache, size_of
+from raftreg.xds.following import Discovery, check_connected
 from raftreg.xds.messages import PROXYLESS, WIRE, DiscoveryRequest, DiscoveryResponse, response
 from raftreg.xds.pieces import ROUTES, TYPE_URLS, WILDCARD, Kind
 from raftreg.xds.rejections import Rejections
@@ -32,9 +33,17 @@ log = logging.getLogger(__name__)
 _METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources"
 _KINDS: Final[dict[str, Kind]] = {url: kind for kind, url in TYPE_URLS.items()}
 _STOP_S: Final = 1.0
-_REQUEST_BYTES_MAX: Final = 4 << 20
+_REQUEST_BYTES_MAX: Final = 1 << 20
+_SENT_AT_ONCE: Final = 1 << 18  # bytes
 _HANG_UP_S: Final = 0.2  # from the status of a stream to the end of its connection
 _TURN_AWAY_S: Final = 3.0  # longer than a client waits before it reconnects
+_HANG_UPS_MAX: Final = 3  # connections in a row that are closed for a host whose clients keep coming back
+_ID_MAX: Final = 200  # characters
+_HOSTS_MAX: Final = 10_000
+_START_S: Final = (
+    5.0  # A new client of a node that has lost the cluster has this long for each further request.
+)
+_ASKED: Final[SizedCache[bytes, AskedNames]] = SizedCache(8 << 20)
 _NO_TOKEN: Final = "a client without a token can read no service here: print its bootstrap again with a token"
 
 
@@ -50,20 +59,63 @@ class _Codec(CodecBase):
         return data
 
 
-class _HangUp(asyncio.Protocol):
-    """Closes a connection before the HTTP/2 handshake, so that the client tries its next address."""
+class _Gate:
+    """Decides which connections a node without current data closes before the HTTP/2 handshake.
+
+    A gRPC client stays at the first address that accepts its connection, even if all its streams fail there. So the
+    node closes the next connections of a host whose client it has sent away. It must accept others, because a client
+    that has just started needs the last state of the node.
+    """
+
+    def __init__(self, access: Access) -> None:
+        self._access = access
+        self._until: dict[str, float] = {}
+        self._hang_ups: dict[str, int] = {}
+
+    def send_away(self, host: str, *, was_served: bool) -> None:
+        """Clients that were served reconnect soon, and all at once. The others do so after a backoff of any length."""
+        if len(self._until) + len(self._hang_ups) >= _HOSTS_MAX:
+            self._until, self._hang_ups = {}, {}
+        if was_served:
+            self._until[host] = asyncio.get_running_loop().time() + _TURN_AWAY_S
+        else:
+            self._hang_ups[host] = min(self._hang_ups.get(host, 0) + 1, _HANG_UPS_MAX)
+
+    def accepts(self, host: str) -> bool:
+        """Return whether a new connection from the host stays open."""
+        registry = self._access.registry
+        standing = registry.standing
+        if standing.has_caught_up and not standing.is_cut_off() and not registry.consensus.is_removed():
+            self._hang_ups.clear()
+            return True
+        hang_ups = self._hang_ups.pop(host, 0)
+        if hang_ups > 1:
+            self._hang_ups[host] = hang_ups - 1
+        return not hang_ups and asyncio.get_running_loop().time() >= self._until.get(host, 0.0)
+
+
+class _Greeter(asyncio.Protocol):
+    """Hands a new connection to the HTTP/2 protocol, or closes it so that the client tries its next address."""
+
+    def __init__(self, gate: _Gate, protocol: Callable[[], asyncio.Protocol]) -> None:
+        self._gate, self._protocol = gate, protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport.close()
+        if not self._gate.accepts(_host_of(transport.get_extra_info("peername"))):
+            transport.close()
+            return
+        protocol = self._protocol()
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
 
 
 class _Server(Server):
     """A server that can turn connections away."""
 
-    accepts: Callable[[], bool]
+    gate: _Gate
 
     def _protocol_factory(self) -> Any:
-        return super()._protocol_factory() if self.accepts() else _HangUp()
+        return _Greeter(self.gate, super()._protocol_factory)
 
 
 class _Client:
@@ -72,6 +124,7 @@ class _Client:
     def __init__(self, rejections: Rejections) -> None:
         self.wanted, self.changed = Subscriptions(), asyncio.Event()
         self.form = WIRE
+        self.is_envoy = False
         self._id, self._rejections = "", rejections
         self._has_rejected: set[Kind] = set()
 
@@ -110,7 +163,7 @@ class _Client:
         return self.wanted.on_request(kind, asked, nonce)
 
     def _note_node(self, node: Any) -> None:
-        self._id = node.id
+        self._id, self.is_envoy = node.id[:_ID_MAX], node.user_agent_name == "envoy"
         if node.user_agent_name.lower().startswith("grpc"):
             self.form = PROXYLESS
         listen = node.metadata.fields["listen"].string_value
@@ -130,7 +183,7 @@ class AdsServer:
         """Open nothing yet. With `tls` the port is encrypted."""
         self._access, self._discovery, self._listen, self._tls = access, discovery, listen, tls
         self._server: _Server | None = None
-        self._unavailable_until = 0.0
+        self._gate = _Gate(access)
 
     def __mapping__(self) -> dict[str, Handler]:
         """Return the methods, as grpclib asks for them."""
@@ -140,7 +193,7 @@ class AdsServer:
     async def start(self) -> None:
         """Listen. Raises OSError if the port is not free."""
         self._server = _Server([self], codec=_Codec())
-        self._server.accepts = self._accepts
+        self._server.gate = self._gate
         # grpclib passes the hosts on to asyncio, which accepts a list.
         await self._server.start(*dual_stack(*self._listen), ssl=self._tls)  # type: ignore[arg-type]
 
@@ -154,21 +207,13 @@ class AdsServer:
         except TimeoutError:  # Clients may keep their connections open without a stream.
             log.debug("some clients of xDS have not closed their connections")
 
-    def _accepts(self) -> bool:
-        """A gRPC client stays at the first address that accepts its connection, even if all its streams fail there."""
-        registry = self._access.registry
-        standing = registry.standing
-        is_serving = (
-            standing.has_caught_up and not standing.is_cut_off() and not registry.consensus.is_removed()
-        )
-        return is_serving or asyncio.get_running_loop().time() >= self._unavailable_until
-
     async def _serve(self, stream: Stream[bytes, bytes]) -> None:
         """Send a client what it asks for, and each change, until it goes."""
+        client = _Client(self._discovery.rejections)
         try:
             first = await _receive(stream)
             if first is not None:
-                await self._follow(stream, await self._entrance(stream, first), first)
+                await self._follow(stream, client, await self._entrance(stream, first), first)
         except DecodeError:
             raise GRPCError(Status.INVALID_ARGUMENT, "the message is not a DiscoveryRequest") from None
         except (NoLeader, Refused) as error:
@@ -176,21 +221,20 @@ class AdsServer:
             if status < 500:
                 code = Status.INVALID_ARGUMENT if status == 400 else Status.PERMISSION_DENIED
                 raise GRPCError(code, str(error)) from None
-            loop = asyncio.get_running_loop()
-            self._unavailable_until = loop.time() + _TURN_AWAY_S
-            loop.call_later(_HANG_UP_S, stream.peer._transport.close)
+            if not client.is_envoy:  # Envoy takes another node for each stream.
+                self._gate.send_away(_host_of(stream.peer.addr()), was_served=bool(client.wanted.responses))
+            asyncio.get_running_loop().call_later(_HANG_UP_S, stream.peer._transport.close)
             raise GRPCError(Status.UNAVAILABLE, str(error)) from None
 
     async def _entrance(self, stream: Stream[bytes, bytes], first: bytes) -> Callable[[], Registry]:
         """Return a function that gives the registry as the client may use it now."""
         access, secret = self._access, _secret_of(stream.metadata or {}, first)
-        address = stream.peer.addr()
         await access.registry.check_complete()  # Until then, this node may not know the token.
         if not access.is_settled:
             await access.wait_settled()
         if access.mode != "off" and secret and secret not in access.acl.accessors:
             await access.find_token(secret)
-        client = "" if secret or not address else str(address[0])
+        client = "" if secret else _host_of(stream.peer.addr())
 
         def find() -> Registry:
             if access.mode == "off":
@@ -202,10 +246,15 @@ class AdsServer:
 
         return find
 
-    async def _follow(self, stream: Stream[bytes, bytes], find: Callable[[], Registry], first: bytes) -> None:
-        client, loop = _Client(self._discovery.rejections), asyncio.get_running_loop()
+    async def _follow(
+        self, stream: Stream[bytes, bytes], client: _Client, find: Callable[[], Registry], first: bytes
+    ) -> None:
+        loop = asyncio.get_running_loop()
         wanted, changed = client.wanted, client.changed
         find()  # A client that may read nothing cannot report a rejection either.
+        # A client that has nothing is better served with old resources than with none.
+        start_until = 0.0 if DiscoveryRequest.FromString(first).version_info else loop.time() + _START_S
+        await asyncio.sleep(0)
         client.note(first)
         reading = asyncio.create_task(client.read(stream))
         reading.add_done_callback(lambda _: changed.set())
@@ -215,14 +264,14 @@ class AdsServer:
                 registry = find()
                 if reading.done() or registry.stopping:
                     break
-                form = client.form
-                resources = await self._discovery.follow(registry, form, changed)
-                for kind in ORDER:
-                    found = wanted.next(kind, resources, loop.time()) if form is client.form else None
-                    if found is not None:
-                        await stream.send_message(response(kind, *found))
+                if loop.time() >= start_until:
+                    check_connected(registry)
+                is_cut_off = registry.standing.is_cut_off()
+                if await self._send_news(stream, client, registry) and is_cut_off:
+                    start_until = loop.time() + _START_S
+                due = min(wanted.due, start_until if is_cut_off else math.inf)
                 with suppress(TimeoutError):
-                    async with asyncio.timeout_at(None if wanted.due == math.inf else wanted.due):
+                    async with asyncio.timeout_at(None if due == math.inf else due):
                         await changed.wait()
         finally:
             reading.cancel()
@@ -230,6 +279,35 @@ class AdsServer:
             self._discovery.rejections.clear(client, *ORDER)
         if reading.done() and not reading.cancelled():
             reading.result()
+
+    async def _send_news(self, stream: Stream[bytes, bytes], client: _Client, registry: Registry) -> bool:
+        """Send what the client lacks. Return whether there was anything."""
+        form, wanted, responses = client.form, client.wanted, client.wanted.responses
+        resources = await self._discovery.follow(registry, form, client.changed)
+        for kind in ORDER:
+            if form is not client.form:
+                break
+            found = await steps.run(wanted.preparing(kind, resources, asyncio.get_running_loop().time()))
+            if found is not None:
+                await _send(stream, response(kind, *found))
+        return wanted.responses > responses
+
+
+def _host_of(address: Any) -> str:
+    return str(address[0]) if address else ""
+
+
+async def _send(stream: Stream[bytes, bytes], message: bytes) -> None:
+    """Send a message. `stream.send_message` would frame one of any size without yielding."""
+    if len(message) <= _SENT_AT_ONCE:
+        await stream.send_message(message)
+        return
+    if not stream._send_initial_metadata_done:
+        await stream.send_initial_metadata()
+    await stream._stream.send_data(b"\0" + len(message).to_bytes(4))
+    for at in range(0, len(message), _SENT_AT_ONCE):
+        await stream._stream.send_data(message[at : at + _SENT_AT_ONCE])
+        await asyncio.sleep(0)
 
 
 async def _receive(stream: Stream[bytes, bytes]) -> bytes | None:
@@ -254,7 +332,10 @@ def _secret_of(metadata: Mapping[str, Any], first: bytes) -> str:
     return secret or str(DiscoveryRequest.FromString(first).node.metadata.fields["token"].string_value)
 
 
-@lru_cache(maxsize=128)
 def _asked(request: bytes) -> AskedNames:
     """Return a request as the same object for all clients that ask for the same."""
-    return AskedNames(request, tuple(dict.fromkeys(DiscoveryRequest.FromString(request).resource_names)))
+    found = _ASKED.get(request)
+    if found is None:
+        found = AskedNames(request, tuple(dict.fromkeys(DiscoveryRequest.FromString(request).resource_names)))
+        _ASKED.put(request, found, len(request) + size_of(found.names))
+    return found

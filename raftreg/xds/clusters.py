@@ -11,7 +11,8 @@ from raftreg.xds.pieces import ClusterOptions, Json
 from raftreg.xds.rules import Problem
 from raftreg.xds.steps import Steps, batches
 
-INSTANCES_AT_ONCE: Final = 100
+INSTANCES_AT_ONCE: Final = 50
+_GROUPED_AT_ONCE: Final = 2000
 
 
 class Encoded(NamedTuple):
@@ -21,6 +22,12 @@ class Encoded(NamedTuple):
     endpoints: bytes
     by_dns: bool
     problems: tuple[Problem, ...]
+
+
+def unroutable(service: str) -> Problem:
+    """Return the problem of a service whose name is not routable."""
+    reason = f"its name has unprintable characters or more than {pieces.NAME_MAX}"
+    return Problem(service, f"the service is skipped: {reason}")
 
 
 def skipped(instances: Iterable[Instance], *, only_ips: bool = False) -> list[Problem]:
@@ -76,8 +83,10 @@ def _assignment(
 ) -> Steps[Json]:
     """With `by_weight`, endpoints of equal weight form a locality, because gRPC only weighs localities."""
     groups: dict[int, list[tuple[Address, int]]] = {}
-    for place in places.items():
-        groups.setdefault(place[1] if by_weight else 1, []).append(place)
+    for some in batches(places.items(), _GROUPED_AT_ONCE):
+        for place in some:
+            groups.setdefault(place[1] if by_weight else 1, []).append(place)
+        yield
     localities = []
     for weight, group in sorted(groups.items()):
         parts = []

@@ -13,9 +13,9 @@ from raftreg.state.overview import ServiceOverview, ServiceRow, prepare
 from raftreg.state.traffic import TrafficChange
 from raftreg.xds import clusters, steps
 from raftreg.xds.following import Discovery
-from raftreg.xds.pieces import WILDCARD, Json, cluster_name
+from raftreg.xds.pieces import NAME_MAX, WILDCARD, Json, cluster_name, is_routable
 from raftreg.xds.rejections import Rejection
-from raftreg.xds.resources import rules_of
+from raftreg.xds.resources import rules_of, services_of
 from raftreg.xds.rules import Problem
 
 _SHOWN_MAX: Final = 20
@@ -33,7 +33,7 @@ async def diagnose(discovery: Discovery, registry: Registry, service: str = "") 
         (*await steps.run(_survey(rows, entries, service)), *_of_clients(discovery, registry))
     )
     skipped = (
-        {"Service": one.service, "Problem": shown(one, registry)}
+        {"Service": one.service[:NAME_MAX], "Problem": shown(one, registry)}
         for one in problems
         if service.lower() in ("", one.service.lower()) and registry.may("service", "read", one.service)
     )
@@ -58,12 +58,15 @@ def _survey(
     rows: Sequence[ServiceRow], entries: Sequence[ConfigEntry], service: str
 ) -> steps.Steps[list[Problem]]:
     """Find the problems without encoding anything, so that a node reports them before a client connects."""
-    rules = rules_of(entries, [name for name, _, _ in rows])
+    services, _ = yield from services_of(rows)
+    rules = rules_of(entries, services)
     for name in [service] if service else sorted(rules.routed):
         yield
         yield from rules.compile(name)
     found = list(rules.problems)
-    for _, _, instances in rows:
+    for name, _, instances in rows:
+        if not is_routable(name):
+            found.append(clusters.unroutable(name))
         for batch in steps.batches(instances, clusters.INSTANCES_AT_ONCE):
             found += clusters.skipped(batch)
             yield

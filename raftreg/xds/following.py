@@ -124,10 +124,9 @@ class Discovery:
         """Return the resources for a stream. `changed` is set once when there may be others, or other rights.
 
         They are a little old while many clients follow, who then get several changes at once. Raises Refused (503)
-        if the client should use another node.
+        while the state of this node is incomplete.
         """
         await registry.check_complete()
-        check_connected(registry)
         view = self._view(registry, form)
         if view.resources is None or view.following is None or view.following.done():
             await self._renewed(view, registry, form)
@@ -172,8 +171,11 @@ class Discovery:
         view = self._view(registry, JSON)
         view.polled_at = registry.clock.now()
         self._start(view, registry, JSON)
-        if view.resources is not None and view.resources.answer(wanted)[0] != version:
-            return
+        resources = view.resources
+        if resources is not None:
+            found, _ = await steps.run(resources.answering(wanted))
+            if found != version or resources is not view.resources:
+                return
         held = view.held.get(wanted)
         if held is not None and held.version != version:
             self._wake(view, wanted)
@@ -190,13 +192,13 @@ class Discovery:
 
     def _start(self, view: _View, registry: Registry, form: Form) -> None:
         if view.following is None or view.following.done():
-            view.following = asyncio.create_task(self._follow(view, registry, form))
+            view.following = asyncio.create_task(self._follow(view, registry, form, view.resources))
 
-    async def _follow(self, view: _View, registry: Registry, form: Form) -> None:
+    async def _follow(self, view: _View, registry: Registry, form: Form, known: Resources | None) -> None:
         """Make the resources again after each change while a client waits, and wake those that it concerns."""
         clock = registry.clock
         try:
-            rights, known, seen = registry.rights, view.resources, _circumstances(registry)
+            rights, seen = registry.rights, _circumstances(registry)
             while not registry.stopping and registry.rights == rights:
                 began = clock.now()
                 if view.is_idle and began > view.polled_at + _LINGER_S:
@@ -204,14 +206,10 @@ class Discovery:
                 resources = await self._renewed(view, registry, form)
                 took_s, woken = clock.now() - began, 0
                 if known is None or resources.serial != known.serial:
-                    woken = self._wake_streams(view)
+                    woken = self._wake_streams(view) + await steps.run(self._wake_outdated(view, resources))
                 known = resources
                 if seen != (seen := _circumstances(registry)):
                     self._wake_all(view)
-                for wanted, held in tuple(view.held.items()):
-                    if resources.answer(wanted)[0] != held.version:
-                        woken += held.clients
-                        self._wake(view, wanted)
                 await asyncio.sleep(min(max(_REST * took_s, woken * _EACH_S), _REST_S_MAX))
                 wait_s = max(0.0, min(_LOOK_S, resources.until - clock.wall()))
                 after = ReadOptions("stale", index=resources.index, wait_s=wait_s)
@@ -220,6 +218,17 @@ class Discovery:
             log.debug("the resources of a token are not followed any more: %s", error)
         finally:  # Those that still wait look for themselves.
             self._wake_all(view)
+
+    def _wake_outdated(self, view: _View, resources: Resources) -> steps.Steps[int]:
+        """Wake the polls for which the resources have another version. Return how many there are."""
+        woken = 0
+        for wanted, held in tuple(view.held.items()):
+            version, _ = yield from resources.answering(wanted)
+            if version != held.version and view.held.get(wanted) is held:
+                woken += held.clients
+                self._wake(view, wanted)
+            yield
+        return woken
 
     def _wake_all(self, view: _View) -> None:
         self._wake_streams(view)

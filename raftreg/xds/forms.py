@@ -70,7 +70,16 @@ class JsonForm(Form):
 
     def joined(self, parts: Iterable[bytes]) -> object:
         """Return the list of these parts."""
-        return msgspec.Raw(b"[" + self.separator.join(filter(None, parts)) + b"]")
+        return msgspec.Raw(b"".join(_listed(b"[", parts, b"]")))
+
+    def routes(self, virtual_hosts: Iterable[bytes]) -> bytes:
+        """Return the route configuration as a resource. It may have megabytes, which are copied only once."""
+        head, _, tail = self.resource("routes", route_configuration([])).partition(b"[]")
+        return b"".join(_listed(head + b"[", virtual_hosts, b"]" + tail))
+
+
+def _listed(head: bytes, parts: Iterable[bytes], tail: bytes) -> list[bytes]:
+    return [head, *[text for part in parts if part for text in (b",", part)][1:], tail]
 
 
 JSON: Final = JsonForm()

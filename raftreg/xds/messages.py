@@ -3,8 +3,9 @@
 An encoded message is its fields in a row. So each resource is encoded once, and a response joins them.
 """
 
-from collections.abc import Iterable, MutableMapping, Sequence
+from collections.abc import Iterable, Iterator, MutableMapping, Sequence
 from functools import cache
+from itertools import groupby
 from typing import Any, Final
 
 # The messages that resources contain by name: protobuf finds those that were imported.
@@ -23,16 +24,21 @@ from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf import descriptor_pool, message_factory
 
 from raftreg.xds.forms import Form, Repeated
-from raftreg.xds.pieces import TYPE_URLS, Json, Kind, Source, route_configuration
+from raftreg.xds.pieces import TYPE_URLS, Json, Kind, Source
 
 DiscoveryRequest = discovery_pb2.DiscoveryRequest
 DiscoveryResponse = discovery_pb2.DiscoveryResponse
+_ANY_VALUE: Final = 2  # the number of that field of google.protobuf.Any
 _PARENTS: Final = {
     "endpoints": endpoint_pb2.ClusterLoadAssignment,
     "lb_endpoints": endpoint_components_pb2.LocalityLbEndpoints,
     "routes": route_components_pb2.VirtualHost,
     "virtual_hosts": route_pb2.RouteConfiguration,
 }
+
+
+class _Encoded(list[bytes]):
+    """Elements of a repeated field, each with its tag."""
 
 
 class WireForm(Form):
@@ -46,26 +52,60 @@ class WireForm(Form):
         self.source = source
 
     def resource(self, kind: Kind, fields: Json) -> bytes:
-        """Encode a resource. Raises AttributeError if Envoy does not know a field."""
-        return _encode(DiscoveryResponse(), {"resources": [{"@type": TYPE_URLS[kind], **fields}]})
+        """Encode a resource. Raises an exception if Envoy does not know a field."""
+        return b"".join(_spliced(DiscoveryResponse, {"resources": [{"@type": TYPE_URLS[kind], **fields}]}))
 
     def elements(self, field: Repeated, some: Sequence[Json]) -> bytes:
         """Encode some elements of a repeated field, as fields of the message that contains it."""
-        return _encode(_PARENTS[field](), {field: some})
+        if field in ("lb_endpoints", "routes"):  # These contain nothing that is encoded already.
+            return _encode(_PARENTS[field](), {field: some})
+        return b"".join(_spliced(_PARENTS[field], {field: some}))
 
     def joined(self, parts: Iterable[bytes]) -> object:
-        """Return these parts as bytes, which `_fill` merges into their message."""
-        return b"".join(parts)
-
-    def routes(self, virtual_hosts: Iterable[bytes]) -> bytes:
-        """Return the route configuration as a resource, without parsing thousands of virtual hosts again."""
-        value = b"".join((_encode(route_pb2.RouteConfiguration(), route_configuration([])), *virtual_hosts))
-        resource = {"type_url": TYPE_URLS["routes"], "value": value}
-        return bytes(DiscoveryResponse(resources=[resource]).SerializeToString())
+        """Return these parts, which become a part of their message without being parsed again."""
+        return _Encoded(parts)
 
 
 WIRE: Final = WireForm()  # for Envoy
 PROXYLESS: Final = WireForm("grpc")
+
+
+def _spliced(kind: Any, fields: Json) -> list[bytes]:
+    """Return the chunks of an encoded message, of which some fields may be encoded already."""
+    if "@type" in fields:
+        inner = {name: value for name, value in fields.items() if name != "@type"}
+        packed = _spliced(_class_of(fields["@type"]), inner)
+        return [_encode(kind(), {"type_url": fields["@type"]}), *_field(_ANY_VALUE, packed)]
+    described, chunks = kind.DESCRIPTOR.fields_by_name, []
+    ordered = sorted(fields.items(), key=lambda pair: described[pair[0]].number)
+    for has_encoded, group in groupby(ordered, key=lambda pair: _has_encoded(pair[1])):
+        if not has_encoded:
+            chunks.append(_encode(kind(), dict(group)))
+            continue
+        for name, value in group:
+            chunks += value if isinstance(value, _Encoded) else _messages(described[name], value)
+    return chunks
+
+
+def _messages(described: Any, value: Any) -> Iterator[bytes]:
+    """Yield the chunks of a field that has one message, or a list of them."""
+    for one in value if isinstance(value, list) else [value]:
+        yield from _field(described.number, _spliced(_class_of(described.message_type.full_name), one))
+
+
+def _has_encoded(value: object) -> bool:
+    if isinstance(value, dict):
+        return any(map(_has_encoded, value.values()))
+    return isinstance(value, list) and (isinstance(value, _Encoded) or any(map(_has_encoded, value)))
+
+
+def _field(number: int, chunks: list[bytes]) -> list[bytes]:
+    """Return the chunks of a length-delimited field."""
+    return [_varint(number << 3 | 2) + _varint(sum(map(len, chunks))), *chunks]
+
+
+def _varint(number: int) -> bytes:
+    return bytes((number,)) if number < 0x80 else bytes((number & 0x7F | 0x80,)) + _varint(number >> 7)
 
 
 def _encode(message: Any, fields: Json) -> bytes:
@@ -74,7 +114,7 @@ def _encode(message: Any, fields: Json) -> bytes:
 
 
 def _fill(message: Any, fields: Any) -> None:
-    """Set a message from its JSON form. Unlike `json_format`, this accepts repeated fields that are encoded already."""
+    """Set a message from its JSON form. Unlike `json_format`, this accepts tuples as lists."""
     if isinstance(fields, str):
         message.FromJsonString(fields)  # a Duration
     elif not isinstance(fields, dict):
@@ -91,9 +131,7 @@ def _fill(message: Any, fields: Any) -> None:
 
 def _set(message: Any, name: str, value: Any) -> None:
     present, described = getattr(message, name), message.DESCRIPTOR.fields_by_name[name]
-    if isinstance(value, bytes):
-        message.MergeFromString(value)
-    elif isinstance(value, list | tuple):
+    if isinstance(value, list | tuple):
         if described.message_type is None:
             present.extend(value)
         else:

@@ -3,6 +3,7 @@
 See https://www.envoyproxy.io/docs/envoy/latest/api-v3/api. Envoy rejects a whole answer for one wrong field.
 """
 
+import hashlib
 import ipaddress
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
@@ -45,6 +46,8 @@ _GONE: Final = "unavailable"  # the status of a call whose server is gone, also 
 _GRPC_RETRIES_MAX: Final = 4  # gRPC makes at most five attempts
 _HOST_NAME: Final = late_pattern(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,253}")
 _RESERVED: Final = frozenset("%/:")  # the escape, the separator of subsets, and that of xdstp: URIs
+NAME_MAX: Final = 512  # characters of a service name; DNS allows half as many
+_IP_MAX: Final = 45  # characters
 _PORTS: Final = range(1, 65_536)
 _MANAGER: Final = "filters.network.http_connection_manager.v3.HttpConnectionManager"
 _FAULT: Final = "envoy.filters.http.fault"
@@ -76,9 +79,19 @@ def cluster_name(service: str, subset: str = "") -> str:
     return f"%{ord(service[0]):02X}{service[1:]}" if service in (REGISTRY, WILDCARD) else _escaped(service)
 
 
+def is_routable(service: str) -> bool:
+    """Return whether a service of this name gets resources."""
+    return len(service) <= NAME_MAX and service.isprintable()
+
+
 def _escaped(name: str) -> str:
-    is_plain = name.isprintable() and _RESERVED.isdisjoint(name)
-    return name if is_plain else quote(name, safe="", errors="surrogatepass")
+    if len(name) <= NAME_MAX:
+        is_plain = name.isprintable() and _RESERVED.isdisjoint(name)
+        escaped = name if is_plain else quote(name, safe="", errors="surrogatepass")
+        if len(escaped) <= NAME_MAX:
+            return escaped
+    # No escaped name has two percent signs in a row.
+    return "%%" + hashlib.blake2b(name.encode(errors="surrogatepass"), digest_size=16).hexdigest()
 
 
 def typed(name: str, **fields: object) -> Json:
@@ -126,9 +139,13 @@ def _canonical(host: str) -> str:
     return str(address.ipv4_mapped or address)
 
 
-@lru_cache(maxsize=10_000)
 def is_ip(host: str) -> bool:
     """Return whether Envoy accepts the host where it expects an IP address."""
+    return len(host) <= _IP_MAX and _is_ip(host)
+
+
+@lru_cache(maxsize=10_000)
+def _is_ip(host: str) -> bool:
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -179,13 +196,15 @@ def cluster(name: str, source: Source, named: Json | None, options: ClusterOptio
         "name": name,
         "connect_timeout": duration(options.connect_timeout_s or CONNECT_TIMEOUT_S),
         "circuit_breakers": {"thresholds": [limits]},
-        "outlier_detection": {
+    }
+    # With this, a call of grpc-java 1.85 hangs beyond its deadline if its endpoint has just been removed.
+    if source != "grpc":
+        found["outlier_detection"] = {
             "interval": "1s",
             "base_ejection_time": "5s",
             "max_ejection_time": "60s",
             "max_ejection_percent": 50,
-        },
-    }
+        }
     if named is None:
         found |= {"type": "EDS", "eds_cluster_config": {"eds_config": SOURCES[source]}}
     else:

@@ -5,6 +5,7 @@ from collections.abc import Hashable
 from typing import Final, NamedTuple
 
 from raftreg.clock import SystemClock
+from raftreg.xds.caches import size_of
 from raftreg.xds.pieces import Kind
 
 log = logging.getLogger(__name__)
@@ -12,6 +13,7 @@ log = logging.getLogger(__name__)
 _ENTRIES_MAX: Final = 100
 _CLIENT_MAX: Final = 100  # characters
 _MESSAGE_MAX: Final = 500
+_NAMES_BYTES_MAX: Final = 100_000  # A rejection with more names is shown for every service.
 _SHOWN_S: Final = 3600.0
 
 
@@ -36,6 +38,7 @@ class Rejections:
     def add(self, owner: Hashable, client: str, kind: Kind, message: str, names: tuple[str, ...]) -> None:
         """Record a NACK. `owner` identifies the stream, or the client that polls."""
         self.count += 1
+        names = names if size_of(names) <= _NAMES_BYTES_MAX else ()
         found = Rejection(client[:_CLIENT_MAX], kind, message[:_MESSAGE_MAX], names, self._now())
         before = self._open.pop((owner, kind), None)
         if before is None:

@@ -5,12 +5,12 @@ The same state gives the same resources on every node, except that a deleted sub
 
 import hashlib
 import math
-from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence, Sized
-from itertools import islice
+from collections import Counter
+from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from itertools import chain, islice
 from typing import Final, NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
-import msgspec
 from msgspec import field
 
 from raftreg.addresses import Address, parse_address
@@ -20,27 +20,33 @@ from raftreg.patterns import late_pattern
 from raftreg.state.overview import ServiceRow
 from raftreg.structs import FrozenStruct
 from raftreg.xds import clusters, pieces
+from raftreg.xds.caches import SizedCache, size_of
 from raftreg.xds.faults import Fault
-from raftreg.xds.forms import JSON, Form, encode_json
+from raftreg.xds.forms import JSON, Form
 from raftreg.xds.grpc_matches import for_grpc
 from raftreg.xds.pieces import WILDCARD, Action, Json, Kind
 from raftreg.xds.rules import Chooser, Problem, Rules, Services, Target, choose_all
 from raftreg.xds.selections import Selection
-from raftreg.xds.steps import Steps, finish
+from raftreg.xds.steps import Steps, batches, finish
+from raftreg.xds.validation import SPLITS_MAX
 
 LISTEN: Final = Address("127.0.0.1", 9001)  # where a sidecar takes requests unless it says otherwise
 DRAIN_S: Final = 10.0  # A deleted subset keeps its cluster this long, for clients that still route to it.
 WARM_UP_S: Final = 0.8  # The time that a REST client gets to load a new cluster before routes use it.
 # Resource names in one request.
 _NAMES_MAX: Final[Mapping[Kind, int]] = {
-    "clusters": 50_000,
-    "endpoints": 50_000,
+    "clusters": 20_000,
+    "endpoints": 20_000,
     "routes": 500,
     "listeners": 500,
 }
+_SPELLINGS_MAX: Final = 8  # listeners of one host in a request, with other ports or in another case
+_LISTEN_MAX: Final = 100  # characters; more than any valid address has
 _UNKNOWN_MAX: Final = 1000  # unknown clusters in one request that get an empty list of endpoints
 _HOST: Final = late_pattern(r"[a-z0-9_]([a-z0-9_.-]*[a-z0-9_])?")  # names that a Host header can have
-_ANSWERS_MAX: Final = 10_000  # distinct requests whose answers are kept
+_CACHED_BYTES_MAX: Final = 2 << 20  # per kind: the cached responses to requests that name their resources
+_HASHED_AT_ONCE: Final = 1 << 19  # bytes
+_AT_ONCE: Final = 1000  # names or resources in a step that only copies them
 T = TypeVar("T")
 
 
@@ -71,16 +77,22 @@ class Wanted(NamedTuple):
 
 def parse_listen(text: str) -> Address:
     """Parse where a sidecar listens. Raises ValueError with a text for the user."""
-    address = parse_address(text)
+    address = parse_address(text[:_LISTEN_MAX])
     if not pieces.is_ip(address.host):
         raise ValueError(f'"{address.host}" is no IP address')
     return address
 
 
-def check_names(kind: Kind, names: Sized) -> None:
+def check_names(kind: Kind, names: Collection[str]) -> None:
     """Raise Refused (400) if a request names too many resources."""
     if len(names) > _NAMES_MAX[kind]:
         raise Refused(400, f"Bad request: a request may name up to {_NAMES_MAX[kind]} {kind}")
+    if kind == "listeners" and max(Counter(map(_host_of, names)).values(), default=0) > _SPELLINGS_MAX:
+        raise Refused(400, f"Bad request: a request may name up to {_SPELLINGS_MAX} listeners of one service")
+
+
+def _host_of(target: str) -> str:
+    return target.partition(":")[0].lower()
 
 
 class ServiceRoutes(NamedTuple):
@@ -121,7 +133,11 @@ class Resources:
         self.encoded = encoded
         self.problems: Collection[Problem] = ()
         self.hosts: Mapping[str, ServiceRoutes] = {}
+        # Responses in JSON with their versions: those with all resources of a kind, and the others.
         self.answers: dict[Wanted, tuple[str, bytes]] = {}
+        self._named: dict[Kind, SizedCache[Wanted, tuple[str, bytes]]] = {
+            kind: SizedCache(_CACHED_BYTES_MAX) for kind in pieces.TYPE_URLS
+        }
         # The next five are for the following `make`.
         self.routing: _Routing | None = None
         self.services: Services = {}
@@ -142,6 +158,7 @@ class Resources:
             self.hosts = former.hosts
         self.serial = former.serial + (len(same) < len(pieces.TYPE_URLS))
         self.answers |= {wanted: kept for wanted, kept in former.answers.items() if wanted.kind in same}
+        self._named |= {kind: former._named[kind] for kind in same}
         self._former = former._selections
         self._selections.update(
             {wanted: kept for wanted, kept in former._selections.items() if wanted.kind in same}
@@ -157,45 +174,62 @@ class Resources:
 
     def answer(self, wanted: Wanted) -> tuple[str, bytes]:
         """Return the version of these resources and the whole answer with them, in JSON."""
-        found = self.answers.get(wanted)
+        return finish(self.answering(wanted))
+
+    def answering(self, wanted: Wanted) -> Steps[tuple[str, bytes]]:
+        """Like `answer`, in steps."""
+        kind, names, _ = wanted
+        is_all = kind != "listeners" and (
+            not names or WILDCARD in names or (kind == "routes" and pieces.ROUTES in names)
+        )
+        if kind != "listeners":
+            wanted = Wanted(kind, () if is_all else names)
+        found = self.answers.get(wanted) if is_all else self._named[kind].get(wanted)
         if found is None:
-            chosen = self._choose(wanted).values()
-            version = hashlib.blake2b(b"\n".join(chosen), digest_size=8).hexdigest()
-            url, resources = pieces.TYPE_URLS[wanted.kind], list(map(msgspec.Raw, chosen))
-            found = version, encode_json({"version_info": version, "type_url": url, "resources": resources})
-            if len(self.answers) >= _ANSWERS_MAX:
-                self.answers.clear()
-            self.answers[wanted] = found
+            found = yield from _response(kind, (yield from self._choose(wanted)).values())
+            if is_all:
+                self.answers[wanted] = found
+            else:
+                self._named[kind].put(wanted, found, len(found[1]) + size_of(names))
         return found
 
     def select(self, wanted: Wanted) -> Selection:
         """Return the wanted resources. It is the same object for all clients, and while they are the same."""
+        return finish(self.selecting(wanted))
+
+    def selecting(self, wanted: Wanted) -> Steps[Selection]:
+        """Like `select`, in steps."""
         found = self._selections.get(wanted)
         if found is None:
-            chosen = self._choose(wanted)
+            chosen = yield from self._choose(wanted)
             former = self._former.get(wanted)
             found = former if former is not None and former.resources == chosen else Selection(chosen)
-            self._selections[wanted] = found
+            found = self._selections.setdefault(wanted, found)
         return found
 
-    def _choose(self, wanted: Wanted) -> Mapping[str, bytes]:
+    def _choose(self, wanted: Wanted) -> Steps[Mapping[str, bytes]]:
         """Return the wanted resources by name. A cluster that is gone has no endpoints."""
         if wanted.kind == "listeners":
-            return self._listeners(wanted)
+            return (yield from self._listeners(wanted))
         known = self.encoded[wanted.kind]
         if not wanted.names or WILDCARD in wanted.names:
             return known
-        found = {name: known[name] for name in wanted.names if name in known}
-        if wanted.kind == "endpoints":
-            gone = islice((name for name in wanted.names if name not in known), _UNKNOWN_MAX)
-            found |= {
-                name: self._form.resource("endpoints", pieces.assignment(name, {}, "")) for name in gone
-            }
+        found: dict[str, bytes] = {}
+        for batch in batches(wanted.names, _AT_ONCE):
+            found |= {name: known[name] for name in batch if name in known}
+            yield
+        if wanted.kind == "endpoints" and len(found) < len(wanted.names):
+            for name in islice((name for name in wanted.names if name not in known), _UNKNOWN_MAX):
+                found[name] = self._form.resource("endpoints", pieces.assignment(name, {}, ""))
+                yield
         return found
 
-    def _listeners(self, wanted: Wanted) -> dict[str, bytes]:
+    def _listeners(self, wanted: Wanted) -> Steps[dict[str, bytes]]:
         """Return the listener of a sidecar, or those that gRPC clients ask for by the names of services."""
-        found = {name: self.listener(name, host) for name in wanted.names if (host := self.host(name))}
+        found = {}
+        for name in wanted.names:
+            if host := self.host(name):
+                found[name] = yield from self.listener(name, host)
         is_named = pieces.ROUTES in wanted.names and not found and self._form.source != "grpc"
         if not wanted.names or WILDCARD in wanted.names or is_named:
             sidecar = pieces.listener(wanted.listen, self._form.source)
@@ -204,15 +238,46 @@ class Resources:
 
     def host(self, target: str) -> ServiceRoutes | None:
         """Return the service that a gRPC client means by xds:///TARGET."""
-        return self.hosts.get(target.partition(":")[0].lower())
+        return self.hosts.get(_host_of(target))
 
-    def listener(self, name: str, host: ServiceRoutes, standby: Collection[str] = ()) -> bytes:
+    def listener(self, name: str, host: ServiceRoutes, standby: Collection[str] = ()) -> Steps[bytes]:
         """Encode the listener of a gRPC client. The client also loads the `standby` clusters, without using them."""
         form = self._form
-        parts = [host.encoded if form.source == "grpc" else finish(_grpc_routes(form, host.actions))]
-        if standby:
-            parts.append(form.elements("routes", [pieces.standby_route(standby)]))
+        parts = [host.encoded if form.source == "grpc" else (yield from _grpc_routes(form, host.actions))]
+        yield
+        for batch in batches(sorted(standby), SPLITS_MAX):
+            parts.append(form.elements("routes", [pieces.standby_route(batch)]))
+            yield
         return form.resource("listeners", pieces.api_listener(name, form.joined(parts), host.fault))
+
+
+def _response(kind: Kind, resources: Iterable[bytes]) -> Steps[tuple[str, bytes]]:
+    """Return a version, which is a hash of the resources, and the DiscoveryResponse in JSON."""
+    digest = hashlib.blake2b(digest_size=8)
+    parts: list[bytes] = []
+    for resource in resources:
+        if parts:
+            digest.update(b"\n")
+            parts.append(b",")
+        parts.append(resource)
+        for at in range(0, len(resource), _HASHED_AT_ONCE):
+            digest.update(memoryview(resource)[at : at + _HASHED_AT_ONCE])
+            yield
+    version = digest.hexdigest()
+    head = f'{{"version_info":"{version}","type_url":"{pieces.TYPE_URLS[kind]}","resources":['
+    return version, b"".join((head.encode(), *parts, b"]}"))
+
+
+def services_of(rows: Iterable[ServiceRow]) -> Steps[tuple[Services, list[str]]]:
+    """Return the instances of the services that get resources, and the names of the others."""
+    services, others = {}, []
+    for name, _, instances in rows:
+        if pieces.is_routable(name):
+            services[name] = instances
+        else:
+            others.append(name)
+        yield
+    return services, others
 
 
 def make(traffic: Traffic, former: Resources | None = None) -> Generator[None, None, Resources]:
@@ -221,14 +286,14 @@ def make(traffic: Traffic, former: Resources | None = None) -> Generator[None, N
     `former` makes that faster, and has the subsets that may have to drain.
     """
     before = former or Resources(traffic, {"clusters": {}, "endpoints": {}, "routes": {}})
-    services = {name: instances for name, _, instances in traffic.services if name.isprintable()}
-    yield
+    services, skipped = yield from services_of(traffic.services)
     routing = yield from _routing(traffic, services, before.routing)
     made = Resources(traffic, {"routes": routing.routes})
     made.routing, made.hosts, made.services = routing, routing.hosts, services
     made.draining = _draining(traffic.now, routing.rules, before)
     made.until = min((end for _, end in made.draining.values()), default=math.inf)
     yield from _make_clusters(traffic, routing.rules, made, before)
+    made.problems = [*made.problems, *map(clusters.unroutable, skipped)]
     yield
     made.grown_at = before.grown_at if made.pieces.keys() <= before.pieces.keys() else traffic.now
     # Only config entries can move requests from a working cluster to a new one.
@@ -253,13 +318,14 @@ def _draining(now: float, rules: Rules, before: Resources) -> dict[Target, tuple
 
 def _make_clusters(traffic: Traffic, rules: Rules, made: Resources, before: Resources) -> Steps[None]:
     """Add a cluster for each service and subset, and for every other destination of a route."""
-    todo = dict.fromkeys(rules.targets, rules) | {target: old for target, (old, _) in made.draining.items()}
+    todo = rules.targets | dict.fromkeys(made.draining)
     names: Iterable[str] = made.services
     if made.routing is before.routing and made.draining == before.draining:
         made.pieces = dict(before.pieces)
         names = [name for name, found in made.services.items() if found is not before.services.get(name)]
     yield
-    for target, its_rules in (dict.fromkeys(map(Target, names), rules) | todo).items():
+    for target in chain((target for target in map(Target, names) if target not in todo), todo):
+        its_rules = made.draining[target][0] if target in made.draining else rules
         name = str(target)
         made_from = its_rules.candidates(target, made.services), its_rules.options(target.service)
         piece = before.pieces.get(name)
@@ -272,15 +338,21 @@ def _make_clusters(traffic: Traffic, rules: Rules, made: Resources, before: Reso
         made.pieces[name] = made_from, piece[1]
         yield
     # The same order on every node, because versions are hashes.
-    ordered = [(name, made.pieces[name][1]) for name in sorted(made.pieces)]
-    yield
-    made.encoded["clusters"] = {name: one.cluster for name, one in ordered}
-    made.encoded["endpoints"] = {name: one.endpoints for name, one in ordered}
-    made.problems = rules.problems | {problem: None for _, one in ordered for problem in one.problems}
+    ordered = sorted(made.pieces)
+    encoded: dict[str, bytes] = {}
+    endpoints: dict[str, bytes] = {}
+    made.encoded |= {"clusters": encoded, "endpoints": endpoints}
+    made.problems = problems = dict(rules.problems)
+    for batch in batches(ordered, _AT_ONCE):
+        yield
+        for name in batch:
+            encoded[name], endpoints[name], _, skipped = made.pieces[name][1]
+            problems |= dict.fromkeys(skipped)
 
 
 def rules_of(entries: Sequence[ConfigEntry], services: Iterable[str], choose: Chooser = choose_all) -> Rules:
     """Return the rules of these entries, which spell the names of registered services as the catalog does."""
+    entries = [entry for entry in entries if len(entry.name) <= pieces.NAME_MAX]
     names = {entry.name.lower(): entry.name for entry in entries} | {name.lower(): name for name in services}
     return Rules(entries, names, choose)
 
@@ -294,7 +366,9 @@ def _routing(traffic: Traffic, services: Services, former: _Routing | None) -> S
     yield
     hosts: dict[str, ServiceRoutes] = {}
     encoded = []
-    for name, domains in _hosts(sorted({*services, *rules.routed}), traffic.domains):
+    names = sorted(dict.fromkeys((*services, *rules.routed)))
+    yield
+    for name, domains in _hosts(names, traffic.domains):
         actions = yield from rules.compile(name)
         if domains:
             fault = traffic.faults.get(name.lower())

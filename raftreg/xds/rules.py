@@ -12,9 +12,17 @@ from raftreg.durations import parse_duration
 from raftreg.model import ConfigEntry
 from raftreg.model.instances import Instance, is_passing
 from raftreg.xds import validation
-from raftreg.xds.pieces import PROGRAM_SIZE_MAX, Action, ClusterOptions, Json, Retries, cluster_name
+from raftreg.xds.pieces import (
+    PROGRAM_SIZE_MAX,
+    Action,
+    ClusterOptions,
+    Json,
+    Retries,
+    cluster_name,
+    is_routable,
+)
 from raftreg.xds.steps import Steps, batches, finish
-from raftreg.xds.validation import DEPTH_MAX, DESTINATIONS_MAX, ROUTES_MAX, SPLITS_MAX
+from raftreg.xds.validation import DEPTH_MAX, DESTINATIONS_MAX, ROUTES_MAX, ROUTES_SIZE_MAX, SPLITS_MAX
 
 Chooser = Callable[[str], Callable[[Instance], bool]]  # a filter expression -> whether it selects an instance
 Body = Mapping[str, Any]
@@ -23,8 +31,7 @@ ROUTING: Final = ("service-router", "service-splitter", "service-resolver")
 _ALL: Final[Json] = {"prefix": "/"}
 _WHOLE: Final = 1_000_000  # the shares of a splitter
 _HTTP2: Final = frozenset({"http2", "grpc"})
-_FILTERED_AT_ONCE: Final = 10  # instances
-_CHECKED_AT_ONCE: Final = 250
+_CHECKED_AT_ONCE: Final = 50  # instances
 # Envoy's default limit is 100. The margin is for other versions of RE2.
 _SMALL_PROGRAM: Final = 80
 
@@ -94,7 +101,7 @@ class Rules:
     @property
     def routed(self) -> Iterator[str]:
         """The services that have a router, a splitter or a resolver, also those without an instance."""
-        return (self._name(name) for name in self._routed if self._name(name).isprintable())
+        return (self._name(name) for name in self._routed if is_routable(self._name(name)))
 
     def options(self, service: str) -> ClusterOptions:
         """Return how the instances of a service are reached."""
@@ -183,9 +190,11 @@ class Rules:
         if not members.filter:
             return members.instances
         is_wanted = self._choose(members.filter)
+        yield
         found: list[Instance] = []
-        for batch in batches(members.instances, _FILTERED_AT_ONCE):
-            found += filter(is_wanted, batch)
+        for instance in members.instances:
+            if is_wanted(instance):
+                found.append(instance)
             yield
         return found
 
@@ -243,14 +252,16 @@ class Rules:
             return [Action(_ALL, ((cluster_name(service), _WHOLE),))]
         yield from self._visit_resolver(service)
         found: list[Action] = []
-        destinations = 0
+        destinations = size = 0
         for number, route in enumerate(self._body("router", service).get("Routes") or ()):
             action = yield from self._action(service, number, route)
             destinations += 0 if action is None else len(action.clusters)
-            if number == ROUTES_MAX or destinations > DESTINATIONS_MAX:
+            size += validation.text_size(action)
+            if number == ROUTES_MAX or destinations > DESTINATIONS_MAX or size > ROUTES_SIZE_MAX:
                 limits = (
                     f"{ROUTES_MAX} routes with {DESTINATIONS_MAX} destinations in total, including splits"
                 )
+                limits = f"{ROUTES_SIZE_MAX} characters" if size > ROUTES_SIZE_MAX else limits
                 self._report(service, f"Route[{number}] and all after it exceed the limit of {limits}")
                 break
             found += () if action is None else (action,)

@@ -11,8 +11,10 @@ _VARIANTS_MAX: Final = 16  # results of `without` that a selection caches
 class Selection:
     """Some resources by name. It never changes, so it is the same for a client while it is the same object."""
 
-    def __init__(self, resources: Mapping[str, bytes]) -> None:
+    def __init__(self, resources: Mapping[str, bytes], *, is_variant: bool = False) -> None:
+        """A variant caches no variants of its own, or clients could make a selection retain any number."""
         self.resources = resources
+        self._is_variant = is_variant
         self._news: WeakKeyDictionary[Selection, tuple[Collection[str], bytes]] = WeakKeyDictionary()
         self._without: dict[tuple[str, ...], Selection] = {}
 
@@ -35,13 +37,17 @@ class Selection:
         key = tuple(name for name in names if name in self.resources)
         if not key:
             return self
-        if key not in self._without:
+        found = self._without.get(key)
+        if found is None:
+            left = dict(self.resources)
+            for name in key:
+                left.pop(name, None)
+            found = Selection(left, is_variant=True)
             if len(self._without) >= _VARIANTS_MAX:
                 self._without.clear()
-            gone = frozenset(key)
-            left = {name: one for name, one in self.resources.items() if name not in gone}
-            self._without[key] = Selection(left)
-        return self._without[key]
+            if not self._is_variant:
+                self._without[key] = found
+        return found
 
 
 NOTHING: Final = Selection({})

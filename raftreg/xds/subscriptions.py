@@ -14,6 +14,7 @@ from raftreg.structs import MutableStruct
 from raftreg.xds.pieces import WILDCARD, Kind
 from raftreg.xds.resources import LISTEN, Resources, Wanted
 from raftreg.xds.selections import NOTHING, Selection
+from raftreg.xds.steps import Steps, finish
 from raftreg.xds.warming import HOLD_S_MAX, ListenerWarming
 
 # Clusters come before their endpoints, and both before the routes that lead to them.
@@ -93,7 +94,7 @@ class Subscriptions(MutableStruct):
             # The names count even with an outdated nonce: gRPC clients do not repeat them.
             if known.sent is not None and WILDCARD not in asked.names:
                 # A client forgets what it unsubscribes from, and needs it again if it subscribes again.
-                known.sent = known.sent.without(sorted(known.sent.resources.keys() - set(asked.names)))
+                known.sent = known.sent.without(sorted(known.sent.resources.keys() - asked.names))
             known.seen = None
         elif is_current and known.is_answered:
             known.sent = known.seen = None  # It asks once more: Envoy does so when it has replaced a cluster.
@@ -108,16 +109,23 @@ class Subscriptions(MutableStruct):
         It gets single endpoints, but all of the other kinds, because those that are missing count as deleted.
         `now` is in seconds of any steady clock.
         """
+        return finish(self.preparing(kind, resources, now))
+
+    def preparing(self, kind: Kind, resources: Resources, now: float) -> Steps[tuple[str, bytes] | None]:
+        """Like `next`, in steps. Requests may arrive between them."""
         known, whole = self.kinds.get(kind), resources.all_of(kind)
         if kind == "routes" and self._is_warming(resources, now) and known and known.sent is not None:
             return None
         if known is None or (known.seen is whole and (kind != "listeners" or self.due == math.inf)):
             return None
         is_unsubscribed = not known.asked.names and (known.has_named or kind == "endpoints")
-        sent = known.sent
-        found = NOTHING if is_unsubscribed else resources.select(Wanted(kind, known.asked.names, self.listen))
+        wanted = Wanted(kind, known.asked.names, self.listen)
+        found = NOTHING if is_unsubscribed else (yield from resources.selecting(wanted))
         if kind == "listeners":
-            found = self.listeners.staged(found, resources, now, self._has_endpoints)
+            found = yield from self.listeners.staged(found, resources, now, self._has_endpoints)
+        if known.asked.names != wanted.names:  # The request that changed them asks for another call.
+            return None
+        sent = known.sent
         known.sent, known.seen = found, whole
         if found is sent or is_unsubscribed:
             return None

@@ -18,6 +18,7 @@ MATCHERS_MAX: Final = 32  # per route: headers, query parameters and methods, ea
 SPLITS_MAX: Final = 256  # destinations of a splitter, including those of nested splitters
 SUBSETS_MAX: Final = 256  # per resolver
 DESTINATIONS_MAX: Final = 4000  # summed over all routes of a router
+ROUTES_SIZE_MAX: Final = 512 * 1024  # characters in the routes of a router, after splitting
 DEPTH_MAX: Final = 32  # length of a chain of redirects or splitters
 RETRIES_MAX: Final = 2**32 - 1
 DURATION_S_MIN: Final = 0.001
@@ -36,6 +37,15 @@ def is_token(text: str) -> bool:
 def is_text(text: str, bytes_max: int = _TEXT_BYTES_MAX) -> bool:
     """Return whether the text is short and printable enough for a path or a header value."""
     return text.replace("\t", " ").isprintable() and len(text.encode()) <= bytes_max
+
+
+def text_size(value: object) -> int:
+    """Return the number of characters in a value and all that it contains, without the keys of dictionaries."""
+    if isinstance(value, str):
+        return len(value)
+    if isinstance(value, dict):
+        return sum(map(text_size, value.values()))
+    return sum(map(text_size, value)) if isinstance(value, list | tuple) else 0
 
 
 def duration_error(name: str, text: str) -> str | None:

@@ -7,6 +7,7 @@ from typing import Final
 from raftreg.structs import MutableStruct
 from raftreg.xds.resources import Resources, ServiceRoutes
 from raftreg.xds.selections import Selection
+from raftreg.xds.steps import Steps
 
 # A client that does not load its clusters gets the routes anyway. Well below the time for which old clusters drain.
 HOLD_S_MAX: Final = 3.0
@@ -43,7 +44,7 @@ class ListenerWarming:
         resources: Resources,
         now: float,
         has_loaded: Callable[[Collection[str]], bool],
-    ) -> Selection:
+    ) -> Steps[Selection]:
         """Return the listeners as the client gets them now. `found` has them as they will be in the end."""
         active, moves, replaced = {}, {}, {}
         for name in found.resources:
@@ -61,7 +62,8 @@ class ListenerWarming:
                 standby = move.host.clusters - host.clusters
                 if has_loaded(standby):
                     move.due = min(move.due, now + SETTLE_S)
-                replaced[name] = resources.listener(name, host, standby)
+                replaced[name] = yield from resources.listener(name, host, standby)
             active[name] = host
+            yield
         self._active, self._moves = active, moves
         return Selection({**found.resources, **replaced}) if replaced else found

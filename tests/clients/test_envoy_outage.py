@@ -54,3 +54,19 @@ def test_no_request_fails_when_all_nodes_stop_and_one_starts_before_the_others(t
             finally:
                 done.set()
             assert {200} == set(running.result())
+
+
+def test_an_envoy_that_starts_without_a_quorum_gets_the_last_state(tmp_path, backends):  # noqa: F811
+    """By ADS, from a node that sends other clients away."""
+    with Cluster(tmp_path, read_timeout="1s") as nodes:
+        place = f"127.0.0.1:{free_ports(1)[0]}"
+        nodes["n1"].arguments += ["--xds", place]
+        nodes.start()
+        _register(nodes, "web", next(iter(backends)))
+        wait_until("the service at n1", lambda: nodes["n1"].get("/v1/catalog/service/web").json())
+        nodes["n2"].kill()
+        nodes["n3"].kill()
+        wait_until("the loss of the quorum", lambda: nodes["n1"].get("/v1/kv/a").status == 500)
+        time.sleep(1.5)
+        with running_envoy(tmp_path, "--xds", place) as sidecar:
+            wait_until("the service", lambda: sidecar.get("web")[0] == 200, 10)

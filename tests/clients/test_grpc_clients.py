@@ -34,7 +34,7 @@ pytestmark = [
 SECRET = "aaaaaaaa-2222-3333-4444-555555555555"
 NODES = "consul.service.consul"
 HOSTS = {"n1": "127.0.0.11", "n2": "127.0.0.12", "n3": "127.0.0.13"}
-DEADLINE_EXCEEDED, UNAVAILABLE = "4", "14"
+UNKNOWN, DEADLINE_EXCEEDED, UNAVAILABLE = "2", "4", "14"
 
 
 class Mesh:
@@ -148,6 +148,7 @@ class Client:
         print(f"xds:///{self.service}", method, count, *headers, file=self.process.stdin, flush=True)
         results = self.process.stdout.readline().split()
         assert count == len(results), self.log.read_text()
+        assert UNKNOWN not in results, self.log.read_text()
         return Counter(results)
 
     def reaches(self, *results: object, method: str = "/a.B/Put", within_s: float = 15.0) -> None:

@@ -13,6 +13,7 @@ from grpclib.exceptions import GRPCError
 
 from raftreg.access import Access
 from raftreg.addresses import Address
+from raftreg.xds import ads
 from raftreg.xds.ads import AdsServer
 from raftreg.xds.messages import WIRE, response
 from raftreg.xds.pieces import TYPE_URLS
@@ -30,10 +31,10 @@ class Envoy:
     def __init__(self, stream):
         self._stream = stream
 
-    async def ask(self, kind, *names, nonce="", error="", **metadata):
+    async def ask(self, kind, *names, nonce="", error="", version="", **metadata):
         """Ask for resources, or confirm them. `metadata` is what the client tells of itself."""
         request = discovery_pb2.DiscoveryRequest(
-            type_url=TYPE_URLS[kind], resource_names=names, response_nonce=nonce
+            type_url=TYPE_URLS[kind], resource_names=names, response_nonce=nonce, version_info=version
         )
         if error:
             request.error_detail.message = error
@@ -166,7 +167,7 @@ def test_a_rejection_is_recorded_until_the_next_update_is_accepted(port):
 
 @pytest.mark.parametrize(
     ("names", "status"),
-    [(["x" * (4 << 20)], Status.RESOURCE_EXHAUSTED), (list(map(str, range(501))), Status.INVALID_ARGUMENT)],
+    [(["x" * (1 << 20)], Status.RESOURCE_EXHAUSTED), (list(map(str, range(501))), Status.INVALID_ARGUMENT)],
     ids=["bytes", "names"],
 )
 def test_a_request_beyond_the_limits_ends_the_stream(port, names, status):
@@ -190,7 +191,7 @@ def test_a_node_that_has_lost_the_cluster_sends_its_clients_away(port, monkeypat
 
     async def follow(node: Node) -> None:
         async with streaming(port) as envoy:
-            await envoy.ask("clusters")
+            await envoy.ask("clusters", version="1")
             await envoy.next("clusters")
             monkeypatch.setattr(node.registry.standing, "is_cut_off", lambda: True)
             await envoy.next("clusters")
@@ -203,6 +204,45 @@ def test_a_node_that_has_lost_the_cluster_sends_its_clients_away(port, monkeypat
             assert b"" == await _greeting(port)
             monkeypatch.undo()
             assert await _greeting(port)
+
+    run(scenario)
+
+
+def test_a_new_client_gets_the_last_state_of_a_node_that_has_lost_the_cluster(port, monkeypatch):
+    """Then it is sent away too. A client that has a version gets nothing, and does not keep new ones out."""
+    monkeypatch.setattr(ads, "_START_S", 1.0)
+
+    async def follow(got, version):
+        async with streaming(port) as envoy:
+            for kind in ("clusters", "endpoints"):
+                await envoy.ask(kind, "web", version=version)
+                got += (await envoy.next(kind))[0]
+            await envoy.next("clusters")
+
+    async def scenario(node: Node) -> None:
+        await node.put("/v1/agent/service/register", {"Name": "web", "Port": 80})
+        monkeypatch.setattr(node.registry.standing, "is_cut_off", lambda: True)
+        async with serving(node, port):
+            for version, count in (("1", 0), ("", 2)):
+                got = []
+                with pytest.raises(GRPCError) as raised:
+                    await follow(got, version)
+                assert (Status.UNAVAILABLE, count) == (raised.value.status, len(got))
+                assert b"" == await _greeting(port)
+
+    run(scenario)
+
+
+def test_a_large_response_arrives_whole(port, monkeypatch):
+    """It is sent in chunks."""
+    monkeypatch.setattr(ads, "_SENT_AT_ONCE", 100)
+
+    async def scenario(node: Node) -> None:
+        await node.put("/v1/agent/service/register", {"Name": "web", "Port": 80})
+        async with connected(node, port) as envoy:
+            for kind in ("routes", "clusters"):
+                await envoy.ask(kind)
+                assert b"web" in b"".join((await envoy.next(kind))[0])
 
     run(scenario)
 

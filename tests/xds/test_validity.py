@@ -180,6 +180,7 @@ def test_grpc_clients_accept_the_resources(seed):
     _check_routes(listeners, clusters)
     assert {"EDS"} == {one["type"] for one in clusters}
     assert {"RING_HASH"} >= set(_walk(clusters, "lb_policy"))  # ROUND_ROBIN is the default, and not shown
+    assert [] == list(_walk(clusters, "outlier_detection"))  # It makes calls of grpc-java hang.
     assert ":method" not in _walk(listeners, "name")
     assert all(1 <= times <= 4 for times in _walk(listeners, "num_retries"))
     for assignment in _checked(found, "endpoints"):

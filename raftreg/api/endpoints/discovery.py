@@ -17,6 +17,7 @@ from raftreg.errors import NoLeader, Refused
 from raftreg.registry import ReadOptions
 from raftreg.state.traffic import TrafficChange
 from raftreg.structs import MutableStruct
+from raftreg.xds import steps
 from raftreg.xds.following import check_connected
 from raftreg.xds.pieces import TYPE_URLS, Kind
 from raftreg.xds.resources import LISTEN, WARM_UP_S, Wanted, check_names, parse_listen
@@ -78,7 +79,7 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
         if asked.version_info:
             check_connected(registry)
         resources = await context.discovery.current(registry)
-        version, body = resources.answer(wanted)
+        version, body = await steps.run(resources.answering(wanted))
         if version != asked.version_info:
             hold_s = min(resources.routes_at - registry.clock.wall(), WARM_UP_S, deadline - loop.time())
             if kind == "routes" and asked.version_info and hold_s > 0:

@@ -6,7 +6,7 @@
 from collections.abc import Callable, Sized
 from typing import Any, Final
 
-from raftreg.api.subsets import is_filter
+from raftreg.api.subsets import filter_error
 from raftreg.errors import Refused
 from raftreg.xds import validation
 from raftreg.xds.pieces import HASH_POLICIES, POLICIES
@@ -107,9 +107,8 @@ def _check_resolver(body: Body) -> None:
         raise Refused(500, "Subset defined with empty name")
     _check_count("Subsets", subsets, validation.SUBSETS_MAX)
     for name, definition in subsets.items():
-        if definition.get("Filter") and not is_filter(definition["Filter"]):
-            hint = "try it as ?filter= on /v1/health/service"
-            raise Refused(500, f'Filter for subset "{name}" is not a valid expression: {hint}')
+        if error := definition.get("Filter") and filter_error(definition["Filter"]):
+            raise Refused(500, f'Filter for subset "{name}" is not a valid expression: {error[:300]}')
     if default and default not in subsets:
         raise Refused(500, f'DefaultSubset "{default}" is not a valid subset')
     redirect = body.get("Redirect")

@@ -28,7 +28,7 @@ public class Client {
         var options = CallOptions.DEFAULT.withDeadlineAfter(10, TimeUnit.SECONDS);
         var intercepted = ClientInterceptors.intercept(channel, MetadataUtils.newAttachHeadersInterceptor(headers));
         try {
-            // Not blockingUnaryCall, which has hung beyond its deadline here. This turns a hang into a failed call.
+            // Unlike blockingUnaryCall, this turns a call that hangs beyond its deadline into status UNKNOWN.
             return ClientCalls.futureUnaryCall(intercepted.newCall(method, options), "").get(12, TimeUnit.SECONDS);
         } catch (Exception error) {
             System.err.println(error);
