@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from raftreg.model import ConfigEntry
 from raftreg.xds.resources import rules_of
-from raftreg.xds.rules import ROUTING, Body, Problem
+from raftreg.xds.rules import ROUTING, Body, Problem, failover_targets
 from raftreg.xds.steps import Steps
 
 
@@ -53,7 +53,7 @@ def _destinations(entry: ConfigEntry) -> Iterator[str]:
     for group in (
         routes,
         body.get("Splits") or (),
-        (body.get("Failover") or {}).values(),
+        *map(failover_targets, (body.get("Failover") or {}).values()),
         [body.get("Redirect")],
     ):
         yield from (target["Service"] for target in group if target and target.get("Service"))

@@ -26,7 +26,7 @@ def for_grpc(match: Match) -> Match | None:
             headers.append(header | {"name": header["name"].lower()})
         elif _matches_post(header.get("string_match", {})) == header.get("invert_match", False):
             return None
-    return {key: value for key, value in (match | {"headers": headers}).items() if value}
+    return {key: value for key, value in (match | {"headers": headers}).items() if value != []}
 
 
 def _matches_post(matcher: Match) -> bool:
@@ -41,12 +41,22 @@ def _matches_post(matcher: Match) -> bool:
 
 def reads_of(match: Match) -> Match | None:
     """Narrow a match to methods that only read. Return None if there are none, or if that cannot be expressed."""
+    if not match.get("case_sensitive", True):
+        return _reads_in_any_case({key: value for key, value in match.items() if key != "case_sensitive"})
     if "path" in match:
         return match if re.fullmatch(f"/[^/]+/{_READ}", match["path"]) else None
     prefix = match.get("prefix")
     regex = _reads_under(prefix) if prefix else _reads_within(match["safe_regex"]["regex"])
     others = {key: value for key, value in match.items() if key != "prefix"}
     return None if regex is None else others | {"safe_regex": {"regex": regex}}
+
+
+def _reads_in_any_case(match: Match) -> Match | None:
+    field = "path" if "path" in match else "prefix"
+    found = reads_of(match | {field: match[field].title()})
+    if found is None or "path" in found:
+        return found and match | {"case_sensitive": False}
+    return found | {"safe_regex": {"regex": "(?i)" + found["safe_regex"]["regex"]}}
 
 
 def _reads_under(prefix: str) -> str | None:

@@ -5,6 +5,7 @@ See https://www.envoyproxy.io/docs/envoy/latest/api-v3/api. Envoy rejects a whol
 
 import hashlib
 import ipaddress
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple
@@ -14,6 +15,8 @@ from raftreg.addresses import Address
 from raftreg.model.instances import Instance, is_passing, weight
 from raftreg.patterns import late_pattern
 from raftreg.xds.grpc_matches import for_grpc, reads_of
+from raftreg.xds.headers import Edit, fields_of
+from raftreg.xds.validation import GRPC_RETRY_ON, UNAVAILABLE_RETRY_ON
 
 Json = dict[str, object]
 Kind = Literal["clusters", "endpoints", "routes", "listeners"]
@@ -225,6 +228,7 @@ class Retries(NamedTuple):
     times: int
     connect_failure: bool
     statuses: tuple[int, ...] = ()
+    conditions: tuple[str, ...] = ()  # in Envoy's words
 
 
 class Action(NamedTuple):
@@ -236,6 +240,9 @@ class Action(NamedTuple):
     rewrite: str = ""  # replaces what the match has of the path
     retries: Retries | None = None
     hashed: tuple[Json, ...] = ()
+    idle_s: float = 0.0
+    edits: tuple[Edit, ...] = ()
+    split_edits: tuple[tuple[Edit, ...], ...] = ()  # for each of `clusters`, or none at all
 
 
 def _retries(on: str, times: int = _TRIES) -> Json:
@@ -259,25 +266,27 @@ _RETRIED_WRITES: Final = _retries(_REFUSED)
 
 def routes_of(action: Action) -> Iterator[Json]:
     """Yield the routes of an action: one for reads and one for all else, unless the user chose when to retry."""
-    to = _destination(action)
+    to, edits = _destination(action), fields_of(action.edits)
     if action.retries is not None:
-        times, connect_failure, statuses = action.retries
-        on = [_REFUSED] * connect_failure + ["retriable-status-codes"] * bool(statuses)
+        times, connect_failure, statuses, conditions = action.retries
+        on = [_REFUSED] * connect_failure + ["retriable-status-codes"] * bool(statuses) + list(conditions)
         retries = _retries(",".join(on) or _REFUSED, times)
         if statuses:
             retries["retriable_status_codes"] = statuses
-        yield {"match": action.match, "route": to | {"retry_policy": retries}}
+        yield {"match": action.match, "route": to | {"retry_policy": retries}, **edits}
         return
     headers = action.match.get("headers", [])
     assert isinstance(headers, list)
     reads = action.match | {"headers": [*headers, _IS_READ]}
-    yield {"match": reads, "route": to | {"retry_policy": _RETRIED_READS}}
-    yield {"match": action.match, "route": to | {"retry_policy": _RETRIED_WRITES}}
+    yield {"match": reads, "route": to | {"retry_policy": _RETRIED_READS}, **edits}
+    yield {"match": action.match, "route": to | {"retry_policy": _RETRIED_WRITES}, **edits}
 
 
 def _destination(action: Action) -> Json:
     """Return where the requests go, without retries."""
-    to = _clusters(action.clusters) | {"timeout": duration(action.timeout_s)}
+    to = _clusters(action.clusters, action.split_edits) | {"timeout": duration(action.timeout_s)}
+    if action.idle_s:
+        to["idle_timeout"] = duration(action.idle_s)
     if action.rewrite:
         to["prefix_rewrite"] = action.rewrite
     if action.hashed:
@@ -285,10 +294,13 @@ def _destination(action: Action) -> Json:
     return to
 
 
-def _clusters(shares: Sequence[tuple[str, int]]) -> Json:
-    if len(shares) == 1:
+def _clusters(shares: Sequence[tuple[str, int]], edits: Sequence[Sequence[Edit]] = ()) -> Json:
+    if len(shares) == 1 and not edits:
         return {"cluster": shares[0][0]}
-    return {"weighted_clusters": {"clusters": [{"name": name, "weight": share} for name, share in shares]}}
+    clusters: list[Json] = [{"name": name, "weight": share} for name, share in shares]
+    for one, its_edits in zip(clusters, edits, strict=False):
+        one.update(fields_of(its_edits))
+    return {"weighted_clusters": {"clusters": clusters}}
 
 
 def duration(seconds: float) -> str:
@@ -352,17 +364,29 @@ def grpc_routes_of(action: Action) -> Iterator[Json]:
     match = for_grpc(action.match)
     if match is None:
         return
-    to = _clusters(action.clusters)
+    shares: Counter[str] = Counter()
+    for name, share in action.clusters:  # Splits with different headers may have the same cluster.
+        shares[name] += share
+    to = _clusters(tuple(shares.items()))
     if action.timeout_s:  # gRPC ignores `timeout` (gRFC A31).
         to["max_stream_duration"] = {"max_stream_duration": duration(action.timeout_s)}
     if action.hashed:
         to["hash_policy"] = action.hashed
     times = _TRIES if action.retries is None else min(action.retries.times, _GRPC_RETRIES_MAX)
-    retried = reads_of(match) if action.retries is None else match
+    on = _GONE if action.retries is None else _grpc_conditions(action.retries)
+    retried = reads_of(match) if action.retries is None else match if on else None
     if retried is not None:
-        yield {"match": retried, "route": to | {"retry_policy": {"retry_on": _GONE, "num_retries": times}}}
+        yield {"match": retried, "route": to | {"retry_policy": {"retry_on": on, "num_retries": times}}}
     if retried != match:
         yield {"match": match, "route": to}
+
+
+def _grpc_conditions(retries: Retries) -> str:
+    """Return the status codes on which gRPC retries (gRFC A44)."""
+    on = {_GONE if one in UNAVAILABLE_RETRY_ON else one for one in retries.conditions}
+    if retries.connect_failure or retries.statuses or not on:
+        on.add(_GONE)
+    return ",".join(one for one in GRPC_RETRY_ON if one in on)
 
 
 def standby_route(clusters: Iterable[str]) -> Json:

@@ -11,7 +11,8 @@ from typing import Any, Final, NamedTuple
 from raftreg.durations import parse_duration
 from raftreg.model import ConfigEntry
 from raftreg.model.instances import Instance, is_passing
-from raftreg.xds import validation
+from raftreg.xds import headers, validation
+from raftreg.xds.headers import Edit
 from raftreg.xds.pieces import (
     PROGRAM_SIZE_MAX,
     Action,
@@ -31,6 +32,8 @@ ROUTING: Final = ("service-router", "service-splitter", "service-resolver")
 _ALL: Final[Json] = {"prefix": "/"}
 _WHOLE: Final = 1_000_000  # the shares of a splitter
 _HTTP2: Final = frozenset({"http2", "grpc"})
+_EDITS_SIZE_MAX: Final = 32 * 1024  # of a splitter, including nested ones
+_EDIT_SIZE: Final = 100  # what a header change counts, apart from its name and value
 _CHECKED_AT_ONCE: Final = 50  # instances
 # Envoy's default limit is 100. The margin is for other versions of RE2.
 _SMALL_PROGRAM: Final = 80
@@ -60,9 +63,12 @@ class Problem(NamedTuple):
 
 
 class _Split(NamedTuple):
-    """The fraction of the requests that each target gets. `depth` counts the splitters on the longest way there."""
+    """The fraction of the requests that each target gets with certain header changes.
 
-    shares: Mapping[Target, float]
+    `depth` counts the splitters on the longest way there.
+    """
+
+    shares: Mapping[tuple[Target, tuple[Edit, ...]], float]
     depth: int = 0
 
 
@@ -166,11 +172,11 @@ class Rules:
         if target.service.lower() not in self._routed and not target.subset:
             return (_Members(services.get(target.service, ())),)
         failovers = self._body("resolver", target.service).get("Failover") or {}
-        failover = failovers.get(target.subset) or failovers.get("*")
-        if not failover:
-            return (self._members(target, services),)
-        other = self.resolve(failover.get("Service") or target.service, failover.get("ServiceSubset", ""))
-        return self._members(target, services), self._members(other, services)
+        others = [
+            self.resolve(one.get("Service") or target.service, one.get("ServiceSubset", ""))
+            for one in failover_targets(failovers.get(target.subset) or failovers.get("*"))
+        ]
+        return tuple(self._members(one, services) for one in (target, *others))
 
     def _members(self, target: Target, services: Services) -> _Members:
         subset = self._subsets(target.service).get(target.subset) if target.subset else {}
@@ -183,8 +189,11 @@ class Rules:
         own = yield from self._filtered(candidates[0])
         if len(candidates) == 1 or (yield from _has_passing(own)):
             return own
-        other = yield from self._filtered(candidates[1])
-        return other if (yield from _has_passing(other)) else own
+        for candidate in candidates[1:]:
+            other = yield from self._filtered(candidate)
+            if (yield from _has_passing(other)):
+                return other
+        return own
 
     def _filtered(self, members: _Members) -> Steps[Sequence[Instance]]:
         if not members.filter:
@@ -213,34 +222,53 @@ class Rules:
                 if key in self._splits and (not path or self._splits[key].depth < DEPTH_MAX):
                     return self._splits[key]
                 self._report(owner, f"more than {DEPTH_MAX} splitters are nested")
-        return _Split({self._target(owner, service, subset): 1.0})
+        return _Split({(self._target(owner, service, subset), ()): 1.0})
 
     def _flattened(self, service: str, path: tuple[str, ...]) -> Steps[_Split]:
         """Multiply the weights of a splitter with those of the splitters that it leads to."""
         splits = self._body("splitter", service)["Splits"]
         total = sum(split["Weight"] for split in splits[:SPLITS_MAX] if split["Weight"] > 0)
-        shares: dict[Target, float] = {}
-        depth = 0
+        shares: dict[tuple[Target, tuple[Edit, ...]], float] = {}
+        depth = size = 0
         for split in splits[:SPLITS_MAX]:
             other, subset = split.get("Service") or service, split.get("ServiceSubset", "")
             inner = yield from self._split(service, other, subset, path)
             depth = max(depth, inner.depth)
             if split["Weight"] < 0:
                 self._report(service, "a split has a negative Weight")
-            elif split["Weight"]:
-                for target, share in inner.shares.items():
-                    shares[target] = shares.get(target, 0.0) + share * split["Weight"] / total
+            elif split["Weight"] and len(shares) <= SPLITS_MAX and size <= _EDITS_SIZE_MAX:
+                edits = headers.edits_of(split)
+                for (target, inner_edits), share in inner.shares.items():
+                    key = target, inner_edits + edits
+                    size += sum(_EDIT_SIZE + len(one.name) + len(one.value) for one in key[1])
+                    shares[key] = shares.get(key, 0.0) + share * split["Weight"] / total
             yield
-        if not shares or max(len(splits), len(shares)) > SPLITS_MAX:
-            self._report(service, f"a splitter needs 1 to {SPLITS_MAX} destinations, including nested ones")
-            return _Split({self._target(service, service, ""): 1.0})
+        if not shares or max(len(splits), len(shares)) > SPLITS_MAX or size > _EDITS_SIZE_MAX:
+            text = f"a splitter needs 1 to {SPLITS_MAX} destinations, including nested ones"
+            if size > _EDITS_SIZE_MAX:
+                text = f"the header changes of a splitter exceed the limit of {_EDITS_SIZE_MAX} bytes"
+            self._report(service, text)
+            return _Split({(self._target(service, service, ""), ()): 1.0})
         return _Split(shares, depth + 1)
 
-    def _clusters(self, owner: str, service: str, subset: str = "") -> Steps[tuple[tuple[str, int], ...]]:
+    def _destination(self, owner: str, service: str, subset: str = "") -> Steps[Action]:
+        """Return a route that sends all requests there."""
         split = yield from self._split(owner, service, subset)
-        shares = {target: round(share * _WHOLE) for target, share in split.shares.items()}
-        self.targets |= dict.fromkeys(shares)
-        return tuple((str(target), share) for target, share in shares.items() if share)
+        self.targets |= dict.fromkeys(target for target, _ in split.shares)
+        shares = {key: weight for key, share in split.shares.items() if (weight := round(share * _WHOLE))}
+        edits = tuple(edits for _, edits in shares)
+        # A route has one timeout. Unless the service has its own, it is the longest that a destination needs.
+        timeouts = [self._timeout(name) for name in {target.service for target, _ in shares}]
+        return Action(
+            _ALL,
+            tuple((str(target), share) for (target, _), share in shares.items()),
+            self._timeout(service) or (max(timeouts) if all(timeouts) else 0.0),
+            hashed=self._hashed(service),
+            split_edits=edits if any(edits) else (),
+        )
+
+    def _timeout(self, service: str) -> float:
+        return _seconds(self._body("resolver", service).get("RequestTimeout", ""))
 
     def actions(self, service: str) -> list[Action]:
         """Return the routes for a service in their order. The last one takes every request."""
@@ -266,8 +294,7 @@ class Rules:
                 break
             found += () if action is None else (action,)
             yield
-        clusters = yield from self._clusters(service, service)
-        return [*found, Action(_ALL, clusters, hashed=self._hashed(service))]
+        return [*found, (yield from self._destination(service, service))]
 
     def _visit_resolver(self, service: str) -> Steps[None]:
         resolver = self._body("resolver", service)
@@ -276,9 +303,10 @@ class Rules:
             yield
         self._target(service, service, "")
         for failover in (resolver.get("Failover") or {}).values():
-            self._target(service, failover.get("Service") or service, failover.get("ServiceSubset", ""))
-            yield
-        if error := validation.duration_error("ConnectTimeout", resolver.get("ConnectTimeout", "")):
+            for one in failover_targets(failover):
+                self._target(service, one.get("Service") or service, one.get("ServiceSubset", ""))
+                yield
+        if error := validation.timeouts_error(resolver, "ConnectTimeout", "RequestTimeout"):
             self._report(service, error)
 
     def _hashed(self, service: str) -> tuple[Json, ...]:
@@ -293,25 +321,37 @@ class Rules:
         for pattern in validation.patterns_of(http):
             error = error or validation.pattern_error(pattern)
             yield
-        if text := error or validation.destination_error(to):
+        if text := error or validation.destination_error(to) or headers.error_of(to):
             self._report(service, f"Route[{number}] {text}")
         if error:
             return None
-        other, rewrite = to.get("Service") or service, to.get("PrefixRewrite", "")
-        codes = (to.get("RetryOnStatusCodes") or ())[: len(validation.STATUSES)]
-        statuses = tuple(status for status in codes if status in validation.STATUSES)
-        retries = None
-        if statuses or to.get("NumRetries") or to.get("RetryOnConnectFailure"):
-            times = min(max(1, to.get("NumRetries") or 1), validation.RETRIES_MAX)
-            retries = Retries(times, bool(to.get("RetryOnConnectFailure")), statuses)
-        return Action(
-            _match(http),
-            (yield from self._clusters(service, other, to.get("ServiceSubset", ""))),
-            _seconds(to.get("RequestTimeout", "")),
-            rewrite if validation.is_text(rewrite) else "",
-            retries,
-            self._hashed(other),
+        action = yield from self._destination(
+            service, to.get("Service") or service, to.get("ServiceSubset", "")
         )
+        rewrite = to.get("PrefixRewrite", "")
+        return action._replace(
+            match=_match(http),
+            timeout_s=_seconds(to.get("RequestTimeout", "")) or action.timeout_s,
+            rewrite=rewrite if validation.is_text(rewrite) else "",
+            retries=_retries(to),
+            idle_s=_seconds(to.get("IdleTimeout", "")),
+            edits=headers.edits_of(to),
+        )
+
+
+def failover_targets(failover: Body | None) -> Sequence[Body]:
+    """Return the destinations of a failover in their order."""
+    return (failover.get("Targets") or (failover,))[: validation.FAILOVER_TARGETS_MAX] if failover else ()
+
+
+def _retries(to: Body) -> Retries | None:
+    codes = (to.get("RetryOnStatusCodes") or ())[: len(validation.STATUSES)]
+    statuses = tuple(status for status in codes if status in validation.STATUSES)
+    conditions = tuple(one for one in validation.RETRY_ON if one in (to.get("RetryOn") or ()))
+    if not (statuses or conditions or to.get("NumRetries") or to.get("RetryOnConnectFailure")):
+        return None
+    times = min(max(1, to.get("NumRetries") or 1), validation.RETRIES_MAX)
+    return Retries(times, bool(to.get("RetryOnConnectFailure")), statuses, conditions)
 
 
 def _has_passing(instances: Sequence[Instance]) -> Steps[bool]:
@@ -339,15 +379,17 @@ def _match(http: Body) -> Json:
     if http.get("PathExact"):
         match = {"path": http["PathExact"]}
     if http.get("PathRegex"):
-        match = _regex(http["PathRegex"])
-    headers = [_named(header) for header in http.get("Header") or ()]
+        match = _regex(validation.path_regex(http))
+    elif http.get("CaseInsensitive"):
+        match["case_sensitive"] = False
+    named = [_named(header) for header in http.get("Header") or ()]
     if http.get("Methods"):
         pattern = "|".join(re.escape(method.upper()) for method in http["Methods"])
-        headers.append({"name": ":method", "string_match": _regex(pattern, size=len(pattern))})
+        named.append({"name": ":method", "string_match": _regex(pattern, size=len(pattern))})
     parameters = [_named(parameter) for parameter in http.get("QueryParam") or ()]
     return (
         match
-        | ({"headers": headers} if headers else {})
+        | ({"headers": named} if named else {})
         | ({"query_parameters": parameters} if parameters else {})
     )
 

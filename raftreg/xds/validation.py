@@ -19,10 +19,15 @@ SPLITS_MAX: Final = 256  # destinations of a splitter, including those of nested
 SUBSETS_MAX: Final = 256  # per resolver
 DESTINATIONS_MAX: Final = 4000  # summed over all routes of a router
 ROUTES_SIZE_MAX: Final = 512 * 1024  # characters in the routes of a router, after splitting
+FAILOVER_TARGETS_MAX: Final = 32  # per subset
 DEPTH_MAX: Final = 32  # length of a chain of redirects or splitters
 RETRIES_MAX: Final = 2**32 - 1
 DURATION_S_MIN: Final = 0.001
 DURATION_S_MAX: Final = 365 * 86_400.0
+GRPC_RETRY_ON: Final = ("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable")
+# gRPC reports these as unavailable.
+UNAVAILABLE_RETRY_ON: Final = ("5xx", "gateway-error", "reset", "connect-failure", "refused-stream")
+RETRY_ON: Final = (*UNAVAILABLE_RETRY_ON, "envoy-ratelimited", "retriable-4xx", *GRPC_RETRY_ON)
 STATUSES: Final = range(100, 600)
 _TEXT_BYTES_MAX: Final = 4096
 _NAME_BYTES_MAX: Final = 1024
@@ -73,10 +78,16 @@ def program_size(text: str) -> int:
         raise PatternError("error parsing regexp: \\Q without \\E") from None
 
 
+def path_regex(http: Body) -> str:
+    """Return the expression for the path, or "". Clients apply `case_sensitive` only to other paths."""
+    text: str = http.get("PathRegex", "")
+    return f"(?i){text}" if text and http.get("CaseInsensitive") else text
+
+
 def patterns_of(http: Body) -> list[str]:
     """Return the regular expressions in a route's match."""
     matchers = (*(http.get("Header") or ())[:MATCHERS_MAX], *(http.get("QueryParam") or ())[:MATCHERS_MAX])
-    return [text for text in (http.get("PathRegex"), *(one.get("Regex") for one in matchers)) if text]
+    return [text for text in (path_regex(http), *(one.get("Regex") for one in matchers)) if text]
 
 
 def pattern_error(text: str) -> str | None:
@@ -125,4 +136,12 @@ def destination_error(to: Body) -> str | None:
         return f"NumRetries must be between 0 and {RETRIES_MAX}"
     if len(statuses) > len(STATUSES) or any(status not in STATUSES for status in statuses):
         return "RetryOnStatusCodes must be distinct HTTP status codes between 100 and 599"
-    return duration_error("RequestTimeout", to.get("RequestTimeout", ""))
+    for condition in to.get("RetryOn") or ():
+        if condition not in RETRY_ON:
+            return f'contains an invalid retry condition: "{condition[:40]}"'
+    return timeouts_error(to, "RequestTimeout", "IdleTimeout")
+
+
+def timeouts_error(body: Body, *names: str) -> str | None:
+    """Return why one of these timeouts is out of range."""
+    return next(filter(None, (duration_error(name, body.get(name, "")) for name in names)), None)

@@ -9,7 +9,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Self
@@ -39,6 +39,7 @@ class Port(BaseHTTPRequestHandler):
     def do_GET(self):
         body = sys.argv[1].encode()
         self.send_response(200)
+        self.send_header("X-Seen", ",".join(self.headers.get_all("X-Edit", ())))
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
@@ -183,6 +184,32 @@ def test_requests_follow_the_health_of_instances(
         assert {(200, str(second))} == set(sidecar.many(name, 20))
         nodes["n3"].put(f"/v1/agent/check/pass/service:{name}-{first}")
         wait_until("both instances", lambda: 2 == len(sidecar.many(name, 10)), 1.0)
+
+
+def test_headers_are_changed_and_failover_targets_take_over(
+    cluster: tuple[Cluster, list[str]], sidecar: Sidecar, backends: dict[int, subprocess.Popen[bytes]]
+) -> None:
+    """Routes and splits both change headers. A percent sign that begins no known variable is text."""
+    name = f"edit-{sidecar.listen}"
+    _register(cluster[0], f"{name}-b", next(iter(backends)))
+    request_headers = {"Add": {"x-edit": "5% %PROTOCOL% %ENVIRONMENT(A)%"}, "Remove": ["x-edit"]}
+    to = {"RequestHeaders": request_headers, "RetryOn": ["5xx"], "IdleTimeout": "5s"}
+    for kind, fields in {
+        "resolver": {"Failover": {"*": {"Targets": [{"Service": "nobody"}, {"Service": f"{name}-b"}]}}},
+        "splitter": {"Splits": [{"Weight": 100, "ResponseHeaders": {"Set": {"x-by": "split"}}}]},
+        "router": {
+            "Routes": [{"Match": {"HTTP": {"PathPrefix": "/a", "CaseInsensitive": True}}, "Destination": to}]
+        },
+    }.items():
+        entry = json.dumps({"Kind": f"service-{kind}", "Name": name, **fields})
+        assert 200 == cluster[0]["n1"].put("/v1/config", entry.encode()).status
+
+    def seen() -> tuple[str | None, ...]:
+        with closing(http.client.HTTPConnection("127.0.0.1", sidecar.listen, timeout=10)) as connection:
+            connection.request("GET", "/A", headers={"Host": name, "X-Edit": "old"})
+            return tuple(map(connection.getresponse().getheader, ("x-seen", "x-by")))
+
+    wait_until("the changed headers", lambda: seen() == ("5% HTTP/1.1 %ENVIRONMENT(A)%", "split"), 10)
 
 
 def test_no_read_fails_when_an_instance_is_killed(

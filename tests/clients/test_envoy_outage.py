@@ -70,3 +70,4 @@ def test_an_envoy_that_starts_without_a_quorum_gets_the_last_state(tmp_path, bac
         time.sleep(1.5)
         with running_envoy(tmp_path, "--xds", place) as sidecar:
             wait_until("the service", lambda: sidecar.get("web")[0] == 200, 10)
+            assert {(200, str(next(iter(backends))))} == set(sidecar.many("web", 5))

@@ -271,12 +271,20 @@ def test_retries(mesh: Mesh, client: Client, ports: list[int]) -> None:
     routes = [
         {"Match": {"HTTP": {"PathPrefix": "/a.Timed/"}}, "Destination": {"RequestTimeout": "5s"}},
         {"Match": {"HTTP": {"PathPrefix": "/a.Retried/"}}, "Destination": {"NumRetries": 2**32 - 1}},
+        {
+            "Match": {"HTTP": {"PathPrefix": "/A.ON/", "CaseInsensitive": True}},
+            "Destination": {
+                "RetryOn": ["5xx", "internal"],
+                "NumRetries": 3,
+                "RequestHeaders": {"Set": {"a": "b"}},
+            },
+        },
     ]
     mesh.configure("router", name, Routes=routes)
     for port in (ports[0], ports[2]):
         mesh.register(name, port)
     client.reaches(good, UNAVAILABLE)
-    for method in ("/a.B/GetUser", "/a.Timed/ListUsers", "/a.Retried/Put"):
+    for method in ("/a.B/GetUser", "/a.Timed/ListUsers", "/a.Retried/Put", "/a.On/Put"):
         assert {good: 10} == client.call(10, method), method
     assert UNAVAILABLE in client.call(10, "/a.Timed/Put")
 

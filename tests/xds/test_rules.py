@@ -186,3 +186,36 @@ def test_a_policy_keeps_clients_at_their_instance():
         {"header": {"header_name": "x-user"}, "terminal": True},
         {"connection_properties": {"source_ip": True}},
     ] == routes(found)[-1][2]["hash_policy"]
+
+
+def test_the_timeout_of_a_resolver_applies_unless_a_route_has_its_own():
+    """Also through a redirect."""
+    own = {
+        "Match": {"HTTP": {"PathExact": "/a"}},
+        "Destination": {"RequestTimeout": "1s", "IdleTimeout": "2s"},
+    }
+    found = planned(
+        [
+            ("resolver", "web", {"RequestTimeout": "5s"}),
+            ("router", "web", {"Routes": [own]}),
+            ("resolver", "Old", {"Redirect": {"Service": "web"}}),
+        ]
+    )
+    timeouts = [(to["timeout"], to.get("idle_timeout")) for _, _, to in routes(found)[::2]]
+    assert [("1s", "2s"), ("5s", None)] == timeouts
+    assert "5s" == routes(found, "Old")[-1][2]["timeout"]
+
+
+def test_the_first_failover_target_with_a_passing_instance_takes_over():
+    """In the order of the list."""
+    targets = [{"Service": name} for name in ("nobody", "Old", "web")]
+    found = planned([("resolver", "db", {"Failover": {"*": {"Targets": targets}}})])
+    assert [3] == [port for _, port, _ in endpoints(found, "db")]
+
+
+def test_an_expression_can_ignore_case():
+    """Envoy does not apply `case_sensitive` to expressions."""
+    route = {"Match": {"HTTP": {"PathRegex": "/a.*", "CaseInsensitive": True}}}
+    assert (
+        "(?i)/a.*" == routes(planned([("router", "web", {"Routes": [route]})]))[0][0]["safe_regex"]["regex"]
+    )

@@ -31,6 +31,19 @@ TEXTS = ["a", "/a", "/a.B/Get", "/ü?", "/a\nb", "/\0", "/\ud800", "/" + "x" * 5
 PATTERNS = ["/a.*", "/a.B/.*", "/orders/[0-9a-f-]{36}", r"\pL+", "a|b/.*", "(", "(?=a)", r"\Qa", "\ud800"]
 NAMES = ["x-a", "X-B", ":method", ":authority", "a b", "n" * 2000, "\n"]
 DURATIONS = ["1s", "1.5ms", "100h", "1ns", 15, "-1s", "2562047h47m16.8s"]
+VALUES = [
+    "a",
+    "",
+    "100%",
+    "%%%",
+    "%NO%",
+    "%REQ(:path)%",
+    "%UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
+    "%START_TIME%",
+    "%REQ(a",
+    "ü",
+    "\n",
+]
 NUMBERS = [1, 3, 503, 2**32 - 1, -1, 600, 2**32]
 ADDRESSES = [
     "",
@@ -61,8 +74,15 @@ def _entry(random):
     def matcher(**more):
         return some(1, Name=NAMES) | some(Present=[True, False], Exact=TEXTS, Regex=PATTERNS, **more)
 
+    def edits():
+        name = random.choice([*NAMES, "Host", *["x-a"] * 10])
+        changes = some(
+            0.6, Remove=[[name]], **{verb: [{name: text} for text in VALUES] for verb in ("Add", "Set")}
+        )
+        return some(RequestHeaders=[changes], ResponseHeaders=[changes])
+
     def route():
-        http = some(PathExact=TEXTS, PathPrefix=TEXTS, PathRegex=PATTERNS) | some(
+        http = some(CaseInsensitive=[True], PathExact=TEXTS, PathPrefix=TEXTS, PathRegex=PATTERNS) | some(
             0.2,
             Methods=[["get"], ["POST", "a*|"], ["("], [""], [f"M{number}THOD" for number in range(30)]],
             Header=[several(lambda: matcher(Prefix=TEXTS, Suffix=TEXTS, Invert=[True]))],
@@ -71,7 +91,8 @@ def _entry(random):
         options = some(
             0.2, RequestTimeout=DURATIONS, NumRetries=NUMBERS, RetryOnStatusCodes=NUMBERS, PrefixRewrite=TEXTS
         )
-        return {"Match": {"HTTP": http}, "Destination": target() | options}
+        options |= some(0.2, IdleTimeout=DURATIONS, RetryOn=[["5xx", "internal"], ["retriable-4xx"], ["x"]])
+        return {"Match": {"HTTP": http}, "Destination": target() | options | edits()}
 
     def balancer():
         fields = ["header", "cookie", "query_parameter", "x"]
@@ -85,14 +106,15 @@ def _entry(random):
         0.25,
         DefaultSubset=SUBSETS,
         Redirect=[target()],
-        Failover=[{"*": target()}],
+        Failover=[{"*": target()}, {"*": {"Targets": several(target)}}],
+        RequestTimeout=DURATIONS,
         ConnectTimeout=DURATIONS,
         LoadBalancer=[balancer()],
     )
     kind, body = random.choice(
         [
             ("service-router", {"Routes": [route(), *several(route)[:1]]}),
-            ("service-splitter", {"Splits": [{"Weight": weight} | target() for weight in weights]}),
+            ("service-splitter", {"Splits": [{"Weight": weight} | target() | edits() for weight in weights]}),
             ("service-resolver", resolver),
             ("service-defaults", {"Protocol": "grpc"}),
         ]

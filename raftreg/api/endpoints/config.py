@@ -24,6 +24,12 @@ from raftreg.xds.rules import ROUTING, Body
 
 _OF_EACH: Final = frozenset({"kind", "name", "createindex", "modifyindex"})
 _SCOPES: Final = frozenset({"namespace", "partition"})
+_UNSUPPORTED: Final = {
+    "service-intentions": "raftreg does not enforce intentions, so it does not store them",
+    "exported-services": "raftreg does not support cluster peering",
+    "sameness-group": "raftreg does not support sameness groups",
+}
+_SINGLE_NAMES: Final = {"proxy-defaults": "global", "mesh": "mesh"}
 _INLINE_BYTES: Final = 512  # Larger entries may have many regular expressions, and are validated in a thread.
 
 
@@ -92,7 +98,7 @@ def _entry(body: bytes) -> ConfigEntry:
     if not isinstance(kind, str):
         raise _undecodable("Kind value in payload is not a string")
     if kind not in KINDS:
-        raise _undecodable(f"invalid config entry kind: {kind}")
+        raise _undecodable(_invalid_kind(kind))
     name = next(
         (str(given) for key, given in value.items() if plain_name(key) == "name" and given is not None), ""
     )
@@ -112,6 +118,11 @@ def _entry(body: bytes) -> ConfigEntry:
         raise _undecodable(_unknown_keys(unknown))
     assert isinstance(taken, dict)
     return ConfigEntry(kind, *normalized(kind, name, taken))
+
+
+def _invalid_kind(kind: str) -> str:
+    reason = f" ({_UNSUPPORTED[kind]})" if kind in _UNSUPPORTED else ""
+    return f"invalid config entry kind: {kind}{reason}"
 
 
 def _undecodable(why: str) -> Refused:
@@ -134,7 +145,7 @@ async def get(context: ApiContext, request: Request) -> Response:
     options = parse_options(context, request)
     kind, slash, name = request.rest.partition("/")
     if kind and kind not in KINDS:
-        raise Refused(500, f"invalid config entry kind: {kind}")
+        raise Refused(500, _invalid_kind(kind))
     if not slash or not name:
         listed = await read(context, options, ConfigList(kind))
         return rows_response(options, listed, lambda: map(_shown, listed.value), effective=False)
@@ -153,8 +164,8 @@ async def delete(context: ApiContext, request: Request) -> Response:
     if not kind or not name:
         raise Refused(404, "Must provide both a kind and name to delete")
     if kind not in KINDS:
-        raise Refused(400, f"invalid config entry kind: {kind}")
-    command = ConfigDelete(kind, "global" if kind == "proxy-defaults" else name, _parse_cas(request))
+        raise Refused(400, _invalid_kind(kind))
+    command = ConfigDelete(kind, _SINGLE_NAMES.get(kind, name), _parse_cas(request))
     await _check_fit(context, command, kind, name, None)
     written = await write_in_body_datacenter(context, request, command)
     return json_response({} if command.cas is None else written.value)
@@ -164,6 +175,8 @@ def _shown(entry: ConfigEntry) -> Json:
     return {
         "Kind": entry.kind,
         "Name": entry.name,
+        # Terraform's provider crashes without it, also for entries of earlier releases.
+        **({"TransparentProxy": {}} if entry.kind == "service-defaults" else {}),
         **entry.body,
         "CreateIndex": entry.create_index,
         "ModifyIndex": entry.modify_index,

@@ -22,9 +22,13 @@ class ShapeError(ValueError):
 
 
 class One(FrozenStruct, frozen=True):
-    """A single value."""
+    """A single value. A `count` is a uint32, and `nanoseconds` is a duration that Go's types hold as a number.
 
-    kind: Literal["text", "flag", "int", "float", "duration", "any map"]
+    With `is_optional`, 0 differs from no value.
+    """
+
+    kind: Literal["text", "flag", "int", "count", "float", "duration", "nanoseconds", "any map"]
+    is_optional: bool = False
 
 
 class Many(FrozenStruct, frozen=True):
@@ -52,6 +56,7 @@ Json = dict[str, object]
 _TEXT, _FLAG, _INT, _FLOAT = One("text"), One("flag"), One("int"), One("float")
 _DURATION, _ANY_MAP = One("duration"), One("any map")
 _TEXTS = Many(_TEXT)
+_OPTIONAL_COUNT = One("count", is_optional=True)
 
 _GATEWAY = Fields({"Mode": _TEXT})
 _EXPOSED_PATH = Fields(
@@ -77,24 +82,35 @@ _HTTP_MATCH = Fields(
         "PathExact": _TEXT,
         "PathPrefix": _TEXT,
         "PathRegex": _TEXT,
+        "CaseInsensitive": _FLAG,
         "Header": Many(_HEADER),
         "QueryParam": Many(_QUERY_PARAM),
         "Methods": _TEXTS,
     }
 )
-_TARGET: dict[str, FieldShape] = {"Service": _TEXT, "ServiceSubset": _TEXT, "Namespace": _TEXT}
+_TARGET: dict[str, FieldShape] = {
+    "Service": _TEXT,
+    "ServiceSubset": _TEXT,
+    "Namespace": _TEXT,
+    "Partition": _TEXT,
+}
+_MODIFIERS = Fields({"Add": ByName(_TEXT), "Set": ByName(_TEXT), "Remove": _TEXTS})
+_HEADER_CHANGES: dict[str, FieldShape] = {"RequestHeaders": _MODIFIERS, "ResponseHeaders": _MODIFIERS}
 _DESTINATION = Fields(
     {
         **_TARGET,
         "PrefixRewrite": _TEXT,
         "RequestTimeout": _DURATION,
+        "IdleTimeout": _DURATION,
         "NumRetries": _INT,
         "RetryOnConnectFailure": _FLAG,
         "RetryOnStatusCodes": Many(_INT),
+        "RetryOn": _TEXTS,
+        **_HEADER_CHANGES,
     }
 )
 _ROUTE = Fields({"Match": Fields({"HTTP": _HTTP_MATCH}), "Destination": _DESTINATION})
-_SPLIT = Fields({"Weight": _FLOAT, **_TARGET}, {"Weight": 0})
+_SPLIT = Fields({"Weight": _FLOAT, **_TARGET, **_HEADER_CHANGES}, {"Weight": 0})
 _HASH_POLICY = Fields(
     {
         "Field": _TEXT,
@@ -113,15 +129,111 @@ _LINKED = Fields(
     {"Name": _TEXT, "Namespace": _TEXT, "CAFile": _TEXT, "CertFile": _TEXT, "KeyFile": _TEXT, "SNI": _TEXT},
     {"Name": ""},
 )
+_FAILOVER_POLICY = Fields({"Mode": _TEXT, "Regions": _TEXTS})
+_LOCALITY = Fields({"Mode": _TEXT})
+_REMOTE: dict[str, FieldShape] = {**_TARGET, "Datacenter": _TEXT, "Peer": _TEXT}
+_FAILOVER = Fields(
+    {
+        **_TARGET,
+        "Datacenters": _TEXTS,
+        "Targets": Many(Fields(_REMOTE)),
+        "Policy": _FAILOVER_POLICY,
+        "SamenessGroup": _TEXT,
+    }
+)
+
+
+def _each(shape: FieldShape, *names: str) -> dict[str, FieldShape]:
+    return dict.fromkeys(names, shape)
+
+
+_PASSIVE_CHECK = Fields(
+    {
+        "Interval": One("nanoseconds"),
+        "MaxFailures": One("count"),
+        **_each(_OPTIONAL_COUNT, "EnforcingConsecutive5xx", "EnforcingConsecutiveGatewayFailure"),
+        **_each(_OPTIONAL_COUNT, "Consecutive5xx", "ConsecutiveGatewayFailure", "MaxEjectionPercent"),
+        "BaseEjectionTime": One("nanoseconds", is_optional=True),
+    }
+)
+_LIMITS = _each(_OPTIONAL_COUNT, "MaxConnections", "MaxPendingRequests", "MaxConcurrentRequests")
+_UPSTREAM = Fields(
+    {
+        **_each(_TEXT, "Name", "Partition", "Namespace", "Peer", "EnvoyListenerJSON", "EnvoyClusterJSON"),
+        **_each(_TEXT, "Protocol", "BalanceOutboundConnections"),
+        "ConnectTimeoutMs": _INT,
+        "Limits": Fields({**_LIMITS, "PassiveHealthCheck": _PASSIVE_CHECK}),
+        "PassiveHealthCheck": _PASSIVE_CHECK,
+        "MeshGateway": _GATEWAY,
+    }
+)
+_RATE = _each(_INT, "RequestsPerSecond", "RequestsMaxBurst")
+_ROUTE_RATE = Fields({**_each(_TEXT, "PathExact", "PathPrefix", "PathRegex"), **_RATE})
+_EXTENSION = Fields(
+    {"Name": _TEXT, "Required": _FLAG, "Arguments": _ANY_MAP, **_each(_TEXT, "ConsulVersion", "EnvoyVersion")}
+)
+_OF_PROXIES: dict[str, FieldShape] = {
+    "Mode": _TEXT,
+    "TransparentProxy": Fields({"OutboundListenerPort": _INT, "DialedDirectly": _FLAG}),
+    "MutualTLSMode": _TEXT,
+    "MeshGateway": _GATEWAY,
+    "Expose": _EXPOSE,
+    "EnvoyExtensions": Many(_EXTENSION),
+}
+_ACCESS_LOGS = Fields(
+    {
+        **_each(_FLAG, "Enabled", "DisableListenerLogs"),
+        **_each(_TEXT, "Type", "Path", "JSONFormat", "TextFormat"),
+    }
+)
+_MESH_TLS = Fields({"TLSMinVersion": _TEXT, "TLSMaxVersion": _TEXT, "CipherSuites": _TEXTS})
+_NORMALIZATION = Fields(
+    {
+        **_each(_FLAG, "InsecureDisablePathNormalization", "MergeSlashes"),
+        **_each(_TEXT, "PathWithEscapedSlashesAction", "HeadersWithUnderscoresAction"),
+    }
+)
 
 _OWN_FIELDS: Final[Mapping[str, Fields]] = {
     "service-defaults": Fields(
-        {"Protocol": _TEXT, "MeshGateway": _GATEWAY, "Expose": _EXPOSE, "ExternalSNI": _TEXT},
+        {
+            "Protocol": _TEXT,
+            **_OF_PROXIES,
+            "ExternalSNI": _TEXT,
+            "UpstreamConfig": Fields({"Overrides": Many(_UPSTREAM), "Defaults": _UPSTREAM}),
+            "Destination": Fields({"Addresses": _TEXTS, "Port": _INT}),
+            **_each(_INT, "MaxInboundConnections", "LocalConnectTimeoutMs", "LocalRequestTimeoutMs"),
+            "BalanceInboundConnections": _TEXT,
+            "RateLimits": Fields({"InstanceLevel": Fields({**_RATE, "Routes": Many(_ROUTE_RATE)})}),
+            "MaxRequestHeadersKB": _OPTIONAL_COUNT,
+        },
         {"Protocol": "", "MeshGateway": {}, "Expose": {}},
     ),
     "proxy-defaults": Fields(
-        {"Config": _ANY_MAP, "MeshGateway": _GATEWAY, "Expose": _EXPOSE},
+        {
+            "Config": _ANY_MAP,
+            **_OF_PROXIES,
+            "AccessLogs": _ACCESS_LOGS,
+            "FailoverPolicy": _FAILOVER_POLICY,
+            "PrioritizeByLocality": _LOCALITY,
+        },
         {"Config": None, "MeshGateway": {}, "Expose": {}},
+    ),
+    "mesh": Fields(
+        {
+            "TransparentProxy": Fields({"MeshDestinationsOnly": _FLAG}, {"MeshDestinationsOnly": False}),
+            **_each(_FLAG, "AllowEnablingPermissiveMutualTLS", "ValidateClusters"),
+            "TLS": Fields(_each(_MESH_TLS, "Incoming", "Outgoing")),
+            "HTTP": Fields(
+                {
+                    "SanitizeXForwardedClientCert": _FLAG,
+                    "Incoming": Fields({"RequestNormalization": _NORMALIZATION}),
+                },
+                {"SanitizeXForwardedClientCert": False},
+            ),
+            "Peering": Fields({"PeerThroughMeshGateways": _FLAG}),
+        },
+        {"TransparentProxy": {"MeshDestinationsOnly": False}},
     ),
     "service-router": Fields({"Routes": Many(_ROUTE)}, {"Routes": None}),
     "service-splitter": Fields({"Splits": Many(_SPLIT)}, {"Splits": None}),
@@ -129,9 +241,11 @@ _OWN_FIELDS: Final[Mapping[str, Fields]] = {
         {
             "DefaultSubset": _TEXT,
             "Subsets": ByName(Fields({"Filter": _TEXT, "OnlyPassing": _FLAG})),
-            "Redirect": Fields({**_TARGET, "Datacenter": _TEXT}),
-            "Failover": ByName(Fields({**_TARGET, "Datacenters": _TEXTS})),
+            "Redirect": Fields({**_REMOTE, "SamenessGroup": _TEXT}),
+            "Failover": ByName(_FAILOVER),
             "ConnectTimeout": _DURATION,
+            "RequestTimeout": _DURATION,
+            "PrioritizeByLocality": _LOCALITY,
             "LoadBalancer": Fields(
                 {
                     "Policy": _TEXT,
@@ -211,7 +325,10 @@ def _fields(value: object, shape: Fields, path: str, unknown: list[str]) -> Json
     for name, inner_shape in shape.fields.items():
         empty = given.get(name) in _EMPTY
         # An empty object differs from a missing one, for example in Redirect.
-        if not empty or (given.get(name) is not None and isinstance(inner_shape, Fields)):
+        may_be_empty = isinstance(inner_shape, Fields) or (
+            isinstance(inner_shape, One) and inner_shape.is_optional
+        )
+        if not empty or (given.get(name) is not None and may_be_empty):
             shown[name] = given[name]
         elif name in shape.always:
             shown[name] = shape.always[name] if given.get(name) is None else given[name]
@@ -224,6 +341,8 @@ _EMPTY: Final[tuple[object, ...]] = (None, "", False, 0, 0.0, {}, [])
 def _one(value: object, shape: One, path: str) -> object:
     if isinstance(value, list) and len(value) == 1 and shape.kind != "any map":
         value = value[0]
+    if value is None and shape.is_optional:
+        return None
     match shape.kind:
         case "any map":
             return _map(value, path)
@@ -233,6 +352,14 @@ def _one(value: object, shape: One, path: str) -> object:
             return _flag(value, path)
         case "duration":
             return _duration(value, path)
+        case "nanoseconds":
+            text = _duration(value, path)
+            return parse_nanoseconds(text or "0") if isinstance(value, str) else _number(value, _INT, path)
+        case "count":
+            count = _number(value, _INT, path)
+            if not 0 <= count < 2**32:
+                raise ShapeError(f"cannot parse '{path}', {count} overflows uint")
+            return count
         case "int" | "float":
             return _number(value, shape, path)
 

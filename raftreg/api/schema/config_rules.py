@@ -3,16 +3,21 @@
 `xds/conflicts.py` checks that it fits the other entries.
 """
 
-from collections.abc import Callable, Sized
+from collections.abc import Callable, Iterator, Sized
 from typing import Any, Final
 
 from raftreg.api.subsets import filter_error
 from raftreg.errors import Refused
-from raftreg.xds import validation
+from raftreg.xds import headers, validation
 from raftreg.xds.pieces import HASH_POLICIES, POLICIES
 
 Body = dict[str, Any]
 _PROTOCOLS: Final = ("tcp", "http", "http2", "grpc")
+_UNSUPPORTED: Final = {
+    "Peer": "cluster peering",
+    "SamenessGroup": "sameness groups",
+    "Partition": "admin partitions",
+}
 _HASHED_FIELDS: Final = ("header", "cookie", "query_parameter")
 
 
@@ -20,6 +25,14 @@ def normalized(kind: str, name: str, body: Body) -> tuple[str, Body]:
     """Return name and body as they are stored. Raises Refused (500) where Consul does."""
     if kind == "proxy-defaults":
         return "global", body
+    if kind == "mesh":
+        return "mesh", body
+    for reference in _references(body):
+        for field, feature in _UNSUPPORTED.items():
+            if reference.get(field) and (field, reference[field]) != ("Partition", "default"):
+                raise Refused(
+                    400, f"Bad request: raftreg does not support {feature}: remove the field {field}"
+                )
     if kind == "service-defaults":
         if not name:
             raise Refused(500, "serviceName is required")
@@ -30,6 +43,16 @@ def normalized(kind: str, name: str, body: Body) -> tuple[str, Body]:
     if not name:
         raise Refused(500, "failed inserting config entry: object missing primary index")
     return name, body
+
+
+def _references(body: Body) -> Iterator[Body]:
+    """Yield the parts of an entry that name a service."""
+    upstreams = body.get("UpstreamConfig") or {}
+    yield from (body.get("Redirect") or {}, upstreams.get("Defaults") or {})
+    yield from (*(body.get("Splits") or ()), *upstreams.get("Overrides", ()))
+    yield from (route.get("Destination", {}) for route in body.get("Routes") or ())
+    for failover in (body.get("Failover") or {}).values():
+        yield from (failover, *failover.get("Targets", ()))
 
 
 def _check_count(name: str, elements: Sized, limit: int) -> None:
@@ -44,7 +67,7 @@ def _check_router(body: Body) -> None:
         if match.get("Methods"):
             match["Methods"] = [method.upper() for method in match["Methods"]]
         error = _path_error(match, to) or _matcher_error(match) or validation.match_error(match)
-        error = error or validation.destination_error(to)
+        error = error or validation.destination_error(to) or headers.error_of(to)
         error = error or next(
             filter(None, map(validation.pattern_error, validation.patterns_of(match))), None
         )
@@ -91,6 +114,8 @@ def _check_splitter(body: Body) -> None:
     for number, split in enumerate(splits):
         if split["Weight"] < 0:
             raise Refused(500, f"Splits[{number}] Weight must be between 0 and 100")
+        if error := headers.error_of(split):
+            raise Refused(500, f"Splits[{number}] {error}")
         service, subset, namespace = (
             split.get(name, "") for name in ("Service", "ServiceSubset", "Namespace")
         )
@@ -120,7 +145,13 @@ def _check_resolver(body: Body) -> None:
         if not failover:
             needed = "one of Service, ServiceSubset, Namespace, or Datacenters is required"
             raise Refused(500, f'Bad Failover["{subset}"] {needed}')
-    if error := validation.duration_error("ConnectTimeout", body.get("ConnectTimeout", "")):
+        _check_count(
+            f'Failover["{subset}"].Targets', failover.get("Targets", ()), validation.FAILOVER_TARGETS_MAX
+        )
+        for field in ("Datacenters", "ServiceSubset", "Service"):
+            if "Targets" in failover and field in failover:
+                raise Refused(500, f'Bad Failover["{subset}"]: Targets cannot be set with {field}')
+    if error := validation.timeouts_error(body, "ConnectTimeout", "RequestTimeout"):
         raise Refused(500, error)
     _check_balancer(body.get("LoadBalancer", {}))
 

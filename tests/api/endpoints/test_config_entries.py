@@ -13,6 +13,7 @@ SHOWN: dict[str, dict[str, object]] = {
     '{"Kind":"service-defaults","Name":"web","Protocol":"HTTP"}': {
         "Kind": "service-defaults",
         "Name": "web",
+        "TransparentProxy": {},
         "Protocol": "http",
         "MeshGateway": {},
         "Expose": {},
@@ -21,6 +22,7 @@ SHOWN: dict[str, dict[str, object]] = {
     '"expose":{"checks":true,"paths":[{"path":"/x","local_path_port":80}]}}': {
         "Kind": "service-defaults",
         "Name": "x",
+        "TransparentProxy": {},
         "Protocol": "",
         "MeshGateway": {"Mode": "local"},
         "Expose": {
@@ -88,6 +90,7 @@ SHOWN: dict[str, dict[str, object]] = {
     '{"Kind":"service-defaults","Name":5,"Protocol":["a"]}': {
         "Kind": "service-defaults",
         "Name": "5",
+        "TransparentProxy": {},
         "Protocol": "a",
         "MeshGateway": {},
         "Expose": {},
@@ -125,7 +128,9 @@ REFUSED = {
     '{"Kind":"nonsense","Name":"x"}': (400, UNDECODABLE + "invalid config entry kind: nonsense"),
     '{"Kind":"service-intentions","Name":"x"}': (
         400,
-        UNDECODABLE + "invalid config entry kind: service-intentions",
+        UNDECODABLE
+        + "invalid config entry kind: service-intentions"
+        + " (raftreg does not enforce intentions, so it does not store them)",
     ),
     '{"Kind":"service-defaults","Name":"x","Bogus":1}': (
         400,
