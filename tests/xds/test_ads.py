@@ -13,6 +13,7 @@ from grpclib.exceptions import GRPCError
 
 from raftreg.access import Access
 from raftreg.addresses import Address
+from raftreg.commands.acl import TokenDelete
 from raftreg.xds import ads
 from raftreg.xds.ads import AdsServer
 from raftreg.xds.messages import WIRE, response
@@ -140,6 +141,26 @@ def test_clients_of_a_closed_node_need_a_token(port):
         assert 1 == await listeners(node, token=SECRET)
         with pytest.raises(GRPCError, match="print its bootstrap again with a token"):
             await listeners(node)
+
+    run(scenario)
+
+
+def test_a_stream_ends_when_its_token_is_deleted(port):
+    """Although no resource changes."""
+
+    async def follow(node: Node) -> None:
+        async with connected(node, port, {"x-consul-token": SECRET}) as envoy:
+            await envoy.ask("clusters")
+            await envoy.next("clusters")
+            await node.registry.write(TokenDelete(node.registry.state.acl.accessors[SECRET]))
+            await envoy.next("clusters")
+
+    async def scenario(node: Node) -> None:
+        await furnish(node)
+        await grant(node, rule("service", "web", "read") + rule("node_prefix", "", "read"))
+        with pytest.raises(GRPCError) as raised:
+            await follow(node)
+        assert Status.PERMISSION_DENIED == raised.value.status
 
     run(scenario)
 
