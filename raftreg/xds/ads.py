@@ -21,7 +21,7 @@ from raftreg.registry import Registry
 from raftreg.runtime.ports import dual_stack
 from raftreg.xds import steps
 from raftreg.xds.caches import SizedCache, size_of
-from raftreg.xds.following import Discovery, check_connected
+from raftreg.xds.following import Discovery
 from raftreg.xds.messages import PROXYLESS, WIRE, DiscoveryRequest, DiscoveryResponse, response
 from raftreg.xds.pieces import ROUTES, TYPE_URLS, WILDCARD, Kind
 from raftreg.xds.rejections import Rejections
@@ -264,10 +264,8 @@ class AdsServer:
                 registry = find()
                 if reading.done() or registry.stopping:
                     break
-                if loop.time() >= start_until:
-                    check_connected(registry)
                 is_cut_off = registry.standing.is_cut_off()
-                if await self._send_news(stream, client, registry) and is_cut_off:
+                if await self._send_news(stream, client, registry, start_until) and is_cut_off:
                     start_until = loop.time() + _START_S
                 due = min(wanted.due, start_until if is_cut_off else math.inf)
                 with suppress(TimeoutError):
@@ -280,10 +278,13 @@ class AdsServer:
         if reading.done() and not reading.cancelled():
             reading.result()
 
-    async def _send_news(self, stream: Stream[bytes, bytes], client: _Client, registry: Registry) -> bool:
+    async def _send_news(
+        self, stream: Stream[bytes, bytes], client: _Client, registry: Registry, start_until: float
+    ) -> bool:
         """Send what the client lacks. Return whether there was anything."""
         form, wanted, responses = client.form, client.wanted, client.wanted.responses
-        resources = await self._discovery.follow(registry, form, client.changed)
+        is_starting = asyncio.get_running_loop().time() < start_until
+        resources = await self._discovery.follow(registry, form, client.changed, is_starting=is_starting)
         for kind in ORDER:
             if form is not client.form:
                 break

@@ -120,13 +120,17 @@ class Discovery:
         await registry.check_complete()
         return await self._renewed(self._view(registry, JSON), registry, JSON)
 
-    async def follow(self, registry: Registry, form: Form, changed: asyncio.Event) -> Resources:
+    async def follow(
+        self, registry: Registry, form: Form, changed: asyncio.Event, *, is_starting: bool = False
+    ) -> Resources:
         """Return the resources for a stream. `changed` is set once when there may be others, or other rights.
 
         They are a little old while many clients follow, who then get several changes at once. Raises Refused (503)
-        while the state of this node is incomplete.
+        if the client should use another node. One that `is_starting` may stay at a node that has lost the cluster.
         """
         await registry.check_complete()
+        if not is_starting:
+            check_connected(registry)
         view = self._view(registry, form)
         if view.resources is None or view.following is None or view.following.done():
             await self._renewed(view, registry, form)
