@@ -3,7 +3,9 @@
 See https://www.envoyproxy.io/docs/envoy/latest/api-v3/api. Envoy rejects a whole answer for one wrong field.
 """
 
+import hashlib
 import ipaddress
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple
@@ -13,6 +15,8 @@ from raftreg.addresses import Address
 from raftreg.model.instances import Instance, is_passing, weight
 from raftreg.patterns import late_pattern
 from raftreg.xds.grpc_matches import for_grpc, reads_of
+from raftreg.xds.headers import Edit, fields_of
+from raftreg.xds.validation import GRPC_RETRY_ON, UNAVAILABLE_RETRY_ON
 
 Json = dict[str, object]
 Kind = Literal["clusters", "endpoints", "routes", "listeners"]
@@ -45,6 +49,8 @@ _GONE: Final = "unavailable"  # the status of a call whose server is gone, also 
 _GRPC_RETRIES_MAX: Final = 4  # gRPC makes at most five attempts
 _HOST_NAME: Final = late_pattern(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,253}")
 _RESERVED: Final = frozenset("%/:")  # the escape, the separator of subsets, and that of xdstp: URIs
+NAME_MAX: Final = 512  # characters of a service name; DNS allows half as many
+_IP_MAX: Final = 45  # characters
 _PORTS: Final = range(1, 65_536)
 _MANAGER: Final = "filters.network.http_connection_manager.v3.HttpConnectionManager"
 _FAULT: Final = "envoy.filters.http.fault"
@@ -76,9 +82,19 @@ def cluster_name(service: str, subset: str = "") -> str:
     return f"%{ord(service[0]):02X}{service[1:]}" if service in (REGISTRY, WILDCARD) else _escaped(service)
 
 
+def is_routable(service: str) -> bool:
+    """Return whether a service of this name gets resources."""
+    return len(service) <= NAME_MAX and service.isprintable()
+
+
 def _escaped(name: str) -> str:
-    is_plain = name.isprintable() and _RESERVED.isdisjoint(name)
-    return name if is_plain else quote(name, safe="", errors="surrogatepass")
+    if len(name) <= NAME_MAX:
+        is_plain = name.isprintable() and _RESERVED.isdisjoint(name)
+        escaped = name if is_plain else quote(name, safe="", errors="surrogatepass")
+        if len(escaped) <= NAME_MAX:
+            return escaped
+    # No escaped name has two percent signs in a row.
+    return "%%" + hashlib.blake2b(name.encode(errors="surrogatepass"), digest_size=16).hexdigest()
 
 
 def typed(name: str, **fields: object) -> Json:
@@ -126,9 +142,13 @@ def _canonical(host: str) -> str:
     return str(address.ipv4_mapped or address)
 
 
-@lru_cache(maxsize=10_000)
 def is_ip(host: str) -> bool:
     """Return whether Envoy accepts the host where it expects an IP address."""
+    return len(host) <= _IP_MAX and _is_ip(host)
+
+
+@lru_cache(maxsize=10_000)
+def _is_ip(host: str) -> bool:
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -179,13 +199,15 @@ def cluster(name: str, source: Source, named: Json | None, options: ClusterOptio
         "name": name,
         "connect_timeout": duration(options.connect_timeout_s or CONNECT_TIMEOUT_S),
         "circuit_breakers": {"thresholds": [limits]},
-        "outlier_detection": {
+    }
+    # With this, a call of grpc-java 1.85 hangs beyond its deadline if its endpoint has just been removed.
+    if source != "grpc":
+        found["outlier_detection"] = {
             "interval": "1s",
             "base_ejection_time": "5s",
             "max_ejection_time": "60s",
             "max_ejection_percent": 50,
-        },
-    }
+        }
     if named is None:
         found |= {"type": "EDS", "eds_cluster_config": {"eds_config": SOURCES[source]}}
     else:
@@ -206,6 +228,7 @@ class Retries(NamedTuple):
     times: int
     connect_failure: bool
     statuses: tuple[int, ...] = ()
+    conditions: tuple[str, ...] = ()  # in Envoy's words
 
 
 class Action(NamedTuple):
@@ -217,6 +240,9 @@ class Action(NamedTuple):
     rewrite: str = ""  # replaces what the match has of the path
     retries: Retries | None = None
     hashed: tuple[Json, ...] = ()
+    idle_s: float = 0.0
+    edits: tuple[Edit, ...] = ()
+    split_edits: tuple[tuple[Edit, ...], ...] = ()  # for each of `clusters`, or none at all
 
 
 def _retries(on: str, times: int = _TRIES) -> Json:
@@ -240,25 +266,27 @@ _RETRIED_WRITES: Final = _retries(_REFUSED)
 
 def routes_of(action: Action) -> Iterator[Json]:
     """Yield the routes of an action: one for reads and one for all else, unless the user chose when to retry."""
-    to = _destination(action)
+    to, edits = _destination(action), fields_of(action.edits)
     if action.retries is not None:
-        times, connect_failure, statuses = action.retries
-        on = [_REFUSED] * connect_failure + ["retriable-status-codes"] * bool(statuses)
+        times, connect_failure, statuses, conditions = action.retries
+        on = [_REFUSED] * connect_failure + ["retriable-status-codes"] * bool(statuses) + list(conditions)
         retries = _retries(",".join(on) or _REFUSED, times)
         if statuses:
             retries["retriable_status_codes"] = statuses
-        yield {"match": action.match, "route": to | {"retry_policy": retries}}
+        yield {"match": action.match, "route": to | {"retry_policy": retries}, **edits}
         return
     headers = action.match.get("headers", [])
     assert isinstance(headers, list)
     reads = action.match | {"headers": [*headers, _IS_READ]}
-    yield {"match": reads, "route": to | {"retry_policy": _RETRIED_READS}}
-    yield {"match": action.match, "route": to | {"retry_policy": _RETRIED_WRITES}}
+    yield {"match": reads, "route": to | {"retry_policy": _RETRIED_READS}, **edits}
+    yield {"match": action.match, "route": to | {"retry_policy": _RETRIED_WRITES}, **edits}
 
 
 def _destination(action: Action) -> Json:
     """Return where the requests go, without retries."""
-    to = _clusters(action.clusters) | {"timeout": duration(action.timeout_s)}
+    to = _clusters(action.clusters, action.split_edits) | {"timeout": duration(action.timeout_s)}
+    if action.idle_s:
+        to["idle_timeout"] = duration(action.idle_s)
     if action.rewrite:
         to["prefix_rewrite"] = action.rewrite
     if action.hashed:
@@ -266,10 +294,13 @@ def _destination(action: Action) -> Json:
     return to
 
 
-def _clusters(shares: Sequence[tuple[str, int]]) -> Json:
-    if len(shares) == 1:
+def _clusters(shares: Sequence[tuple[str, int]], edits: Sequence[Sequence[Edit]] = ()) -> Json:
+    if len(shares) == 1 and not edits:
         return {"cluster": shares[0][0]}
-    return {"weighted_clusters": {"clusters": [{"name": name, "weight": share} for name, share in shares]}}
+    clusters: list[Json] = [{"name": name, "weight": share} for name, share in shares]
+    for one, its_edits in zip(clusters, edits, strict=False):
+        one.update(fields_of(its_edits))
+    return {"weighted_clusters": {"clusters": clusters}}
 
 
 def duration(seconds: float) -> str:
@@ -333,17 +364,29 @@ def grpc_routes_of(action: Action) -> Iterator[Json]:
     match = for_grpc(action.match)
     if match is None:
         return
-    to = _clusters(action.clusters)
+    shares: Counter[str] = Counter()
+    for name, share in action.clusters:  # Splits with different headers may have the same cluster.
+        shares[name] += share
+    to = _clusters(tuple(shares.items()))
     if action.timeout_s:  # gRPC ignores `timeout` (gRFC A31).
         to["max_stream_duration"] = {"max_stream_duration": duration(action.timeout_s)}
     if action.hashed:
         to["hash_policy"] = action.hashed
     times = _TRIES if action.retries is None else min(action.retries.times, _GRPC_RETRIES_MAX)
-    retried = reads_of(match) if action.retries is None else match
+    on = _GONE if action.retries is None else _grpc_conditions(action.retries)
+    retried = reads_of(match) if action.retries is None else match if on else None
     if retried is not None:
-        yield {"match": retried, "route": to | {"retry_policy": {"retry_on": _GONE, "num_retries": times}}}
+        yield {"match": retried, "route": to | {"retry_policy": {"retry_on": on, "num_retries": times}}}
     if retried != match:
         yield {"match": match, "route": to}
+
+
+def _grpc_conditions(retries: Retries) -> str:
+    """Return the status codes on which gRPC retries (gRFC A44)."""
+    on = {_GONE if one in UNAVAILABLE_RETRY_ON else one for one in retries.conditions}
+    if retries.connect_failure or retries.statuses or not on:
+        on.add(_GONE)
+    return ",".join(one for one in GRPC_RETRY_ON if one in on)
 
 
 def standby_route(clusters: Iterable[str]) -> Json:

@@ -34,7 +34,7 @@ pytestmark = [
 SECRET = "aaaaaaaa-2222-3333-4444-555555555555"
 NODES = "consul.service.consul"
 HOSTS = {"n1": "127.0.0.11", "n2": "127.0.0.12", "n3": "127.0.0.13"}
-DEADLINE_EXCEEDED, UNAVAILABLE = "4", "14"
+UNKNOWN, DEADLINE_EXCEEDED, UNAVAILABLE = "2", "4", "14"
 
 
 class Mesh:
@@ -148,6 +148,7 @@ class Client:
         print(f"xds:///{self.service}", method, count, *headers, file=self.process.stdin, flush=True)
         results = self.process.stdout.readline().split()
         assert count == len(results), self.log.read_text()
+        assert UNKNOWN not in results, self.log.read_text()
         return Counter(results)
 
     def reaches(self, *results: object, method: str = "/a.B/Put", within_s: float = 15.0) -> None:
@@ -270,12 +271,20 @@ def test_retries(mesh: Mesh, client: Client, ports: list[int]) -> None:
     routes = [
         {"Match": {"HTTP": {"PathPrefix": "/a.Timed/"}}, "Destination": {"RequestTimeout": "5s"}},
         {"Match": {"HTTP": {"PathPrefix": "/a.Retried/"}}, "Destination": {"NumRetries": 2**32 - 1}},
+        {
+            "Match": {"HTTP": {"PathPrefix": "/A.ON/", "CaseInsensitive": True}},
+            "Destination": {
+                "RetryOn": ["5xx", "internal"],
+                "NumRetries": 3,
+                "RequestHeaders": {"Set": {"a": "b"}},
+            },
+        },
     ]
     mesh.configure("router", name, Routes=routes)
     for port in (ports[0], ports[2]):
         mesh.register(name, port)
     client.reaches(good, UNAVAILABLE)
-    for method in ("/a.B/GetUser", "/a.Timed/ListUsers", "/a.Retried/Put"):
+    for method in ("/a.B/GetUser", "/a.Timed/ListUsers", "/a.Retried/Put", "/a.On/Put"):
         assert {good: 10} == client.call(10, method), method
     assert UNAVAILABLE in client.call(10, "/a.Timed/Put")
 
