@@ -27,6 +27,15 @@ groups:
           summary: Node {{ $labels.node }} does not answer.
           command: raftreg status
 
+      # Such a node responds to scrapes, so RaftregNodeDown does not fire.
+      - alert: RaftregNodeNotCaughtUp
+        expr: raftreg_caught_up == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.node }} serves no data, because it has not caught up with a leader since it started.
+          command: raftreg doctor
+
       - alert: RaftregQuorumAtRisk
         expr: raftreg_raft_failure_tolerance == 0 and on(instance) raftreg_raft_is_leader == 1 and on(instance) raftreg_raft_voters > 1
         for: 1m
@@ -72,7 +81,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Node {{ $labels.peer }} lacks {{ $value | humanize }} entries of the log, and does not catch up.
-          command: raftreg operator raft list-peers
+          command: raftreg operator raft list
 
       - alert: RaftregBackupOld
         expr: time() - max(max_over_time(raftreg_backup_timestamp_seconds[2d])) > 86400

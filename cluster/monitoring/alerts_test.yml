@@ -138,7 +138,7 @@ tests:
           - exp_labels: {severity: warning, peer: n2}
             exp_annotations:
               summary: Node n2 lacks 20k entries of the log, and does not catch up.
-              command: raftreg operator raft list-peers
+              command: raftreg operator raft list
       - eval_time: 14m
         alertname: RaftregServiceCritical
         exp_alerts:
@@ -181,3 +181,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: No backup was made for a day., command: raftreg snapshot save backup.tgz}
+
+  - name: A node that lost its disk waits to be replaced
+    interval: 10s
+    input_series:
+      - {series: 'raftreg_caught_up{job="raftreg", instance="a", node="n1"}', values: 0x6 1x60}
+      - {series: 'raftreg_caught_up{job="raftreg", instance="c", node="n3"}', values: 0x66}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: RaftregNodeNotCaughtUp
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftreg, instance: c, node: n3}
+            exp_annotations:
+              summary: Node n3 serves no data, because it has not caught up with a leader since it started.
+              command: raftreg doctor

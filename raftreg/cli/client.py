@@ -106,6 +106,7 @@ class CommandClient:
         self._token = token
         self._tls = tls
         self._has_warned = False
+        self._has_reported_wait = False  # since the last response of a node with a leader
         self._addresses = addresses
         self._is_default = is_default
         self._requests = CommandRequests(
@@ -203,7 +204,7 @@ class CommandClient:
         can_be_stale = "stale" in asked.parameters and not asked.parameters["stale"]
         try:
             with self._patiently(self.address, can_be_stale):
-                return self._requests.ask(asked)
+                reply = self._requests.ask(asked)
         except NodesFailed:
             if asked.last_choice is not None:
                 return asked.last_choice
@@ -211,6 +212,9 @@ class CommandClient:
             if len(self._addresses) == 1:
                 raise Unreachable(why) from None
             raise Unreachable(f"none of {', '.join(map(str, self._addresses))} answers; {why}") from None
+        if reply.status < 500:
+            self._has_reported_wait = False
+        return reply
 
     def hidden(self, answer: HttpAnswer) -> str:
         """Return why an answer may lack something, or "" if access control hides nothing."""
@@ -250,7 +254,8 @@ class CommandClient:
 
     def _tell_why(self, address: Address, tls: ClientTls | None, can_be_stale: bool) -> None:
         leader = self._requests.exchange(address, tls, Asked("GET", "/v1/status/leader"), {})
-        if isinstance(leader, Reply) and leader.body.strip() == b'""':
+        if isinstance(leader, Reply) and leader.body.strip() == b'""' and not self._has_reported_wait:
+            self._has_reported_wait = True
             hint = "; --stale reads what this node has, at once" if can_be_stale else ""
             click.echo(f"raftreg: {address} knows no leader now: waiting for one{hint}", err=True)
 

@@ -106,7 +106,7 @@ def _print(own: dict[str, Any], nodes: list[dict[str, Any]], notes: list[str]) -
     for note in notes:
         click.echo(f"note: {note}")
     level = own.get("FeatureLevel")  # Former releases send none.
-    raised = "" if level is None else f"feature level {level}, "
+    raised = "" if level is None or not own.get("CaughtUp", True) else f"feature level {level}, "
     cluster = own["ClusterID"] or ("none yet" if own.get("Role") == "starting" else "in memory")
     click.echo(f"cluster {cluster}, {raised}leader {own['Leader'] or 'none'}")
 
@@ -154,10 +154,15 @@ def _node(row: _Row, committed: int) -> dict[str, Any]:
 
 def _judge(own: dict[str, Any], rows: list[_Row]) -> None:
     """Raise CommandFailed if the cluster cannot write, or one more loss would stop it."""
-    if not own["Leader"] and own["Node"] not in {peer["Name"] for peer in own["Peers"]}:
+    is_outside = any(note["ID"] == "outside" for note in own.get("Notes", ()))
+    if is_outside or (not own["Leader"] and own["Node"] not in {peer["Name"] for peer in own["Peers"]}):
         raise CommandFailed(f"{own['Node']} is no member: ask a node that is one; its own log says more")
     if not own["Leader"]:
-        hint = "the notes above say what to do" if own.get("Advice") else "see the logs of the nodes"
+        hint = (
+            "the notes above say what to do"
+            if own.get("Advice") and own.get("Role") != "starting"
+            else "see the logs of the nodes"
+        )
         raise CommandFailed(f"there is no leader: nothing can be written; {hint}")
     voters = [row for row in rows if row.voter]
     others = ", ".join(f"{row.name} ({row.state})" for row in voters if row.state != "alive")

@@ -53,13 +53,23 @@ def _show_again(client: Client) -> None:
 
 def _show(client: Client) -> None:
     view = client.get("/v1/raftreg/cluster").table("Members", "Samples")
-    services = client.get("/v1/raftreg/services").rows()
     for line in _summary(view):
         table.say(line)
     click.echo()
     columns = ("Node", "Role", "Alive", "Lag", "Version", "Disk free")
     table.show(columns, [_member(member) for member in view["Members"]])
     click.echo()
+    if not view.get("CaughtUp", True):
+        raise CommandFailed(
+            f"{client.address} has not caught up with a leader since it started, so it cannot show services; "
+            "raftreg status shows why"
+        )
+    _show_services(client.get("/v1/raftreg/services", {"stale": not view["Leader"]}).rows())
+    if not view["Leader"]:
+        raise CommandFailed("there is no leader, so the services may be outdated; raftreg status shows why")
+
+
+def _show_services(services: list[dict[str, Any]]) -> None:
     worst = sorted(services, key=lambda row: [-row[state] for state in _STATES[:2]] + [row["Name"]])
     shown = worst[:_SERVICES_MAX]
     table.show(("Service", *_STATES), [(row["Name"], *(row[state] for state in _STATES)) for row in shown])
@@ -71,6 +81,8 @@ def _summary(view: dict[str, Any]) -> Iterator[str]:
     """Yield who leads, and the last sample that the leader took."""
     leader = f"{view['Leader']} leads" if view["Leader"] else "there is no leader"
     yield f"{leader}, term {view['Term']}"
+    if hold := view.get("RemovalsHeld"):
+        yield hold["Text"]
     if view["Samples"]:
         last = view["Samples"][-1]
         yield (

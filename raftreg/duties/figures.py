@@ -25,14 +25,18 @@ class ServiceFigures:
             "services",
             "Services by the state of their best instance.",
             "status",
-            lambda: {state: self._services[state] for state in _STATES},
+            lambda: self._by_state(self._services),
         )
         metrics.add_gauges(
             "service_instances",
             "Instances of services by the state of their worst check.",
             "status",
-            lambda: {state: self._instances[state] for state in _STATES},
+            lambda: self._by_state(self._instances),
         )
+
+    def _by_state(self, counts: Counter[str]) -> dict[str, float]:
+        """Return no series while the state is incomplete, because zeros would say that nothing is registered."""
+        return {state: counts[state] for state in _STATES} if self._registry.standing.has_caught_up else {}
 
     async def refresh(self) -> None:
         """Count again if something changed, in several turns of the event loop."""

@@ -41,7 +41,8 @@ class RemovalHolds:
 
     def current(self) -> RemovalHold | None:
         """Return the hold on all removals, or None. Works on any node."""
-        return self._registry.state.catalog.silence.hold(self._registry.clock.wall(), self._percent)
+        state = self._registry.state
+        return state.catalog.silence.hold(self._registry.clock.wall(), self._percent, state.times)
 
     def observe(self, now: float) -> None:
         """Note which conditions hold now, and which have ended since the last call."""

@@ -68,6 +68,7 @@ class Reader:
         confirm = options.mode == "consistent"
         if stale:
             if not self.standing.has_caught_up and not await self.try_catch_up():
+                check_not_removed(self._consensus)
                 raise NoLeader(NOT_CAUGHT_UP)
             found, encodings = self._answers.find(query)
         else:

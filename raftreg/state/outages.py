@@ -7,7 +7,7 @@ From the feature level `versions.REMOVAL_HOLDS` on, the records keep these marks
     FAILED_AT       on a check: the index at which it turned critical while that node was down, without such a pass
     SILENT_SINCE    on a check: when a missed heartbeat or a failed probe made a healthy instance critical
 
-A new registration replaces the records, and so clears them.
+A new registration replaces the records, and so clears them. Only SILENT_SINCE stays if the check keeps its status.
 """
 
 from collections.abc import Iterable, Mapping
@@ -102,6 +102,15 @@ def marked_definition(
     elif check.status != "critical" and _is_cut_off(catalog, check):
         definition[FAILED_AT] = changes.index
     return definition or None
+
+
+def kept_definition(check: Check, told: Check) -> Mapping[str, object] | None:
+    """Return the definition of a registered check that takes its status from `told`, and with it the silence.
+
+    Otherwise a client that registers periodically would end the hold on removals while the fault lasts.
+    """
+    since = mark_of(told, SILENT_SINCE) if is_monitored(check) else 0
+    return {**(check.definition or {}), SILENT_SINCE: since} if since else check.definition
 
 
 def _falls_silent(host: Host, check: Check, update: CheckUpdate) -> bool:

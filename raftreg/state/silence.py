@@ -3,13 +3,14 @@
 The count is derived from the check records, so it is the same on all nodes and is not part of a snapshot.
 """
 
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Sequence
 from typing import Final
 
 from raftreg.model import SILENT_SINCE, Check
 from raftreg.state.changes import fold
 from raftreg.state.host import Host
+from raftreg.state.times import Times
 from raftreg.structs import FrozenStruct
 
 HOLD_PERCENT: Final = 30.0  # the default of the setting hold-removals-above
@@ -75,13 +76,19 @@ class SilenceIndex:
             if is_monitored(check) and mark_of(check, SILENT_SINCE):
                 self._set(check, 0)
 
-    def silent(self, wall_s: float) -> int:
-        """Return how many instances went silent within WINDOW_S before that time, and still are."""
-        return len(self._times) - bisect_left(self._times, (wall_s - WINDOW_S) * 1000)
+    def silent(self, wall_s: float, times: Times | None = None) -> int:
+        """Return how many instances went silent within WINDOW_S before that time, and still are.
 
-    def hold(self, wall_s: float, percent: float | None) -> RemovalHold | None:
+        `times` corrects the marks of a clock that was ahead, which would otherwise count until their date.
+        """
+        begin_ms, end = (wall_s - WINDOW_S) * 1000, len(self._times)
+        if times is not None and end and times.corrected(self._times[-1]) < begin_ms:
+            end = bisect_right(self._times, times.now)
+        return end - bisect_left(self._times, begin_ms, hi=end)
+
+    def hold(self, wall_s: float, percent: float | None, times: Times | None = None) -> RemovalHold | None:
         """Return the hold if more than `percent` of the monitored instances are silent. None disables it."""
-        silent = self.silent(wall_s)
+        silent = self.silent(wall_s, times)
         if percent is None or silent < SILENT_MIN or silent * 100 <= percent * self.monitored:
             return None
         return RemovalHold(silent, self.monitored)

@@ -20,6 +20,7 @@ import { texts } from "./texts/choice.js";
 const VIEWS = { "": services, service, nodes, node, keys, key, locks, cluster };
 const MENU = [["", "services", "s"], ["nodes", "nodes", "n"], ["keys", "keys", "k"], ["locks", "locks", "l"], ["cluster", "cluster", "c"]];
 const PARENT = { service: "", node: "nodes", key: "keys" };
+const NO_LEADER = "No cluster leader";
 const MEMBERS_MS = 5000;
 const STREAM_MS = 200; // for the stream to begin, before a view is read without it
 const TICK_MS = 1000; // ages go on
@@ -52,9 +53,16 @@ const page = () => html`
       <button type="button" name="help" class="quiet" aria-label=${t.help} .onclick=${() => open(help)}>?</button>
     </header>
     ${members.draw()}
-    <main aria-busy=${String(isLoading)}>${fault ? notice() : api.hidden.count > 0 && hiddenNotice()} ${holdNotice()} ${view.draw()}</main>
+    <main aria-busy=${String(isLoading)}>${outageNotice() || (fault ? notice() : api.hidden.count > 0 && hiddenNotice())} ${holdNotice()} ${view.draw()}</main>
     ${dialog}
   </div>`;
+
+function outageNotice() {
+  // The cluster view shows the cause among its notes.
+  if (current === "cluster" || fault?.needsToken) return null;
+  const text = members.isIncomplete() ? t.notCaughtUp : fault?.message.startsWith(NO_LEADER) && t.leaderless;
+  return text && html`<p class="problem" role="alert" data-outage>${text} <a href="/ui/cluster">${t.seeWhy}</a></p>`;
+}
 
 function notice() {
   if (fault.needsToken) {
@@ -194,6 +202,7 @@ setInterval(() => {
   refresh();
 }, TICK_MS);
 setInterval(() => document.visibilityState === "visible" && members.load(), MEMBERS_MS); // Messages do not tell who lags.
-setInterval(() => stream.isRefused() && load(), POLL_MS);
+// Without a leader a read waits for seconds. Overlapping reads would use up the browser's six connections to the node.
+setInterval(() => stream.isRefused() && !isLoading && !members.isIncomplete() && load(), POLL_MS);
 show(location.href);
 members.load();

@@ -57,8 +57,10 @@ export function memberStrip(t, refresh) {
   return {
     load,
     take,
+    isIncomplete: () => view.CaughtUp === false,
     removalsHeld: () => view.RemovalsHeld,
     live() {
+      view.CaughtUp = true; // Otherwise the node would have rejected the stream.
       isLive = true;
       hasFailed = false;
       refresh();

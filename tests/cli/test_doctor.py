@@ -48,6 +48,11 @@ def planted(**facts: object) -> list[NodeReport]:
 FAULTS = {
     "node-unreachable": ("error", [*HEALTHY[:2], NodeReport("n3", error="no answer")]),
     "no-leader": ("error", [replace(one, facts=FACTS | {"Leader": None}) for one in HEALTHY]),
+    "not-member": (
+        "error",
+        planted(NotMember="raftreg operator raft replace n3", CaughtUp=False, AppliedIndex=1),
+    ),
+    "not-caught-up": ("error", planted(CaughtUp=False)),
     "lag": ("warning", planted(AppliedIndex=100)),
     "clock-skew": ("warning", [*HEALTHY[:2], replace(HEALTHY[2], offset_s=-4.0)]),
     "slow-disk": ("warning", planted(SyncSeconds=0.06)),

@@ -3,6 +3,7 @@
 import socket
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -126,3 +127,13 @@ def test_whoever_waits_for_a_leader_is_told_so() -> None:
         told = "knows no leader now: waiting for one"
         assert f"{told}; --stale reads what this node has, at once" in runner.run("kv", "list").stderr
         assert f"{told}\n" in runner.run("kv", "list", "--stale").stderr
+
+
+def test_the_wait_for_a_leader_is_reported_once(capsys, monkeypatch) -> None:
+    """`raftreg lock` sends many requests at a time during one outage."""
+    monkeypatch.setattr("raftreg.cli.client.WAITING_S", 0.05)
+    with Stranger(b'""', delay_s=0.3) as silent, ThreadPoolExecutor() as pool:
+        client = Client(parse_node(silent.address))
+        list(pool.map(client.get, ["/v1/kv/a"] * 3))
+        time.sleep(1.0)
+    assert 1 == capsys.readouterr().err.count("knows no leader")

@@ -213,6 +213,36 @@ def test_the_hold_ends_after_an_hour_even_with_a_new_leader() -> None:
     run(scenario)
 
 
+def test_periodic_registrations_do_not_end_the_hold() -> None:
+    """A sync tool registers some of the instances again, whose probes still fail."""
+
+    async def scenario(scene: Scene) -> None:
+        await scene.add(12, probe=HTTP)
+        await scene.probe(range(12), "critical")
+        await scene.add(6, probe=HTTP)
+        await scene.wait(70)
+        assert (12, RemovalHold(12, 12)) == (scene.registered, scene.duty.holds.current())
+
+    run(scenario)
+
+
+def test_a_hold_that_began_under_a_wrong_clock_ends_an_hour_after_its_correction() -> None:
+    """A single node cannot notice that its clock is a year ahead."""
+
+    async def scenario(scene: Scene) -> None:
+        await scene.add(10, probe=HTTP)
+        scene.clock.wall = lambda: scene.clock.time + 365 * 86_400
+        await scene.probe(range(10), "critical")
+        del scene.clock.wall
+        await scene.revive("n1")
+        await scene.wait(70)
+        assert RemovalHold(10, 10) == scene.duty.holds.current()
+        scene.clock.time += WINDOW_S
+        await scene.expect_full_delay(10, 0)
+
+    run(scenario)
+
+
 def test_the_counts_match_the_records_after_any_change_and_after_a_snapshot() -> None:
     """Random registrations, moves and results are compared with a recount."""
 

@@ -9,7 +9,9 @@ from typing import Any
 from urllib.parse import urlencode
 
 import pytest
+from click.testing import CliRunner
 
+from raftreg.cli.root import raftreg
 from tests.e2e.cluster import Cluster, free_ports, request, wait_until
 
 FOLDER = Path(__file__).parents[2] / "cluster" / "monitoring"
@@ -28,6 +30,12 @@ def test_each_alert_fires_and_stays_silent() -> None:
     for words in ("check config prometheus.yml", "test rules alerts_test.yml"):
         done = subprocess.run(["promtool", *words.split()], cwd=FOLDER, capture_output=True, text=True)
         assert 0 == done.returncode, done.stdout + done.stderr
+
+
+def test_each_alert_names_a_command_that_exists() -> None:
+    """An operator will paste it."""
+    for command in re.findall(r"command: raftreg (.*)", (FOLDER / "alerts.yml").read_text("utf-8")):
+        assert 0 == CliRunner().invoke(raftreg, [*command.split(), "--help"]).exit_code, command
 
 
 def test_each_panel_says_what_it_shows() -> None:

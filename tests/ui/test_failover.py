@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, expect
 
-from tests.e2e.cluster import Cluster
+from tests.e2e.cluster import Cluster, wait_until
 from tests.ui.chromium import needs_chromium
 
 pytestmark = needs_chromium
@@ -18,6 +18,25 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     with Cluster(tmp_path) as running:
         running.start()
         yield running
+
+
+def test_a_restarted_node_without_a_quorum_explains_why_it_shows_nothing(browser: Browser, cluster: Cluster):
+    """The data appears without a reload once the quorum is back."""
+    node = cluster["n1"]
+    node.put("/v1/kv/kept", b"v")
+    for each in cluster.running():
+        each.kill()
+    node.start()
+    wait_until("n1 listens", lambda: "HTTP on" in node.said())
+    page = browser.new_context(locale="en-GB").new_page()
+    page.goto(f"http://127.0.0.1:{node.http}/ui/nodes")
+    expect(page.locator("[data-outage]")).to_contain_text("has not caught up")
+    page.get_by_role("link", name="See why").click()
+    expect(page.locator(".advice")).to_contain_text("n2, n3 of 3 voters have failed")
+    page.get_by_role("link", name="Keys").click()
+    cluster.start("n2")
+    expect(page.get_by_role("link", name="kept")).to_be_visible(timeout=15_000)
+    expect(page.locator("[data-outage]")).to_have_count(0)
 
 
 def test_the_page_shows_a_new_leader_and_says_when_its_node_is_gone(browser: Browser, cluster: Cluster):

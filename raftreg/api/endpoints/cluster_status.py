@@ -15,6 +15,7 @@ from raftreg.clock import with_rests
 from raftreg.errors import NoLeader
 from raftreg.model import HTTP_META, HTTPS_META, SERVER_SERVICE
 from raftreg.registry import Note, PeerStatus, Status, advice_notes, voter_notes
+from raftreg.registry.standing import NOT_CAUGHT_UP
 from raftreg.state.machine import digest_of
 from raftreg.state.queries import ServiceNodes
 
@@ -27,9 +28,15 @@ async def get_cluster_status(context: ApiContext, request: Request) -> Response:
     `?digest` adds the digest of the state, and reads all of it.
     """
     registry = context.registry
+    is_ready = await _is_ready(context)
     view = registry.consensus.status()
     addresses, certificate = http_addresses(context), context.certificate
     advice = advice_notes(view)
+    if not registry.standing.has_caught_up:
+        # The feature level is that of the last snapshot, so it may be lower than the cluster's.
+        advice = [note for note in advice if note.id != "level"]
+        if not any(note.id == "outside" for note in advice):
+            advice.append(Note("not-caught-up", f"{NOT_CAUGHT_UP}: it serves none, not even to stale reads"))
     warnings = [
         *voter_notes(view),
         *(Note("open", text) for text in context.exposure),
@@ -46,7 +53,8 @@ async def get_cluster_status(context: ApiContext, request: Request) -> Response:
         "Term": view.term,
         "Leader": view.leader_name,
         "LeaderContactSeconds": round(view.leader_contact_s, 3),
-        "Ready": await _is_ready(context),
+        "Ready": is_ready,
+        "CaughtUp": registry.standing.has_caught_up,
         "CommitIndex": view.commit_index,
         "AppliedIndex": view.applied_index,
         "LastIndex": view.last_index,

@@ -40,7 +40,9 @@ def doctor(context: click.Context, as_json: bool, http_addr: str | None, ghosts_
     """
     client = client_for(http_addr)
     own = client.get("/v1/raftreg/status").table("Node", "Peers")
-    peers = own["Peers"] or [{"Name": own["Node"], "Voter": True}]
+    peers = own["Peers"]
+    if own["Node"] not in {peer["Name"] for peer in peers}:
+        peers = [*peers, {"Name": own["Node"], "Voter": not peers}]
     with ThreadPoolExecutor() as pool:
         reports = list(pool.map(lambda peer: _ask(client, own["Node"], peer), peers))
     findings = examine(reports, ghosts_after)
@@ -59,7 +61,8 @@ def _ask(client: Client, own: str, peer: dict[str, Any]) -> NodeReport:
         scheme = "HTTPS" if is_https else "HTTP"
         served = peer.get(scheme)
         if not served:
-            return NodeReport(name, voter, error=f"its {scheme} port is not known")
+            lost = "" if peer.get("Connected", True) else f", and {own} has no connection to it"
+            return NodeReport(name, voter, error=f"its {scheme} port is not known{lost}")
         client = client.beside(parse_node(served, is_https=is_https))
     try:
         facts = client.get("/v1/raftreg/doctor").table("Time")

@@ -67,8 +67,34 @@ def _unreachable(reports: Reports) -> Iterator[Finding]:
             )
 
 
+def _outside(reports: Reports) -> Iterator[Finding]:
+    for name, facts in _answers(reports):
+        if text := facts.get("NotMember"):
+            yield Finding(
+                "not-member",
+                "error",
+                name,
+                text,
+                "it does not vote and receives no writes",
+                "run that command at a member, or stop this node",
+            )
+
+
+def _not_caught_up(reports: Reports) -> Iterator[Finding]:
+    for name, facts in _answers(reports):
+        if not facts.get("CaughtUp", True) and not facts.get("NotMember"):
+            yield Finding(
+                "not-caught-up",
+                "error",
+                name,
+                "it has not caught up with a leader since it started",
+                "until then it serves no data, not even to ?stale reads and DNS",
+                "wait if it has just started; otherwise start the other voters, or let it reach their Raft ports",
+            )
+
+
 def _leaderless(reports: Reports) -> Iterator[Finding]:
-    answers = list(_answers(reports))
+    answers = [(name, facts) for name, facts in _answers(reports) if not facts.get("NotMember")]
     if answers and not any(facts["Leader"] for _, facts in answers):
         yield Finding(
             "no-leader",
@@ -84,7 +110,7 @@ def _lagging(reports: Reports) -> Iterator[Finding]:
     committed = max((facts["CommitIndex"] for _, facts in _answers(reports)), default=0)
     for name, facts in _answers(reports):
         behind = committed - facts["AppliedIndex"]
-        if behind > _LAG_MAX:
+        if behind > _LAG_MAX and not facts.get("NotMember"):
             yield Finding(
                 "lag",
                 "warning",
@@ -362,8 +388,10 @@ def _xds_rejected(reports: Reports) -> Iterator[Finding]:
 
 
 CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
+    "not-member": _outside,
     "node-unreachable": _unreachable,
     "no-leader": _leaderless,
+    "not-caught-up": _not_caught_up,
     "lag": _lagging,
     "clock-skew": _skewed,
     "slow-disk": _slow_disks,

@@ -15,6 +15,7 @@ from raftreg.api.message import Request, Response
 from raftreg.api.responses import json_response
 from raftreg.errors import NoLeader
 from raftreg.registry import ReadOptions, Status
+from raftreg.registry.standing import standing_outside
 from raftreg.runtime import measurements
 from raftreg.state.changes import SET
 from raftreg.state.cluster_queries import Nothing
@@ -35,19 +36,24 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
     """Return the state of this node in numbers. Durations are in seconds, and null where nothing can be measured."""
     view, setup, clock = context.registry.consensus.status(), context.setup, context.clock
     late_s = await measurements.lateness_s(clock)
+    round_s = await _round_s(context, view)
+    # The measurements of the host are valid at any node, but an incomplete state would give false findings.
+    has_caught_up = context.registry.standing.has_caught_up
     folder = setup.data_dir
     document = {
         "Node": context.node_name,
         "Version": context.version,
         "FeatureLevel": view.level,
         "Leader": view.leader_name,
+        "CaughtUp": has_caught_up,
+        "NotMember": standing_outside(view),
         "CommitIndex": view.commit_index,
         "AppliedIndex": view.applied_index,
         "Settings": dict(setup.settings),
         "HasClusterKey": setup.has_cluster_key,
         "ElectionSeconds": setup.election_s,
         "LateSeconds": round(late_s, 4),
-        "RoundSeconds": await _round_s(context, view),
+        "RoundSeconds": round_s,
         "SyncSeconds": None
         if folder is None
         else round(await asyncio.to_thread(measurements.sync_s, clock, folder), 4),
@@ -59,10 +65,10 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "OpenFilesMax": measurements.open_files_max(),
         "Names": await _names(context, view),
         "DNS": await _dns(context),
-        "Critical": await _critical(context),
+        "Critical": await _critical(context) if has_caught_up else [],
         "Flapping": await _flapping(context),
         "RemovalsHeld": None if (hold := context.removal_hold) is None else hold.json(),
-        "XDS": await diagnose(context.discovery, context.registry),
+        "XDS": await diagnose(context.discovery, context.registry) if has_caught_up else {},
         "Time": round(context.registry.clock.local.wall(), 3),  # last, so that it is that of the response
     }
     return json_response(document, pretty="pretty" in request.query)
