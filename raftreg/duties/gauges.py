@@ -26,11 +26,6 @@ def add_gauges(metrics: Metrics, registry: Registry, duties: Duties) -> None:
     metrics.add_gauge(
         "clock_skew_seconds", "How far the host's clock is ahead of the cluster's.", registry.clock.skew_s
     )
-    metrics.add_gauge(
-        "caught_up",
-        "1 once this node has caught up with a leader since it started. Until then it serves no data.",
-        lambda: registry.standing.has_caught_up,
-    )
     metrics.add_gauge("feature_level", "Of the cluster, as applied here.", lambda: status().level)
     metrics.add_gauge("raft_voters", "Members that vote.", lambda: sum(peer.voter for peer in status().peers))
     metrics.add_gauge(
@@ -54,6 +49,17 @@ def add_gauges(metrics: Metrics, registry: Registry, duties: Duties) -> None:
         "removals_held",
         "1 while so many instances are silent that none is deregistered, else 0.",
         lambda: duties.holds.current() is not None,
+    )
+    _add_availability(metrics, registry)
+
+
+def _add_availability(metrics: Metrics, registry: Registry) -> None:
+    """Add the metrics that show whether this node can serve reads and writes."""
+    status = registry.consensus.status
+    metrics.add_gauge(
+        "caught_up",
+        "1 once this node has caught up with a leader since it started. Until then it serves no data.",
+        lambda: registry.standing.has_caught_up,
     )
     changes = _LeaderChanges(registry)
     metrics.add_gauge(

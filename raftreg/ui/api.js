@@ -28,9 +28,11 @@ export const MAINTENANCE = "_service_maintenance:";
 /** How many answers lacked what the token may not see. */
 export const hidden = { count: 0 };
 const SKEW_MS = 2000; // The header Date has whole seconds.
+const HOST_SKEW_MS = 5000; // Within this, a node uses its own clock.
 let skew = 0;
-/** The time of the node, whose clock may differ from that of this computer. */
-export const now = () => Date.now() + skew;
+let hostSkew = 0; // how far the node's Date header is ahead of cluster time
+/** The time of the cluster, which may differ from that of this computer. */
+export const now = () => Date.now() + skew - hostSkew;
 const PATIENCE_MS = 15_000;
 
 /** Send a request. Return {value, index}, with undefined as the value of what does not exist. Throws Refusal. */
@@ -82,7 +84,12 @@ export const locks = () => ask("/v1/raftreg/locks");
 export const sessions = () => ask("/v1/raftreg/sessions");
 export const session = (id) => ask(path("session/info", id));
 /** The cluster as its leader sees it, with the samples of the last seconds. */
-export const cluster = (samples) => ask(`/v1/raftreg/cluster${query({ samples })}`);
+export async function cluster(samples) {
+  const found = await ask(`/v1/raftreg/cluster${query({ samples })}`);
+  const ahead = (found.value?.ClockSkewSeconds ?? 0) * 1000;
+  hostSkew = Math.abs(ahead) > HOST_SKEW_MS ? ahead : 0;
+  return found;
+}
 export const status = () => ask("/v1/raftreg/status");
 /** Take a lock from its holder. The value of the key stays. */
 export async function release({ Key, Session }) {

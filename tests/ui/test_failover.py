@@ -1,11 +1,15 @@
 """The page while nodes of a real cluster die."""
 
+import os
+import re
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from playwright.sync_api import Browser, expect
 
+from raftreg.versions import LEVEL_MAX
 from tests.e2e.cluster import Cluster, wait_until
 from tests.ui.chromium import needs_chromium
 
@@ -37,6 +41,24 @@ def test_a_restarted_node_without_a_quorum_explains_why_it_shows_nothing(browser
     cluster.start("n2")
     expect(page.get_by_role("link", name="kept")).to_be_visible(timeout=15_000)
     expect(page.locator("[data-outage]")).to_have_count(0)
+
+
+def test_ages_are_right_at_a_node_with_a_wrong_clock(browser: Browser, tmp_path: Path):
+    """The clock of its host is a year ahead."""
+    (tmp_path / "sitecustomize.py").write_text(
+        "import time\nreal = time.time\ntime.time = lambda: real() + 365 * 86_400\n"
+    )
+    with Cluster(tmp_path) as cluster:
+        node = cluster["n1"]
+        node.environ["PYTHONPATH"] = os.pathsep.join([str(tmp_path), *sys.path])
+        cluster.start()
+        wait_until("the feature level", lambda: node.status()["FeatureLevel"] == LEVEL_MAX)
+        node.put(
+            "/v1/agent/service/register", b'{"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}}'
+        )
+        page = browser.new_context(locale="en-GB").new_page()
+        page.goto(f"http://127.0.0.1:{node.http}/ui/service?name=web")
+        expect(page.locator("main")).to_contain_text(re.compile(r"have passed for \d+ s"))
 
 
 def test_the_page_shows_a_new_leader_and_says_when_its_node_is_gone(browser: Browser, cluster: Cluster):

@@ -32,6 +32,7 @@ async def get_cluster(context: ApiContext, request: Request) -> Response:
     view["Samples"] = [_timed(_SAMPLE, row) for row in view["Samples"][-limit:] if limit]
     view["Elections"] = [_timed(_ELECTION, row) for row in view["Elections"]]
     view["CaughtUp"] = context.registry.standing.has_caught_up
+    view["ClockSkewSeconds"] = round(context.registry.clock.skew_s(), 3)
     hold = context.removal_hold
     view["RemovalsHeld"] = None if hold is None else hold.json()
     return json_response(view, pretty="pretty" in request.query)
