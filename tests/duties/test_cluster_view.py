@@ -15,7 +15,7 @@ def test_samples_elections_and_members_are_told(monkeypatch):
 
     async def scenario(node: Node) -> None:
         registry, now = node.registry, 100.0
-        monkeypatch.setattr(type(registry.clock), "now", lambda clock: now)
+        monkeypatch.setattr(registry.clock, "now", lambda: now)
         duty = ClusterDuty(registry)
         registry.on_leader_call(VIEW_CALL, duty.on_view)
         registry.on_leader_call(FIGURES_CALL, duty.on_figures)
