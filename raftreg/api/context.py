@@ -87,7 +87,8 @@ class ApiContext(FrozenStruct, frozen=True):
     @property
     def removal_hold(self) -> RemovalHold | None:
         """Why DeregisterCriticalServiceAfter is suspended for all instances, or None."""
-        return self.registry.state.catalog.silence.hold(self.clock.wall(), self.hold_removals_above)
+        state = self.registry.state
+        return state.catalog.silence.hold(self.clock.wall(), self.hold_removals_above, state.times)
 
     @property
     def exposure(self) -> tuple[str, ...]:

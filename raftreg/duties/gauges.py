@@ -50,6 +50,17 @@ def add_gauges(metrics: Metrics, registry: Registry, duties: Duties) -> None:
         "1 while so many instances are silent that none is deregistered, else 0.",
         lambda: duties.holds.current() is not None,
     )
+    _add_availability(metrics, registry)
+
+
+def _add_availability(metrics: Metrics, registry: Registry) -> None:
+    """Add the metrics that show whether this node can serve reads and writes."""
+    status = registry.consensus.status
+    metrics.add_gauge(
+        "caught_up",
+        "1 once this node has caught up with a leader since it started. Until then it serves no data.",
+        lambda: registry.standing.has_caught_up,
+    )
     changes = _LeaderChanges(registry)
     metrics.add_gauge(
         "raft_has_leader", "1 if this node knows a leader, else 0.", lambda: status().leader_name is not None
