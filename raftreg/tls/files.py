@@ -155,6 +155,21 @@ def chain_faults(pair: FilePair, file: Path, now: datetime) -> list[str]:
     return faults
 
 
+def lost_parts(old: Sequence[x509.Certificate], new: Sequence[x509.Certificate], now: datetime) -> list[str]:
+    """Return what clients need of the old chain and would miss in the new one. Each chain begins with its leaf."""
+    lost = []
+    if names_of(old[0]) and not names_of(new[0]):
+        lost.append(f"the new certificate has no subject alternative name, which clients require: {_SERVERS}")
+    issuer = new[0].issuer
+    if all(one.subject != issuer for one in new) and any(
+        one.subject == issuer != one.issuer and one.not_valid_after_utc > now for one in old[1:]
+    ):
+        lost.append(
+            f'the new chain lacks the intermediate CA "{issuer.rfc4514_string()}": append it to the file'
+        )
+    return lost
+
+
 def _allows_servers(certificate: x509.Certificate, *, is_leaf: bool) -> bool:
     """Apply OpenSSL's rule for servers. A missing extension allows every usage."""
     try:

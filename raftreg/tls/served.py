@@ -26,6 +26,7 @@ from raftreg.tls.files import (
     certificates_in,
     chain_faults,
     chain_member,
+    lost_parts,
     names_of,
     read_authorities,
     read_pair,
@@ -60,7 +61,7 @@ class _Ending(FrozenStruct, frozen=True):
 
 class _Served(FrozenStruct, frozen=True):
     context: ssl.SSLContext
-    certificate: x509.Certificate
+    chain: tuple[x509.Certificate, ...]  # begins with the node's own certificate
     is_own: bool  # the node made it
     endings: tuple[_Ending, ...]
     doubts: tuple[str, ...]
@@ -139,7 +140,9 @@ class ServedCertificate:
             now = self._now()
             # A fault that the old files have too must not block a change, such as a new client CA.
             known = self._served.faults(now)
-            if faults := [fault for fault in served.faults(now) if fault not in known]:
+            faults = [fault for fault in served.faults(now) if fault not in known]
+            faults += lost_parts(self._served.chain, served.chain, now)
+            if faults:
                 if served.begins > now:
                     self._retrying = asyncio.create_task(self._reload_at(served.begins, config))
                 raise ConfigError("; ".join(faults))
@@ -149,9 +152,7 @@ class ServedCertificate:
         self._rejected = ""
         self._config = config
         old = self._served
-        is_same = (served.certificate, served.expires) == (old.certificate, old.expires) or (
-            served.is_own and old.is_own
-        )
+        is_same = served.chain == old.chain or (served.is_own and old.is_own)
         self._served = served
         self._tell()
         return "" if is_same else f"certificate for HTTPS until {self.expires:%Y-%m-%d}"
@@ -234,7 +235,7 @@ class ServedCertificate:
             begins.append(min(one.not_valid_before_utc for one in found))
         return _Served(
             context,
-            chain[0],
+            tuple(chain),
             https.cert_file is None,
             tuple(endings),
             doubts,

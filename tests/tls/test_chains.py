@@ -91,6 +91,28 @@ def test_a_reload_keeps_the_old_certificate_if_clients_would_reject_the_new(tmp_
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize(
+    ("issuer", "extensions", "reason"),
+    [
+        (_signed("middle", ROOT, CA), [NAMES], 'lacks the intermediate CA "CN=middle"'),
+        (ROOT, [], "no subject alternative name"),
+    ],
+)
+def test_a_reload_keeps_the_old_certificate_if_the_new_lacks_a_part(tmp_path, issuer, extensions, reason):
+    """For example cert.pem was copied in place of fullchain.pem. A certificate of the root needs no intermediate."""
+
+    async def scenario():
+        config = _config(_serve(tmp_path))
+        certificate = ServedCertificate(config, SystemClock())
+        write(tmp_path, "web", _signed("web", issuer, *extensions))
+        with pytest.raises(ConfigError, match=reason):
+            await certificate.reload(config)
+        write(tmp_path, "web", _signed("web", ROOT, NAMES))
+        assert "certificate for HTTPS" in await certificate.reload(config)
+
+    asyncio.run(scenario())
+
+
 def test_a_reload_keeps_the_old_client_ca_if_the_new_one_has_expired(tmp_path):
     """No client could connect."""
     flags = _serve(tmp_path) | {"tls-client-ca-file": str(write(tmp_path, "ca", ROOT).certificate)}
