@@ -14,6 +14,7 @@ from raftreg.commands import Deregister, Register
 from raftreg.commands.transactions import TxnOperation
 from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, Service
+from raftreg.model.instances import SOURCE, service_source
 from raftreg.state import State
 from raftreg.state.aliases import HIDES_NODE, allowed_services, option
 from raftreg.state.catalog import Catalog, destinations
@@ -21,12 +22,14 @@ from raftreg.state.changes import fold
 from raftreg.state.host import Host
 from raftreg.state.ids import MARK, Whereabouts
 from raftreg.state.instances import checks_called, fold_address, place_of, services_called
+from raftreg.versions import HOSTS
 
 Record = TypeVar("Record", Service, Check)
 # The services that a transaction registers, by folded node name and ID.
 Registered = dict[tuple[str, str], Service]
 
 _NODE_CHECKS: Final = (SERF_HEALTH, "_node_maintenance")
+_SERVICE_CHECK: Final = "service:"
 _SERVICE_MAINTENANCE: Final = "_service_maintenance:"
 _SUFFIXES_MAX: Final = 3  # as many as lookups by ID remove
 
@@ -34,13 +37,14 @@ _SUFFIXES_MAX: Final = 3  # as many as lookups by ID remove
 def register(judge: Judge, state: State, command: Register) -> None:
     """Require write on the node if it is new or changes, and on the service and the checks."""
     catalog, node, service = state.catalog, command.node_name, command.service
+    by_host = command.moves and state.level >= HOSTS
     host = catalog.host(node)
     if host is None or (command.node is not None and _changes(host.node, command.node)):
         judge.require("node", "write", node)
     if command.node is not None:
         _require_renamed(judge, catalog, command.node.id, node)
     if service is not None:
-        _put_service(judge, catalog, node, service, moves=command.moves)
+        _put_service(judge, catalog, node, service, moves=command.moves, by_host=by_host)
     for check in command.checks:
         owner = None if host is None else host.services.get(check.service_id)
         if service is not None and check.service_id == service.id:
@@ -49,7 +53,7 @@ def register(judge: Judge, state: State, command: Register) -> None:
             judge.require_found("service", "write", owner.name, shown=check.service_id)
         elif check.service_id:
             raise Refused(500, f"Unknown service '{check.service_id}' for check '{check.id}'")
-        _put_check(judge, catalog, node, check, owner)
+        _put_check(judge, catalog, node, check, owner, by_host=by_host)
 
 
 def deregister(judge: Judge, state: State, command: Deregister) -> None:
@@ -129,7 +133,9 @@ def _require_service(judge: Judge, stored: Service, shown: str) -> None:
         judge.require_found("service", "write", name, shown=shown)
 
 
-def _put_service(judge: Judge, catalog: Catalog, node: str, service: Service, *, moves: bool = False) -> None:
+def _put_service(
+    judge: Judge, catalog: Catalog, node: str, service: Service, *, moves: bool = False, by_host: bool = False
+) -> None:
     for name in _names(service):
         judge.require("service", "write", name)
     if judge.writes_all("service"):
@@ -139,7 +145,7 @@ def _put_service(judge: Judge, catalog: Catalog, node: str, service: Service, *,
         judge.require("service", "write", SERVER_SERVICE)
     host = catalog.host(node)
     replaced = None if host is None else host.services.get(service.id)
-    if replaced is not None:
+    if replaced is not None and not (by_host and _are_apart(host, service, replaced)):
         _require_service(judge, replaced, service.name)
     if not moves and _is_stored(host, service):
         return
@@ -152,7 +158,9 @@ def _put_service(judge: Judge, catalog: Catalog, node: str, service: Service, *,
             _require_service(judge, other, service.name)
 
 
-def _put_check(judge: Judge, catalog: Catalog, node: str, check: Check, owner: Service | None) -> None:
+def _put_check(
+    judge: Judge, catalog: Catalog, node: str, check: Check, owner: Service | None, *, by_host: bool = False
+) -> None:
     """Require the permissions for a check, apart from write on `owner`, which is None for a check of the node."""
     if owner is None or not check.service_id or _is_reserved(check):
         judge.require("node", "write", node)
@@ -164,8 +172,10 @@ def _put_check(judge: Judge, catalog: Catalog, node: str, check: Check, owner: S
         return
     host = catalog.host(node)
     replaced = None if host is None else host.checks.get(check.id)
-    if replaced is not None:
-        require_check(judge, replaced)
+    if replaced is not None and not _is_misnamed(replaced, owner):
+        other = None if host is None else host.services.get(replaced.service_id)
+        if not (by_host and _are_apart(host, owner, other)):
+            require_check(judge, replaced)
     # The check of a node has no address, and thousands of nodes may use its ID.
     if owner is None or (
         replaced is not None and replaced.service_id == owner.id and _is_stored(host, owner)
@@ -173,8 +183,41 @@ def _put_check(judge: Judge, catalog: Catalog, node: str, check: Check, owner: S
         return
     alike = (at.checks[one] for at, one in _stored(catalog, catalog.check_places, check.id))
     if _has_suffix(check.id) or any(one.service_name != owner.name for one in alike):
-        for other in _sharing(checks_called, catalog, check.id, _place(host, node, owner)):
-            require_check(judge, other)
+        for shared in _sharing(checks_called, catalog, check.id, _place(host, node, owner)):
+            if not _is_misnamed(shared, owner):
+                require_check(judge, shared)
+
+
+def _are_apart(host: Host | None, one: Service | None, other: Service | None) -> bool:
+    """Return whether two hosts registered the services, at two addresses.
+
+    The node then keeps both and their checks, whatever their IDs, as two Consul agents would (see `state.homes`).
+    """
+    if host is None or one is None or other is None or SOURCE not in (one.extra or ()):
+        return False
+    return service_source(other) not in ("", service_source(one)) and place_of(host, one) != place_of(
+        host, other
+    )
+
+
+def _is_misnamed(stored: Check, owner: Service | None) -> bool:
+    """Return whether a check of another service has the default check ID of `owner`, such as `service:db-1`.
+
+    The owner may replace it. Otherwise any service could block a registration by taking that ID first.
+    """
+    if owner is None or not stored.service_id or not _starts_with(owner.id, owner.name):
+        return False
+    name = stored.id.removeprefix(_SERVICE_CHECK)
+    head, _, number = name.rpartition(":")
+    ids = (name, head) if number.isdigit() else (name,)
+    is_own = stored.service_id in ids or _starts_with(name, stored.service_name)
+    return stored.id != name and owner.id in ids and not is_own
+
+
+def _starts_with(record_id: str, name: str) -> bool:
+    """Return whether the ID is the name, or begins with it as a whole word."""
+    record_id, name = fold(record_id), fold(name)
+    return record_id.startswith(name) and not record_id[len(name) : len(name) + 1].isalnum()
 
 
 def _stored(catalog: Catalog, index: Whereabouts, record_id: str) -> Iterator[tuple[Host, str]]:

@@ -11,6 +11,7 @@ from raftreg.duties.heartbeats import TTL_CALL
 from raftreg.model import Check
 from raftreg.model.acl_rules import WRITE, Rights
 from raftreg.state import State
+from raftreg.state.catalog import destinations
 from raftreg.state.preconditions import OWNERS
 
 _Record = tuple[str, str, str]  # kind, node, ID
@@ -18,7 +19,12 @@ _Record = tuple[str, str, str]  # kind, node, ID
 
 def owners_of(state: State, rights: Rights, command: Command) -> tuple[Ownership, ...]:
     """Return the records that the command may replace or remove, each with its present owner."""
-    records = dict.fromkeys(_records(rights, command))
+    records = list(dict.fromkeys(_records(rights, command)))
+    if isinstance(command, Register) and any(_is_foreign(state, rights, *record) for record in records):
+        # The registration was allowed because it leaves that record alone, which depends on their addresses.
+        records += [
+            (f"{kind}-place", node, name) for kind, node, name in records if kind in ("service", "check")
+        ]
     return tuple([(kind, node, name, OWNERS[kind](state.core, node, name)) for kind, node, name in records])
 
 
@@ -28,6 +34,19 @@ def owners_of_message(state: State, kind: str, payload: Any) -> tuple[Ownership,
         return ()
     node, check_id = payload[:2]
     return (("check", node, check_id, OWNERS["check"](state.core, node, check_id)),)
+
+
+def _is_foreign(state: State, rights: Rights, kind: str, node: str, name: str) -> bool:
+    """Return whether the record exists and belongs to a service that the token may not write."""
+    host = state.catalog.host(node)
+    if host is None or kind not in ("service", "check"):
+        return False
+    if kind == "check":
+        name = host.checks[name].service_id if name in host.checks else ""
+    service = host.services.get(name)
+    return service is not None and any(
+        rights.level("service", one) < WRITE for one in (service.name, *destinations(service))
+    )
 
 
 def _records(rights: Rights, command: Command) -> Iterator[_Record]:

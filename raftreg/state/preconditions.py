@@ -5,8 +5,10 @@ from typing import Final
 
 from raftreg.commands.preconditions import Precondition
 from raftreg.model import Service
+from raftreg.model.instances import service_source
 from raftreg.state.acl import AclTable
 from raftreg.state.changes import fold
+from raftreg.state.instances import place_of
 from raftreg.state.tables import Core
 
 
@@ -48,6 +50,18 @@ def _check(core: Core, node: str, check_id: str) -> str:
     return "" if check is None else f">{check.service_name}"
 
 
+def _service_place(core: Core, node: str, service_id: str) -> str:
+    host = core.catalog.host(node)
+    service = None if host is None else host.services.get(service_id)
+    return "" if host is None or service is None else f"{place_of(host, service)}>{service_source(service)}"
+
+
+def _check_place(core: Core, node: str, check_id: str) -> str:
+    host = core.catalog.host(node)
+    check = None if host is None else host.checks.get(check_id)
+    return "" if check is None else _service_place(core, node, check.service_id)
+
+
 def _node(core: Core, node: str, _: str) -> str:
     host = core.catalog.host(node)
     return "" if host is None else str(host.node.modify_index)
@@ -66,7 +80,9 @@ def _query(core: Core, _: str, query_id: str) -> str:
 OWNERS: Final[Mapping[str, Callable[[Core, str, str], str]]] = {
     "service": _service,
     "service-id": _service_anywhere,
+    "service-place": _service_place,
     "check": _check,
+    "check-place": _check_place,
     "node": _node,
     "node-id": _node_id,
     "query": _query,

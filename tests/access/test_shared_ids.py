@@ -6,13 +6,17 @@ import pytest
 
 from raftreg.api.message import Request
 from raftreg.commands import Deregister, Register
+from raftreg.duties.checks import CheckDuty
+from raftreg.duties.heartbeats import AGAIN_CALL
 from raftreg.model import Check, Node, Probe, Service
 from raftreg.model.instances import SOURCE
+from raftreg.state.preconditions import holds
 from tests.access.furnished import SECRET, furnish, grant, rule
 from tests.api.in_process import run
 from tests.api.trio import Line
 
 HOST = "10.1.1.1"
+REGISTER = "/v1/agent/service/register"
 
 
 async def register(node, name, address, source, check_id, service_id=""):
@@ -22,10 +26,11 @@ async def register(node, name, address, source, check_id, service_id=""):
     await node.registry.write(Register("n1", service=service, checks=(check,), moves=True))
 
 
-async def call(node, method, path):
+async def call(node, method, path, body=None):
     """The response to a request from HOST with the token."""
+    data = b"" if body is None else json.dumps(body).encode()
     request = Request(
-        method, path, path, headers={"X-Consul-Token": SECRET}, connection=Line(HOST, "10.0.0.1")
+        method, path, path, headers={"X-Consul-Token": SECRET}, body=data, connection=Line(HOST, "10.0.0.1")
     )
     return await node.answer(request)
 
@@ -97,5 +102,70 @@ def test_deregistration_leaves_another_service_with_the_same_id_and_address():
         await grant(node, rule("service", "evil"))
         assert 200 == (await call(node, "PUT", "/v1/agent/service/deregister/db")).status
         assert ["n1"] == [host.node.name for host in node.registry.state.catalog.hosts_with_service("db")]
+
+    run(scenario)
+
+
+def checks_of(node, name):
+    """The status of each check of a service."""
+    checks = node.registry.state.catalog.hosts["n1"].checks.values()
+    return [check.status for check in checks if check.service_name == name]
+
+
+@pytest.mark.parametrize("service_id", ["app", "api"])
+@pytest.mark.parametrize(
+    ("address", "source", "status"),
+    [("db.test", "10.9.9.9", 200), (HOST, "10.9.9.9", 403), ("db.test", HOST, 403)],
+)
+def test_two_hosts_use_the_same_ids_with_tokens_for_their_own_services(service_id, address, source, status):
+    """As with two Consul agents. On one host, or at one address, the IDs stay protected."""
+
+    async def scenario(node):
+        await furnish(node)
+        node.registry.on_leader_call(AGAIN_CALL, CheckDuty(node.registry, lambda: None).on_again)
+        await register(node, "db", address, source, "health", "app")
+        await grant(node, rule("service", "api"))
+        body = {"ID": service_id, "Name": "api", "Check": {"CheckID": "health", "TTL": "1h"}}
+        for path in (REGISTER, REGISTER, "/v1/agent/check/warn/health"):
+            assert status == (await call(node, "PUT", path, body)).status
+        assert (["warning"] if status == 200 else []) == checks_of(node, "api")
+        await call(node, "PUT", f"/v1/agent/service/deregister/{service_id}")
+        assert (["passing"], []) == (checks_of(node, "db"), checks_of(node, "api"))
+
+    run(scenario)
+
+
+def test_the_permission_to_share_a_check_id_ends_when_the_addresses_become_equal():
+    """The registration would then replace the other check."""
+
+    async def scenario(node):
+        await furnish(node)
+        await register(node, "db", "db.test", "10.9.9.9", "health")
+        await register(node, "api", "api.test", HOST, "other")
+        guard, state = await grant(node, rule("service", "api")), node.registry.state
+        command = Register("n1", checks=(Check("n1", "health", "health", service_id="api"),), moves=True)
+        precondition = await guard._permit_write(command)
+        assert holds(precondition, state.acl, state.core, 0)
+        await register(node, "api", "db.test", HOST, "other")
+        assert not holds(precondition, state.acl, state.core, 0)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("holder", "service_id", "status"),
+    [("evil", "db", 200), ("evil", "db-1", 200), ("evil", "other", 403), ("db-backup", "db-backup", 403)],
+)
+def test_a_service_takes_back_its_default_check_id(holder, service_id, status):
+    """But only for an ID that begins with its name, and not from a service after which the check is named too."""
+
+    async def scenario(node):
+        await furnish(node)
+        await register(node, holder, HOST, HOST, f"service:{service_id}", "x")
+        await grant(node, rule("service", "db"))
+        body = {"ID": service_id, "Name": "db", "Check": {"TTL": "1h"}}
+        for path in (REGISTER, f"/v1/agent/check/warn/service:{service_id}"):
+            assert status == (await call(node, "PUT", path, body)).status
+        assert (["warning"] if status == 200 else []) == checks_of(node, "db")
 
     run(scenario)
