@@ -2,11 +2,12 @@
 
 import hashlib
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine, Hashable
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec.structs import replace
 
+from raftreg.access.judge import Need
 from raftreg.commands import Command, Failed, Ok, Result
 from raftreg.commands.preconditions import ACLS_OFF, OUTDATED, OUTDATED_STATUS, Precondition
 from raftreg.errors import Denied, Overloaded, Refused
@@ -45,6 +46,10 @@ class ConditionalRegistry(Registry, ABC):
     @abstractmethod
     def _permit_message(self, kind: str, payload: object) -> Precondition:
         """Like `_permit_write`, for a message to the leader."""
+
+    @abstractmethod
+    def _permit_need(self, need: Need) -> Precondition:
+        """Like `_permit_write`, for one permission."""
 
     async def write(
         self,
@@ -86,20 +91,49 @@ class ConditionalRegistry(Registry, ABC):
                     raise
         raise Overloaded(_KEPT_CHANGING)
 
+    async def write_step(self, command: Command, need: Need) -> Ok:
+        """See the function `write_step`."""
+        return await self._attempt(
+            lambda: self._permit_need(need),
+            lambda precondition: self._whole.write(command, precondition=precondition),
+        )
+
     async def tell_leader(self, kind: str, payload: object) -> object:
         """Send a message to the leader if the client may do what it asks for, by the leader's state."""
+        whole = self._whole
+        return await self._attempt(
+            lambda: self._permit_message(kind, payload),
+            lambda precondition: (
+                whole.tell_leader(kind, payload)
+                if precondition is None
+                else whole.tell_leader_if(precondition, kind, payload)
+            ),
+        )
+
+    async def _attempt(
+        self, permit: Callable[[], Precondition], send: Callable[[Precondition | None], Awaitable[T]]
+    ) -> T:
+        """Authorize and send until the precondition holds at the leader."""
         for attempt in range(_ATTEMPTS_MAX):
             if attempt or TOKENS <= self.state.level < PRECONDITIONS:
                 await self._reader.read(Nothing(), DEFAULT_READ)
-            precondition = self._permit_message(kind, payload)
-            if self.state.level < PRECONDITIONS:
-                return await self._whole.tell_leader(kind, payload)
+            precondition = permit()
             try:
-                return await self._whole.tell_leader_if(precondition, kind, payload)
+                return await send(precondition if self.state.level >= PRECONDITIONS else None)
             except Refused as refused:
                 if refused.text != OUTDATED:
                     raise
         raise Overloaded(_KEPT_CHANGING)
+
+
+async def write_step(registry: Registry, command: Command, need: Need) -> Ok:
+    """Write one step of a larger change, for which the client needs `need` instead of the command's own permissions.
+
+    Unlike a write through `registry.whole`, it takes effect only if the client still has that permission.
+    """
+    if isinstance(registry, ConditionalRegistry):
+        return await registry.write_step(command, need)
+    return await registry.write(command)
 
 
 def _is_outdated(result: Result | None) -> bool:
@@ -127,6 +161,9 @@ class OpenRegistry(ConditionalRegistry):
         return self._precondition()
 
     def _permit_message(self, kind: str, payload: object) -> Precondition:
+        return self._precondition()
+
+    def _permit_need(self, need: Need) -> Precondition:
         return self._precondition()
 
     @property

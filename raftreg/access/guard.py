@@ -224,6 +224,10 @@ class GuardedRegistry(ConditionalRegistry):
             self.caller.accessor, self.caller.version, owners_of_message(self.state, kind, payload)
         )
 
+    def _permit_need(self, need: Need) -> Precondition:
+        self.require(*need)
+        return Precondition(self.caller.accessor, self.caller.version)
+
     def _admitted(self, query: "StateQuery[Any]") -> tuple[Shown, Judge]:
         """Return how to judge the answer. Raises Denied if the token may not even ask."""
         shown, judge = QUERIES.get(type(query)), self._judge()

@@ -24,6 +24,11 @@ from raftreg.errors import Denied, NoLeader, Refused, Removed
 
 _OF_THIS_NODE: Final = frozenset({"agent", "node"})  # resources whose name is that of the node
 _RELOAD: Final = "/v1/agent/reload"
+_MISSING: Final = "/v1/raftreg/acl/missing"
+# Reads about the cluster whose handlers have no read barrier.
+_WITHOUT_BARRIER: Final = ("/v1/acl/templated-", "/v1/coordinate/datacenters")
+# Routes that work without a leader, by the last known ACLs, unless the client asks for `?consistent`.
+_LAST_KNOWN: Final = ("/v1/agent/", "/v1/event/list", "/v1/raftreg/", "/metrics")
 
 
 async def answer(context: ApiContext, request: Request, route: Route, handler: Handler) -> Response:
@@ -36,13 +41,15 @@ async def answer(context: ApiContext, request: Request, route: Route, handler: H
         await _settle(access, route, is_read)
     if not route.path.startswith(EAGER):
         await _catch_up(access, request, route)
+    if "consistent" in request.query and access.mode != "off" and route.path.startswith(_LAST_KNOWN):
+        await access.catch_up()
     if access.mode == "off":
         try:
             response = await handler(_with_registry(context, access.open), request)
-            if access.mode == "off" or not is_read:
+            if access.mode == "off" or not _only_read(request, route):
                 return response
         except Refused as refused:
-            if refused.text != OUTDATED:
+            if refused.text != OUTDATED and (access.mode == "off" or not _only_read(request, route)):
                 raise
         # ACLs were enabled while the handler waited, or before, which a lagging node did not know.
         request.query = request.query.without("index", "hash")  # It has waited already.
@@ -71,6 +78,11 @@ async def answer(context: ApiContext, request: Request, route: Route, handler: H
     return await handler(_admit(context, access, request, route, secret), request)
 
 
+def _only_read(request: Request, route: Route) -> bool:
+    """Return whether a handled request wrote nothing. A transaction that only reads is a PUT too."""
+    return request.is_read or (route.path == "/v1/txn" and request.timing is None)
+
+
 async def _catch_up(access: Access, request: Request, route: Route) -> None:
     """Bring the ACLs up to date before a request whose handler may have no read barrier of its own.
 
@@ -78,14 +90,16 @@ async def _catch_up(access: Access, request: Request, route: Route) -> None:
     help a node to find a leader: a reload of its files, and anything at a node that has no cluster yet.
     """
     registry = access.registry
-    operates = route.guard == "acl:write" or (not request.is_read and route.guard not in (REGISTRY, NAMED))
+    operates = route.guard == "acl:write" or (
+        not request.is_read and (route.guard not in (REGISTRY, NAMED) or route.path == _MISSING)
+    )
     if access.mode == "off":
         if operates:
             await registry.try_catch_up()
     elif operates and route.path != _RELOAD and registry.consensus.status().role != "starting":
         await access.catch_up()
     elif operates or "stale" not in request.query:
-        await registry.try_catch_up()
+        await (access.catch_up() if route.path.startswith(_WITHOUT_BARRIER) else registry.try_catch_up())
 
 
 async def _settle(access: Access, route: Route, is_read: bool) -> None:

@@ -20,7 +20,7 @@ from raftreg.duties.heartbeats import TTL_CALL
 from raftreg.duties.own_node import OwnNodeDuty
 from raftreg.duties.renewals import RENEWAL_CALL
 from raftreg.duties.sessions import SessionDuty
-from raftreg.model import Service
+from raftreg.model import Node, Service
 from raftreg.model.acl import MANAGEMENT, AclPolicy, AclRole, AclToken
 from raftreg.versions import LEVEL_MAX, PRECONDITIONS
 from tests.access.furnished import rule
@@ -332,3 +332,103 @@ def test_a_precondition_survives_encoding(command, precondition):
     """Text that is not UTF-8 takes the slow path of the codec."""
     request = WriteRequest(b"i" * 16, 7, command, precondition)
     assert request == decode_request(encode_request(request))
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        ("PUT", "/v1/catalog/deregister", {"Node": "big"}),
+        ("GET", "/v1/agent/service/twice"),
+        ("PUT", "/v1/acl/token/" + "d" * 36, {}),
+    ],
+)
+def test_a_lagging_node_rejects_a_request_without_a_token_once_acls_are_enabled(request_):
+    """Neither the first steps of a large removal nor the details of an error get through."""
+
+    async def scenario(pair):
+        await pair.leader.write(Register("big", Node("big", "", "10.0.0.9")))
+        for number in range(70):
+            await pair.leader.write(Register("big", service=Service("big", f"s{number}", "s")))
+        for address in ("1.test", "2.test"):
+            await pair.leader.write(
+                Register(address, Node(address, "", address), Service(address, "twice", "db"))
+            )
+        assert 403 == (await pair.after(AclModeSet("deny"), *request_, token="")).status
+        assert 70 == len(pair.leader.state.catalog.host("big").services)
+
+    run(scenario)
+
+
+def test_a_transaction_that_only_reads_is_authorized_once_acls_are_enabled():
+    """It is a PUT, but has no position in the Raft log."""
+
+    async def scenario(pair):
+        body = [{"KV": {"Verb": "get", "Key": "a/b"}}]
+        assert b"dHJlYXN1cmU=" in (await pair.send("PUT", "/v1/txn", body, token="")).body
+        assert (
+            b"dHJlYXN1cmU="
+            not in (await pair.after(AclModeSet("deny"), "PUT", "/v1/txn", body, token="")).body
+        )
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    "request_", [("GET", "/v1/acl/token/self"), ("PUT", "/v1/acl/policy", {"Name": "p"})]
+)
+def test_the_acl_api_works_at_a_lagging_node_once_acls_are_enabled(request_):
+    """Scripts create their policies right after the bootstrap, at any node."""
+
+    async def scenario(pair):
+        assert 200 == (await pair.after(AclModeSet("allow"), *request_, token=ADMIN)).status
+
+    run(scenario)
+
+
+def test_a_large_removal_stops_when_its_token_is_deleted():
+    """The node was authorized to begin, and the deletion precedes its first step in the Raft log."""
+
+    async def scenario(pair):
+        await pair.enable()
+        await pair.leader.write(Register("big", Node("big", "", "10.0.0.9")))
+        for number in range(70):
+            await pair.leader.write(Register("big", service=Service("big", f"s{number}", "s")))
+        forward = pair.follower.call_leader
+
+        async def delete_first(data):
+            await pair.leader.write(TokenDelete(ACCESSOR))
+            return await forward(data)
+
+        pair.follower.call_leader = delete_first
+        assert 403 == (await pair.send("PUT", "/v1/catalog/deregister", {"Node": "big"})).status
+        assert 70 == len(pair.leader.state.catalog.host("big").services)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "PUT /v1/agent/service/maintenance/web?enable=false",
+        "PUT /v1/agent/check/pass/service:web?note=forged",
+        "DELETE /v1/raftreg/acl/missing",
+        "GET /v1/acl/templated-policies",
+        "GET /v1/coordinate/datacenters",
+        "GET /v1/agent/services?consistent",
+        "GET /v1/event/list?consistent",
+        "GET /v1/raftreg/targets?consistent",
+    ],
+)
+def test_without_a_leader_the_last_known_acls_allow_no_write_and_no_consistent_read(name):
+    """The token may have been deleted meanwhile. That also goes for requests that would change only this node."""
+
+    async def scenario(pair):
+        await pair.enable()
+        web = {"Name": "web", "Check": {"TTL": "9s", "Status": "passing"}}
+        assert 200 == (await pair.send("PUT", "/v1/agent/service/register", web)).status
+        pair.cluster.elect(None)
+        assert 500 == (await pair.send(*name.split())).status
+        checks = await pair.send("GET", "/v1/agent/checks")
+        assert "" == json.loads(checks.body)["service:web"]["Output"]
+
+    run(scenario)

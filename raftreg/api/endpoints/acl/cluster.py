@@ -74,7 +74,8 @@ def _drop_reset(access: Access) -> None:
 
 async def get_summary(context: ApiContext, request: Request) -> Response:
     """GET /v1/raftreg/acl: return the mode of the cluster, and what it may not fall below."""
-    access, acl = context.access, context.registry.state.acl
+    access = context.access
+    acl = context.registry.state.acl if access is None else access.acl
     shown = {
         "Mode": "off" if access is None else access.mode,
         "Minimum": "off" if access is None else access.minimum(),

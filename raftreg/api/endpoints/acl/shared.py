@@ -2,11 +2,13 @@
 
 from typing import Any, Final, TypeVar, cast
 
+from raftreg.access.conditional import OpenRegistry
 from raftreg.api.context import ApiContext, Handler
 from raftreg.api.message import Request, Response
 from raftreg.api.request_options import RequestOptions, parse_options, read
 from raftreg.api.responses import index_headers, text_response
 from raftreg.commands.acl import PolicyPut
+from raftreg.commands.preconditions import OUTDATED, OUTDATED_STATUS
 from raftreg.errors import Refused
 from raftreg.model.acl import READ_ONLY
 from raftreg.model.acl_templates import READ_ONLY_POLICY
@@ -27,10 +29,10 @@ async def refuse(context: ApiContext, request: Request) -> Response:
 
 
 async def is_off(context: ApiContext) -> bool:
-    """Return whether access control is off. A node that starts learns only from the leader that it is on."""
+    """Return whether access control is off. A node that starts or lags learns only from the leader that it is on."""
     access = context.access
-    if access is not None and access.mode == "off" and not access.is_settled:
-        await access.catch_up()
+    if access is not None and access.mode == "off":
+        await (access.registry.try_catch_up() if access.is_settled else access.catch_up())
     return access is None or access.mode == "off"
 
 
@@ -40,6 +42,8 @@ def on(handler: Handler) -> Handler:
     async def answer(context: ApiContext, request: Request) -> Response:
         if await is_off(context):
             return await refuse(context, request)
+        if isinstance(context.registry, OpenRegistry):  # The request was admitted while ACLs were disabled.
+            raise Refused(OUTDATED_STATUS, OUTDATED)
         return await handler(context, request)
 
     return answer

@@ -192,8 +192,8 @@ async def _beat(
     heartbeat = Heartbeat(check.node, check.id, status, _bounded(output), created)
     if check.status != status and await _changes(context, request, heartbeat, attempt):
         return empty_response()
-    context.check_outputs.note(check, heartbeat.output)
     await context.registry.tell_leader(TTL_CALL, heartbeat.payload())
+    context.check_outputs.note(check, heartbeat.output)
     return empty_response()
 
 

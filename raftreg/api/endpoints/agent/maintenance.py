@@ -5,8 +5,8 @@ from functools import partial
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.health import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from raftreg.api.endpoints.agent.records import (
-    catch_up,
     find_service,
+    read_barrier,
     remove_check,
     vet_service,
     write_at_service,
@@ -30,7 +30,7 @@ async def put_service(context: ApiContext, request: Request) -> Response:
     if not request.rest:
         raise Refused(400, "Missing service ID")
     enable = _parse_enable(request)
-    await catch_up(context)
+    await read_barrier(context)
     service = find_service(context, request, request.rest, "write")
     vet_service(context, service, request.rest)
     if service is None:
@@ -74,6 +74,7 @@ async def put_node(context: ApiContext, request: Request) -> Response:
         notes=request.query.get("reason") or _NO_REASON.format("node"),
         type="maintenance",
     )
+    await read_barrier(context)
     exists = context.registry.whole.local(CheckById(check.node, check.id)).value is not None
     if enable and not exists:
         await write_here(context, request, Register(check.node, checks=(check,)))

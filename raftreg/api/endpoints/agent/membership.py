@@ -1,5 +1,7 @@
 """/v1/agent/join, leave and force-leave: change the members of the Raft cluster, as Consul's agents do with Serf."""
 
+from raftreg.access.conditional import write_step
+from raftreg.access.judge import Need
 from raftreg.addresses import parse_address
 from raftreg.api.context import ApiContext
 from raftreg.api.message import Request, Response
@@ -91,7 +93,7 @@ async def _forget(context: ApiContext, name: str, status: Status) -> bool:
     rows = context.registry.whole.local(ServiceNodes(SERVER_SERVICE)).value
     for node, service in rows:
         if node.name.lower() == name.lower() and HTTP_META in (service.meta or {}):
-            await context.registry.whole.write(Rehome(node.name, status.name))
-            await context.registry.whole.write(Deregister(node.name))
+            for command in (Rehome(node.name, status.name), Deregister(node.name)):
+                await write_step(context.registry, command, Need("operator", "write", ""))
             return True
     return False

@@ -6,6 +6,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from raftreg.access.conditional import write_step
+from raftreg.access.judge import Need
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.alias_scope import scope_aliases
 from raftreg.api.endpoints.agent.client_host import client_address as client_address
@@ -217,7 +219,8 @@ async def remove_service(context: ApiContext, request: Request, service: Service
     # Earlier releases left the same instance on several nodes.
     for one in left:
         expected = one.modify_index if registry.state.level >= HOSTS else None
-        await registry.write(Deregister(one.node, service_id=one.id, expected_modify_index=expected))
+        command = Deregister(one.node, service_id=one.id, expected_modify_index=expected)
+        await write_step(context.registry, command, Need(*right_on(one, "write")))
 
 
 def unknown_service(service_id: str) -> Refused:
