@@ -7,6 +7,8 @@ from operator import itemgetter
 
 from msgspec.structs import replace
 
+from raftreg.access.conditional import write_step
+from raftreg.access.judge import Need
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.near import near_variant, nearest, wanted_near
 from raftreg.api.filter import Filter, Struct, compile_filter, selectors
@@ -84,9 +86,8 @@ async def _leave_few_services(context: ApiContext, node_name: str) -> None:
     services = () if found is None else found[1]
     for start in range(0, len(services) - _SERVICES_AT_ONCE, _SERVICES_AT_ONCE):
         some = services[start : start + _SERVICES_AT_ONCE]
-        await context.registry.whole.write(
-            Transaction(tuple(TxnOperation("delete", service=service) for service in some))
-        )
+        removal = Transaction(tuple(TxnOperation("delete", service=service) for service in some))
+        await write_step(context.registry, removal, Need("node", "write", node_name))
 
 
 async def get_datacenters(context: ApiContext, request: Request) -> Response:
