@@ -2,15 +2,17 @@
 
 import hashlib
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine, Hashable
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec.structs import replace
 
+from raftreg.access.judge import Need
 from raftreg.commands import Command, Failed, Ok, Result
 from raftreg.commands.preconditions import ACLS_OFF, OUTDATED, OUTDATED_STATUS, Precondition
 from raftreg.errors import Denied, Overloaded, Refused
 from raftreg.registry import Answer, ReadOptions, Registry
+from raftreg.registry.answers import Permit
 from raftreg.registry.timing import WriteTiming
 from raftreg.state import StateQuery
 from raftreg.state.cluster_queries import Nothing
@@ -45,6 +47,10 @@ class ConditionalRegistry(Registry, ABC):
     @abstractmethod
     def _permit_message(self, kind: str, payload: object) -> Precondition:
         """Like `_permit_write`, for a message to the leader."""
+
+    @abstractmethod
+    def _permit_need(self, need: Need) -> Precondition:
+        """Like `_permit_write`, for one permission."""
 
     async def write(
         self,
@@ -86,24 +92,66 @@ class ConditionalRegistry(Registry, ABC):
                     raise
         raise Overloaded(_KEPT_CHANGING)
 
+    async def write_step(self, command: Command, need: Need) -> Ok:
+        """See the function `write_step`."""
+        return await self._attempt(
+            lambda: self._permit_need(need),
+            lambda precondition: self._whole.write(command, precondition=precondition),
+        )
+
     async def tell_leader(self, kind: str, payload: object) -> object:
         """Send a message to the leader if the client may do what it asks for, by the leader's state."""
+        whole = self._whole
+        return await self._attempt(
+            lambda: self._permit_message(kind, payload),
+            lambda precondition: (
+                whole.tell_leader(kind, payload)
+                if precondition is None
+                else whole.tell_leader_if(precondition, kind, payload)
+            ),
+        )
+
+    async def _attempt(
+        self, permit: Callable[[], Precondition], send: Callable[[Precondition | None], Awaitable[T]]
+    ) -> T:
+        """Authorize and send until the precondition holds at the leader."""
         for attempt in range(_ATTEMPTS_MAX):
             if attempt or TOKENS <= self.state.level < PRECONDITIONS:
                 await self._reader.read(Nothing(), DEFAULT_READ)
-            precondition = self._permit_message(kind, payload)
-            if self.state.level < PRECONDITIONS:
-                return await self._whole.tell_leader(kind, payload)
+            precondition = permit()
             try:
-                return await self._whole.tell_leader_if(precondition, kind, payload)
+                return await send(precondition if self.state.level >= PRECONDITIONS else None)
             except Refused as refused:
                 if refused.text != OUTDATED:
                     raise
         raise Overloaded(_KEPT_CHANGING)
 
 
+async def write_step(registry: Registry, command: Command, need: Need) -> Ok:
+    """Write one step of a larger change, for which the client needs `need` instead of the command's own permissions.
+
+    Unlike a write through `registry.whole`, it takes effect only if the client still has that permission.
+    """
+    if isinstance(registry, ConditionalRegistry):
+        return await registry.write_step(command, need)
+    return await registry.write(command)
+
+
 def _is_outdated(result: Result | None) -> bool:
     return isinstance(result, Failed) and result.text == OUTDATED
+
+
+class _Unchecked(Registry):
+    """The registry itself, except that its blocking queries return early when the permit is outdated."""
+
+    def __init__(self, whole: Registry, permit: Permit) -> None:
+        vars(self).update(vars(whole))
+        self._permit = permit
+
+    def read(
+        self, query: "StateQuery[T]", options: ReadOptions = DEFAULT_READ
+    ) -> Coroutine[Any, Any, Answer[T]]:
+        return self._reader.read(query, replace(options, permit=self._permit) if options.index else options)
 
 
 class OpenRegistry(ConditionalRegistry):
@@ -113,6 +161,15 @@ class OpenRegistry(ConditionalRegistry):
     """
 
     topic = None
+
+    def __init__(self, whole: Registry, access: "Access") -> None:
+        super().__init__(whole, access)
+        self._unchecked = _Unchecked(whole, self)
+
+    @property
+    def whole(self) -> Registry:
+        """The registry for a handler's own steps, which must not fail after its write has enabled ACLs."""
+        return self._unchecked
 
     def is_current(self) -> bool:
         """Return whether ACLs are still disabled."""
@@ -127,6 +184,9 @@ class OpenRegistry(ConditionalRegistry):
         return self._precondition()
 
     def _permit_message(self, kind: str, payload: object) -> Precondition:
+        return self._precondition()
+
+    def _permit_need(self, need: Need) -> Precondition:
         return self._precondition()
 
     @property

@@ -12,7 +12,7 @@ from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, Service, moved_from
 from raftreg.state.catalog import NODE_LEVEL, Catalog, Host
 from raftreg.state.changes import Changes, fold
-from raftreg.state.outages import marked_definition
+from raftreg.state.outages import kept_definition, marked_definition
 from raftreg.state.sidecars import drop_sidecars
 
 Settle = Callable[[Host, Register], tuple[Host, Register]]
@@ -201,6 +201,7 @@ def put_check(catalog: Catalog, changes: Changes, host: Host, check: Check, *, k
         service_tags=None if service is None else service.tags,
         status=told.status,
         output=told.output,
+        definition=kept_definition(check, told),
         create_index=changes.index if old is None else old.create_index,
         modify_index=changes.index if old is None else old.modify_index,
     )

@@ -7,6 +7,8 @@ from operator import itemgetter
 
 from msgspec.structs import replace
 
+from raftreg.access.conditional import write_step
+from raftreg.access.judge import Need
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.near import near_variant, nearest, wanted_near
 from raftreg.api.filter import Filter, Struct, compile_filter, selectors
@@ -76,10 +78,9 @@ async def deregister(context: ApiContext, request: Request) -> Response:
 
 async def _shrink_node(context: ApiContext, node_name: str) -> None:
     """Remove most records of a large node by several writes, because each is applied in one event loop iteration."""
-    registry = context.registry.whole
-    host = registry.state.catalog.host(node_name)
+    host = context.registry.whole.state.catalog.host(node_name)
     for batch in () if host is None else removal_batches(host):
-        await registry.write(batch)
+        await write_step(context.registry, batch, Need("node", "write", node_name))
 
 
 async def get_datacenters(context: ApiContext, request: Request) -> Response:
