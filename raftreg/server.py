@@ -35,7 +35,7 @@ from raftreg.runtime.audit_file import AuditFile, wait_for_restart
 from raftreg.runtime.fallbacks import slow_libraries
 from raftreg.runtime.garbage import FullCollections
 from raftreg.runtime.later import load_later
-from raftreg.runtime.memory import budget_for, memory_limit, share_malloc_arena
+from raftreg.runtime.memory import budget_for, memory_limit, raft_log_budget, share_malloc_arena
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.parts import Parts
 from raftreg.runtime.ports import check_free
@@ -321,7 +321,7 @@ def _make_consensus(
         heartbeat_s=heartbeat,
         snapshot_entries=config.snapshot_entries,
         measured=metrics.observe,
-        log_bytes=budget_for(memory_limit()).raft_log,
+        log_bytes=raft_log_budget(config.data_dir),
     )
     add_disk_figures(metrics, config.data_dir, config.data_dir / LOG_DIRECTORY)
     node = RaftNode(settings, machine, clock, on_fatal)

@@ -7,7 +7,7 @@ other work. Clients that ask for the same share the body.
 
 import asyncio
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, cast
 
 from raftreg.api.schema.json_text import json_bytes
@@ -68,6 +68,7 @@ class LargeBody:
         self._making: asyncio.Future[None] | None = None
         self._compressing: asyncio.Future[FreedInSteps] | None = None
         self._waiting = 0
+        self.size = 0  # bytes of the rows that are encoded so far
         self.on_complete: Callable[[int], None] | None = None  # called once with the size
 
     def begin(self) -> bytes | None:
@@ -77,12 +78,18 @@ class LargeBody:
                 return b"".join(self._pieces)
         return None
 
-    async def complete(self, turns: Turns, *, compressed: bool) -> Sequence[bytes]:
-        """Return the whole body in pieces, as gzip if `compressed`."""
+    async def complete(
+        self,
+        turns: Turns,
+        *,
+        compressed: bool,
+        run: Callable[[Callable[[], bool]], Awaitable[None]] | None = None,
+    ) -> Sequence[bytes]:
+        """Return the whole body in pieces, as gzip if `compressed`. `run` replaces `turns.run`."""
         self._waiting += 1
         try:
             if self._making is None:
-                self._making = turns.run(self._advance)
+                self._making = asyncio.ensure_future((run or turns.run)(self._advance))
             await asyncio.shield(self._making)
             if self.on_complete is not None:
                 told, self.on_complete = self.on_complete, None
@@ -114,6 +121,7 @@ class LargeBody:
             size += len(made)
             if size >= BYTES_MAX:
                 break
+        self.size += size
         self._made_bytes += size
         if self._made_bytes >= _JOINED_BYTES:
             self._join(b"")

@@ -2,12 +2,12 @@
 
 import ipaddress
 from collections.abc import Mapping
-from functools import lru_cache
 from socket import AF_INET, inet_pton
 
 from raftreg.dns import wire
 from raftreg.dns.plans import Extra
 from raftreg.model import Node, Service
+from raftreg.runtime.caches import bounded_cache
 from raftreg.structs import FrozenStruct
 
 _LAN = {4: "lan_ipv4", 6: "lan_ipv6"}
@@ -31,7 +31,7 @@ class Place(FrozenStruct, frozen=True):
         return question_type in (self.record_type, wire.ANY, wire.TXT)
 
 
-@lru_cache(65_536)
+@bounded_cache(65_536, 1024 * 1024, len)
 def packed(text: str) -> bytes | None:
     """Return the 4 or 16 bytes of an IP address, or None for other text. An IPv4-mapped IPv6 address gives 4 bytes."""
     try:

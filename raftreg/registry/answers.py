@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Hashable, MutableMapping
 from dataclasses import dataclass, field
+from sys import getsizeof
 from typing import Any, Generic, Protocol, TypeVar, cast
 from weakref import WeakValueDictionary
 
@@ -84,12 +85,17 @@ class Encodings:
         `size` is in bytes and counts for bodies that are not bytes.
         """
         self._kept[key] = body
-        self._charge(len(body) if isinstance(body, bytes) else size)
+        self._charge(_key_size(key) + (len(body) if isinstance(body, bytes) else size))
 
     def share(self, key: Hashable, body: object) -> None:
         """Share a body with clients that ask for the same, for as long as one of them holds it."""
         if self._shared is not None:
             self._shared[self._subject, key] = body
+
+
+def _key_size(key: Hashable) -> int:
+    """Estimate the memory of a cache entry's key, in which clients may put long names and filters."""
+    return 256 + getsizeof(repr(key))
 
 
 def _free_of_charge(size: int) -> None:
@@ -151,6 +157,7 @@ class CurrentAnswers:
         return kept
 
     def _run(self, query: Any) -> tuple[Found[Any], Encodings]:
+        self._charge(_key_size(query))
         found = query.run(self._state)
         return found, Encodings(self._charge, self._shared, (query, found.index))
 

@@ -1,12 +1,12 @@
 """Identifies the host that a request comes from."""
 
 import ipaddress
-from functools import lru_cache
 from typing import Final
 
 from raftreg.api.context import ApiContext
 from raftreg.api.message import ClientConnection, Request
 from raftreg.model.instances import LOOPBACK
+from raftreg.runtime.caches import bounded_cache
 from raftreg.state.instances import (
     fold_address,
 )
@@ -61,7 +61,7 @@ def is_own_address(context: ApiContext, request: Request, address: str) -> bool:
     return address in (own, fold_address(context.advertise_address))
 
 
-@lru_cache(maxsize=512)
+@bounded_cache(512, 64 * 1024, len)
 def _is_loopback(address: str) -> bool:
     try:
         return ipaddress.ip_address(address).is_loopback
