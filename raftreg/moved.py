@@ -103,6 +103,7 @@ cli.options = client_for=cli.nodes:client_for
 cluster_commands commands.cluster
 codec commands.codec
 commands = Request=WriteRequest
+config = T=config.sources:T
 consensus.addressbook consensus.cluster.address_book
 consensus.admission consensus.cluster.admission
 consensus.applied consensus.runner.runner

@@ -4,7 +4,7 @@ An estimate depends only on the content of a record. So all nodes get the same t
 or loaded a snapshot, and removing a record subtracts exactly what adding it added.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct
@@ -27,6 +27,7 @@ _TEXT_BYTES: Final = 56
 _NUMBER_BYTES: Final = 32
 _SEQUENCE_BYTES: Final = 64
 _MAPPING_BYTES: Final = 184
+_ADDRESS_BYTES: Final = 600
 # Python stores up to four bytes per character, and caches the UTF-8 form next to them.
 _WIDE: Final = 8
 
@@ -82,9 +83,20 @@ def service_size(service: Service) -> int:
         *meta.values(),
     )
     size = SERVICE_BYTES + _texts_size(texts)
-    if service.tagged_addresses or service.extra:
-        size += contents_size((service.tagged_addresses, service.extra))
+    if service.tagged_addresses:
+        size += _MAPPING_BYTES + sum(map(_address_size, service.tagged_addresses.items()))
+    if service.extra:
+        size += contents_size((service.extra,))
     return size + _MAPPING_BYTES if meta else size
+
+
+def _address_size(tagged: tuple[str, Mapping[str, object]]) -> int:
+    """Return the size of a tagged address. Every agent registration has two, with the usual fields."""
+    name, fields = tagged
+    address = fields.get("Address")
+    if len(fields) == 2 and type(address) is str and type(fields.get("Port")) is int:
+        return _ADDRESS_BYTES + text_size(name + address)
+    return contents_size(tagged)
 
 
 def _texts_size(texts: tuple[str, ...]) -> int:

@@ -10,6 +10,7 @@ from raftreg.checks.kinds import Ask
 from raftreg.checks.outcome import CheckOutcome
 from raftreg.checks.prober import Prober
 from raftreg.commands import Register
+from raftreg.consensus.cluster_clock import ClusterClock
 from raftreg.model import Check, Probe, Service
 from tests.duties.in_memory import Stage
 from tests.fake_clock import FakeClock
@@ -31,7 +32,7 @@ class Scene(Stage):
     def __init__(self) -> None:
         super().__init__()
         self.clock: FakeClock = HalfClock()
-        self.registry.clock = self.clock
+        self.registry.clock = ClusterClock(self.clock, self.consensus, lambda: 0.0)
         self.asked: list[str] = []  # the options `HTTP` of what was probed, in order
         self.answers: dict[str, CheckOutcome | Exception] = {}
         self.hold: asyncio.Event | None = None
