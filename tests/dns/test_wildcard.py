@@ -41,7 +41,10 @@ def test_each_address_is_served_and_replies_itself(wildcard: str) -> None:
                 reply, source = udp.recvfrom(4096)
             assert (host, True) == (source[0], "qr" in parse(reply).flags)
             for port in (node.port, node.dns_port):
-                socket.create_connection((host, port), timeout=20).close()
+                with socket.create_connection((host, port), timeout=20) as connection:
+                    # The node closes its side too, so none is still being accepted when it stops.
+                    connection.shutdown(socket.SHUT_WR)
+                    assert b"" == connection.recv(1)
 
 
 @pytest.mark.parametrize("wildcard", WILDCARDS)

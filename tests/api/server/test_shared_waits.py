@@ -48,7 +48,7 @@ def test_clients_that_wait_for_the_same_get_the_same():
             for client in some:
                 client.say(question)
                 await turns(3)
-            assert 99 == door.answers.waits.members
+            await until(lambda: door.answers.waits.members == 99)  # noqa: B023
             assert b"raftreg_http_blocking_queries 100.0" in door.metrics.render()
             await leader.registry.write(KVSet("b", b""))
             await turns()
