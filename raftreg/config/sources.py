@@ -98,7 +98,7 @@ def _from_file(path: Path) -> dict[str, GivenValue]:
     try:
         table = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"{path}: is no valid TOML: {error}") from None
+        raise ConfigError(f"{path}: is not valid TOML: {error}") from None
     given: dict[str, GivenValue] = {}
     for key, value in table.items():
         source = f"{path}: {key}"

@@ -223,7 +223,7 @@ class TestMistakes:
     def test_broken_toml_names_file_and_line(self, tmp_path: Path) -> None:
         """The TOML parser's position is passed on."""
         said = message(file=write(tmp_path / "c.toml", "node = \n"))
-        assert f"{tmp_path}/c.toml: is no valid TOML" in said
+        assert f"{tmp_path}/c.toml: is not valid TOML" in said
         assert "line 1" in said
 
     def test_configuration_errors_are_refused_starts(self) -> None:
