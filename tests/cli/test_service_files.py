@@ -121,7 +121,7 @@ def test_repeated_services_in_json_are_all_registered(cli: Runner) -> None:
         ("a.hcl", b'service { name = "x" check { intervall = "1s" } }', 'unknown key "check.intervall": did you'),
         ("a.json", b'{"service":{"name":"x"}', "is no valid JSON: Expecting"),
         ("a.hcl", b'service {\n  name = x\n}', "is no valid HCL: line 2: a value is expected, not x; texts stand"),
-        ("a.toml", b"[service]\nname = x", "is not valid TOML: Invalid value (at line 2"),
+        ("a.toml", b"[service]\nname = x", "is no valid TOML: Invalid value (at line 2"),
         ("a.json", b'{"datacenter":"dc1"}', "there is no service in it"),
         ("a.json", b"\n", "a.json is empty"),
         ("a.json", b'{"service":{"port":80}}', "a service in it has no name"),
