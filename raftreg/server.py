@@ -35,7 +35,7 @@ from raftreg.runtime.audit_file import AuditFile, wait_for_restart
 from raftreg.runtime.fallbacks import slow_libraries
 from raftreg.runtime.garbage import FullCollections
 from raftreg.runtime.later import load_later
-from raftreg.runtime.memory import budget_for, memory_limit, raft_log_budget, share_malloc_arena
+from raftreg.runtime.memory import budget_for, memory_limit, raft_log_budget, tune_malloc
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.parts import Parts
 from raftreg.runtime.ports import check_free
@@ -62,7 +62,7 @@ def run(config: Config, load: Callable[[], Config] | None = None) -> int:
     """
     logs.configure(config.log_level, as_json=config.log_json)
     sys.setswitchinterval(SWITCH_S)
-    share_malloc_arena()
+    tune_malloc()
     gc.freeze()  # The modules stay, so that no collection has to look at them.
     for warning in config.warnings:
         log.warning(warning)

@@ -14,7 +14,8 @@ from raftreg.structs import FrozenStruct
 
 _AT_ONCE: Final = 4  # pieces to free in one turn of the event loop: a quarter of a millisecond
 _BASE_BYTES: Final = 512 << 20  # for the interpreter, caches, requests in flight and the Raft log
-_M_ARENA_MAX: Final = -8  # from malloc.h
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8  # from malloc.h
+_MAPPED_BYTES: Final = 2 << 20
 
 
 class MemoryBudget(FrozenStruct, frozen=True):
@@ -76,12 +77,18 @@ def _cgroup_limits(root: Path) -> Iterator[int]:
                     yield int((mount / directory / name).read_text("ascii"))
 
 
-def share_malloc_arena() -> None:
-    """Under an address-space limit, stop glibc from reserving 64 MiB for each thread. Call it before threads start."""
+def tune_malloc() -> None:
+    """Configure glibc's allocator for a long-running node. Call it before threads start."""
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
+    if mallopt is None:
+        return
+    # Large dicts are reallocated again and again while entries come and go. By default glibc soon takes them from the
+    # heap, which then grows by the holes that they leave.
+    mallopt(_M_MMAP_THRESHOLD, _MAPPED_BYTES)
+    mallopt(_M_TRIM_THRESHOLD, 2 * _MAPPED_BYTES)
+    # Each thread's arena would reserve 64 MiB of a limited address space.
     if resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY:
-        mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-        if mallopt is not None:
-            mallopt(_M_ARENA_MAX, 1)
+        mallopt(_M_ARENA_MAX, 1)
 
 
 class FreedInSteps(list[bytes]):
