@@ -19,8 +19,6 @@ _TOKEN = os.environ["CLOSED_TOKEN"]
 _ANONYMOUS = "00000000-0000-0000-0000-000000000002"
 _KINDS = ("service-defaults", "proxy-defaults", "service-resolver")
 _LEFT_OUT = {  # why a test must fail here, by how its name begins
-    "test_acl_token_list": "it wants secrets in the list of tokens, as later releases have them",
-    "test_acl_token_create": "it wants secrets in the list of tokens, as later releases have them",
     "test_acl_policy_delete": "it wants 404 for a policy that is gone, and release 1.8.7 answers 403",
     "test_agent_self": "it wants the port of the mesh's proxies, and there is none",
     "test_ca_update_configuration": "there is no service mesh, so no certificates for it",
