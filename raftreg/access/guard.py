@@ -51,19 +51,21 @@ class _Seen:
 
 
 class _Permit:
-    """Ends a blocking query when its token is deleted, expires, or gets other permissions."""
+    """Ends a blocking query when its token is deleted, expires, or may have lost a permission."""
 
     __slots__ = ("_guard", "_rights", "topic")
 
     def __init__(self, guard: "GuardedRegistry") -> None:
-        self._guard, self._rights = guard, guard.rights
+        guard.refresh()
+        self._guard, self._rights = guard, guard.caller.rights
         self.topic = token_topic(guard.caller.accessor)
 
     def is_current(self) -> bool:
         try:
-            return self._guard.rights == self._rights
+            self._guard.refresh()
         except Refused:
             return False
+        return self._guard.caller.rights.reads_all_of(self._rights)
 
 
 class _Unfiltered(Registry):

@@ -213,7 +213,7 @@ class Rights:
     """
 
     def __init__(self, rules: Merged, *, allows: bool) -> None:
-        self._default = WRITE if allows else DENY
+        self._rules, self._default = rules, WRITE if allows else DENY
         self._exact = {(rule.resource, rule.name): rule.level for rule in rules if not rule.is_prefix}
         if ("operator", "") in self._exact:
             self._exact.setdefault(("mesh", ""), self._exact["operator", ""])
@@ -255,6 +255,14 @@ class Rights:
                 if level is not None:
                     return level
         return DENY if resource == "acl" else self._default
+
+    def reads_all_of(self, other: "Rights") -> bool:
+        """Return True if these rules only add to what the other ones may read. False may be too cautious."""
+        return self is other or (
+            self._default == other._default
+            and all(rule.level == DENY for rule in other._rules - self._rules)
+            and all(rule.level != DENY for rule in self._rules - other._rules)
+        )
 
     def reads_any(self, resource: str) -> bool:
         """Return whether there is a name of which this resource may be read."""
