@@ -30,9 +30,7 @@ def with_rests(pieces: Iterable[T]) -> Iterator[T]:
         rest()
 
 
-def stopwatch() -> float:
-    """Return a high-resolution time in seconds, for measuring how long the event loop was blocked."""
-    return time.perf_counter()
+stopwatch = time.perf_counter  # high-resolution seconds, for measuring how long the event loop was blocked
 
 
 class Clock(Protocol):

@@ -2,7 +2,7 @@
 
 import asyncio
 import hashlib
-from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Coroutine, Hashable, Iterable, Mapping, Sequence
 from functools import partial
 from sys import getsizeof
 from typing import Any, Final, Protocol, TypeVar, cast
@@ -235,7 +235,7 @@ class GuardedRegistry(ConditionalRegistry):
             )
         return Precondition(caller.accessor, caller.version)
 
-    async def write(
+    def write(
         self,
         command: Command,
         *,
@@ -244,14 +244,20 @@ class GuardedRegistry(ConditionalRegistry):
         timing: WriteTiming | None = None,
         precondition: Precondition | None = None,
         author: Author = NOBODY,
-    ) -> Ok:
+    ) -> Coroutine[Any, Any, Ok]:
         """Authorize and replicate a command, and filter the result of a transaction."""
-        if self.caller.has_token:
-            author = Author(self.caller.who[:_WHO_MAX], author.why, author.address, self.caller.accessor)
-        written = await super().write(
-            command, request_id=self._scoped(request_id), as_leader=as_leader, timing=timing, author=author
+        caller = self.caller
+        if caller.has_token:
+            author = Author(caller.who[:_WHO_MAX], author.why, author.address, caller.accessor)
+        request_id = request_id and self._scoped(request_id)
+        writing = super().write(
+            command, request_id=request_id, as_leader=as_leader, timing=timing, author=author
         )
-        if type(command) is Transaction and isinstance(written.value, bytes) and written.value:
+        return self._filtered(writing) if type(command) is Transaction else writing
+
+    async def _filtered(self, transaction: Awaitable[Ok]) -> Ok:
+        written = await transaction
+        if isinstance(written.value, bytes) and written.value:
             # The write took effect, so its result is filtered by the permissions that allowed it.
             judge = Authorizer(self.caller.rights, self.caller.strict)
             whole = decode_outcome(written.value)

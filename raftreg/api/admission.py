@@ -39,12 +39,11 @@ _WRITTEN: Final = (
 def is_expensive(request: Request) -> bool:
     """Return whether parsing the request may take milliseconds: it is large, or may have regular expressions."""
     path, query = request.raw_path, request.query
-    if len(request.body) > _CHEAP_BYTES and not path.startswith("/v1/kv/"):
-        return True
-    if len(path) + len(query.text) > _CHEAP_BYTES:
-        return True
-    return "matches" in query.get("filter") or (
-        not request.is_read and request.path.startswith(_WITH_PATTERNS)
+    return (
+        len(path) + len(query.text) > _CHEAP_BYTES
+        or (len(request.body) > _CHEAP_BYTES and not path.startswith("/v1/kv/"))
+        or ("filter" in query and "matches" in query.get("filter"))
+        or (request.path.startswith(_WITH_PATTERNS) and not request.is_read)
     )
 
 

@@ -37,16 +37,15 @@ async def answer(context: ApiContext, request: Request, route: Route, handler: H
     access = context.access
     if access is None or route.guard == OPEN:
         return await handler(context, request)
-    is_read = request.is_read
     if not access.is_settled:
-        await _settle(access, route, is_read)
+        await _settle(access, route, request.is_read)
     if route.is_consul and not route.path.startswith(EAGER):
         await _catch_up(access, request, route)
     if "consistent" in request.query and access.mode != "off" and route.path.startswith(_LAST_KNOWN):
         await access.catch_up()
     if access.mode == "off":
         try:
-            response = await handler(_with_registry(context, access.open), request)
+            response = await handler(access.open.holder or _with_registry(context, access.open), request)
             if access.mode == "off" or not _only_read(request, route):
                 return response
         except Refused as refused:
@@ -64,10 +63,10 @@ async def answer(context: ApiContext, request: Request, route: Route, handler: H
     generation = access.generation
     try:
         own = _admit(context, access, request, route, secret)
-        if own.registry.expires:
+        if request.shared is not None and own.registry.expires:
             request.shared = None
         response = await handler(own, request)
-        if own.registry.expires:
+        if response.repeat is not None and own.registry.expires:
             response.repeat = None
         return response
     except Denied:
@@ -148,7 +147,7 @@ def _admit(
     An unknown token with a body gets a registry that rejects every call, so that a malformed body is reported first.
     """
     if access.mode == "off":
-        return _with_registry(context, access.open)
+        return access.open.holder or _with_registry(context, access.open)
     try:
         guard = access.enter(secret, "" if secret else request.peer or "")
     except Refused as refused:
@@ -162,14 +161,13 @@ def _admit(
             raise Denied("none: this path has no rule")
         right = right or ("read" if request.is_read else "write")
         guard.require(resource, right, context.node_name if resource in _OF_THIS_NODE else "")
-    return _with_registry(context, guard)
+    return guard.holder or _with_registry(context, guard)
 
 
 def _with_registry(context: ApiContext, registry: ConditionalRegistry) -> ApiContext:
-    own: ApiContext | None = registry.holder
-    if own is None:
-        own = replace(context, registry=registry, cached_reads=CachedReads())
-        # Such a registry is used for one request, so caching the context would only create a reference cycle.
-        if not isinstance(registry, UnknownTokenRegistry):
-            registry.holder = own
+    """Create the context for a registry view, and cache it in `holder`."""
+    own = replace(context, registry=registry, cached_reads=CachedReads())
+    # Such a registry is used for one request, so caching the context would only create a reference cycle.
+    if not isinstance(registry, UnknownTokenRegistry):
+        registry.holder = own
     return own

@@ -49,6 +49,7 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
         create_origin_check(context.allowed_hosts, context.certificate),
         partial(_report, context),
     )
+    links = {} if context.datacenters is None else context.datacenters.links
     context.event_filters.follow(context.registry, context.node_name)
 
     async def answer(request: Request) -> Response:
@@ -56,7 +57,7 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
         if foreign is not None:
             return refused(request, text_response(403, foreign))
         raw_path = request.raw_path
-        if not escapes_are_valid(raw_path):
+        if "%" in raw_path and not escapes_are_valid(raw_path):
             return refused(request, text_response(400, "invalid URL escape"))
         found = router.find(request.path)
         if found is None or (
@@ -71,10 +72,10 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
         try:
             if request.failure is not None:
                 raise request.failure
-            may_be_remote = context.has_links or "dc" in request.query
-            if may_be_remote and (datacenter := destination(context, request, route)):
+            if (links or "dc" in request.query) and (datacenter := destination(context, request, route)):
                 return await forward(context, request, route, datacenter)
-            if len(request.body) > SMALL_BODY or len(raw_path) + len(request.query.text) >= PARAMETERS_MAX:
+            size = len(raw_path) + len(request.query.text)
+            if size >= PARAMETERS_MAX or len(request.body) > SMALL_BODY:
                 await _check_limits(context, request, route)
             if "dc" in request.query and route.path.startswith(_NODE_LOCAL):
                 request.query = request.query.without("dc", "datacenter")
@@ -85,7 +86,7 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
                     handler = _selecting(route, request, handler)
                     if is_remote_lookup(context, request, route.path):
                         handler = partial(look_up, handler)
-                if route.path.startswith(DISCOVERY):
+                if request.method == "POST" and route.path.startswith(DISCOVERY):
                     handler = partial(_discover, handler)
                 if is_expensive(request):
                     handler = partial(pacer.run, handler)

@@ -57,10 +57,10 @@ class Hints:
 
     def warn_of_plain_token(self, request: Request) -> None:
         """Warn, once per address, about a remote client that sends a token without TLS."""
-        connection, peer = request.connection, request.peer
-        if connection is None or peer is None or connection.get_extra_info("sslcontext") is not None:
+        connection = request.connection
+        if connection is None or connection.get_extra_info("sslcontext") is not None:
             return
-        if not self._plain.is_new(peer):
+        if (peer := request.peer) is None or not self._plain.is_new(peer):
             return
         own = connection.get_extra_info("sockname")
         if not Address(peer, 0).is_loopback and not (isinstance(own, tuple) and own[0] == peer):

@@ -7,8 +7,8 @@ Consul's order: a bad `wait` before a missing name, and both before an unknown d
 import asyncio
 import hashlib
 import re
-from collections.abc import Hashable, Mapping
-from typing import Any, Final, Literal, TypeVar
+from collections.abc import Awaitable, Coroutine, Hashable, Mapping
+from typing import Any, Final, Literal, TypeGuard, TypeVar, cast
 
 from msgspec.structs import replace
 from multidict import istr
@@ -20,7 +20,7 @@ from raftreg.errors import Denied, Refused
 from raftreg.formats.durations import parse_duration
 from raftreg.http.message import QueryString, Request, decode_percent
 from raftreg.http.message import QueryString as HttpQuery
-from raftreg.registry import ReadOptions, ReadResult
+from raftreg.registry import ReadOptions, ReadResult, Registry
 from raftreg.registry.write_timing import WriteTiming
 from raftreg.runtime.lru_cache import bounded_cache
 from raftreg.runtime.memory import LARGE_BYTES
@@ -37,7 +37,9 @@ WAIT_S_DEFAULT = 300.0
 WAIT_S_MAX = 600.0
 UINT64_MAX = 2**64 - 1
 WHO_MAX, WHY_MAX = 64, 256  # characters
-_WHO, _WHY = istr("X-Raftreg-Who"), istr("X-Raftreg-Why")
+# Pre-folded header names make lookups six times as fast.
+_WHO, _WHY, _IDEMPOTENCY_KEY = istr("X-Raftreg-Who"), istr("X-Raftreg-Why"), istr("Idempotency-Key")
+_CACHE_CONTROL, _MIN_INDEX = istr("Cache-Control"), istr("X-Raftreg-Min-Index")
 _MODES_CONFLICT = "Cannot specify ?{} with ?consistent, conflicting semantics."
 
 
@@ -60,11 +62,11 @@ _NOTHING_ASKED = RequestOptions(ReadOptions(), "", False, False, "")
 def parse_options(context: ApiContext, request: Request) -> RequestOptions:
     """Parse the shared parameters. Raises Refused (400) with Consul's text for an invalid one."""
     query, headers = request.query, request.headers
-    if "Cache-Control" in headers:
-        _check_cache_control(headers["Cache-Control"])
-    if not query and "X-Raftreg-Min-Index" not in headers:
+    if _CACHE_CONTROL in headers:
+        _check_cache_control(headers[_CACHE_CONTROL])
+    if not query and _MIN_INDEX not in headers:
         return _NOTHING_ASKED
-    minimum = query.get("min-index") or headers.get("X-Raftreg-Min-Index", "")
+    minimum = query.get("min-index") or headers.get(_MIN_INDEX, "")
     if minimum or "index" in query:
         options = _read_options(context, query, minimum)
         if request.shared is None or options.depends:
@@ -177,12 +179,19 @@ def check_datacenter(context: ApiContext, named: str) -> None:
         raise Refused(500, NO_PATH)
 
 
-async def read(context: ApiContext, options: RequestOptions, query: StateQuery[T]) -> ReadResult[T]:
+def read(
+    context: ApiContext, options: RequestOptions, query: StateQuery[T]
+) -> Coroutine[Any, Any, ReadResult[T]]:
     """Read from the registry with the request's consistency mode and timeout."""
-    check_datacenter(context, options.datacenter)
-    answer = await context.registry.read(query, options.read)
-    if options.depends:
-        answer.repeat = None
+    if options.datacenter:
+        check_datacenter(context, options.datacenter)
+    reading = context.registry.read(query, options.read)
+    return _not_repeated(reading) if options.depends else reading
+
+
+async def _not_repeated(reading: Awaitable[ReadResult[T]]) -> ReadResult[T]:
+    answer = await reading
+    answer.repeat = None
     return answer
 
 
@@ -202,31 +211,49 @@ async def read_cached(
     return answer, {"X-Cache": "HIT", "Age": str(answer.last_contact_ms // 1000)}
 
 
-async def write(
+def write(
     context: ApiContext, request: Request, command: Command, *, scope: str = "", author: Author | None = None
-) -> Ok:
+) -> Coroutine[Any, Any, Ok]:
     """Write through the registry. A repeated request with the same Idempotency-Key and `scope` is applied once."""
-    check_datacenter(context, request.query.get("dc"))
-    return await write_in_body_datacenter(context, request, command, scope=scope, author=author)
+    if "dc" in request.query:
+        check_datacenter(context, request.query.get("dc"))
+    return write_in_body_datacenter(context, request, command, scope=scope, author=author)
 
 
-async def write_in_body_datacenter(
+def write_in_body_datacenter(
     context: ApiContext, request: Request, command: Command, *, scope: str = "", author: Author | None = None
-) -> Ok:
+) -> Coroutine[Any, Any, Ok]:
     """Like `write`, for requests that name the datacenter in their body. `?dc` is ignored, as in Consul."""
     request.timing = WriteTiming(request.span)
     registry = context.registry
-    if isinstance(registry, GuardedRegistry) and not registry.caller.rights.writes_some:
+    if len(request.body) >= LARGE_BYTES or _has_no_permissions(registry):
+        return _write_later(registry, request, command, scope, author)
+    return _write(registry, request, command, scope, author)
+
+
+def _has_no_permissions(registry: Registry) -> TypeGuard[GuardedRegistry]:
+    return registry.is_guarded and not cast("GuardedRegistry", registry).caller.rights.writes_some
+
+
+async def _write_later(
+    registry: Registry, request: Request, command: Command, scope: str, author: Author | None
+) -> Ok:
+    """Write a command that first needs a closer look at its permissions, or a pause."""
+    if _has_no_permissions(registry):
         result = await _without_permissions(registry, command)
         if result is not None:
             return result
-    if len(request.body) >= LARGE_BYTES:  # Yield, because parsing took milliseconds and encoding will too.
-        await asyncio.sleep(0)
+    await asyncio.sleep(0)  # Parsing a large body took milliseconds, and encoding will too.
+    return await _write(registry, request, command, scope, author)
+
+
+def _write(
+    registry: Registry, request: Request, command: Command, scope: str, author: Author | None
+) -> Coroutine[Any, Any, Ok]:
     if author is None:
         author = parse_author(request) if type(command) in KEY_WRITES else NOBODY
-    return await context.registry.write(
-        command, request_id=request_id(request, command, scope), timing=request.timing, author=author
-    )
+    identity = request_id(request, command, scope) if _IDEMPOTENCY_KEY in request.headers else None
+    return registry.write(command, request_id=identity, timing=request.timing, author=author)
 
 
 def parse_author(request: Request, body: Mapping[str, Any] | None = None) -> Author:
@@ -249,7 +276,7 @@ def parse_author(request: Request, body: Mapping[str, Any] | None = None) -> Aut
 
 def request_id(request: Request, command: Command, scope: str = "") -> bytes | None:
     """Return 16 bytes that identify the request and its Idempotency-Key, or None without that header."""
-    key = request.headers.get("Idempotency-Key")
+    key = request.headers.get(_IDEMPOTENCY_KEY)
     if key is None:
         return None
     digest = hashlib.sha256(f"{scope}\n".encode() if scope else b"")
@@ -303,7 +330,6 @@ _PARAMETERS: Final = (
     ("sg", "Sameness groups"),
     ("sameness-group", "Sameness groups"),
 )
-# Pre-folded header names make lookups six times as fast.
 _HEADERS: Final = ((istr("X-Consul-Namespace"), "Namespaces"), (istr("X-Consul-Partition"), "Partitions"))
 
 

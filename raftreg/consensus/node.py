@@ -266,6 +266,10 @@ class RaftNode:
         timeout_s = self.settings.election_timeout_max_s * _READ_TIMEOUT_ELECTIONS
         return await self._joined().calls.read_index(confirm, timeout_s)
 
+    def has_applied(self, index: int) -> bool:
+        """Return whether `wait_applied` would return at once."""
+        return self.runner is not None and not self._stopping and index <= self.runner.applied.index
+
     async def wait_applied(self, index: int) -> None:
         await self._joined().applied.wait(index)
 

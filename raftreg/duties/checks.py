@@ -158,7 +158,8 @@ class CheckDuty:
 
     async def _read(self, node: str, check_id: str) -> Check | None:
         """Read a check consistently. The result is not cached: a fleet's heartbeats would evict clients' results."""
-        await self._registry.read(Nothing())
+        if self._registry.consensus.read_index_now() is None:
+            await self._registry.read(Nothing())
         return CheckById(node, check_id).run(self._registry.state).value
 
     def _changes_marks(self, check: Check, heartbeat: Heartbeat) -> bool:

@@ -11,7 +11,7 @@ from raftreg.http.aiohttp_server import BaseRequest, StreamResponse, rfc822_form
 
 WHOLE_MAX = 64 * 1024  # body size that a transport buffers without pausing the writer
 
-_REASONS = {status.value: status.phrase for status in HTTPStatus}
+_STATUSES = {status.value: f"{status.value} {status.phrase}" for status in HTTPStatus}
 
 
 def encode_response(
@@ -35,21 +35,21 @@ def head(
     version: int = 1,
     keeps: bool = True,
     lines: str = "",
+    date: str = "",
 ) -> bytes:
     """Encode the status line and headers for a body of `size` bytes. `lines` are extra, preformatted headers.
 
     Raises ValueError if a header contains a line break.
     """
-    fields = "\r\n".join(map(": ".join, headers.items()))
-    fields = f"{fields}\r\n" if fields else ""
-    if fields.count("\n") != len(headers) or fields.count("\r") != len(headers):
+    fields = "\r\n".join(map(": ".join, headers.items())) + "\r\n" if headers else ""
+    if not len(headers) == fields.count("\n") == fields.count("\r"):
         raise ValueError(f"a line break in a header: {fields!r}")
-    connection = "" if keeps and version else f"Connection: {'keep-alive' if keeps else 'close'}\r\n"
-    whole = (
-        f"HTTP/1.{version} {status} {_REASONS.get(status, '')}\r\n{connection}{lines}{fields}"
-        f"Date: {rfc822_formatted_time()}\r\nContent-Length: {size}\r\n\r\n"
-    )
-    return whole.encode()
+    if not (keeps and version):
+        lines = f"Connection: {'keep-alive' if keeps else 'close'}\r\n{lines}"
+    return (
+        f"HTTP/1.{'1' if version else '0'} {_STATUSES.get(status) or f'{status} '}\r\n{lines}{fields}"
+        f"Date: {date or rfc822_formatted_time()}\r\nContent-Length: {size}\r\n\r\n"
+    ).encode()
 
 
 class BufferedResponse(StreamResponse):

@@ -7,7 +7,6 @@ parsed once and cached. Anything else is left to aiohttp, which also reports all
 
 import re
 from collections.abc import Callable, Mapping
-from functools import lru_cache
 from typing import Final
 from urllib.parse import quote_from_bytes
 
@@ -32,8 +31,8 @@ _COMPLEX: Final = (
     "transfer-encoding",
     "upgrade",
 )
-# Patterns for all headers that a response may depend on. Others are not part of the cache key, and do not keep a write
-# from the fast path. A test checks this list against the handlers.
+# Patterns for all headers that a response may depend on. Others are not part of the cache key, and are parsed only
+# for tracing, the audit log and forwarding. A test checks this list against the handlers.
 RELEVANT: Final = (
     *("host", "accept", "accept-encoding", "authorization", "cache-control", "connection", "content-length"),
     *("idempotency-key", "origin", "sec-fetch-site", "x-consul-[^:]*", "x-raftreg-[^:]*"),
@@ -71,7 +70,7 @@ class RawRequest(FrozenStruct, frozen=True):
 
     def all_headers(self) -> Mapping[str, str]:
         whole = self.whole
-        return _cached_fields(whole[whole.find(b"\r") : len(whole) - len(self.body)])
+        return _parse_fields(whole[whole.find(b"\r") : len(whole) - len(self.body)])
 
 
 class _Head(FrozenStruct, frozen=True):
@@ -157,9 +156,6 @@ class HeadCache:
 def _parse_fields(lines: bytes) -> Mapping[str, str]:
     fields = _FIELD.findall(lines.decode())
     return CIMultiDictProxy(CIMultiDict([(name, value.strip()) for name, value in fields]))
-
-
-_cached_fields = lru_cache(maxsize=128)(_parse_fields)
 
 
 def _request_id(data: bytes, end: int) -> bytes:

@@ -13,16 +13,19 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mappi
 from functools import lru_cache, partial
 from typing import Any, Protocol
 
+from aiohttp.hdrs import ACCEPT_ENCODING
+
 from raftreg.errors import Refused
 from raftreg.http import aiohttp_server as web
 from raftreg.http.body_limits import EAGER_BODY_MAX, Admit, BodyReader, ResponseBudget, ResponseChunks
 from raftreg.http.body_limits import BodyLimit as BodyLimit
-from raftreg.http.buffered_response import WHOLE_MAX, BufferedResponse, encode_response, head
+from raftreg.http.buffered_response import WHOLE_MAX, BufferedResponse, head
 from raftreg.http.connection import Answer, HttpConnections
 from raftreg.http.eager_tasks import Pending, begin
 from raftreg.http.head_cache import HeadCache, RawRequest
 from raftreg.http.large_json import LargeBody
 from raftreg.http.message import (
+    NO_QUERY,
     REQUEST_ID,
     ClientConnection,
     QueryString,
@@ -103,6 +106,7 @@ class Listener:
         writes: WriteShortcut | None = None,
         admit: Admit | None = None,
         error_response: Callable[[Request, Exception], Response] = _default_error_response,
+        needs_all_headers: Callable[[], bool] = lambda: True,
     ) -> None:
         """Configure the listener. `start` binds the address.
 
@@ -118,6 +122,7 @@ class Listener:
             writes: The fast path for common writes, which skips `answer`.
             admit: May reject a request before its body is read.
             error_response: Handles errors that are raised while a large body is encoded.
+            needs_all_headers: If it returns False, a simple request has only the headers in `head_cache.RELEVANT`.
         """
         self._answer = answer
         self._eager = eager
@@ -127,6 +132,7 @@ class Listener:
         self._known = ResponseCache() if known is None else known
         self._keeps_answers = known is not None
         self._writes = writes
+        self._needs_all_headers = needs_all_headers
         self._error_response = error_response
         self._bodies = BodyReader(body_limit, admit)
         self.may_stream: Callable[[str], bool] = lambda target: False  # see `HttpConnections`
@@ -207,11 +213,13 @@ class Listener:
         """Run the handler and return the encoded response: bytes, or chunks if it is large."""
         generation = self._known.generation
         raw_path, _, raw_query = plain.target.partition("?")
-        query, headers = QueryString.parse(raw_query), plain.all_headers()
+        query = QueryString.parse(raw_query) if raw_query else NO_QUERY
         if plain.has_waited:
             query = query.without("index", "hash")
-        request = Request(plain.method, decode_percent(raw_path), raw_path, query, headers, plain.body)
-        request.connection, request.failure = connection, plain.failure
+        path = decode_percent(raw_path) if "%" in raw_path else raw_path
+        headers = plain.all_headers() if self._needs_all_headers() else plain.headers
+        request = Request(plain.method, path, raw_path, query, headers, plain.body, "", connection)
+        request.failure = plain.failure
         if self._keeps_answers:
             request.shared = plain.shared
         response = await self._answer(request)
@@ -224,10 +232,10 @@ class Listener:
             whole_pieces = pieces if isinstance(pieces, ResponseChunks) else FreedInSteps(pieces)
             whole_pieces.insert(0, first)
             return whole_pieces
-        body = _encode_body(request, response)
+        body = response.body if len(response.body) < GZIP_MIN else _encode_body(request, response)
         read, count = response.repeat, response.count
         if read is None or count is None or not (self._keeps_answers and plain.key):
-            return encode_response(response.status, response.headers, body, lines=lines)
+            return head(response.status, response.headers, len(body), lines=lines) + body
         answer = CachedResponse(response, read, count, body, lines)
         if plain.shared is not None:
             plain.shared.answer, plain.shared.count, plain.shared.is_for = answer.encoded, count, read.is_for
@@ -428,7 +436,7 @@ def _encode_body(request: Request, response: Response) -> bytes:
     headers, body = response.headers, response.body
     if GZIP_MIN <= len(body) <= _GZIP_MAX and headers.get("Content-Type") != _COMPRESSED_TYPE:
         headers["Vary"] = "Accept-Encoding"
-        if _accepts_gzip(request.headers.get("Accept-Encoding", "")):
+        if _accepts_gzip(request.headers.get(ACCEPT_ENCODING, "")):
             body = _compressed(body) if len(body) <= _GZIP_KEPT_MAX else _compress(body)
             headers["Content-Encoding"] = "gzip"
     return body
@@ -462,6 +470,7 @@ def _compress(body: bytes) -> bytes:
 _compressed = lru_cache(maxsize=16)(_compress)  # after a change, many clients get the same body
 
 
+@lru_cache(maxsize=16)
 def _accepts_gzip(accepted: str) -> bool:
     """Return whether an Accept-Encoding header names gzip, with a quality above zero."""
     for part in accepted.split(",", 32)[:32]:

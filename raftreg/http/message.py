@@ -59,16 +59,25 @@ def escapes_are_valid(text: str) -> bool:
     return "%" not in text or _BAD_ESCAPE.search(text) is None
 
 
-class QueryString:
-    """The parameters of a query string, in order. Names may repeat, and an empty value differs from a missing one."""
+class QueryString(frozenset[str]):
+    """The parameters of a query string, in order. Names may repeat, and an empty value differs from a missing one.
+
+    As a set it holds the names, so that the many `in` tests of a request need no Python call. It compares by identity.
+    """
 
     __slots__ = ("_first", "_pairs", "text")
+    _first: dict[str, str]
+    _pairs: tuple[tuple[str, str], ...]
+    text: str
+    __eq__, __ne__, __hash__ = object.__eq__, object.__ne__, object.__hash__
 
-    def __init__(self, pairs: Iterable[tuple[str, str]] = (), text: str = "") -> None:
+    def __new__(cls, pairs: Iterable[tuple[str, str]] = (), text: str = "") -> "QueryString":
         """`text` is the query string as the client sent it."""
-        self._pairs = tuple(pairs)
-        self._first = dict(reversed(self._pairs))
-        self.text = text
+        pairs = tuple(pairs)
+        first = dict(reversed(pairs))
+        self = super().__new__(cls, first)
+        self._pairs, self._first, self.text = pairs, first, text
+        return self
 
     @classmethod
     def parse(cls, text: str) -> "QueryString":
@@ -93,12 +102,6 @@ class QueryString:
         """Whether there are more than PARAMETERS_MAX parameters. The excess is not parsed."""
         text = self.text
         return len(text) >= PARAMETERS_MAX and text.count("&") + text.count(";") >= PARAMETERS_MAX
-
-    def __bool__(self) -> bool:
-        return bool(self._pairs)
-
-    def __contains__(self, name: str) -> bool:
-        return name in self._first
 
     def get(self, name: str, default: str = "") -> str:
         """Return the first value of the parameter, or `default`."""

@@ -15,11 +15,14 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
+from multidict import istr
+
 from raftreg.http.message import ClientConnection, Request
 
 if TYPE_CHECKING:
     from raftreg.tls.server import ServedCertificate
 
+_HOST, _ORIGIN, _SITE = istr("Host"), istr("Origin"), istr("Sec-Fetch-Site")
 _READING = frozenset({"GET", "HEAD", "OPTIONS"})
 # No public name can end in these: RFC 6761 and 6762, and the domain that ICANN reserved for private use.
 _PRIVATE = frozenset({"localhost", "local", "internal", "test"})
@@ -59,7 +62,7 @@ def create_origin_check(
 
     def refusal(request: Request) -> str | None:
         headers = request.headers
-        host = headers.get("Host", "")
+        host = headers.get(_HOST, "")
         if not is_ours(host) and is_loopback(request.connection) and not is_certified(host):
             return (
                 f'Host "{host[:_SHOWN_MAX]}" is not allowed on a loopback address (DNS rebinding protection): use '
@@ -67,7 +70,7 @@ def create_origin_check(
             )
         if request.method in _READING:
             return None
-        origin, site = headers.get("Origin"), headers.get("Sec-Fetch-Site", "none")
+        origin, site = headers.get(_ORIGIN), headers.get(_SITE, "none")
         if origin is None:
             may_change = site in ("none", "same-origin")
         else:

@@ -7,10 +7,11 @@ cache, for example when ACLs change.
 
 from collections import OrderedDict
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Final
 
 from raftreg.http.aiohttp_server import rfc822_formatted_time
-from raftreg.http.buffered_response import encode_response
+from raftreg.http.buffered_response import head
 from raftreg.http.message import ClientConnection, Response
 from raftreg.http.shared_waits import SharedWaits
 from raftreg.registry.read_cache import CachedRead
@@ -33,6 +34,11 @@ def contact_headers(known_leader: bool, last_contact_ms: int) -> dict[str, str]:
     }
 
 
+@lru_cache(maxsize=1024)
+def _date_line(date: str) -> bytes:
+    return f"\r\nDate: {date}".encode()
+
+
 class CachedResponse:
     """A cached response. Its Date and leader contact headers are updated each time it is sent."""
 
@@ -48,16 +54,15 @@ class CachedResponse:
     ) -> None:
         """`count` records the latency of each cache hit.
 
-        `body` is already encoded; `lines` is as in `encode_response`.
+        `body` is already encoded; `lines` is as in `head`.
         """
         self.read, self.count = read, count
         self._date = rfc822_formatted_time()
         self._contact: tuple[bool, int] | None = None  # in `encoded`, once it was updated
-        self.encoded = encode_response(response.status, response.headers, body, lines=lines)
+        self.encoded = head(response.status, response.headers, len(body), lines=lines, date=self._date) + body
         self.size = 0  # bytes, including the key
         # A full cache would slow down garbage collections. `Listener.stop` breaks the cycle through the registry.
         untrack(self)
-        untrack(read)
 
     def current(self, connection: ClientConnection | None = None) -> bytes | None:
         """Return the encoded response, or None if it is outdated or does not apply to this client."""
@@ -66,8 +71,8 @@ class CachedResponse:
             return None
         date = rfc822_formatted_time()
         if date is not self._date:
+            self.encoded = self.encoded.replace(_date_line(self._date), _date_line(date), 1)
             self._date = date
-            self._replace("Date", date)
         if read.mode == "stale" and (contact := read.contact()) != self._contact:
             self._contact = contact
             for name, value in contact_headers(*contact).items():

@@ -8,8 +8,6 @@ from collections.abc import Container, Iterable
 from posixpath import normpath
 from typing import Generic, Protocol, TypeVar
 
-_VERSION_BYTES = len("/v1/")
-
 
 class Routable(Protocol):
     """A route of any protocol."""
@@ -39,42 +37,24 @@ class Router(Generic[R]):
                 self._ends.setdefault(prefix, []).append((end, route))
             else:
                 (self._below if brace else self._exact)[prefix] = route
-        # Shortcut for prefixes such as /v1/kv/, where the first segment decides because no wildcard route lies below
-        # it.
-        self._leaves = {
-            prefix: route
-            for prefix, route in self._below.items()
-            if prefix.find("/", _VERSION_BYTES) == len(prefix) - 1
-            and prefix not in self._ends
-            and not any(other != prefix and other.startswith(prefix) for other in self._below)
-        }
         self._prefix_max = max(map(len, self._below), default=0)
-        self._depth_max = max((prefix.count("/") for prefix in self._below), default=0)
 
     def find(self, path: str) -> tuple[R, str] | None:
         """Return the route of a decoded path and the text that its wildcard matches, or None."""
         route = self._exact.get(path)
         if route is not None:
             return route, ""
-        end = path.find("/", _VERSION_BYTES) + 1
-        route = self._leaves.get(path[:end])
-        if route is not None:
-            return route, path[end:]
-        found = None
-        end = path.find("/") + 1
-        for _ in range(self._depth_max):
-            prefix = path[:end]
-            route = self._below.get(prefix)
-            if route is not None:
-                found = self._with_end(prefix, path[end:]) or (route, path[end:])
-            end = path.find("/", end) + 1
-            if end == 0:
-                break
-        return found
+        end = self._prefix_max
+        while (end := path.rfind("/", 0, end)) >= 0:
+            prefix = path[: end + 1]
+            if (route := self._below.get(prefix)) is not None:
+                rest = path[end + 1 :]
+                return (prefix in self._ends and self._with_end(prefix, rest)) or (route, rest)
+        return None
 
     def _with_end(self, prefix: str, rest: str) -> tuple[R, str] | None:
         """Return the route whose fixed suffix matches, or None. The wildcard may match the empty string."""
-        for end, route in self._ends.get(prefix, ()):
+        for end, route in self._ends[prefix]:
             if rest.endswith(end) or rest == end[1:]:
                 return route, rest.removesuffix(end[1:]).removesuffix("/")
         return None

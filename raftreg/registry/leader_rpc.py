@@ -14,6 +14,7 @@ import msgpack
 
 from raftreg.consensus import Consensus
 from raftreg.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded, RaftregError, Refused, copy_error
+from raftreg.runtime.event_loop import Wake
 
 log = logging.getLogger(__name__)
 
@@ -97,12 +98,13 @@ LeaderCall = Callable[[str, object], Awaitable[object]]
 
 
 class Message:
-    """An encoded message. `failure` is the error to raise if it times out."""
+    """An encoded message. `future` ends once `result` is set. `failure` is the error to raise if it times out."""
 
-    __slots__ = ("data", "failure", "future")
+    __slots__ = ("data", "failure", "future", "result")
 
-    def __init__(self, data: bytes, future: asyncio.Future[object]) -> None:
+    def __init__(self, data: bytes, future: Wake) -> None:
         self.data = data
+        self.result: object = None
         self.future = future
         self.failure: RaftregError = NoLeader("no leader in time")
 
@@ -117,8 +119,9 @@ class Message:
         if code in (_NOT_APPLIED, _UNKNOWN):
             self.note((NoLeader if code == _NOT_APPLIED else OutcomeUnknown)(str(details[0])))
             return False
-        if code == _DONE and not self.future.done():
-            self.future.set_result(details[0])
+        if code == _DONE:
+            self.result = details[0]
+            self.future.end()
         elif code == _REFUSED:
             self.fail(Refused(int(details[0]), str(details[1])))
         elif code == _OVERLOADED:
@@ -126,8 +129,7 @@ class Message:
         return True
 
     def fail(self, error: BaseException) -> None:
-        if not self.future.done():
-            self.future.set_exception(copy_error(error))
+        self.future.end(copy_error(error))
 
 
 class LeaderRpc:
@@ -148,15 +150,19 @@ class LeaderRpc:
             self._slow.add(kind)
 
     async def tell(self, kind: str, payload: object) -> object:
-        loop = asyncio.get_running_loop()
-        message = Message(_pack([kind, payload]), loop.create_future())
+        message = Message(_pack([kind, payload]), Wake())
         if kind in self._slow:
             self._spawn([message])
-            return await message.future
-        if not self._queue:
-            loop.call_soon(self._flush)
-        self._queue.append(message)
-        return await message.future
+        else:
+            if not self._queue:
+                asyncio.get_running_loop().call_soon(self._flush)
+            self._queue.append(message)
+        try:
+            await message.future
+        finally:
+            # A request without a task does not cancel it when its client disconnects.
+            message.future.cancel()
+        return message.result
 
     def _flush(self) -> None:
         queue, self._queue = self._queue, []
@@ -224,7 +230,7 @@ class LeaderRpc:
             await asyncio.gather(*(run([one]) for one in remaining))
 
         # Most handlers never wait, so they share a task. Once one waits, each of the rest gets its own.
-        await asyncio.gather(run(remaining), *([run_rest()] if len(messages) > 1 else []))
+        await (asyncio.gather(run(remaining), run_rest()) if len(messages) > 1 else run(remaining))
         return _pack(outcomes)
 
     async def handle(self, caller: str, kind: str, payload: object) -> object:

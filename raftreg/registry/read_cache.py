@@ -10,7 +10,7 @@ from raftreg.runtime.lru_cache import put_bounded
 from raftreg.state import QueryResult, State, StateQuery, Topic
 from raftreg.state.queries import KVGet
 from raftreg.state.query_base import CacheableQuery, Indexed
-from raftreg.structs import FrozenStruct
+from raftreg.structs import FrozenStruct, MutableStruct
 
 T = TypeVar("T")
 
@@ -47,57 +47,53 @@ class Sharing(Protocol):
         ...
 
 
-class CachedRead:
-    """A completed read, whose result can be reused while `is_current`.
+class CachedRead(MutableStruct, gc=False, eq=False):
+    """A completed read, whose result can be reused while `is_current`. It must be discarded when the state is replaced.
 
-    It must be discarded when the state is replaced. `lasts` is False for a blocking query, whose result is valid only
-    for the requests that waited with it.
+    The garbage collector does not track it, because a response cache holds tens of thousands.
+
+    Attributes:
+        index: The index of the result, which must come from the current state.
+        lasts: False for a blocking query, whose result is valid only for the requests that waited with it.
+        seen: The latest index of the state at which the result was valid.
+        is_for: A predicate on the client connection, set if the response differs between clients.
+        note: Called on each cache hit.
+        held_bytes: The memory that `is_for` and `note` keep alive.
     """
 
-    __slots__ = (
-        "_freshness", "_index", "_query", "_seen", "_state", "held_bytes", "is_for", "lasts", "mode", "note",
-    )  # fmt: skip
+    state: State
+    freshness: Freshness
+    query: StateQuery[Any]
+    mode: ReadMode
+    index: int
+    lasts: bool
+    seen: int = 0
+    is_for: Callable[[Any], bool] | None = None
+    note: Callable[[], None] | None = None
+    held_bytes: int = 0
 
-    def __init__(
-        self,
-        state: State,
-        freshness: Freshness,
-        query: StateQuery[Any],
-        mode: ReadMode,
-        index: int,
-        *,
-        lasts: bool,
-    ) -> None:
-        """`index` is the index of the result, which must come from the current state."""
-        self._state, self._freshness = state, freshness
-        self._query, self._index = query, index
-        self._seen = state.index  # the latest state index at which the result was valid
-        self.mode = mode
-        self.lasts = lasts
-        # A predicate on the client connection, set if the response differs between clients.
-        self.is_for: Callable[[Any], bool] | None = None
-        self.note: Callable[[], None] | None = None  # called on each cache hit
-        self.held_bytes = 0  # memory that `is_for` and `note` keep alive
+    def __post_init__(self) -> None:
+        self.seen = self.state.index
 
     def is_current(self) -> bool:
         """Return whether the query's result is unchanged. Unrelated writes do not affect this."""
-        state = self._state
-        if state.index == self._seen:
+        state = self.state
+        if state.index == self.seen:
             return True
-        if not isinstance(self._query, Indexed) or self._query.index(state) != self._index:
+        if not isinstance(self.query, Indexed) or self.query.index(state) != self.index:
             return False
-        self._seen = state.index
+        self.seen = state.index
         return True
 
     def is_fresh(self) -> bool:
         """Call this after `is_current`, because the process could be paused between the two."""
-        return self._freshness.is_fresh(self.mode)
+        return self.freshness.is_fresh(self.mode)
 
     def when_fresh(self, go_on: Callable[[bool], None]) -> None:
-        self._freshness.when_fresh(self.mode, go_on)
+        self.freshness.when_fresh(self.mode, go_on)
 
     def contact(self) -> tuple[bool, int]:
-        return self._freshness.contact(self.mode)
+        return self.freshness.contact(self.mode)
 
 
 _ANSWERS_MAX = 1024  # distinct cached queries

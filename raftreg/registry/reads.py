@@ -76,6 +76,8 @@ class ReadRounds:
     ) -> None:
         self._consensus, self._changes, self._standing = consensus, changes, standing
         self._confirm, self._timeout_s = confirm, timeout_s
+        # Saves a timer per round. The `Consensus` protocol does not require the method.
+        self._has_applied: Callable[[int], bool] = getattr(consensus, "has_applied", lambda index: False)
         self._joining: _Round | None = None
         self._gathering: asyncio.Handle | None = None  # starts `_joining` if the previous round is slow
         self._failed: list[_Round] = []  # a single task retries all of these after a pause
@@ -154,10 +156,11 @@ class ReadRounds:
 
     async def _wait_applied(self, index: int) -> None:
         """Return once this node applied the entry. Raises Removed if the node was removed, since it then never will."""
-        while True:
+        while not self._has_applied(index):
             try:
                 async with asyncio.timeout(REMOVED_LOOK_S):
-                    return await self._consensus.wait_applied(index)
+                    await self._consensus.wait_applied(index)
+                return
             except TimeoutError:
                 check_not_removed(self._consensus)
 
@@ -235,7 +238,11 @@ class Reader:
             if found.index <= options.index and not stale and not self.stopping:
                 await self._catch_up(confirm)
                 found, encodings = self._answers.find(query)
-        return self._answer(query, options, found, encodings, stale=stale)
+        known_leader, contact_ms = self.contact("stale") if stale else (True, 0)
+        repeat = None
+        if not options.min_index and options.max_stale_s is None:
+            repeat = CachedRead(self._state, self, query, options.mode, found.index, not options.index)
+        return ReadResult(found.index, found.value, known_leader, contact_ms, encodings, False, repeat)
 
     async def try_catch_up(self) -> bool:
         if self._consensus.read_index_now() is not None:
@@ -288,21 +295,6 @@ class Reader:
         """Make all current and future blocking queries return immediately."""
         self.stopping = True
         self._watch.notify_all()
-
-    def _answer(
-        self,
-        query: "StateQuery[T]",
-        options: ReadOptions,
-        found: QueryResult[T],
-        encodings: Encodings,
-        *,
-        stale: bool,
-    ) -> ReadResult[T]:
-        known_leader, contact_ms = self.contact("stale") if stale else (True, 0)
-        repeat = None
-        if not options.min_index and options.max_stale_s is None:
-            repeat = CachedRead(self._state, self, query, options.mode, found.index, lasts=not options.index)
-        return ReadResult(found.index, found.value, known_leader, contact_ms, encodings, False, repeat)
 
     # The `Freshness` protocol, used by the response cache.
 

@@ -72,14 +72,23 @@ class Metrics:
 
         `method` and `family` must have low cardinality: each combination is a permanent time series.
         """
-        key = method, family, status
-        self.requests[key] = self.requests.get(key, 0) + 1
-        if seconds is None:
-            return
-        times = self.request_times.get(family)
-        if times is None:
-            times = self.request_times[family] = Durations()
-        times.add(seconds)
+        self.request_counter(method, family, status, is_timed=seconds is not None)(seconds or 0.0)
+
+    def request_counter(
+        self, method: str, family: str, status: int, *, is_timed: bool
+    ) -> Callable[[float], None]:
+        """Return a function that does what `count_request` does for these labels, given the latency."""
+        key, requests = (method, family, status), self.requests
+        requests.setdefault(key, 0)
+        times = self.request_times.setdefault(family, Durations()) if is_timed else None
+
+        def count(seconds: float) -> None:
+            requests[key] += 1
+            if times is not None:
+                times.buckets[bisect_left(BOUNDS, seconds)] += 1
+                times.seconds += seconds
+
+        return count
 
     def observe(self, what: str, seconds: float) -> None:
         """Record the duration of a `commit` or an `fsync`."""

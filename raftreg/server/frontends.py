@@ -232,6 +232,7 @@ def _make_listener(
         writes=calls.writes,
         admit=calls.admit,
         error_response=error_response,
+        needs_all_headers=calls.needs_all_headers,
     )
 
 

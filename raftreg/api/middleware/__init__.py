@@ -39,6 +39,7 @@ class ListenerCalls(NamedTuple):
     known: ResponseCache
     writes: DirectWrites | None
     admit: Admit | None = None  # may reject a request before its body is read
+    needs_all_headers: Callable[[], bool] = lambda: True
 
 
 def listener_calls(
@@ -84,10 +85,15 @@ def listener_calls(
     known = create_response_cache(context.registry, context.access, metrics)
     if context.certificate is not None:
         context.certificate.on_lost_names.append(known.forget_hosts)
-    is_seen = limits.rate is not None or audit is not None or tracer is not None
-    writes = None if is_seen else DirectWrites(context, metrics)
+    is_recorded = audit is not None or tracer is not None
+    links = {} if context.datacenters is None else context.datacenters.links
     return ListenerCalls(
-        answer_identified, refused, known, writes, lambda request, size: admit(identified(request), size)
+        answer_identified,
+        refused,
+        known,
+        writes=None if is_recorded or limits.rate is not None else DirectWrites(context, metrics),
+        admit=lambda request, size: admit(identified(request), size),
+        needs_all_headers=lambda: is_recorded or bool(links),
     )
 
 

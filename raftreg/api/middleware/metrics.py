@@ -1,7 +1,7 @@
 """Counts and times requests for Prometheus."""
 
 from collections.abc import Callable, Iterable
-from functools import cache, partial
+from functools import lru_cache, partial
 
 from raftreg.api.dispatch import HttpHandler
 from raftreg.api.routes import ROUTES
@@ -11,45 +11,37 @@ from raftreg.runtime.metrics import Metrics
 
 OTHER = "other"
 _METHODS = frozenset({"GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS"})
-
-
-def _family_of(path: str) -> str:
-    """Return the group of a path: "kv" for /v1/kv/..., and "/ui" for /ui/..."""
-    return path[4:].partition("/")[0] if path[:4] == "/v1/" else "/" + path[1:].partition("/")[0]
-
-
+_START_MAX = 32  # characters; more than any label has
 # Clients can send any path and method, but label cardinality must stay bounded.
-_FAMILIES = {_family_of(route.path): _family_of(route.path) for route in ROUTES if route.path[:4] == "/v1/"}
+_FAMILIES = frozenset(route.path.split("/")[2] for route in ROUTES if route.path[:4] == "/v1/")
 
 
 def measured(
     answer: HttpHandler, metrics: Metrics, clock: Clock, protocols: Iterable[str] = ()
 ) -> HttpHandler:
     """Wrap a handler to count its requests and, except for blocking queries, measure their latency."""
-    labels = _FAMILIES | {f"/{name}": name for name in protocols}
+    labels = {f"/v1/{name}": name for name in _FAMILIES} | {f"/{name}": name for name in protocols}
+    now = clock.now
 
-    @cache
-    def counter(method: str, family: str, status: int, waits: bool) -> Callable[[float], object]:
-        count = partial(metrics.count_request, method, family, status)
-        return (lambda _: count(None)) if waits else count
+    @lru_cache(maxsize=1024)
+    def counter(method: str, start: str, status: int, waits: bool) -> Callable[[float], object]:
+        """`start` is the path up to the first slash after `/v1/`, truncated."""
+        family = labels.get(start) or labels.get("/" + start[1:].partition("/")[0], OTHER)
+        return metrics.request_counter(
+            method if method in _METHODS else OTHER, family, status, is_timed=not waits
+        )
 
     async def answer_and_count(request: Request) -> Response:
-        began = clock.now()
-        query = request.query
-        waits = (bool(query) and ("index" in query or "hash" in query)) or request.path.startswith(DISCOVERY)
+        began, path, query = now(), request.path, request.query
+        waits = "index" in query or "hash" in query or path.startswith(DISCOVERY)
         metrics.waiting += waits
         try:
             response = await answer(request)
         finally:
             metrics.waiting -= waits
-        method, family = request.method, _family_of(request.path)
-        count = counter(
-            method if method in _METHODS else OTHER,
-            labels.get(family, OTHER),
-            response.status,
-            waits,
-        )
-        count(clock.now() - began)
+        end = path.find("/", 4, _START_MAX)
+        count = counter(request.method, path[: end if end > 0 else _START_MAX], response.status, waits)
+        count(now() - began)
         if (repeat := response.repeat) is not None:
             response.count = count if repeat.note is None else partial(_count_and_note, count, repeat.note)
         return response

@@ -76,12 +76,11 @@ class LeaderCalls:
             if not raft.member.send(leader, [m.REQUEST_READ_INDEX, number, confirm]):
                 raise NoLeader("not connected to the leader")
         self._reads[number] = (leader, future)
+        timer = self.loop.call_later(timeout_s, _time_out, future)
         try:
-            async with asyncio.timeout(timeout_s):
-                return await future
-        except TimeoutError:
-            raise NoLeader("the leader did not confirm its leadership in time") from None
+            return await future
         finally:
+            timer.cancel()
             self._reads.pop(number, None)
 
     async def call(self, data: bytes) -> bytes:
@@ -189,6 +188,11 @@ def _settle(future: "asyncio.Future[int]", index: int | None) -> None:
         future.set_exception(NoLeader("the queried node is not the leader, or is not ready yet"))
     else:
         future.set_result(index)
+
+
+def _time_out(future: "asyncio.Future[int]") -> None:
+    if not future.done():
+        future.set_exception(NoLeader("the leader did not confirm its leadership in time"))
 
 
 def _ignore(sent: bool) -> None:
