@@ -1,6 +1,6 @@
 """Fast path for the most common writes: KV PUTs without parameters or a rule, and catalog registrations.
 
-It needs no coroutine, takes half as long as the handlers, and sends the same responses. A failed write is
+It needs no coroutine, takes a quarter less time than the handlers, and sends the same responses. A failed write is
 passed to its handler with the error, so that error responses are built in one place. Under default deny, only KV writes
 take this path, and only if the token is already known to have the permission.
 """
@@ -8,7 +8,6 @@ take this path, and only if the token is already known to have the permission.
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import copy_context
-from functools import cache, partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -48,8 +47,7 @@ class DirectWrites:
     """Starts writes on the fast path."""
 
     def __init__(self, context: ApiContext, metrics: Metrics) -> None:
-        self._context = context
-        self._counter = cache(partial(metrics.request_counter, "PUT", status=200, is_timed=True))
+        self._context, self._metrics = context, metrics
         self._is_ours = owned_hosts(context.allowed_hosts)
 
     def is_usual(self, headers: Mapping[str, str]) -> bool:
@@ -85,7 +83,7 @@ class DirectWrites:
             return None
         if command is None:
             return None
-        written = _WriteResponse(plain, self._counter(family), fail)
+        written = _WriteResponse(plain, family, self._metrics, fail)
         written.begin(self._context.registry, command, precondition)
         return written
 
@@ -106,10 +104,11 @@ class _WriteResponse(Pending[Body]):
     """The pending HTTP response of a write. Calls back when the write completes."""
 
     __slots__ = (
-        "_count",
         "_error",
         "_fail",
+        "_family",
         "_is_over",
+        "_metrics",
         "_on_end",
         "_plain",
         "_policy",
@@ -117,9 +116,9 @@ class _WriteResponse(Pending[Body]):
         "_write",
     )
 
-    def __init__(self, plain: RawRequest, count: Callable[[float], None], fail: Fail) -> None:
+    def __init__(self, plain: RawRequest, family: str, metrics: Metrics, fail: Fail) -> None:
         self.context = _CONTEXT
-        self._plain, self._count, self._fail = plain, count, fail
+        self._plain, self._family, self._metrics, self._fail = plain, family, metrics, fail
         self._timing = WriteTiming()
         self._write: PendingWrite | None = None
         self._error: BaseException | None = None
@@ -152,7 +151,7 @@ class _WriteResponse(Pending[Body]):
         if error is None and write is not None and write.outcome is not None:
             result = write.outcome[1]
             if not isinstance(result, Failed):
-                self._count(self._timing.seconds)
+                self._metrics.count_request("PUT", self._family, 200, self._timing.seconds)
                 body = json_bytes(result.value)
                 return (
                     f"HTTP/1.1 200 OK\r\nServer: raftreg\r\nX-Consul-Default-ACL-Policy: {self._policy}\r\n"

@@ -166,9 +166,12 @@ def test_stack_forms_a_cluster_on_a_swarm(engine, tmp_path):
     engine.docker("secret", "create", "raftreg-cluster-key", key)
     engine.docker("stack", "deploy", "--compose-file=cluster/stack.yml", "raftreg")
     node = wait_until("a node", lambda: engine.docker("ps", "--quiet", "--filter=name=raftreg_n2") or None)
-    wait_until("it is ready", lambda: "healthy" in engine.docker("ps", "--filter=name=raftreg_n2"))
+    wait_until("it is ready", lambda: "(healthy)" in engine.docker("ps", "--filter=name=raftreg_n2"))
     for name, count in ("user", 3), ("order", 1):
         engine.docker("exec", node, "raftreg", "services", "wait", name, f"--count={count}", "--timeout=1m")
     order = engine.docker("ps", "--quiet", "--filter=name=raftreg_order")
     ask = "import requests; print(requests.post('http://127.0.0.1:5000/order', json={'user': '1', 'item': 'tea'}).text)"
-    assert {"error": "there is no user 1"} == json.loads(engine.docker("exec", order, "python", "-c", ask))
+    # `order` may follow a node that has not told it about `user` yet.
+    wait_until(
+        "order asks user", lambda: "there is no user 1" in engine.docker("exec", order, "python", "-c", ask)
+    )
