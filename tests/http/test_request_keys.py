@@ -4,13 +4,21 @@ import ast
 import re
 from importlib import import_module
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import raftreg
+from raftreg.api.dispatch import body_limit
+from raftreg.api.middleware import listener_calls
+from raftreg.api.routes import EAGER
+from raftreg.config.client_limits import ClientLimits
 from raftreg.http import head_cache
 from raftreg.http.head_cache import RELEVANT, HeadCache
+from raftreg.http.listener import Listener
+from raftreg.runtime.metrics import Metrics
 from raftreg.state.commands import KVSet
+from tests.api import local_api
 from tests.api.local_api import until
 from tests.asynchronous import async_test
 from tests.http.test_bypass import Wire, turns
@@ -117,3 +125,26 @@ async def test_traced_requests_share_a_blocking_query(cluster, leader, follower)
     await leader.registry.write(KVSet("a", b"new"))
     await until(lambda: all(client.answers.endswith(b"new") for client in clients))
     assert [[b"r0"], [b"r1"], [b"r2"]] == [re.findall(rb"Request-Id: (\w+)", one.answers) for one in clients]
+
+
+@pytest.mark.parametrize("is_audited", [False, True])
+def test_irrelevant_headers_are_parsed_only_for_those_who_need_them(is_audited):
+    async def scenario(api):
+        seen = []
+        audit = SimpleNamespace(has_reads=False) if is_audited else None
+        calls = listener_calls(api.context, Metrics(), ClientLimits(), audit)
+
+        def answer(request):
+            seen.extend(name.lower() for name in request.headers)
+            return calls.answer(request)
+
+        options = {"eager": EAGER, "needs_all_headers": calls.needs_all_headers}
+        listener = Listener(answer, body_limit(), None, 0, **options)
+        await listener.start()
+        client = Wire(listener.connect())
+        client.say(get("/v1/kv/a", "Accept: */*", "X-Request-Id: one"))
+        await until(lambda: b"X-Request-Id: one" in client.answers)
+        await listener.stop(0.1)
+        assert ["host", "accept", *["x-request-id"] * is_audited] == seen
+
+    local_api.run(scenario)

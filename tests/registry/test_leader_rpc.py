@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from raftreg.errors import OutcomeUnknown, Refused
+from raftreg.http.eager_tasks import begin
 from tests.asynchronous import async_test
 from tests.fake_cluster import FakeCluster, run
 
@@ -110,3 +111,19 @@ async def test_a_handler_that_waits_does_not_delay_the_rest_of_its_batch(cluster
     leader.on_leader_call("wait", handle)
     results = await asyncio.gather(*(follower.tell_leader("wait", number) for number in range(5)))
     assert [0, 1, 2, 3, 4] == results
+
+
+@async_test(run)
+async def test_message_needs_no_task_and_is_dropped_if_its_sender_is_gone(cluster: FakeCluster) -> None:
+    heard, woken = [], asyncio.Event()
+
+    async def note(caller, payload):
+        heard.append(payload)
+
+    cluster.registry("a").on_leader_call("note", note)
+    follower = cluster.registry("b")
+    gone, waiting = (begin(follower.tell_leader("note", name)) for name in ("gone", "waiting"))
+    gone.cancel()
+    assert waiting.when_woken(woken.set)
+    await woken.wait()
+    assert (None, ["waiting"]) == (waiting.go_on(), heard)
