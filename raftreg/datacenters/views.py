@@ -206,7 +206,9 @@ class MergedRegistry(Registry):
         key = tuple(versions)
         kept = cast("tuple[object, Encodings] | None", own.encodings.get(ALL))
         if kept is None or kept[0] != key:
+            previous = own.encodings if kept is None else kept[1]
             kept = key, own.encodings.within(key)
+            kept[1].inherit(previous)
             own.encodings.keep(ALL, kept)
         return ReadResult(
             sum(part.index for part in parts),

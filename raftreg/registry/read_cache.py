@@ -99,6 +99,7 @@ class CachedRead(MutableStruct, gc=False, eq=False):
 _ANSWERS_MAX = 1024  # distinct cached queries
 _SMALL_VALUE = 1024  # bytes of a key's value up to which encoding it is cheaper than caching it
 _ENCODED_MAX = 32 * 1024 * 1024  # bytes of cached response bodies
+_ROW_BYTES = 320  # memory of a cached row beside its encoding
 
 
 class Permit(Protocol):
@@ -132,9 +133,9 @@ class ReadOptions(FrozenStruct, frozen=True):
 
 
 class Encodings:
-    """Caches the encoded response bodies of one query result."""
+    """Caches the encoded response bodies of one query result, and its encoded rows."""
 
-    __slots__ = ("_charge", "_kept", "_shared", "_subject")
+    __slots__ = ("_charge", "_kept", "_old_rows", "_rows", "_shared", "_subject")
 
     def __init__(
         self,
@@ -147,10 +148,28 @@ class Encodings:
         self._charge = charge
         self._shared = shared
         self._subject = subject
+        # A record and its encoding by key: of this result, and of the previous result of the query.
+        self._rows: dict[Hashable, tuple[object, bytes]] = {}
+        self._old_rows: dict[Hashable, tuple[object, bytes]] = {}
 
     def within(self, key: Hashable) -> "Encodings":
         """Return a cache for the subset of this result that `key` identifies."""
-        return Encodings(self._charge, self._shared, (self._subject, key))
+        subset = Encodings(self._charge, self._shared, (self._subject, key))
+        subset._rows, subset._old_rows = self._rows, self._old_rows
+        return subset
+
+    def inherit(self, previous: "Encodings") -> None:
+        """Take over the rows of the query's previous result. Those that this result does not use are not passed on."""
+        self._old_rows, self._rows = previous._rows or previous._old_rows, {}
+
+    def row(self, key: Hashable, record: T, encode: Callable[[T], bytes]) -> bytes:
+        """Return the encoding of a record, which is reused while the record under `key` is unchanged."""
+        kept = self._rows.get(key) or self._old_rows.pop(key, None)
+        if kept is None or kept[0] != record:
+            kept = record, encode(record)
+            self._charge(_ROW_BYTES + len(kept[1]))
+        self._rows[key] = kept
+        return kept[1]
 
     def get(self, key: Hashable) -> object:
         """Return the cached or shared body for the key, or None."""
@@ -246,7 +265,9 @@ class ResultCache:
     def _find_lasting(self, query: Any) -> tuple[QueryResult[Any], Encodings]:
         kept = self._lasting.get(query)
         if kept is None or kept[0].index != query.index(self._state):
-            kept = self._run(query)
+            previous, kept = kept, self._run(query)
+            if previous is not None:
+                kept[1].inherit(previous[1])
             put_bounded(self._lasting, query, kept, _ANSWERS_MAX)
         return kept
 

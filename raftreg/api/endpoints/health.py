@@ -4,13 +4,15 @@ from collections.abc import Sequence
 from functools import partial
 from operator import itemgetter
 
+from msgspec import Raw
+
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.host_view import checks_for_host
 from raftreg.api.endpoints.catalog import metered, node_meta, required, row_filter, shown, wanted_tags
 from raftreg.api.endpoints.near import near_variant, nearest, wanted_near
 from raftreg.api.filter import selectors
 from raftreg.api.request_options import RequestOptions, parse_bool, parse_options, read, read_cached
-from raftreg.api.responses import rows_response
+from raftreg.api.responses import json_bytes, rows_response
 from raftreg.api.schema.central_config import merger, with_config
 from raftreg.api.schema.encode import check_json, health_json
 from raftreg.errors import Refused
@@ -22,6 +24,7 @@ from raftreg.registry import ReadResult
 from raftreg.state.queries import ConnectHealth, NodeChecks, ServiceChecks, ServiceHealth, StateChecks
 
 CheckRows = Sequence[tuple[Node, Check]]
+_REUSED_ROWS_MIN = 8  # instances; fewer are encoded in half a millisecond
 
 
 async def get_node(context: ApiContext, request: Request) -> Response:
@@ -82,11 +85,22 @@ async def _instances(
     answer, headers = await read_cached(context, options, with_config(request, query), (tags, meta))
     merged = merger(context, request)
 
+    # Usually one instance changes at a time, so the others need not be encoded again.
+    reuses_rows = wanted is None and len(answer.value) >= _REUSED_ROWS_MIN
+
+    def encode(instance: Instance) -> bytes:
+        return json_bytes(health_json(*instance, context.datacenter))
+
     def row(instance: Instance) -> object:
         node, service, checks = instance
-        if has_tags(service, tags) and has_pairs(node.meta, meta) and (not passing or is_passing(checks)):
-            return shown(wanted, health_json(node, merged(service), checks, context.datacenter))
-        return LEFT_OUT
+        if not (
+            has_tags(service, tags) and has_pairs(node.meta, meta) and (not passing or is_passing(checks))
+        ):
+            return LEFT_OUT
+        if reuses_rows:
+            key = context.datacenter, node.name, service.id
+            return Raw(answer.encodings.row(key, (node, merged(service), checks), encode))
+        return shown(wanted, health_json(node, merged(service), checks, context.datacenter))
 
     rows = partial(nearest, context, near, answer.value, itemgetter(0), row)
     response = rows_response(
