@@ -53,7 +53,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--rounds", type=int, help="default 3; with --quick 2, and 1 for slow workloads")
     parser.add_argument(
-        "--seconds", type=int, help="of each throughput case (default 5; --quick, --headline 1)"
+        "--seconds", type=int, help="of each throughput case (default 5; --headline 2; --quick 1)"
     )
     parser.add_argument("--seed", type=int, default=1, help="for the order of requests (default 1)")
     parser.add_argument("--out", type=Path, default=Path("bench-results"), help="default bench-results")

@@ -37,7 +37,7 @@ class Workload(ABC):
     def __init__(self, options: argparse.Namespace, name: str) -> None:
         self.name, self.seed, self.headline = name, options.seed, options.headline
         self.quick: bool = options.quick or options.headline
-        self.seconds: int = options.seconds or (1 if self.quick else 5)
+        self.seconds: int = options.seconds or (2 if options.headline else 1 if self.quick else 5)
         self.rounds: int = options.rounds or (3 if not options.quick else 1 if self.is_slow else 2)
         # What was not measured, with the reason.
         self.skipped: list[str] = []

@@ -3,7 +3,7 @@
 64 connections send a prepared list of 40,000 requests in rotation. The store holds 30,000 keys of 64 bytes and 1,000
 services with five instances each. A traced request has its own `traceparent` header. No request asks for gzip.
 
-There is no warm-up, so a short run of "key reads" rarely reads a key twice, and measures reads that miss raftreg's
+There is no warm-up, and other cases overwrite the keys, so most "key reads" of a short run miss raftreg's
 response cache. Before "key reads, warm", each product serves every key once.
 """
 

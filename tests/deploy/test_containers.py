@@ -172,6 +172,6 @@ def test_stack_forms_a_cluster_on_a_swarm(engine, tmp_path):
     order = engine.docker("ps", "--quiet", "--filter=name=raftreg_order")
     ask = "import requests; print(requests.post('http://127.0.0.1:5000/order', json={'user': '1', 'item': 'tea'}).text)"
     # `order` may follow a node that has not told it about `user` yet.
-    wait_until(
-        "order asks user", lambda: "there is no user 1" in engine.docker("exec", order, "python", "-c", ask)
-    )
+    post = ("exec", order, "python", "-c", ask)
+    text = wait_until("order asks user", lambda: "user 1" in (text := engine.docker(*post)) and text)
+    assert {"error": "there is no user 1"} == json.loads(text)
