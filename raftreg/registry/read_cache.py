@@ -100,6 +100,7 @@ _ANSWERS_MAX = 1024  # distinct cached queries
 _SMALL_VALUE = 1024  # bytes of a key's value up to which encoding it is cheaper than caching it
 _ENCODED_MAX = 32 * 1024 * 1024  # bytes of cached response bodies
 _ROW_BYTES = 320  # memory of a cached row beside its encoding
+_ROWS_BYTES_MAX = _ENCODED_MAX // 4  # per result, so that its rows leave room for its body
 
 
 class Permit(Protocol):
@@ -165,11 +166,14 @@ class Encodings:
     def row(self, key: Hashable, record: T, encode: Callable[[T], bytes]) -> bytes:
         """Return the encoding of a record, which is reused while the record under `key` is unchanged."""
         kept = self._rows.get(key) or self._old_rows.pop(key, None)
-        if kept is None or kept[0] != record:
-            kept = record, encode(record)
-            self._charge(_ROW_BYTES + len(kept[1]))
-        self._rows[key] = kept
-        return kept[1]
+        reused = kept[1] if kept is not None and kept[0] == record else None
+        encoded = reused or encode(record)
+        size = _ROW_BYTES + len(encoded)
+        if len(self._rows) * size < _ROWS_BYTES_MAX:  # an estimate: the rows of a result are of similar size
+            self._rows[key] = record, encoded
+            if reused is None:
+                self._charge(size)
+        return encoded
 
     def get(self, key: Hashable) -> object:
         """Return the cached or shared body for the key, or None."""

@@ -6,7 +6,7 @@ import pytest
 
 from raftreg.api.endpoints import health
 from raftreg.model import Check, Node, Service
-from raftreg.registry import Encodings
+from raftreg.registry import Encodings, read_cache
 from raftreg.state.commands import CheckUpdate, Deregister, Register
 from tests.api.local_api import run
 from tests.asynchronous import async_test
@@ -63,3 +63,15 @@ def test_unused_rows_are_not_passed_on_and_only_new_ones_count_as_memory():
     assert (b"a", 2) == (second.row("a", "a", str.encode), len(charges))
     third.inherit(second)
     assert (b"b", 3) == (third.row("b", "b", str.encode), len(charges))
+
+
+@async_test(run)
+async def test_rows_leave_room_in_the_cache_for_the_body_of_a_large_service(api, *, encoded, monkeypatch):
+    monkeypatch.setattr(read_cache, "_ENCODED_MAX", 48_000)
+    monkeypatch.setattr(read_cache, "_ROWS_BYTES_MAX", 12_000)
+    for number in range(COUNT):
+        await api.registry.write(instance(number, meta={"text": "x" * 2000}))
+    first, second = [(await api.call("GET", "/v1/health/service/web")).body for _ in range(2)]
+    assert first == second
+    assert 24_000 < len(first) < 32_000
+    assert len(encoded) == COUNT
