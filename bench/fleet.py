@@ -35,7 +35,7 @@ from bench.harness.client import Request, fetch, succeeds
 from bench.harness.clusters import ROOT, Consul, Raftreg, Target, find_program, new_target, pid_of
 from bench.harness.fleet_clients import CHANGES, KINDS, Fleet, Rejected, Size, definition
 from bench.harness.load import percentile
-from bench.harness.machine import cpu_s
+from bench.harness.machine import cpu_s, steal_meter
 from bench.harness.tables import PRODUCTS, write_blocks
 from raftreg.bench import machine
 from tests.certificates import Authority
@@ -185,7 +185,7 @@ async def _prepare(target: Target, fleet: Fleet, size: Size, limit_s: float) -> 
 async def _measure(target: Target, fleet: Fleet, seconds: float) -> Results:
     nodes = [node for node in target.nodes if node.process is not None]
     pids = [*map(pid_of, nodes), os.getpid()]
-    began, before = time.monotonic(), [cpu_s(pid) for pid in pids]
+    began, before, stolen = time.monotonic(), [cpu_s(pid) for pid in pids], steal_meter()
     timings = await fleet.run(seconds)
     elapsed = time.monotonic() - began
     *cpu, own = (100 * (cpu_s(pid) - used) / elapsed for pid, used in zip(pids, before, strict=True))
@@ -199,6 +199,7 @@ async def _measure(target: Target, fleet: Fleet, seconds: float) -> Results:
         },
         UNFINISHED: sum(one.waiting > 0 for some in timings.values() for one in some),
         "CPU of the clients, % of a core": own,
+        "CPU steal time, % of all cores": stolen(),
     }
 
 

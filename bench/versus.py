@@ -27,6 +27,7 @@ from bench.__main__ import BUILT_IN
 from bench.harness import load, tables
 from bench.harness.cli import describe_error, new_parser, run_main
 from bench.harness.clusters import ROOT, External, Target, find_program, new_target
+from bench.harness.machine import steal_meter
 from bench.harness.results import Measurement, Results
 from bench.workloads import WORKLOADS, Workload
 from raftreg.bench import machine
@@ -173,6 +174,7 @@ def main(arguments: list[str] | None = None) -> int:
         print(
             "warning: other processes are using this machine, so the results will be noisy", file=sys.stderr
         )
+    stolen = steal_meter()
     for name in options.only:
         if name in BUILT_IN:
             run_built_in(name, options, results)
@@ -180,6 +182,7 @@ def main(arguments: list[str] | None = None) -> int:
             run_workload(WORKLOADS[name](options, name), options, results)
     if results.failures and not results.measurements:
         return 1
+    results.machine["CPU steal time during the run"] = f"{stolen():.0f} %"
     text = tables.report(results)
     if options.headline:
         text += "".join(

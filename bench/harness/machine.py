@@ -3,7 +3,7 @@
 import os
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -14,6 +14,21 @@ def cpu_s(*pids: int) -> float:
     """Return the user and system CPU time of the processes together."""
     rows = (Path(f"/proc/{pid}/stat").read_text("ascii").rpartition(")")[2].split() for pid in pids)
     return sum(int(row[11]) + int(row[12]) for row in rows) / os.sysconf("SC_CLK_TCK")
+
+
+def steal_meter(stat: Path = Path("/proc/stat")) -> Callable[[], float]:
+    """Return a function that gives the percentage of all CPU time since this call that the hypervisor withheld."""
+
+    def ticks() -> list[int]:
+        return [int(word) for word in stat.read_text("ascii").split()[1:9]]
+
+    before = ticks()
+
+    def percent() -> float:
+        passed = [now - then for now, then in zip(ticks(), before, strict=True)]
+        return 100 * passed[-1] / max(1, sum(passed))
+
+    return percent
 
 
 def resident_mib(pid: int, field: str = "VmRSS") -> float:

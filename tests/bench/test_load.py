@@ -11,6 +11,7 @@ from bench.harness import grpc, load
 from bench.harness.apis import CONSUL, ETCD
 from bench.harness.client import fetch
 from bench.harness.clusters import MANAGEMENT_TOKEN, Target, address_of, temporary_cluster
+from bench.harness.machine import steal_meter
 from bench.workloads import traffic
 from tests.e2e.cluster import free_ports
 
@@ -84,3 +85,12 @@ def test_h2load_output_is_parsed_and_checked():
     for bad_log, bytes_min in ((log, 101), (log.replace("3\t200", "3\t503"), 100)):
         with pytest.raises(OSError, match="gRPC requests failed"):
             grpc.parse(H2LOAD_OUTPUT, bad_log, bytes_min)
+
+
+def test_steal_time_is_a_share_of_all_cpu_time_since_the_start(tmp_path):
+    stat = tmp_path / "stat"
+    stat.write_text("cpu  10 0 10 10 0 0 0 500 7 0\ncpu0 1 2 3\n")
+    stolen = steal_meter(stat)
+    assert 0 == stolen()
+    stat.write_text("cpu  60 0 20 25 0 0 0 525 99 0\ncpu0 1 2 3\n")
+    assert 25 == stolen()
