@@ -59,7 +59,8 @@ def header_names(path):
 
 
 def test_every_header_that_a_handler_reads_is_part_of_the_key():
-    paths = [*(ROOT / "api").rglob("*.py"), ROOT / "http/message.py", ROOT / "http/origins.py"]
+    paths = [path for package in ("api", "eureka", "nacos") for path in (ROOT / package).rglob("*.py")]
+    paths += [ROOT / "http/message.py", ROOT / "http/origins.py"]
     names = {name.lower() for path in paths for name in header_names(path) if name}
     assert {"host", "x-consul-token", "idempotency-key", "cache-control"} <= names
     assert NOT_IN_THE_KEY == {name for name in names if not re.fullmatch("|".join(RELEVANT), name)}

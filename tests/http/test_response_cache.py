@@ -46,7 +46,7 @@ class Door:
         )
         calls = listener_calls(context, self.metrics, limits, audit)
         listening = (calls.answer, body_limit(), "127.0.0.1", 0)
-        options = {"eager": EAGER, "policy": self.access.policy}
+        options = {"eager": EAGER, "policy": self.access.policy, "needs_all_headers": calls.needs_all_headers}
         self.answers = calls.known
         self.known = Listener(*listening, **options, known=self.answers)
         self.fresh = Listener(*listening, policy=self.access.policy)
