@@ -35,6 +35,8 @@ _SWEEP_S = 5.0  # interval of the check for idle connections
 _SWEPT_AT_ONCE = 64  # connections per event loop iteration
 _HELD_MAX = 16  # buffered chunks at which reading pauses
 _HELD_BYTES_MAX = 64 * 1024  # chunk size at which reading pauses
+_LINES_AT_ONCE = 1024  # input with more lines is parsed in slices
+_SLICE_BYTES = 4096  # at most 700 chunks of a body
 # Host checks are stricter on loopback (see `origins`), so such connections share responses only with each other.
 _LOOPBACK = b"loopback"
 _ID_FIELD = b"\r\nX-Request-Id: "
@@ -178,11 +180,20 @@ class HttpConnection(asyncio.Protocol):
         if self.is_closing:
             return
         if request is None or self._transport.get_write_buffer_size():
-            self._fallback().data_received(data)
+            self._pass_on(data)
             return
         self._request = request
         if not (request.key and self._reuse(self._loop.time())):
             self._run(request)
+
+    def _pass_on(self, data: bytes) -> None:
+        """Pass input to aiohttp. Its parser is slow for tiny chunks, so those are spread over event loop iterations."""
+        if len(data) > _SLICE_BYTES and data.count(b"\r\n") > _LINES_AT_ONCE:
+            self._held.insert(0, data[_SLICE_BYTES:])
+            data, self._is_late = data[:_SLICE_BYTES], True
+            self._transport.pause_reading()
+            self._loop.call_soon(self._admit_held)
+        self._fallback().data_received(data)
 
     def _fallback(self) -> AiohttpProtocol:
         """Return aiohttp's protocol, which is created on first use."""
@@ -335,7 +346,7 @@ class HttpConnection(asyncio.Protocol):
 
     def _take_held(self) -> None:
         """Handle buffered input until a request has to wait."""
-        while self._held and self._answering is None and self._asked is None:
+        while self._held and not self._is_busy():
             data = self._held.pop(0)
             self._take(data, self._recognize(data))
         if self._held or self._transport.is_closing():

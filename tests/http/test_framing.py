@@ -9,7 +9,9 @@ from raftreg.api.dispatch import body_limit
 from raftreg.api.routes import EAGER
 from raftreg.http import aiohttp_protocol
 from raftreg.http import listener as listener_module
+from raftreg.http.aiohttp_protocol import AiohttpProtocol
 from raftreg.http.listener import Listener
+from raftreg.http.message import Response
 from tests.api.local_api import start_api, until
 from tests.asynchronous import async_test
 from tests.http.test_listener import Client, get, put, serve
@@ -230,3 +232,27 @@ async def test_pipelining_beyond_the_read_ahead_limit_works(client: Client) -> N
     client.send(get("/livez") * 500)
     for _ in range(500):
         assert b"ok" == (await client.answer())[2]
+
+
+async def test_tiny_chunks_are_parsed_in_slices_and_in_order(monkeypatch):
+    """Parsing thousands of chunks at once blocks the event loop long enough to cause an election."""
+    sizes, parse = [], AiohttpProtocol.data_received
+    monkeypatch.setattr(
+        AiohttpProtocol, "data_received", lambda self, data: sizes.append(len(data)) or parse(self, data)
+    )
+
+    async def echo(request):
+        return Response(200, {}, request.body or b"next")
+
+    listener = Listener(echo, lambda path: (1 << 20, "limit"), "127.0.0.1", 0, eager=("/",))
+    await listener.start()
+    reader, writer = await asyncio.open_connection("127.0.0.1", listener.port)
+    body = b"0123456789" * 6000
+    chunks = b"".join(b"1\r\n%c\r\n" % byte for byte in body) + b"0\r\n\r\n"
+    writer.write(b"PUT /a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + chunks)
+    writer.write(b"GET /a HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+    responses = await asyncio.wait_for(reader.read(), 20)
+    writer.close()
+    await listener.stop(0.1)
+    assert [body, b"next"] == [one.partition(b"\r\n\r\n")[2] for one in responses.split(b"HTTP/1.1")[1:]]
+    assert max(sizes) <= 4096
