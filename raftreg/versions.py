@@ -20,7 +20,7 @@ PROTOCOL_MIN = 1
 PROTOCOL_MAX = 1
 
 LEVEL_MIN = 1  # the lowest cluster feature level that this release supports
-LEVEL_MAX = 7
+LEVEL_MAX = 8
 
 STANDBYS = 2  # permanent learners in the Raft configuration
 # An instance is identified by ID and address, and its record moves between nodes with the sessions that depend on its
@@ -39,6 +39,8 @@ REMOVAL_HOLDS = (
     6  # Records store why a check is critical, and through which node a moved instance was registered.
 )
 KEY_RULES = 7  # rules for key prefixes, with histories, rollbacks and rollouts
+# An absent member keeps its instances and sessions for a grace period, and an instance is replaced through any node.
+MEMBER_GRACE = 8
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9

@@ -94,6 +94,7 @@ class Config(FrozenStruct, frozen=True):
     agent_view: str = "node"
     links: LinkOptions = field(default_factory=LinkOptions)
     nacos: Address | None = None  # None if disabled
+    member_grace_s: float = 60.0
 
     @property
     def https_address(self) -> Address | None:
@@ -301,6 +302,7 @@ def _config(
         management_token=management_token,
         management_token_file=values.optional("acl-management-token-file", Path),
         register_address=values.get("register-address", str),
+        member_grace_s=values.get("member-grace", float),
         hold_removals_above=values.optional("hold-removals-above", float),
         agent_view=values.get("agent-view", str),
         allowed_hosts=values.optional("allowed-hosts", tuple) or (),

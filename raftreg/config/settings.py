@@ -505,6 +505,13 @@ SETTINGS: tuple[Setting, ...] = (
         in_dev=True,
     ),
     Setting(
+        "member-grace",
+        "How long a member may be absent before its instances move and its sessions need a renewal to stay.",
+        parse_timeout,
+        default="60s",
+        metavar="DURATION",
+    ),
+    Setting(
         "hold-removals-above",
         "Suspend DeregisterCriticalServiceAfter while more than this share of the instances, and at least 10, are "
         "silent.",
