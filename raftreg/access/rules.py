@@ -31,6 +31,7 @@ from raftreg.state import State, queries
 from raftreg.state.catalog import ServiceRow
 from raftreg.state.changes import DELETE, Change
 from raftreg.state.commands import (
+    AbsenceSet,
     CheckUpdate,
     Deregister,
     KVDelete,
@@ -40,6 +41,7 @@ from raftreg.state.commands import (
     KVUnlock,
     LevelRaise,
     LockDelaysEnd,
+    Move,
     Register,
     Rehome,
     RestoreAbandon,
@@ -296,6 +298,8 @@ COMMANDS: Final[Mapping[type, Rule]] = {
     AclBootstrap: _inside,
     Login: _inside,
     Rehome: _inside,
+    Move: _inside,
+    AbsenceSet: _inside,
     RuledWrite: _inside,
     RolloutAdvance: _inside,
     SessionsKeep: _inside,

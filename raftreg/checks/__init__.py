@@ -1,11 +1,11 @@
-"""Health checks: each node probes the services that were registered through it.
+"""Health checks: each node probes the services that were registered through it, and some of absent members.
 
     catalog -> Prober -> a probe (http, tcp, udp, grpc, h2ping, script) -> Thresholds -> Reports -> `Registry.write`
 
-* Each check is probed once per interval (at least 1 s), never concurrently, and only by the node that owns it. Probing
-  resumes after a restart or restore, and follows a check that moves to another node.
+* Each check is probed once per interval (at least 1 s), never concurrently, by the node that `assignment` names.
+  Probing resumes after a restart or restore, and follows a check that moves to another node.
 * A status change is written immediately, conditional on the probed record being unchanged. So a result never overwrites
-  a new definition, a move or a deregistration.
+  a new definition, a move or a deregistration. A node that was paused or cut off meanwhile probes again first.
 * A change of output alone is not replicated; only the probing node shows it. The exception is the first output of a
   check that has never passed.
 * Unresponsive targets do not delay responsive ones: slow and new checks share half of the slots, and are probed less

@@ -1,22 +1,24 @@
-"""Schedules and runs the probes of this node's checks with bounded concurrency, and reports their results."""
+"""Schedules and runs the probes that are assigned to this node, with bounded concurrency, and reports their results."""
 
 import asyncio
 import itertools
 import logging
+import math
 import resource
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from itertools import islice
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 from sortedcontainers import SortedList
 
+from raftreg.checks.assignment import Assignment, probe_from
 from raftreg.checks.dial import RESOURCE_ERRNOS, NotProbed, ProbeFailed
 from raftreg.checks.factory import KINDS, Ask
 from raftreg.checks.result import CheckOutcome
-from raftreg.errors import NotApplied, OutcomeUnknown, RaftregError
-from raftreg.model import Check, Probe, Status
+from raftreg.errors import NoLeader, NotApplied, OutcomeUnknown, RaftregError
+from raftreg.model import SERVER_SERVICE, Check, Probe, Status
 from raftreg.registry import EVERYTHING, Registry
 from raftreg.state import Topic
 from raftreg.state.changes import fold
@@ -39,10 +41,10 @@ class ChangedChecks:
     After a restore, or too many changes at once, it lists all checks again and reports those in `known` that are gone.
     """
 
-    def __init__(self, registry: Registry, known: Collection[str]) -> None:
-        """`known` is a live view of the check ids that the caller tracks."""
+    def __init__(self, registry: Registry, known: Collection[str], node: str | None = None) -> None:
+        """`known` is a live view of the check ids that the caller tracks. `node` defaults to this node."""
         self._registry = registry
-        self._node = registry.node_name
+        self._node = node or registry.node_name
         self._topic: Topic = ("node", fold(self._node))
         self._known = known
         self._since = _NOTHING
@@ -59,10 +61,14 @@ class ChangedChecks:
     def on_topics(self, topics: Sequence[Topic]) -> None:
         """Note a change of the node's checks."""
         if EVERYTHING in topics:
-            self._since = _NOTHING
-            self._is_behind = True
+            self.list_again()
         elif not self._is_behind:
             self._is_behind = self._topic in topics
+
+    def list_again(self) -> None:
+        """Return all checks once more."""
+        self._since = _NOTHING
+        self._is_behind = True
 
     def take(self, count: int) -> list[tuple[str, Check | None]]:
         """Return up to `count` ids, each with its current check, or None if it was removed."""
@@ -104,27 +110,53 @@ class ChangedChecks:
 
 RETRY_S: Final = 0.5
 NoteOutput = Callable[[Check, str], None]
+CheckKey = tuple[str, str]  # the folded name of a node, and a check ID
+
+
+class _Result(NamedTuple):
+    probe: Probe
+    outcome: CheckOutcome
+    began: float  # -inf if this node had no leader then
 
 
 class Reports:
-    """Writes results, at most one at a time for each check. A newer result replaces one that is not written yet."""
+    """Writes results, at most one at a time for each check. A newer result replaces one that is not written yet.
 
-    def __init__(self, registry: Registry, note: NoteOutput) -> None:
+    If this node was paused or cut off since a probe began, its result may be outdated, or say more about this node than
+    about the target. Such a result changes no status, and the probe is repeated.
+    """
+
+    def __init__(
+        self, registry: Registry, note: NoteOutput, repeat: Callable[[CheckKey], None] = lambda key: None
+    ) -> None:
         """`note` stores output locally, without writing it to the Raft log."""
         self._registry = registry
-        self._note = note
-        self._newest: dict[str, tuple[Probe, CheckOutcome]] = {}  # for checks with a write under way
+        self._note, self._repeat = note, repeat
+        self._newest: dict[CheckKey, _Result] = {}  # for checks with a write under way
         self._tasks: set[asyncio.Task[None]] = set()
+        self._cut_off_at = -math.inf
 
-    def report(self, check_id: str, probe: Probe, outcome: CheckOutcome) -> None:
+    def report(
+        self,
+        check_id: str,
+        probe: Probe,
+        outcome: CheckOutcome,
+        node: str | None = None,
+        began: float = math.inf,
+    ) -> None:
         """Report a check's status. The result is discarded if the check's definition changes."""
-        if check_id in self._newest:
-            self._newest[check_id] = (probe, outcome)
-        elif not self._is_recorded(check_id, probe, outcome):
-            self._newest[check_id] = (probe, outcome)
-            task = asyncio.get_running_loop().create_task(self._write(check_id))
+        key, result = (fold(node or self._registry.node_name), check_id), _Result(probe, outcome, began)
+        if key in self._newest:
+            self._newest[key] = result
+        elif self._update(key, result) is not None:
+            self._newest[key] = result
+            task = asyncio.get_running_loop().create_task(self._write(key))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
+
+    def note_cut_off(self) -> None:
+        """Distrust the probes that began until now."""
+        self._cut_off_at = self._registry.clock.now()
 
     async def stop(self) -> None:
         """Cancel all writes."""
@@ -133,48 +165,66 @@ class Reports:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _find(self, check_id: str, probe: Probe) -> Check | None:
-        """Return the check, if this node still has it with that definition."""
-        check = self._registry.local(CheckById(self._registry.node_name, check_id)).value
-        return check if check is not None and check.probe == probe else None
-
-    def _is_recorded(self, check_id: str, probe: Probe, outcome: CheckOutcome) -> bool:
-        """Return whether no write is needed: the check already has that status, or is no longer on this node.
+    def _update(self, key: CheckKey, result: _Result) -> CheckUpdate | None:
+        """Return the write for a result, or None if the check has that status already, or another definition.
 
         Two results are written even without a status change: the first failure of a new check, so that every node can
         show the reason, and the first success while the registration node is down (see `state.outages`).
         """
-        check = self._find(check_id, probe)
-        if check is None:
-            return True
+        check, state, outcome = (
+            self._registry.local(CheckById(*key)).value,
+            self._registry.state,
+            result.outcome,
+        )
+        if check is None or check.probe != result.probe:
+            return None
+        # The index keeps this from overwriting a newer registration or move.
         if check.status != outcome.status or (
             not check.output and outcome.status != "passing" and outcome.output
         ):
-            return False
-        state = self._registry.state
-        if state.level >= REMOVAL_HOLDS and is_first_pass_in_outage(state.catalog, check, outcome.status):
-            return False
+            return CheckUpdate(check.node, check.id, outcome.status, outcome.output, check.modify_index)
         self._note(check, outcome.output)
-        return True
+        if state.level >= REMOVAL_HOLDS and is_first_pass_in_outage(state.catalog, check, outcome.status):
+            return CheckUpdate(check.node, check.id, check.status, check.output, check.modify_index)
+        return None
 
-    async def _write(self, check_id: str) -> None:
+    async def _wait_for_contact(self) -> None:
+        """Wait until a leader responds. A write cannot be withdrawn, so none may start while this node is cut off."""
+        was_cut_off = False
+        while True:
+            try:
+                await self._registry.consensus.read_index(confirm=True)
+                break
+            except NoLeader as error:
+                log.debug("results of probes wait for a leader: %s", error)
+                was_cut_off = True
+                await asyncio.sleep(RETRY_S)
+        if was_cut_off:
+            self.note_cut_off()
+
+    def _is_trusted(self, result: _Result) -> bool:
+        return result.began > max(self._cut_off_at, self._registry.standing.pauses.resumed_at())
+
+    async def _write(self, key: CheckKey) -> None:
         """Write the newest result, retrying until the registry reflects it."""
         try:
-            while not self._is_recorded(check_id, *self._newest[check_id]):
-                probe, outcome = self._newest[check_id]
-                check = self._find(check_id, probe)
-                assert check is not None, "looked at a moment ago"
-                # The index keeps this from overwriting a newer registration or move.
-                update = CheckUpdate(check.node, check.id, outcome.status, outcome.output, check.modify_index)
+            while self._update(key, self._newest[key]) is not None:
+                await self._wait_for_contact()
+                result = self._newest[key]
+                if (update := self._update(key, result)) is None:
+                    return
+                if not self._is_trusted(result):
+                    self._repeat(key)
+                    return
                 try:
                     await self._registry.write(update)
                 except (NotApplied, OutcomeUnknown) as error:
-                    log.debug("the status of check %s will be retried: %s", check_id, error)
+                    log.debug("the status of check %s will be retried: %s", key[1], error)
                     await asyncio.sleep(RETRY_S)
         except RaftregError as error:
-            log.warning("the status of check %s could not be written: %s", check_id, error)
+            log.warning("the status of check %s could not be written: %s", key[1], error)
         finally:
-            del self._newest[check_id]
+            del self._newest[key]
 
 
 # --- Scheduling and concurrency limits. Pure: the time is passed in.
@@ -192,6 +242,9 @@ class DueQueue(Generic[T]):
 
     def __len__(self) -> int:
         return len(self._entries)
+
+    def __contains__(self, thing: T) -> bool:
+        return thing in self._entry_of
 
     def add(self, thing: T, due: float) -> None:
         """Add an item, or reschedule it."""
@@ -301,6 +354,7 @@ FIRST_PART: Final = 0.1  # a check with no known status is first probed within t
 # A check that moved here is probed within this time, plus 2 ms for each that moved before it.
 PROMPT_S: Final = 0.5
 _PROMPT_S_EACH: Final = 0.002
+_TAKEOVER_S: Final = 2.0
 _LOOKS_MAX: Final = 128  # changed checks handled per event loop iteration
 _STARTS_MAX: Final = 16  # probes started per event loop iteration
 _TURN_S_MIN: Final = 0.005
@@ -331,7 +385,9 @@ class Maker(Protocol):
 class ProbedCheck:
     """The probing state of one check. It is replaced when the check's definition changes."""
 
-    __slots__ = ("ask", "check", "due", "interval_s", "is_slow", "spreads", "task", "thresholds", "wanted")
+    __slots__ = (
+        "ask", "check", "due", "interval_s", "is_slow", "repeats", "spreads", "task", "thresholds", "wanted",
+    )  # fmt: skip
 
     def __init__(self, check: Check, probe: Probe, ask: Ask, *, settled: bool) -> None:
         self.check = check
@@ -340,13 +396,14 @@ class ProbedCheck:
         self.thresholds = Thresholds(probe, settled=settled)
         self.due = 0.0
         self.spreads = False  # add jitter to the second probe, because the first was run early
+        self.repeats = False  # the next probe repeats one whose result was not trusted
         self.is_slow = True  # until the first fast response, so that new targets cannot delay healthy ones
         self.wanted = True
         self.task: asyncio.Task[None] | None = None
 
 
 class Prober:
-    """Watches this node's checks and probes them. It has no overhead without checks."""
+    """Probes the checks of this node, and its share of those of absent members. It has no overhead without checks."""
 
     def __init__(
         self,
@@ -359,10 +416,12 @@ class Prober:
         self._registry = registry
         self._clock = registry.clock
         self._kinds = kinds
-        self._reports = Reports(registry, note)
+        self._reports = Reports(registry, note, self._repeat)
         self._observer = observer
-        self._watched: dict[str, ProbedCheck] = {}  # by check id
-        self._changed = ChangedChecks(registry, self._watched)
+        self._assignment = Assignment(fold(registry.node_name))
+        self._watched: dict[str, dict[str, ProbedCheck]] = {}  # by folded node name and check id
+        self._changed: dict[str, ChangedChecks] = {}  # for the same nodes
+        self._follow(self._assignment.node)
         self._agenda: DueQueue[ProbedCheck] = DueQueue()
         self._slots: Slots[ProbedCheck] = Slots(_slots_max())
         self._first_look = True
@@ -381,7 +440,7 @@ class Prober:
 
     def __len__(self) -> int:
         """Return how many checks this node probes."""
-        return len(self._watched)
+        return sum(map(len, self._watched.values()))
 
     async def start(self) -> None:
         """Start probing once this node has caught up; until then its checks may have moved elsewhere."""
@@ -392,7 +451,9 @@ class Prober:
         self._running = False
         if self._timer is not None:
             self._timer.cancel()
-        tasks = [watched.task for watched in self._watched.values() if watched.task is not None]
+        tasks = [
+            one.task for checks in self._watched.values() for one in checks.values() if one.task is not None
+        ]
         if self._beginning is not None:
             tasks.append(self._beginning)
         for task in tasks:
@@ -410,20 +471,46 @@ class Prober:
                 log.debug("checks are not probed yet: %s", error)
                 await asyncio.sleep(_READY_PAUSE_S)
         self._running = True
+        self._assign()
         self.turn()
 
     def _on_topics(self, topics: Sequence[Topic]) -> None:
         """Note changed checks, and wake up for them."""
-        self._changed.on_topics(topics)
-        if self._changed.pending:
+        for changed in self._changed.values():
+            changed.on_topics(topics)
+        if ("service", SERVER_SERVICE) in topics or EVERYTHING in topics:
+            self._assign()
+        if self._has_changes:
             self._wake_at(self._next_look)
+
+    @property
+    def _has_changes(self) -> bool:
+        return any(changed.pending for changed in self._changed.values())
+
+    def _follow(self, node: str) -> None:
+        self._changed[node] = ChangedChecks(self._registry, self._watched.setdefault(node, {}), node)
+
+    def _assign(self) -> None:
+        """Reconsider the checks of other nodes if a member has left or returned."""
+        before, now = self._assignment, Assignment.of(self._registry)
+        if now == before:
+            return
+        self._assignment = now
+        if now.node in (*before.absent, *now.absent):
+            self._reports.note_cut_off()
+        for node in now.absent:
+            if node not in self._changed:
+                self._follow(node)
+        for node, changed in self._changed.items():
+            if node != now.node:
+                changed.list_again()
 
     def turn(self) -> None:
         """Handle changed checks, start due probes, and re-arm the timer."""
         self._timer = None
         now = self._clock.now()
         try:
-            if self._changed.pending and now >= self._next_look:
+            if self._has_changes and now >= self._next_look:
                 self._look(now)
             self._start_due(now)
         except Exception:
@@ -432,7 +519,7 @@ class Prober:
         due = self._agenda.next_due()
         if due is not None:
             self._wake_at(due)
-        if self._changed.pending:
+        if self._has_changes:
             self._wake_at(self._next_look)
 
     def _wake_at(self, time: float) -> None:
@@ -447,30 +534,54 @@ class Prober:
         delay_s = max(time - self._clock.now(), _TURN_S_MIN)
         self._timer = asyncio.get_running_loop().call_later(delay_s, self.turn)
 
-    # The checks of this node.
+    # The checks to probe.
 
     def _look(self, now: float) -> None:
-        """Handle new, changed and removed checks of this node, at most _LOOKS_MAX of them."""
-        for check_id, check in self._changed.take(_LOOKS_MAX):
-            try:
-                self._see(check_id, check, now)
-            except Exception:
-                log.exception("check %s cannot be probed", check_id)
-        if not self._changed.pending:
+        """Handle new, changed and removed checks, at most _LOOKS_MAX of each node."""
+        for node, changed in list(self._changed.items()):
+            for check_id, check in changed.take(_LOOKS_MAX):
+                try:
+                    self._see(self._watched[node].get(check_id), check, now)
+                except Exception:
+                    log.exception("check %s cannot be probed", check_id)
+            if not self._watched[node] and node not in (self._assignment.node, *self._assignment.absent):
+                del self._watched[node], self._changed[node]
+        if not self._has_changes:
             self._first_look = False
             self._moved = 0
 
-    def _see(self, check_id: str, check: Check | None, now: float) -> None:
+    def _is_assigned(self, check: Check) -> bool:
+        return self._assignment.includes(self._registry.state.catalog, check)
+
+    def _see(self, watched: ProbedCheck | None, check: Check | None, now: float) -> None:
         """Start, update or stop probing a check to match its current record."""
-        watched = self._watched.get(check_id)
-        probe = check.probe if check is not None else None
-        if watched is not None and check is not None and watched.check.probe == probe:
+        if watched is not None and check is not None and watched.check.probe == check.probe:
             watched.check = check
+            # A running probe is completed. Otherwise a flapping member could hide a target that hangs.
+            if watched.task is None and not self._is_assigned(check):
+                self._drop(watched)
             return
         if watched is not None:
             self._drop(watched)
-        if check is not None and probe is not None and probe.kind in KINDS:
-            self._watch(check, probe, now, changed=watched is not None)
+        if check is not None and check.probe and check.probe.kind in KINDS and self._is_assigned(check):
+            probe = probe_from(self._registry.state.catalog, self._assignment.node, check)
+            self._watch(check, probe or check.probe, now, changed=watched is not None)
+
+    def _repeat(self, key: CheckKey) -> None:
+        """Probe a check again soon, or when its running probe has ended."""
+        watched = self._watched.get(key[0], {}).get(key[1])
+        if watched is not None:
+            watched.repeats = True
+            if watched in self._agenda:
+                self._schedule(watched, watched.due)
+
+    def _schedule(self, watched: ProbedCheck, due: float) -> None:
+        now = self._clock.now()
+        if watched.repeats:
+            due, watched.spreads = min(due, now + self._clock.uniform(0.0, PROMPT_S)), True
+        watched.due = max(due, now)
+        self._agenda.add(watched, watched.due)
+        self._wake_at(watched.due)
 
     def _drop(self, watched: ProbedCheck) -> None:
         """Stop probing a check."""
@@ -478,20 +589,21 @@ class Prober:
         self._agenda.discard(watched)
         if watched.task is not None:
             watched.task.cancel()
-        del self._watched[watched.check.id]
+        del self._watched[fold(watched.check.node)][watched.check.id]
 
     def _watch(self, check: Check, probe: Probe, now: float, *, changed: bool) -> None:
         """Start probing a check, with jitter, so that checks that arrive together are not probed together.
 
         At node startup, and for a check registered with a status, the first probe is at a random point in the interval,
-        as in Consul. A check with no known status, or one that moved here from another node, is probed sooner.
+        as in Consul. A check with no known status, or one that another node probed before, is probed sooner.
         """
-        moves = _has_moved(check) and not changed
+        moves = (_has_moved(check) or fold(check.node) != self._assignment.node) and not changed
         settled = moves or (self._first_look and check.status != "critical")
         watched = ProbedCheck(check, probe, self._kinds.make(probe), settled=settled)
         start_s, end_s = 0.0, watched.interval_s
         if moves and not self._first_look:
-            before_s = self._moved * _PROMPT_S_EACH
+            # Its last probe may be an interval ago, and the failure of its node took a while to detect.
+            before_s, end_s = self._moved * _PROMPT_S_EACH, max(PROMPT_S, end_s - _TAKEOVER_S)
             if before_s + PROMPT_S < end_s:
                 start_s, end_s = before_s, before_s + PROMPT_S
             self._moved += 1
@@ -500,7 +612,7 @@ class Prober:
             end_s *= FIRST_PART
             watched.spreads = True
         watched.due = now + self._clock.uniform(start_s, end_s)
-        self._watched[check.id] = watched
+        self._watched[fold(check.node)][check.id] = watched
         self._agenda.add(watched, watched.due)
 
     # Probes.
@@ -521,6 +633,8 @@ class Prober:
     def _ended(self, watched: ProbedCheck, *, slow: bool) -> None:
         """Free the slot of a finished probe, and schedule the next one."""
         watched.task = None
+        if watched.wanted and not self._is_assigned(watched.check):
+            self._drop(watched)
         if self._running and watched.wanted:
             now = self._clock.now()
             interval_s = watched.interval_s
@@ -530,9 +644,7 @@ class Prober:
                 due += self._clock.uniform(
                     max(-0.5 * interval_s, INTERVAL_S_MIN - interval_s), 0.5 * interval_s
                 )
-            watched.due = max(due, now)
-            self._agenda.add(watched, watched.due)
-            self._wake_at(watched.due)
+            self._schedule(watched, due)
         freed = self._slots.leave(slow=slow)
         while freed is not None and not freed[0].wanted:
             freed = self._slots.leave(slow=freed[1])
@@ -541,7 +653,8 @@ class Prober:
 
     async def _probe(self, watched: ProbedCheck) -> None:
         """Probe once, and report the result if it crosses the check's thresholds."""
-        began = self._clock.now()
+        began, watched.repeats = self._clock.now(), False
+        had_leader = self._registry.consensus.has_leader()
         outcome = await self._outcome(watched)
         if outcome is None:
             return
@@ -553,11 +666,13 @@ class Prober:
             self._observer.count_probe(probe.kind, outcome.status, began - watched.due)
         if not watched.wanted:
             return
-        if watched.thresholds.count(outcome.status):
-            self._reports.report(watched.check.id, probe, outcome)
-        # A failure must not improve the status.
-        elif watched.thresholds.warns and watched.check.status != "critical":
-            self._reports.report(watched.check.id, probe, replace(outcome, status="warning"))
+        if not watched.thresholds.count(outcome.status):
+            # A failure must not improve the status.
+            if not watched.thresholds.warns or watched.check.status == "critical":
+                return
+            outcome = replace(outcome, status="warning")
+        since = began if had_leader else -math.inf
+        self._reports.report(watched.check.id, probe, outcome, watched.check.node, since)
 
     async def _outcome(self, watched: ProbedCheck) -> CheckOutcome | None:
         """Return the result of a probe; None if this node lacks the resources for one."""

@@ -29,6 +29,7 @@ from raftreg.registry import (
     is_back,
     is_silent,
 )
+from raftreg.registry.member_advice import Epoch
 from raftreg.state import Topic
 from raftreg.state.features.autopilot import AutopilotConfig
 from raftreg.structs import FrozenStruct, MutableStruct
@@ -267,6 +268,7 @@ class AutopilotDuty:
         self._registry = registry
         self._wishes = AutopilotOptions(rejoin, admit, registry.membership.called)
         self._watch: MemberWatch | None = None
+        self._epoch: Epoch | None = None
         self._refused = ""
         self._told: set[str] = set()
 
@@ -280,8 +282,9 @@ class AutopilotDuty:
             self._watch = None
             return _IDLE_S
         now = self._registry.clock.now()
-        if self._watch is None:
-            self._watch = MemberWatch(now)
+        epoch = self._registry.standing.epoch()
+        if self._watch is None or epoch != self._epoch:
+            self._watch, self._epoch = MemberWatch(now), epoch
         self._watch.look(status, now)
         self._log_pending_nodes(status)
         settings = self._registry.local(AutopilotConfig()).value

@@ -14,6 +14,7 @@ from raftreg.duties.ttl import TTLChecks, key_of
 from raftreg.errors import NotLeader, RaftregError, Refused
 from raftreg.model import Check
 from raftreg.registry import Registry
+from raftreg.registry.member_advice import Epoch
 from raftreg.state import Topic
 from raftreg.state.aliases import HIDES_NODE, Aliased, aliased, option
 from raftreg.state.changes import fold
@@ -120,6 +121,7 @@ class CheckDuty:
         self._aliases = Aliases()
         self._seen = CheckChangeTracker(registry)
         self._leading = False
+        self._epoch: Epoch | None = None
         self._next_look = 0.0
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
@@ -149,7 +151,9 @@ class CheckDuty:
         else:
             update = self._ttl.refresh(check, heartbeat.output, self._clock.now())
             if update is None and self._changes_marks(check, heartbeat):
-                update = CheckUpdate(check.node, check.id, check.status, heartbeat.output, check.modify_index)
+                # A new output would wake the watchers of an instance that has not changed.
+                output = heartbeat.output if check.status == "critical" else check.output
+                update = CheckUpdate(check.node, check.id, check.status, output, check.modify_index)
         if update is not None:
             written = await self._registry.write(update)
             if written.value is False and update.expected_modify_index is None:
@@ -187,9 +191,10 @@ class CheckDuty:
         if not self._registry.is_leader():
             self._rest()
             return _IDLE_S
-        now = self._clock.now()
-        if not self._leading:
-            self._leading = True
+        now, epoch = self._clock.now(), self._registry.standing.epoch()
+        if not self._leading or epoch != self._epoch:
+            self._rest()
+            self._leading, self._epoch = True, epoch
             self._seen.forget()
             self._next_look = now
         updates: list[Action] = []
@@ -203,7 +208,7 @@ class CheckDuty:
         return self._pause_s()
 
     def _rest(self) -> None:
-        """Drop all deadlines after losing leadership."""
+        """Drop all deadlines after losing leadership, or after a pause."""
         if self._leading:
             self._leading = False
             self._ttl.clear()

@@ -2,81 +2,118 @@
 
 import ipaddress
 import logging
+import math
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
+from raftreg.duties import moves
+from raftreg.duties.sessions import SessionDuty
 from raftreg.errors import Refused
 from raftreg.model import ACL_META, HTTP_META, HTTPS_META, SERF_HEALTH, SERVER_SERVICE, Check, Node, Service
 from raftreg.model.acl import AclMode
-from raftreg.registry import EVERYTHING, PeerStatus, Registry
+from raftreg.registry import EVERYTHING, PeerStatus, Registry, Status
+from raftreg.registry.member_advice import Epoch
 from raftreg.state import Topic
-from raftreg.state.commands import CheckUpdate, Deregister, Register, Rehome
-from raftreg.state.queries import CheckById, NodeServices, ServiceNodes
-from raftreg.versions import CONSUL
+from raftreg.state.absence import absence_checks, unmarked_services
+from raftreg.state.catalog import Host
+from raftreg.state.changes import fold
+from raftreg.state.commands import AbsenceSet, CheckUpdate, Command, Deregister, Move, Register, Rehome
+from raftreg.state.outages import outage_of
+from raftreg.state.queries import CheckById, Nothing, ServiceNodes
+from raftreg.versions import CONSUL, MEMBER_GRACE
 
 log = logging.getLogger(__name__)
 
 ALIVE: Final = "Agent alive and reachable"
 LOST: Final = "Agent not live or unreachable"
-_LOOK_S: Final = 0.2
+GRACE_S: Final = 60.0  # the default of the setting member-grace
+_LOOK_S: Final = 0.2  # also the pause between two batches of moves
 _IDLE_S: Final = 5.0
+_SESSIONS_MAX: Final = 256  # that one command moves
 
 
 class LivenessDuty:
-    """Maintains the serfHealth check of each member while this node is the leader.
+    """Tracks the members while this node is the leader. An election or a pause restarts its timers.
 
-    A new leader waits `lost_after_s` before it marks any node as failed.
+    present   It has the instances that were registered through it. After a loss they move back.
+    absent    After `lost_after_s` of silence. Only what runs on its machine turns critical (`state.absence`).
+    lost      After the grace period. Its instances and renewed sessions move, then serfHealth turns critical.
+
+    Below the feature level MEMBER_GRACE, other nodes may not take over probes, so an absent member is lost at once.
     """
 
     name = "liveness"
 
-    def __init__(self, registry: Registry, lost_after_s: float) -> None:
+    def __init__(
+        self,
+        registry: Registry,
+        lost_after_s: float,
+        grace_s: float = GRACE_S,
+        sessions: SessionDuty | None = None,
+    ) -> None:
         self._registry = registry
         self._lost_after_s = lost_after_s
-        self._leading_since: float | None = None
+        self._grace_s = max(grace_s, registry.standing.notice_s)
+        self._sessions = sessions
+        self._epoch: Epoch | None = None
+        self._began = 0.0  # of the epoch
         self._members: set[str] = set()  # lowercased names of all known current and past members
-        # Failed node -> the index of its record after all movable services were moved.
-        self._rehomed: dict[str, int] = {}
+        # By member, the instances that still have to move away from it, and back to it.
+        self._leaving: dict[str, moves.Plan] = {}
+        self._returning: dict[str, moves.Plan] = {}
+        self._evacuated: dict[
+            str, int
+        ] = {}  # the index of each lost member's records when nothing was left to do
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
-        pass
+        if EVERYTHING in topics:
+            self._leaving.clear()
+            self._returning.clear()
 
     async def step(self) -> float:
-        """Update each member's serfHealth from its last contact."""
-        status = self._registry.consensus.status()
-        now = self._registry.clock.now()
+        """Update the catalog from each member's last contact, and move one batch of instances."""
+        status, now = self._registry.consensus.status(), self._registry.clock.now()
         if status.role != "leader":
-            self._leading_since = None
-            self._rehomed.clear()
+            self._epoch = None
             self._members.clear()
             return _IDLE_S
-        if self._leading_since is None:
-            self._leading_since = now
-        lost = [peer for peer in status.peers if self._is_lost(peer, now - self._leading_since)]
-        heard = [peer for peer in status.peers if peer not in lost and self._is_heard(peer)]
-        for peer in heard:
-            self._rehomed.pop(peer.name, None)
-            await self._tell(peer.name, "passing", ALIVE)
+        if (epoch := self._registry.standing.epoch()) != self._epoch:
+            self._epoch, self._began = epoch, now
+            self._leaving.clear()
+            self._returning.clear()
         if status.members_committed:
             self._members.update(peer.name.lower() for peer in status.peers)
             # A previous leader may have died between removing a member and deregistering it.
             self._members.update(name.lower() for name in status.former)
-        living = [other.name for other in heard]
-        for name in [*(peer.name for peer in lost), *self._non_members(status.peers)]:
-            # Move services first, or they would briefly be critical along with their node.
-            await self._rehome(name, living)
-            if status.members_committed and self._has_left(name, status.peers):
-                log.info("node %s was removed from the cluster: it leaves the catalog", name)
-                await self._registry.write(Deregister(name), as_leader=True)
-            else:
-                await self._tell(name, "critical", LOST)
+        heard = [peer.name for peer in status.peers if self._is_heard(peer)]
+        silent_since = dict.fromkeys(self._non_members(status.peers), -math.inf)
+        for peer in status.peers:
+            since = (
+                self._began if peer.last_contact_s is None else max(self._began, now - peer.last_contact_s)
+            )
+            if peer.name not in heard and now - since >= self._lost_after_s:
+                silent_since[peer.name] = since
+        node_index = self._registry.state.catalog.node_index
+        for peer in status.peers:
+            if self._evacuated.get(peer.name) == node_index(peer.name):
+                silent_since.pop(peer.name, None)
+        for name in silent_since:
+            self._returning.pop(name, None)
+            await self._mark_absent(name)
+        for name in heard:
+            self._leaving.pop(name, None)
+            await self._set_health(name, "passing", ALIVE)
+            await self._move_back(name)
+        for name, since in silent_since.items():
+            if self._is_lost(name, now - since):
+                await self._evacuate(name, since, heard, status)
         return _LOOK_S
 
-    def _has_left(self, name: str, members: Sequence[PeerStatus]) -> bool:
-        """Return whether a node was removed from this cluster."""
-        return name.lower() in self._members and all(peer.name.lower() != name.lower() for peer in members)
+    @property
+    def _has_grace(self) -> bool:
+        return self._registry.state.level >= MEMBER_GRACE
 
     def _non_members(self, members: Sequence[PeerStatus]) -> list[str]:
         """Return server nodes in the catalog that are not members, as after restoring another cluster's snapshot."""
@@ -95,40 +132,98 @@ class LivenessDuty:
             return True
         return peer.last_contact_s is not None and peer.last_contact_s < self._lost_after_s
 
-    def _is_lost(self, peer: PeerStatus, leading_s: float) -> bool:
-        return not self._is_heard(peer) and leading_s >= self._lost_after_s
+    def _is_lost(self, name: str, silent_s: float) -> bool:
+        host = self._registry.state.catalog.host(name)
+        # Without its `consul` service, nothing shows the other nodes that they have to take over its probes.
+        if host is None or not self._has_grace or SERVER_SERVICE not in host.services:
+            return True
+        health = host.checks.get(SERF_HEALTH)
+        return silent_s >= self._grace_s or (health is not None and health.status == "critical")
 
-    async def _tell(self, node: str, status: str, output: str) -> None:
+    async def _write(self, command: Command) -> object:
+        return (await self._registry.write(command, as_leader=True)).value
+
+    async def _mark_absent(self, name: str) -> None:
+        """Add the checks of an absence. The member removes them itself, once it can probe again."""
+        catalog = self._registry.state.catalog
+        while self._has_grace and (host := catalog.host(name)) and any(unmarked_services(host)):
+            if outage_of(catalog, name) is None:
+                log.warning("node %s has failed: the other members take over its probes", name)
+            await self._write(AbsenceSet(name, True))
+
+    async def _set_health(self, node: str, status: str, output: str) -> None:
         """Write serfHealth if it differs. A node that has not registered itself yet has none."""
         check = self._registry.local(CheckById(node, SERF_HEALTH)).value
         if check is None or (check.status, check.output) == (status, output):
             return
-        level, state = (logging.INFO, "is alive") if status == "passing" else (logging.WARNING, "has failed")
+        level, state = (logging.INFO, "is alive") if status == "passing" else (logging.WARNING, "is lost")
         log.log(level, "node %s %s: %s", node, state, output)
-        await self._registry.write(
-            CheckUpdate(node, SERF_HEALTH, status, output, check.modify_index), as_leader=True
-        )
+        await self._write(CheckUpdate(node, SERF_HEALTH, status, output, check.modify_index))
 
-    async def _rehome(self, node: str, living: Sequence[str]) -> None:
-        """Move the services that have their own address to the live node with the fewest services."""
-        index = self._registry.local(CheckById(node, SERF_HEALTH)).index
-        if not living or self._rehomed.get(node) == index:
+    async def _evacuate(self, name: str, silent_since: float, heard: Sequence[str], status: Status) -> None:
+        """Move some of a lost member's records. Only when none is left may its serfHealth turn critical."""
+        catalog = self._registry.state.catalog
+        host, targets = catalog.host(name), moves.targets_among(catalog, heard)
+        if host is None:
             return
-        found = self._registry.local(NodeServices(node)).value
-        if found is not None and any(service.address for service in found[1]):
-            target = min(living, key=lambda name: (self._services_on(name), name))
-            moved = 0
-            while count := (await self._registry.write(Rehome(node, target), as_leader=True)).value:
-                assert isinstance(count, int)
-                moved += count
-            log.info(
-                "services with their own address moved from failed node %s to %s: %d", node, target, moved
-            )
-        self._rehomed[node] = self._registry.local(CheckById(node, SERF_HEALTH)).index
+        index = catalog.node_index(name)
+        is_member = any(fold(peer.name) == fold(name) for peer in status.peers)
+        if not self._has_grace:
+            while targets and any(service.address for service in host.listed_services):
+                if not await self._write(Rehome(name, moves.least_loaded(targets))):
+                    break
+        elif not targets:
+            return
+        else:
+            is_done = await self._move_sessions(name, silent_since if is_member else None, targets)
+            if not (await self._move_away(host, targets) and is_done):
+                return
+        if not is_member and status.members_committed and fold(name) in self._members:
+            log.info("node %s was removed from the cluster: it leaves the catalog", name)
+            await self._write(Deregister(name))
+        else:
+            await self._set_health(name, "critical", LOST)
+            if self._has_grace:
+                self._evacuated[name] = index
 
-    def _services_on(self, node: str) -> int:
-        found = self._registry.local(NodeServices(node)).value
-        return 0 if found is None else len(found[1])
+    async def _move_sessions(self, name: str, renewed_since: float | None, targets: Sequence[Host]) -> bool:
+        """Move the sessions that stay. Return whether none was left to move or to expire."""
+        moving, is_expiring = self._sessions.release(name, renewed_since) if self._sessions else ([], False)
+        for begin in range(0, len(moving), _SESSIONS_MAX):
+            target = targets[begin // _SESSIONS_MAX % len(targets)].node.name
+            await self._write(Move(name, target, sessions=tuple(moving[begin : begin + _SESSIONS_MAX])))
+        return not moving and not is_expiring
+
+    async def _move_away(self, host: Host, targets: Sequence[Host]) -> bool:
+        """Move one batch of a lost member's instances. Return whether none was left."""
+        name = host.node.name
+        remaining = self._leaving.get(name)
+        if not remaining:
+            remaining = self._leaving[name] = await moves.plan((host,))
+            if not remaining:
+                return True
+            log.info("moving %d instances from the lost node %s to the other members", len(remaining), name)
+        for move in moves.next_moves(remaining, targets):
+            await self._write(move)
+        return False
+
+    async def _move_back(self, name: str) -> None:
+        """Return one batch of the instances that were registered through a member. They are listed once."""
+        catalog = self._registry.state.catalog
+        host = catalog.host(name)
+        if not self._has_grace or host is None or outage_of(catalog, name) or not moves.is_healthy(host):
+            self._returning.pop(name, None)
+            return
+        # If a write fails, the list is made again.
+        remaining = self._returning.pop(name, None)
+        if remaining is None:
+            members = (catalog.host(peer.name) for peer in self._registry.consensus.status().peers)
+            remaining = await moves.plan([one for one in members if one and one is not host], name)
+            if remaining:
+                log.info("moving %d instances back to node %s", len(remaining), name)
+        for move in moves.next_moves(remaining, (host,)):
+            await self._write(move)
+        self._returning[name] = remaining
 
 
 # --- Each node's own record: the node, its `consul` service, and serfHealth
@@ -137,7 +232,7 @@ _OWN_NODE_POLL_S: Final = 1.0
 
 
 class OwnNodeDuty:
-    """Registers this node, and re-registers it whenever a client changes or removes the record."""
+    """Registers this node, again whenever a client changes or removes the record, and ends its absence."""
 
     name = "own node"
 
@@ -181,17 +276,31 @@ class OwnNodeDuty:
         )
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
-        """Wake the duty after a restore, which may have removed the record.
+        """Wake the duty after a restore, which may have removed the record, or when this node is shown as absent.
 
-        Other changes are caught by polling once a second, which costs three lookups.
+        Other changes are caught by polling once a second, which costs four lookups.
         """
-        if EVERYTHING in topics:
+        if EVERYTHING in topics or (("service", SERVER_SERVICE) in topics and self._is_shown_absent()):
             self._wake()
 
     async def step(self) -> float:
-        """Write the record if it is missing or different."""
-        if self._is_registered():
-            return _OWN_NODE_POLL_S
+        """Write the record if it is missing or different, and remove the checks of an absence."""
+        if not self._is_registered():
+            await self._register()
+        if self._is_shown_absent():
+            # The others stop probing for this node, so it must have caught up.
+            await self._registry.read(Nothing())
+            while self._is_shown_absent():
+                await self._registry.write(AbsenceSet(self._node.name, False))
+            log.info("this node is back, and runs its own probes again")
+        return _OWN_NODE_POLL_S
+
+    def _is_shown_absent(self) -> bool:
+        state = self._registry.state
+        host = state.catalog.host(self._node.name)
+        return state.level >= MEMBER_GRACE and host is not None and any(absence_checks(host))
+
+    async def _register(self) -> None:
         command = Register(
             node_name=self._node.name,
             node=self._node,
@@ -207,7 +316,6 @@ class OwnNodeDuty:
             await self._registry.write(Deregister(self._node.name, check_id=SERF_HEALTH))
             await self._registry.write(command)
         log.info("registered node %s (%s) at %s", self._node.name, self._node.id, self._node.address)
-        return _OWN_NODE_POLL_S
 
     def _is_registered(self) -> bool:
         if self._registry.local(CheckById(self._node.name, SERF_HEALTH)).value is None:

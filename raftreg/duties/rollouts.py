@@ -7,6 +7,7 @@ from typing import Final
 from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, SILENT_SINCE, Check, Service
 from raftreg.registry import Registry
+from raftreg.registry.member_advice import Epoch
 from raftreg.registry.validation import InvalidValues, without_values
 from raftreg.runtime.event_loop import paced
 from raftreg.state import EVERYTHING, Topic
@@ -26,13 +27,13 @@ _INSTANCES_AT_ONCE: Final = 200
 
 
 class RolloutDuty:
-    """All timers are local and belong to one term, so a new leader restarts them."""
+    """All timers are local and belong to one epoch, so an election or a pause restarts them."""
 
     name = "rollouts"
 
     def __init__(self, registry: Registry, wake: Callable[[], None]) -> None:
         self._registry, self._wake = registry, wake
-        self._term = 0
+        self._epoch: Epoch | None = None
         self._step_began: dict[tuple[str, int], float] = {}  # by rollout ID and modify_index
         self._unhealthy_since: dict[str, dict[str, float]] = {}  # by rollout ID and instance
 
@@ -58,11 +59,11 @@ class RolloutDuty:
         return _POLL_S
 
     def _leads(self) -> bool:
-        """Return whether this node is the leader. Drops the timers of an earlier term."""
-        status = self._registry.consensus.status()
-        if status.term != self._term:
-            self._term, self._step_began, self._unhealthy_since = status.term, {}, {}
-        return status.role == "leader"
+        """Return whether this node is the leader. Drops the timers of an earlier epoch."""
+        epoch = self._registry.standing.epoch()
+        if epoch != self._epoch:
+            self._epoch, self._step_began, self._unhealthy_since = epoch, {}, {}
+        return self._registry.consensus.status().role == "leader"
 
     async def _due(self, rollout: Rollout, now: float) -> RolloutAdvance | RolloutEnd | None:
         before, state, cas = self._unhealthy_since[rollout.id], self._registry.state, rollout.modify_index

@@ -7,10 +7,13 @@ with any other index.
 
 From then on every session has one full TTL. The leader acknowledges a renewal only while its lease is valid and its
 SessionsKeep is the latest, so no other node can have started tracking deadlines earlier.
+
+A lock holder whose node is cut off learns of that when its blocking query fails. Its session does not expire before.
 """
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -19,9 +22,11 @@ from raftreg.duties.messages import session_of
 from raftreg.errors import NotLeader, RaftregError
 from raftreg.model import Session
 from raftreg.registry import EVERYTHING, Registry
+from raftreg.registry.member_advice import Epoch
 from raftreg.state import Topic
-from raftreg.state.changes import MANY_DELAYS
+from raftreg.state.changes import MANY_DELAYS, fold
 from raftreg.state.commands import LockDelaysEnd, SessionExpire, SessionsKeep
+from raftreg.state.placement import is_movable
 from raftreg.state.queries import LockDelayOf, SessionById, Sessions
 from raftreg.state.tombstones import as_text
 
@@ -36,6 +41,7 @@ TIMES_CALL: Final = "session-times"
 TIMES_MAX: Final = 5_000  # sessions per call (2 ms)
 _IDLE_S: Final = 5.0
 LOOKS_MAX: Final = 250  # sessions or lock delays to process per event loop iteration
+_CUT_OFF_S: Final = 0.5  # a member that is silent for this long may be cut off
 _TTL, _DELAY = "ttl", "delay"  # kinds of deadlines
 _KINDS: Final = frozenset(("session", "lock-delay", MANY_DELAYS[0], EVERYTHING[0]))
 
@@ -53,7 +59,12 @@ class SessionDuty:
         self._sessions: dict[str, Session] = {}  # the sessions with a TTL
         self._delays: dict[str, int] = {}  # by key, the index of the command that started the lock delay
         self._expiring: set[str] = set()
+        self._renewals: dict[
+            str, tuple[float, str]
+        ] = {}  # when each session was last renewed, and through whom
         self._leading = False
+        self._epoch: Epoch | None = None
+        self._began = 0.0  # of the epoch
         self._keeper: int | None = None  # the index of this node's SessionsKeep
         self._dirty: set[str] = set()
         self._dirty_delays: set[str] = set()
@@ -88,6 +99,8 @@ class SessionDuty:
         session = (await self._registry.read(SessionById(session_of(payload)))).value
         if session is None or session.id in self._expiring:
             return False
+        if self._leading:
+            self._renewals[session.id] = self._clock.now(), fold(caller)
         if not session.ttl_s:
             return True
         if not self._keeps():
@@ -106,20 +119,46 @@ class SessionDuty:
         due = [self._deadlines.due((_TTL, str(session_id))) for session_id in payload[:TIMES_MAX]]
         return [None if at is None else round(max(0.0, at - now), 1) for at in due]
 
+    def release(self, node: str, renewed_since: float | None) -> tuple[list[str], bool]:
+        """Prepare the sessions of a member for its loss. Return those to move, and whether others are about to expire.
+
+        Those with a renewal since that time move, and the rest end. A session with a TTL ends here rather than with
+        serfHealth, so that no renewal is acknowledged meanwhile. None means that the member was removed, which is no
+        sign that its clients failed: a TTL then decides.
+        """
+        moving, is_expiring, now = [], False, self._clock.now()
+        for session in self._registry.state.sessions.on_node(node):
+            if not is_movable(session) or (renewed_since is not None and not session.check_ids()):
+                continue
+            renewed_at, _ = self._renewals.get(session.id, (-math.inf, ""))
+            if session.ttl_s if renewed_since is None else renewed_at >= renewed_since:
+                moving.append(session.id)
+            elif session.ttl_s:
+                is_expiring = True
+                if self._keeps() and session.id in self._sessions and session.id not in self._expiring:
+                    self._deadlines.set((_TTL, session.id), now)
+                    self._wake()
+        return moving, is_expiring
+
     async def step(self) -> float:
         """End all due sessions and lock delays. Return the seconds until the next step."""
         if not self._registry.is_leader():
             self._rest()
             return _IDLE_S
-        if not self._leading or (self._keeper is not None and not self._keeps()):
+        epoch = self._registry.standing.epoch()
+        if not self._leading or epoch != self._epoch or (self._keeper is not None and not self._keeps()):
             self._rest()
             self._leading = self._all_dirty = True
+            self._epoch, self._began = epoch, self._clock.now()
         await self._look()
         if not self._registry.is_leader():
             return 0.0
         if self._sessions and self._keeper is None:
             await self._keep()
-        await self._end_what_is_due()
+        now = self._clock.now()
+        if self._registry.standing.epoch() != epoch:
+            return 0.0
+        await self._end_what_is_due(now)
         due = self._deadlines.next_due()
         return _IDLE_S if due is None else min(max(due - self._clock.now(), 0.0), _IDLE_S)
 
@@ -128,16 +167,17 @@ class SessionDuty:
         return self._leading and self._keeper == self._registry.state.sessions.keeper
 
     def _rest(self) -> None:
-        """Drop all deadlines after a change of leader."""
+        """Drop all deadlines after a change of leader, or after a pause."""
         self._leading = False
         self._keeper = None
         self._deadlines.clear()
+        self._renewals.clear()
         for known in (self._sessions, self._delays, self._expiring, self._dirty, self._dirty_delays):
             known.clear()
 
     async def _keep(self) -> None:
         """Write SessionsKeep to fence earlier leaders, and give each session one full TTL."""
-        written = await self._registry.write(SessionsKeep())
+        written = await self._registry.write(SessionsKeep(), as_leader=True)
         self._keeper = written.index
         for number, session in enumerate(tuple(self._sessions.values()), 1):
             self._watch(session, self._clock.now())
@@ -147,7 +187,7 @@ class SessionDuty:
     async def _look(self) -> None:
         """Process changed sessions and lock delays in batches. A new leader processes all of them."""
         if self._all_dirty:
-            self._dirty.update(self._sessions)
+            self._dirty.update(self._sessions, self._renewals)
             self._dirty.update(session.id for session in self._registry.local(Sessions()).value)
         if self._all_dirty or self._all_delays_dirty:
             self._all_delays_dirty = False
@@ -156,12 +196,16 @@ class SessionDuty:
         dirty, self._dirty, self._all_dirty = self._dirty, set(), False
         for number, session_id in enumerate(dirty, 1):
             session = self._registry.local(SessionById(session_id)).value
+            if session is None:
+                self._renewals.pop(session_id, None)
             if session is None or not session.ttl_s:
                 self._sessions.pop(session_id, None)
                 self._deadlines.drop((_TTL, session_id))
                 self._expiring.discard(session_id)
             elif session_id not in self._sessions:
                 self._watch(session, self._clock.now())
+            else:
+                self._sessions[session_id] = session  # It has moved.
             if number % LOOKS_MAX == 0:
                 await asyncio.sleep(0)
         delays, self._dirty_delays = self._dirty_delays, set()
@@ -185,9 +229,39 @@ class SessionDuty:
         slack_s = min(session.ttl_s * SLACK_SHARE, SLACK_S_MAX)
         self._deadlines.set((_TTL, session.id), now + session.ttl_s + slack_s)
 
-    async def _end_what_is_due(self) -> None:
-        due = self._deadlines.take_due(self._clock.now(), AT_ONCE_MAX)
-        sessions = [self._sessions[name] for kind, name in due if kind == _TTL]
+    def _warned_at(self, now: float) -> dict[str, float]:
+        """Return the time by which each silent member has warned its lock holders, if that is still to come."""
+        times = {}
+        for peer in self._registry.consensus.status().peers:
+            silent_s = peer.last_contact_s
+            if silent_s is None or peer.connected:
+                # Followers send each other only keepalives, so the time before the election says little.
+                silent_s = min(math.inf if silent_s is None else silent_s, now - self._began)
+            if (
+                _CUT_OFF_S <= silent_s < self._registry.standing.notice_s
+                and peer.name != self._registry.node_name
+            ):
+                times[fold(peer.name)] = now - silent_s + self._registry.standing.notice_s
+        return times
+
+    def _postpones(self, session_id: str, warned_at: dict[str, float]) -> bool:
+        """Postpone the expiration of a lock holder that may be waiting on a silent member. Return whether it did."""
+        if not warned_at or session_id not in self._registry.state.kv.held:
+            return False
+        _, node = self._renewals.get(session_id, (0.0, ""))
+        until = warned_at.get(node) if node else max(warned_at.values())
+        if until is not None:
+            self._deadlines.set((_TTL, session_id), until)
+        return until is not None
+
+    async def _end_what_is_due(self, now: float) -> None:
+        due = self._deadlines.take_due(now, AT_ONCE_MAX)
+        warned_at = self._warned_at(now) if due else {}
+        sessions = [
+            self._sessions[name]
+            for kind, name in due
+            if kind == _TTL and not self._postpones(name, warned_at)
+        ]
         delays = [(name, self._delays[name]) for kind, name in due if kind == _DELAY]
         self._expiring.update(session.id for session in sessions)
         await asyncio.gather(*map(self._expire, sessions), *([self._end_delays(delays)] if delays else []))

@@ -13,7 +13,7 @@ from raftreg.duties.checks import CheckDuty
 from raftreg.duties.cluster_history import FIGURES_CALL, VIEW_CALL, ClusterDuty, NodeStatsDuty, QuotaDuty
 from raftreg.duties.feature_levels import LevelDuty
 from raftreg.duties.messages import AGAIN_CALL, RENEWAL_CALL, TTL_CALL
-from raftreg.duties.node_health import LivenessDuty, OwnNodeDuty
+from raftreg.duties.node_health import GRACE_S, LivenessDuty, OwnNodeDuty
 from raftreg.duties.rollouts import RolloutDuty
 from raftreg.duties.sessions import TIMES_CALL, SessionDuty
 from raftreg.errors import NotApplied, OutcomeUnknown
@@ -93,12 +93,13 @@ class Duties:
         management_token: str | None = None,
         free_bytes: Callable[[], int | None] = lambda: None,
         hold_removals_above: float | None = HOLD_PERCENT,
+        member_grace_s: float = GRACE_S,
     ) -> None:
         """Create the duties without starting them.
 
-        A node counts as failed after `lost_after_s` without contact. `rejoin` replaces wiped members and `admit` adds
-        new nodes automatically. `free_bytes` returns the free disk space. `hold_removals_above` is a percentage, or
-        None for off.
+        A member is absent after `lost_after_s` without contact, and lost after `member_grace_s`. `rejoin` replaces
+        wiped members and `admit` adds new nodes automatically. `free_bytes` returns the free disk space.
+        `hold_removals_above` is a percentage, or None for off.
         """
         self._registry = registry
         check_worker, session_worker, own_node_worker = DutyWorker(), DutyWorker(), DutyWorker()
@@ -129,7 +130,7 @@ class Duties:
         duties: list[Duty] = [
             checks,
             self.sessions,
-            LivenessDuty(registry, lost_after_s),
+            LivenessDuty(registry, lost_after_s, member_grace_s, self.sessions),
             own_node,
             health,
             RestoreDuty(registry),

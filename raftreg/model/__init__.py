@@ -15,6 +15,7 @@ from raftreg.structs import LATER, FrozenStruct, Signed, TableRow
 Status = Literal["passing", "warning", "critical"]
 Behavior = Literal["release", "delete"]
 SERF_HEALTH = "serfHealth"  # ID of the node liveness check
+MEMBER_ABSENT = "_member_absent:"  # followed by a service ID: a check of `raftreg.state.absence`
 SERVER_SERVICE = "consul"  # name of the service that lists raftreg's own nodes, as clients expect
 ACL_META = "acl"  # meta key of that service: the node's `acl` setting, unless it is off
 HTTP_META = "http"  # meta key of that service: the node's HTTP address

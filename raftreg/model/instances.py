@@ -6,7 +6,18 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import TypeVar
 
-from raftreg.model import OWN_HOST, PROTOCOL, Check, Node, Service, ServiceQuery, Status, Weights
+from raftreg.model import (
+    MEMBER_ABSENT,
+    OWN_HOST,
+    PROTOCOL,
+    SERF_HEALTH,
+    Check,
+    Node,
+    Service,
+    ServiceQuery,
+    Status,
+    Weights,
+)
 
 T = TypeVar("T")
 
@@ -63,12 +74,17 @@ def check_source(check: Check) -> str:
 
 def is_passing(checks: Iterable[Check], ignored: Collection[str] = ()) -> bool:
     """Return whether every check passes, except those with ignored ids."""
-    return all(check.status == "passing" or check.id in ignored for check in checks)
+    return all(check.status == "passing" or _is_ignored(check, ignored) for check in checks)
 
 
 def is_critical(checks: Iterable[Check], ignored: Collection[str] = ()) -> bool:
     """Return whether a check is critical, except those with ignored ids."""
-    return any(check.status == "critical" and check.id not in ignored for check in checks)
+    return any(check.status == "critical" and not _is_ignored(check, ignored) for check in checks)
+
+
+def _is_ignored(check: Check, ignored: Collection[str]) -> bool:
+    """To ignore serfHealth means to ignore the failure of a member, so it covers a short absence too."""
+    return check.id in ignored or (SERF_HEALTH in ignored and check.id.startswith(MEMBER_ABSENT))
 
 
 def state_of(checks: Iterable[Check]) -> Status:

@@ -9,6 +9,7 @@ from raftreg.consensus.cluster.bootstrap import what_to_run
 from raftreg.consensus.members import same_name
 from raftreg.errors import NoLeader, Removed
 from raftreg.registry.member_selection import is_namesake, is_silent, second_process
+from raftreg.runtime.pauses import PauseDetector
 from raftreg.structs import FrozenStruct
 
 # --- Whether this node is a member and in contact with a leader
@@ -17,6 +18,11 @@ REMOVED_LOOK_S = 0.2  # how often pending reads and writes check for this node's
 
 
 NOT_CAUGHT_UP = "this node has not caught up with a leader since it started, so its data is incomplete"
+_NOTICE_MARGIN_S = (
+    3.0  # for a leader to step down, or for a connection that works in one direction to time out
+)
+
+Epoch = tuple[int, float]  # a term, and the end of the last pause
 
 
 class LeaderContact:
@@ -32,7 +38,17 @@ class LeaderContact:
         self.on_caught_up: list[Callable[[], None]] = []  # called when that happens
         self._leads = False
         self._led_at = float("-inf")
+        self.pauses = PauseDetector(clock)
+        # By this time after losing contact, a node has failed its blocking queries, and so warned its lock holders.
+        self.notice_s = timeout_s + _NOTICE_MARGIN_S
         consensus.on_change(self._on_change)
+
+    def epoch(self) -> Epoch:
+        """Return a value that changes with each election and each pause of this process.
+
+        Clients could not be heard during either, so timers that count against them start again.
+        """
+        return self._consensus.status().term, self.pauses.resumed_at()
 
     def note_caught_up(self) -> None:
         """Record that a read barrier has completed."""

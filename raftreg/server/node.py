@@ -211,6 +211,7 @@ class Server:
         access = _make_access(config, registry, clock)
         audit = await self._start_audit(metrics)
         await self._parts.start(consensus.start, consensus.stop)
+        await self._parts.start(registry.standing.pauses.start, registry.standing.pauses.stop)
         registry.quota.configure(config.max_state_bytes, config.data_dir)
         node_id = node_id_of(consensus.status().id) or clock.uuid()
         duties = Duties(
@@ -223,6 +224,7 @@ class Server:
             hold_removals_above=config.hold_removals_above,
             http_address=_advertised(config, config.http),
             https_address=_advertised(config, config.https_address),
+            member_grace_s=config.member_grace_s,
             acl=access.least,
             management_token=config.management_token,
             free_bytes=lambda: None if config.data_dir is None else disk_usage(config.data_dir).free,

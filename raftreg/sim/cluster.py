@@ -10,6 +10,7 @@ from raftreg.registry.read_cache import ReadMode
 from raftreg.sim.clients import Locker, SimulatedClient, Watcher
 from raftreg.sim.configuration_client import ConfigurationClient
 from raftreg.sim.disk import Media
+from raftreg.sim.fleet import Fleet
 from raftreg.sim.host import SimulatedHost
 from raftreg.sim.invariants import Checks
 from raftreg.sim.loop import SimLoop
@@ -66,6 +67,7 @@ class Cluster:
         self.lockers = [Locker(self, number) for number in range(self.profile.lockers)]
         self.keepers = [TokenClient(self)] if self.profile.tokens else []
         self.configurers = [ConfigurationClient(self)] if self.profile.configuration else []
+        self.fleets = [Fleet(self)] if self.profile.fleet else []
         self.watchers = [Watcher(self, number) for number in range(self.profile.watchers)]
 
     def monotonic(self) -> float:

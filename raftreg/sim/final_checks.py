@@ -51,6 +51,8 @@ def check_end(cluster: Cluster) -> None:
         states[host.name] = (host.node.status().applied_index, host.registry.state.digest())
         for client in cluster.configurers:
             client.check_histories(host.name, host.registry.state)
+        for fleet in cluster.fleets:
+            fleet.check_end(host.registry.state)
         missing = [key for key, acked in cluster.ledger if acked and host.registry.state.kv.get(key) is None]
         if missing:
             text = f"{host.name} lacks {len(missing)} acknowledged writes, first {missing[0]}"

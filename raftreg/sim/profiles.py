@@ -42,6 +42,7 @@ class Profile:
     send_limit: int = 4000
     results_max: int = 256
     configuration: bool = False  # whether rules, rollbacks and rollouts are used
+    fleet: bool = False  # whether the duties and probes run, for healthy instances and lock holders
 
 
 CRASHES = {"kill": 6, "kill-leader": 6, "trap-leader": 6, "restart": 2, "restart-leader": 2}
@@ -81,6 +82,19 @@ EVERYTHING = {
     kind: max(weights.get(kind, 0) for weights in (CRASHES, POWER, CUTS, PAUSES, DISKS))
     for kind in {**CRASHES, **POWER, **CUTS, **PAUSES, **DISKS, "flap": 3, "duplicate": 1, "full-stop": 1}
 }
+ABSENCES = {
+    "kill": 2,
+    "power": 2,
+    "power-leader": 2,
+    "restart": 1,
+    "restart-leader": 1,
+    "isolate": 3,
+    "isolate-leader": 3,
+    "one-way": 1,
+    "pause": 2,
+    "suspend-leader": 1,
+    "pause-all": 3,
+}
 CHANGES = {"change": 26, "change-kill": 2, "change-cut": 2}
 # A change about every 0.4 s, a lost disk every 4 s, another fault every 1.2 s.
 COMING_AND_GOING = {
@@ -119,6 +133,9 @@ _ALL = (
     Profile(
         "configuration", faults=EVERYTHING, fault_rate=0.8, clients=1, snapshot_entries=25, configuration=True
     ),
+    # Shorter and longer than the grace period.
+    Profile("absences", faults=ABSENCES, fault_rate=0.3, lasts_s=1.5, clients=1, timing=1.0, fleet=True),
+    Profile("losses", faults=ABSENCES, fault_rate=0.1, lasts_s=8.5, clients=1, timing=1.0, fleet=True),
     Profile(
         "restores",
         faults=CRASHES,

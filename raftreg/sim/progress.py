@@ -76,11 +76,11 @@ class ClusterProgress:
         self._commits.append((now, checks.newest))
         if not checks.newest or not self.cluster.busy:
             return
-        since, majority = self._calmest_majority()
+        since, majority = self.calmest_majority()
         if majority and now - since > LOOK_S:
             self._judge(now, since, majority)
 
-    def _calmest_majority(self) -> tuple[float, tuple[str, ...]]:
+    def calmest_majority(self) -> tuple[float, tuple[str, ...]]:
         """Find the majority that has been fault-free the longest. Return the time since when, and its hosts.
 
         With membership changes, this is a majority of the newest committed configuration. The time is no earlier than

@@ -355,6 +355,10 @@ class Catalog:
 
     # Changes that leave indexes and topics alone.
 
+    def mark_check(self, host: Host, check: Check) -> None:
+        """Replace a check with one that differs only in the marks of `raftreg.state.outages`."""
+        self._add_check(host, check)
+
     def _add_host(self, node: Node) -> Host:
         name = fold(node.name)
         if name not in self.hosts:

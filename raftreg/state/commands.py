@@ -276,6 +276,30 @@ class Rehome(Command, frozen=True):
     to: str
 
 
+@command_type(48, level=versions.MEMBER_GRACE)
+class AbsenceSet(Command, frozen=True):
+    """Add or remove the checks that show a member as absent (`raftreg.state.absence`). Result: how many.
+
+    One command changes a limited number, and the sender repeats it until none is left.
+    """
+
+    node: str
+    is_absent: bool
+
+
+@command_type(49, level=versions.MEMBER_GRACE)
+class Move(Command, frozen=True):
+    """Like Rehome, for the named services and sessions of `node`. Those that cannot move are skipped.
+
+    Result: how many services and sessions moved.
+    """
+
+    node: str
+    to: str
+    services: tuple[str, ...] = ()
+    sessions: tuple[str, ...] = ()
+
+
 class KVOperand(FrozenStruct, frozen=True, array_like=True):
     """The arguments of an operation on a key. The verb determines which of them are used."""
 

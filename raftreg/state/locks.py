@@ -144,10 +144,10 @@ def _end(core: Core, changes: Changes, *sessions: Session) -> None:
             releasing[session.lock_delay_ns].append(session.id)
     for delay_ns, ids in releasing.items():
         _delay(core, changes, core.kv.end_locks(changes, *ids, delete=False), delay_ns)
-    _fail_checks(core, changes, sessions)
+    fail_session_checks(core, changes, sessions)
 
 
-def _fail_checks(core: Core, changes: Changes, ended: Sequence[Session]) -> None:
+def fail_session_checks(core: Core, changes: Changes, ended: Sequence[Session]) -> None:
     """Fail the checks of type `session` for which no session remains. All ended sessions were on one node."""
     host = core.catalog.host(ended[0].node)
     if host is None or not host.session_checks:

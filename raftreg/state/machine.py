@@ -6,11 +6,12 @@ from functools import partial
 from typing import Any, Final, cast
 
 from raftreg.errors import NewerFormat, Refused
-from raftreg.state import locks, placement, registration, ruled_writes, snapshot, transactions
+from raftreg.state import absence, locks, placement, registration, ruled_writes, snapshot, transactions
 from raftreg.state.changes import EVERYTHING, RESET, Applied, Changes
 from raftreg.state.commands import (
     OUTDATED,
     OUTDATED_STATUS,
+    AbsenceSet,
     CheckUpdate,
     Command,
     Deregister,
@@ -22,6 +23,7 @@ from raftreg.state.commands import (
     KVUnlock,
     LevelRaise,
     LockDelaysEnd,
+    Move,
     Ok,
     Register,
     Rehome,
@@ -51,7 +53,7 @@ from raftreg.state.sections import LAYOUT
 from raftreg.state.tables import Core, Limits, StateTables, bound_tombstones, empty
 from raftreg.state.tombstones import TOMBSTONES_MAX
 from raftreg.structs import FrozenStruct
-from raftreg.versions import HOSTS, INSTANCES, REMOVAL_HOLDS, level_required_text
+from raftreg.versions import HOSTS, INSTANCES, MEMBER_GRACE, REMOVAL_HOLDS, level_required_text
 
 REFUSAL_MAX = 2048  # characters of an error message, which quotes the request and is stored with the results
 FORGOTTEN = (
@@ -128,7 +130,7 @@ class State(StateTables):
                 for after_command, table in self._after_command:
                     after_command(table, changes, self)
                 if removed := self.catalog.sources.removed:
-                    if self.level >= HOSTS and type(command) is not Rehome:
+                    if self.level >= HOSTS and type(command) not in (Rehome, Move, AbsenceSet):
                         self.departures.record(removed)
                     removed.clear()
                 if changes.debris:
@@ -167,7 +169,8 @@ class State(StateTables):
         return registration.deregister(self.catalog, changes, command, with_sidecars=self.level >= INSTANCES)
 
     def _update_check(self, changes: Changes, command: CheckUpdate) -> bool:
-        return registration.update_check(self.catalog, changes, command, marks=self.level >= REMOVAL_HOLDS)
+        marks, hides_marks = self.level >= REMOVAL_HOLDS, self.level >= MEMBER_GRACE
+        return registration.update_check(self.catalog, changes, command, marks=marks, hides_marks=hides_marks)
 
     def _rehome(self, changes: Changes, command: Rehome) -> int:
         if self.level < INSTANCES:
@@ -326,6 +329,8 @@ _CORE_COMMANDS: Final[dict[type, Callable[[State, Changes, Any], object]]] = {
     Deregister: State._deregister,
     CheckUpdate: State._update_check,
     Rehome: State._rehome,
+    Move: lambda state, changes, command: placement.move(state.core, changes, command),
+    AbsenceSet: lambda state, changes, command: absence.set_absence(state.catalog, changes, command),
     LevelRaise: State._raise_level,
     RestoreBegin: State._begin_restore,
     RestoreChunk: State._add_restore_chunk,

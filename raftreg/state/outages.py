@@ -13,7 +13,16 @@ A new registration replaces the records, and so clears them. Only SILENT_SINCE s
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from raftreg.model import FAILED_AT, PASSED_AT, REGISTERED_AT, SERF_HEALTH, SILENT_SINCE, Check
+from raftreg.model import (
+    FAILED_AT,
+    MEMBER_ABSENT,
+    PASSED_AT,
+    REGISTERED_AT,
+    SERF_HEALTH,
+    SERVER_SERVICE,
+    SILENT_SINCE,
+    Check,
+)
 from raftreg.state.catalog import Catalog, Host
 from raftreg.state.changes import Changes, fold
 from raftreg.state.commands import CheckUpdate
@@ -26,7 +35,7 @@ _DETECTION_MS: Final = 1000
 
 
 class Outage(FrozenStruct, frozen=True):
-    """The failure of a node: the time and index at which its serfHealth turned critical."""
+    """The failure of a node: the time and index at which the catalog first showed it."""
 
     node: str
     since_ms: int
@@ -44,10 +53,13 @@ class Outage(FrozenStruct, frozen=True):
 def outage_of(catalog: Catalog, node: str) -> Outage | None:
     """Return the current outage of a node, or None if it is alive or unknown."""
     host = catalog.host(node)
-    health = None if host is None else host.failing.get(SERF_HEALTH)
-    if host is None or health is None or health.status != "critical":
+    if host is None:
         return None
-    return Outage(host.node.name, host.since.get(SERF_HEALTH, 0), health.modify_index)
+    for check_id, service_id in ((MEMBER_ABSENT + SERVER_SERVICE, SERVER_SERVICE), (SERF_HEALTH, None)):
+        check = host.failing.get(check_id)
+        if check is not None and check.status == "critical" and service_id in (None, check.service_id):
+            return Outage(host.node.name, host.since.get(check_id, 0), check.modify_index)
+    return None
 
 
 def outages_of(catalog: Catalog, members: Iterable[str]) -> dict[str, Outage]:

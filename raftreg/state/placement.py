@@ -1,22 +1,24 @@
 """Decides which node stores the record of an instance, and moves it, from the feature level `versions.INSTANCES` on.
 
-The record is on the node through which the instance was last registered, and moves to a live node if that one fails.
+The record is on the node through which the instance was last registered, and is on another node while that one is lost.
 Its checks move with it and keep their status, and so do the sessions that depend on them. A lock therefore does not
 depend on which node the client used. If the ID is taken there, it gets a suffix (see `instance_lookup`).
 """
 
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 
 from msgspec.structs import replace
 
-from raftreg.model import OWN_HOST, REGISTERED_AT, SERF_HEALTH, Check, Service
+from raftreg.model import MEMBER_ABSENT, OWN_HOST, REGISTERED_AT, SERF_HEALTH, Check, Service, Session
 from raftreg.state.catalog import Host
 from raftreg.state.catalog_indexes import MARK
 from raftreg.state.changes import Changes, fold
-from raftreg.state.commands import Register, Rehome
+from raftreg.state.commands import Move, Register, Rehome
 from raftreg.state.instance_lookup import drop_superseded, ending_of, is_id_taken, place_of, services_called
+from raftreg.state.locks import fail_session_checks
+from raftreg.state.outages import registration_node
 from raftreg.state.tables import Core
 
 MOVED_MAX = 64  # services that one command moves, which takes some milliseconds
@@ -60,14 +62,58 @@ def rehome(core: Core, changes: Changes, command: Rehome, *, marks: bool = False
     source, target = core.catalog.host(command.node), core.catalog.host(command.to)
     if source is None or target is None or source is target:
         return 0
-    services = _some_to_move(core, source)
+    some = islice((one.id for one in source.listed_services if one.address), MOVED_MAX)
+    return _move_services(core, changes, _with_companions(core, source, some), target, marks=marks)
+
+
+def move(core: Core, changes: Changes, command: Move) -> int:
+    """Move the named services and sessions. Return how many moved.
+
+    A service that returns to the node through which it was registered stays if the move would end a session. A session
+    moves by itself only if it depends on nothing but the health of its node.
+    """
+    source, target = core.catalog.host(command.node), core.catalog.host(command.to)
+    if source is None or target is None or source is target:
+        return 0
+    named = (one for one in command.services if one in source.services and source.services[one].address)
+    services = [
+        service
+        for service in _with_companions(core, source, named)
+        if registration_node(source, service.id) != fold(command.to) or not _is_bound(core, service, target)
+    ]
+    count = _move_services(core, changes, services, target, marks=True)
+    health = target.checks.get(SERF_HEALTH)
+    is_alive = health is not None and health.status != "critical"
+    sessions = [
+        session
+        for session in map(core.sessions.get, dict.fromkeys(command.sessions))
+        if is_alive and session and fold(session.node) == fold(command.node) and is_movable(session)
+    ]
+    for session in sessions:
+        core.sessions.drop(changes, session)
+        core.sessions.put(changes, replace(session, node=target.node.name, modify_index=changes.index))
+    if sessions:
+        fail_session_checks(core, changes, sessions)
+    return count + len(sessions)
+
+
+def is_movable(session: Session) -> bool:
+    """Return whether a session names no check except serfHealth, which every member has."""
+    return {SERF_HEALTH}.issuperset(session.check_ids())
+
+
+def _move_services(
+    core: Core, changes: Changes, services: Sequence[Service], target: Host, *, marks: bool
+) -> int:
+    """Move services of one node, with their checks and the sessions that depend on those."""
     moved: dict[str, str] = {}
     for service in services:
-        name = _without(service.id, ending_of(source, service))
+        name = _without(service.id, ending_of(core.catalog.hosts[fold(service.node)], service))
         service_id = _service_id(target, replace(service, id=name), is_known=True)
         record = _with_origin(core, service) if marks else service
         moved |= _move(core, changes, record, name, target, service_id)
-    _bring_sessions(core, changes, source.node.name, target, moved)
+    if services:
+        _bring_sessions(core, changes, services[0].node, target, moved)
     return len(services)
 
 
@@ -79,9 +125,9 @@ def _with_origin(core: Core, service: Service) -> Service:
     return replace(service, extra={**extra, REGISTERED_AT: service.node})
 
 
-def _some_to_move(core: Core, source: Host) -> list[Service]:
-    """Return the first services that have their own address, plus those that share a session with them."""
-    some = dict.fromkeys(islice((one.id for one in source.listed_services if one.address), MOVED_MAX))
+def _with_companions(core: Core, source: Host, service_ids: Iterable[str]) -> list[Service]:
+    """Return these services, plus those with their own address that share a session with them."""
+    some = dict.fromkeys(service_ids)
     looking = list(some)
     while looking:
         for check in source.checks_of(looking.pop()):
@@ -184,7 +230,7 @@ def _move(
     """
     catalog = core.catalog
     source = catalog.hosts[fold(service.node)]
-    checks = source.checks_of(service.id)
+    checks = [check for check in source.checks_of(service.id) if not check.id.startswith(MEMBER_ABSENT)]
     since = {check.id: source.since[check.id] for check in checks if check.id in source.since}
     catalog.drop_service(changes, source, service)
     here = replace(service, id=service_id, node=target.node.name, modify_index=changes.index)

@@ -22,7 +22,7 @@ from raftreg.state.catalog import NODE_LEVEL, Catalog, Host
 from raftreg.state.changes import Changes, fold
 from raftreg.state.commands import CheckUpdate, Deregister, Register, Rehome
 from raftreg.state.instance_lookup import ending_of, services_called
-from raftreg.state.outages import kept_definition, marked_definition
+from raftreg.state.outages import kept_definition, marked_definition, outage_of
 
 Settle = Callable[[Host, Register], tuple[Host, Register]]
 
@@ -90,8 +90,18 @@ def deregister(
     return True
 
 
-def update_check(catalog: Catalog, changes: Changes, command: CheckUpdate, *, marks: bool = False) -> bool:
-    """Set status and output. Return False if the check does not exist, or changed since the sender saw it."""
+def update_check(
+    catalog: Catalog,
+    changes: Changes,
+    command: CheckUpdate,
+    *,
+    marks: bool = False,
+    hides_marks: bool = False,
+) -> bool:
+    """Set status and output. Return False if the check does not exist, or changed since the sender saw it.
+
+    With `hides_marks`, a healthy check keeps its indexes if only its marks change, since clients do not see those.
+    """
     host = catalog.host(command.node)
     check = host.checks.get(command.check_id) if host is not None else None
     if host is None or check is None:
@@ -99,7 +109,10 @@ def update_check(catalog: Catalog, changes: Changes, command: CheckUpdate, *, ma
     if command.expected_modify_index is not None and command.expected_modify_index != check.modify_index:
         return False
     definition = marked_definition(catalog, changes, host, check, command) if marks else check.definition
-    if (check.status, check.output, check.definition) != (command.status, command.output, definition):
+    looks_same = (check.status, check.output) == (command.status, command.output)
+    if looks_same and hides_marks and check.status != "critical":
+        catalog.mark_check(host, replace(check, definition=definition))
+    elif not looks_same or check.definition != definition:
         updated = replace(check, status=command.status, output=command.output, modify_index=changes.index)
         catalog.put_check(changes, host, replace(updated, definition=definition))
     return True
@@ -157,7 +170,7 @@ def refuse_taken_name(catalog: Catalog, host: Host | None, node: Node, name: str
     if host is None or not node.id or not host.node.id or node.id == host.node.id:
         return
     health = host.checks.get(SERF_HEALTH)
-    if health is not None and health.status != "critical":
+    if health is not None and outage_of(catalog, name) is None:
         text = f'failed inserting node: name "{name}" belongs to the living node with ID "{host.node.id}"'
         raise Refused(500, text)
 

@@ -6,10 +6,12 @@ import { icon } from "./icons.js";
 import { html } from "./render.js";
 
 const ICONS = { service: "services", check: "activity", node: "nodes", key: "keys", session: "locks", election: "cluster" };
+// This check exists while a member is absent.
+const MEMBER_CHECK = `_member_absent:${BUILT_IN_SERVICE}`;
 
 /** Registrations of checks are implied by their instance's, and built-in records only matter when they fail. */
 function isNotable(event) {
-  if (event.Service === BUILT_IN_SERVICE) return false;
+  if (event.Service === BUILT_IN_SERVICE) return event.CheckID === MEMBER_CHECK;
   if (event.Kind !== "check") return true;
   if (event.Action === "delete") return event.CheckID.startsWith(api.MAINTENANCE);
   return event.Was ? event.Was !== event.Status : event.Status !== "passing";
@@ -52,7 +54,8 @@ function describe(t, event) {
     case "node":
       return [link("node", event.Node), isDeleted ? t.events.deregistered : t.events.registered];
     case "check": {
-      const subject = event.Service ? instance(event.ServiceID) : link("node", event.Node);
+      const subject = event.Service && event.Service !== BUILT_IN_SERVICE ? instance(event.ServiceID) : link("node", event.Node);
+      if (event.CheckID === MEMBER_CHECK) return [subject, [t.events.changedTo, " ", badge(t, isDeleted ? "passing" : "critical")]];
       if (event.CheckID.startsWith(api.MAINTENANCE)) return [subject, isDeleted ? t.events.maintenanceEnded : t.events.maintenanceStarted];
       // The default check IDs only repeat the subject.
       const isNamed = event.CheckID !== BUILT_IN_CHECK && event.CheckID !== `service:${event.ServiceID}`;

@@ -114,7 +114,7 @@ async def test_thousands_of_services_move_in_several_commands(scene: Scene) -> N
     scene.hear(n2=5.0, n3=0.0)
     await scene.at(0)
     await scene.at(5)
-    assert {"n1"} == set(scene.places("web"))
+    assert {"n1", "n3"} == set(scene.places("web"))
     assert before + 3 <= scene.registry.state.index
     assert ["n1"] == [session.node for session in scene.registry.local(Sessions()).value]
 

@@ -33,6 +33,7 @@ from raftreg.model.acl import (
 )
 from raftreg.state import StateQuery, queries
 from raftreg.state.commands import (
+    AbsenceSet,
     CheckUpdate,
     Command,
     Deregister,
@@ -44,6 +45,7 @@ from raftreg.state.commands import (
     KVUnlock,
     LevelRaise,
     LockDelaysEnd,
+    Move,
     Register,
     Rehome,
     RestoreAbandon,
@@ -175,6 +177,8 @@ catalog_commands: st.SearchStrategy[Command] = st.one_of(
         CheckUpdate, nodes, check_ids, statuses, st.sampled_from(("", "o")), st.none() | st.integers(1, 30)
     ),
     st.builds(Rehome, nodes, nodes),
+    st.builds(Move, nodes, nodes, st.lists(ids, max_size=3).map(tuple)),
+    st.builds(AbsenceSet, nodes, st.booleans()),
     st.just(LevelRaise(INSTANCES)),
 )
 coordinates = st.builds(

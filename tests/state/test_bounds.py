@@ -19,6 +19,7 @@ from raftreg.errors import Refused
 from raftreg.model.acl import MANAGEMENT, AclPolicy, AclRole, AclToken, AuthMethod, BindingRule
 from raftreg.state import State, commands, transactions
 from raftreg.state import commands as c
+from raftreg.state.absence import CHECKS_MAX
 from raftreg.state.commands import KVOperand, Transaction, TxnOperation
 from raftreg.state.features import acl
 from raftreg.state.features.autopilot import AutopilotSet
@@ -162,6 +163,8 @@ BOUNDS: dict[str, Bound] = {
     "update one of many checks": Bound(c.CheckUpdate("deep", "c1", "critical", "")),
     "fail the check of many sessions": Bound(c.CheckUpdate("locks", "c0", "critical", ""), 2 * MANY),
     "rehome": Bound(c.Rehome("wide", "n1"), 3 * MOVED_MAX),
+    "move": Bound(c.Move("wide", "n1", tuple(f"s{n}" for n in range(MOVED_MAX))), 3 * MOVED_MAX),
+    "mark a wide node as absent": Bound(c.AbsenceSet("wide", True), 2 * CHECKS_MAX + MANY // 10),
     "list large values": Bound(_txn(_kv("set", "a"), *[_kv("get-tree", "large/")] * 127), OPERATIONS, 413),
     "get a large value": Bound(_txn(_kv("set", "a"), *[_kv("get", "large/1")] * 127), OPERATIONS, 413),
     # 1 MiB holds 70,000 of these keys, at a few lines each.

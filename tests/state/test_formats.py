@@ -153,6 +153,12 @@ LEVEL_7 = {
 }
 UP_TO_LEVEL_6 = tuple(REQUESTS)
 REQUESTS |= {name: c.WriteRequest(b"7.%d" % at, 1, LEVEL_7[name]) for at, name in enumerate(LEVEL_7)}
+UP_TO_LEVEL_7 = tuple(REQUESTS)
+LEVEL_8 = {
+    "absence": c.AbsenceSet("n1", True),
+    "move": c.Move("from", "to", ("web1",), ("s1",)),
+}
+REQUESTS |= {name: c.WriteRequest(b"8.%d" % at, 1, LEVEL_8[name]) for at, name in enumerate(LEVEL_8)}
 
 
 def _state(*names, time_ms=None):
@@ -183,7 +189,7 @@ def _snapshots():
         "restored from the backup": _restored(backup).dump(),
         "restored from the full snapshot": _restored(full.dump()).dump(),
         "restored from an empty snapshot": _restored(State().dump()).dump(),
-        "level 7": _state(*REQUESTS, time_ms=1000).dump(),
+        "level 7": _state(*UP_TO_LEVEL_7, time_ms=1000).dump(),
     }
 
 

@@ -22,11 +22,12 @@ from raftreg.errors import Refused
 from raftreg.formats.durations import format_duration
 from raftreg.formats.json_text import DecodeError
 from raftreg.http.message import Request, Response
-from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Autopilot, Node, Service
+from raftreg.model import SERVER_SERVICE, Autopilot, Node, Service
 from raftreg.registry import MemberChangeRequest, PeerStatus, Status
 from raftreg.runtime.event_loop import paced
 from raftreg.state.features.autopilot import AutopilotConfig, AutopilotSet
-from raftreg.state.queries import AllInstances, CheckById, Nodes, NodeServices
+from raftreg.state.outages import outage_of
+from raftreg.state.queries import AllInstances, Nodes, NodeServices
 from raftreg.structs import FrozenStruct
 from raftreg.versions import CONSUL
 
@@ -71,7 +72,6 @@ async def seen_by_leader(context: ApiContext, options: RequestOptions) -> list[S
         member_id, name, contact_s, term, index, healthy, since = cast(
             "tuple[str, str, float | None, int, int, bool, float]", row
         )
-        check = context.registry.whole.local(CheckById(name, SERF_HEALTH)).value
         peer = peers.get(member_id)
         found.append(
             ServerHealth(
@@ -79,7 +79,7 @@ async def seen_by_leader(context: ApiContext, options: RequestOptions) -> list[S
                 name=name,
                 peer=peer,
                 is_leader=member_id == status.leader_id,
-                is_alive=check is None or check.status == "passing",
+                is_alive=outage_of(context.registry.state.catalog, name) is None,
                 contact_s=contact_s,
                 term=term,
                 index=index,

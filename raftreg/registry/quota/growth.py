@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from raftreg.model import Check, KVEntry, Node, Service
 from raftreg.state.commands import (
+    AbsenceSet,
     CheckUpdate,
     Command,
     Deregister,
@@ -18,6 +19,7 @@ from raftreg.state.commands import (
     KVUnlock,
     LevelRaise,
     LockDelaysEnd,
+    Move,
     Register,
     Rehome,
     RestoreAbandon,
@@ -176,7 +178,7 @@ _GROWTH: Final[dict[type, Callable[[State, Any], int]]] = {
 # Commands that remove or move records, or change something of a fixed size. A restore replaces the state; its size is
 # checked before it begins.
 NEVER_GROW: Final = frozenset(
-    {KVDelete, KVDeleteTree, Deregister, Rehome, RuleDelete, RolloutEnd}
+    {KVDelete, KVDeleteTree, Deregister, Rehome, Move, AbsenceSet, RuleDelete, RolloutEnd}
     | {SessionDestroy, SessionsKeep, SessionExpire, LockDelaysEnd}
     | {LevelRaise, RestoreBegin, RestoreChunk, RestoreCommit, RestoreAbandon}
     | {kind for kind, (_, handler) in HANDLERS.items() if handler.growth is None}

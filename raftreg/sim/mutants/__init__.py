@@ -3,7 +3,17 @@
 A mutant monkey-patches methods for the duration of a run; production code has no hooks for it.
 """
 
-from raftreg.sim.mutants import configuration, disks, leadership, members, messages, service
+from raftreg.sim.mutants import absences, configuration, disks, leadership, members, messages, service
 from raftreg.sim.mutants.mutant import MUTANTS, Mutant
 
-__all__ = ["MUTANTS", "Mutant", "configuration", "disks", "leadership", "members", "messages", "service"]
+__all__ = [
+    "MUTANTS",
+    "Mutant",
+    "absences",
+    "configuration",
+    "disks",
+    "leadership",
+    "members",
+    "messages",
+    "service",
+]

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from raftreg.api.endpoints.agent.check_restrictions import aimed_at, targets_localhost
 from raftreg.api.hints import HINT
+from raftreg.checks.localhost import aimed_at, targets_localhost
 from raftreg.model import Check, Probe
 from raftreg.state.queries import CheckById, NodeServices
 from tests.api.trio import Trio, run

@@ -23,11 +23,12 @@ from raftreg.api.schema.encode import Json
 from raftreg.errors import Refused
 from raftreg.formats.addresses import Address, parse_address
 from raftreg.http.message import Request, Response, text_response
-from raftreg.model import HTTP_META, SERF_HEALTH, SERVER_SERVICE
+from raftreg.model import HTTP_META, SERVER_SERVICE
 from raftreg.registry import MemberChangeRequest, PeerStatus, Status, is_silent
 from raftreg.runtime.logs import Tap
 from raftreg.state.commands import Deregister, Rehome
-from raftreg.state.queries import CheckById, ServiceNodes
+from raftreg.state.outages import outage_of
+from raftreg.state.queries import ServiceNodes
 from raftreg.versions import CONSUL
 
 # --- Join, leave and force-leave: Consul's Serf operations, mapped to Raft membership changes
@@ -109,8 +110,10 @@ async def _forget(context: ApiContext, name: str, status: Status) -> bool:
     rows = context.registry.whole.local(ServiceNodes(SERVER_SERVICE)).value
     for node, service in rows:
         if node.name.lower() == name.lower() and HTTP_META in (service.meta or {}):
-            for command in (Rehome(node.name, status.name), Deregister(node.name)):
-                await write_step(context.registry, command, RequiredPermission("operator", "write", ""))
+            needed = RequiredPermission("operator", "write", "")
+            while (await write_step(context.registry, Rehome(node.name, status.name), needed)).value:
+                pass
+            await write_step(context.registry, Deregister(node.name), needed)
             return True
     return False
 
@@ -259,8 +262,7 @@ async def get_members(context: ApiContext, request: Request) -> Response:
         if status.leader_name is None:
             failed = not _is_own(peer, status) and is_silent(peer, status)
         else:
-            check = context.registry.whole.local(CheckById(peer.name, SERF_HEALTH)).value
-            failed = check is not None and check.status != "passing"
+            failed = outage_of(context.registry.state.catalog, peer.name) is not None
         member = _member(context, peer, member_uuid(context, peer))
         if node is not None:
             member["Addr"] = node.address

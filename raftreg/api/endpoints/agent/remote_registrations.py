@@ -11,10 +11,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.agent.check_restrictions import aimed_at, targets_localhost
 from raftreg.api.endpoints.agent.lookup import client_address, is_loopback_alias, source_address
 from raftreg.api.hints import quoted
 from raftreg.api.schema.catalog import Body
+from raftreg.checks.localhost import aimed_at, targets_localhost
 from raftreg.http.message import Request, Response
 from raftreg.model import OWN_HOST, Check, Service
 from raftreg.model.instances import SOURCE, fold_address, service_source

@@ -14,7 +14,7 @@ from raftreg.api.schema.event_stream import time_text
 from raftreg.formats.durations import format_duration
 from raftreg.http.large_json import Frame
 from raftreg.http.message import Request, Response
-from raftreg.model import FAULTS, SERF_HEALTH, Check
+from raftreg.model import FAULTS, MEMBER_ABSENT, SERF_HEALTH, Check
 from raftreg.model.instances import protocol_of, state_of, weight
 from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog import Catalog
@@ -215,7 +215,7 @@ def _cause(check: Check) -> tuple[str, str]:
     if check.id.startswith(SERVICE_MAINTENANCE):
         command = shlex.join(("raftreg", "maint", "--disable", "--service", check.service_id))
         return "maintenance", f"end the maintenance: {command}"
-    if check.id == SERF_HEALTH:
+    if check.id == SERF_HEALTH or check.id.startswith(MEMBER_ABSENT):
         return (
             "node-lost",
             f"node {check.node} must be reachable by the leader again: start it, or fix its network",

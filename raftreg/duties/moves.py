@@ -1,0 +1,61 @@
+"""Plans which instances move between members, in small batches. No I/O."""
+
+from collections import defaultdict, deque
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from raftreg.runtime.event_loop import paced
+from raftreg.state.catalog import Catalog, Host
+from raftreg.state.changes import fold
+from raftreg.state.commands import Move
+from raftreg.state.outages import outage_of, registration_node
+from raftreg.state.placement import MOVED_MAX
+
+_SCANNED_AT_ONCE: Final = 2_000  # services per event loop iteration
+
+Plan = deque[tuple[str, str]]  # the node and the ID of each instance that is still to move
+
+
+def targets_among(catalog: Catalog, members: Iterable[str]) -> list[Host]:
+    """Return the members that can take instances.
+
+    A failing node check, such as maintenance, would take them out of lookups. Such members are the last resort.
+    """
+    hosts = (catalog.host(name) for name in members if outage_of(catalog, name) is None)
+    present = [host for host in hosts if host is not None]
+    return [host for host in present if is_healthy(host)] or present
+
+
+def is_healthy(host: Host) -> bool:
+    return all(check.status == "passing" for check in host.node_checks)
+
+
+def least_loaded(targets: Sequence[Host]) -> str:
+    return min(targets, key=lambda host: (len(host.services), host.node.name)).node.name
+
+
+async def plan(sources: Iterable[Host], registered_at: str | None = None) -> Plan:
+    """List the instances with an address, optionally only those that were registered through a given node.
+
+    Those of one service are adjacent, so that its watchers are woken as few times as possible.
+    """
+    by_name: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
+    for host in sources:
+        async for service in paced(host.listed_services.copy(), _SCANNED_AT_ONCE):
+            if service.address and (
+                registered_at is None or registration_node(host, service.id) == fold(registered_at)
+            ):
+                by_name[service.name].append((host.node.name, service.id))
+    return deque(instance for instances in by_name.values() for instance in instances)
+
+
+def next_moves(remaining: Plan, targets: Sequence[Host]) -> list[Move]:
+    """Take a batch from the plan, and give each instance to the target that has the fewest."""
+    loads = {host.node.name: len(host.services) for host in targets}
+    batches: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+    for _ in range(min(MOVED_MAX, len(remaining))):
+        source, service_id = remaining.popleft()
+        target = min(loads, key=lambda name: (loads[name], name))
+        loads[target] += 1
+        batches[source, target].append(service_id)
+    return [Move(source, target, tuple(ids)) for (source, target), ids in batches.items()]
