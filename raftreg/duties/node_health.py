@@ -80,6 +80,8 @@ class LivenessDuty:
             self._members.clear()
             return _IDLE_S
         if (epoch := self._registry.standing.epoch()) != self._epoch:
+            # A leader that has just started has not applied its whole Raft log yet.
+            await self._registry.read(Nothing())
             self._epoch, self._began = epoch, now
             self._leaving.clear()
             self._returning.clear()
