@@ -15,6 +15,7 @@ from raftreg.config.client_limits import AuditOptions, ClientLimits, connections
 from raftreg.config.datacenters import LinkOptions, parse_link_tokens
 from raftreg.config.dns import DnsOptions
 from raftreg.config.https import FILES, HttpsOptions, https_options
+from raftreg.config.proxies import Network
 from raftreg.config.settings import SETTINGS, Setting, parse_cluster_keys, parse_secret
 from raftreg.config.sources import (
     GivenValue,
@@ -95,6 +96,7 @@ class Config(FrozenStruct, frozen=True):
     links: LinkOptions = field(default_factory=LinkOptions)
     nacos: Address | None = None  # None if disabled
     member_grace_s: float = 60.0
+    trusted_proxies: tuple[Network, ...] = ()
 
     @property
     def https_address(self) -> Address | None:
@@ -306,6 +308,7 @@ def _config(
         hold_removals_above=values.optional("hold-removals-above", float),
         agent_view=values.get("agent-view", str),
         allowed_hosts=values.optional("allowed-hosts", tuple) or (),
+        trusted_proxies=values.optional("trusted-proxies", tuple) or (),
         audit=_audit(values),
         limits=_limits(values),
         links=links,

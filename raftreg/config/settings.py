@@ -29,6 +29,7 @@ from raftreg.config.parsers import (
     parse_switch,
     parse_timeout,
 )
+from raftreg.config.proxies import parse_proxies
 from raftreg.formats.addresses import parse_address, parse_name, parse_peers, parse_seeds
 from raftreg.formats.lazy_regex import lazy_pattern
 from raftreg.structs import FrozenStruct
@@ -254,6 +255,14 @@ SETTINGS: tuple[Setting, ...] = (
         parse_connections,
         default="auto",
         metavar="COUNT|auto|off",
+        in_dev=True,
+    ),
+    Setting(
+        "trusted-proxies",
+        "IP addresses and CIDR ranges of load balancers and NAT gateways. For their requests, the client's address "
+        "is taken from `X-Forwarded-For` or `Forwarded`.",
+        parse_proxies,
+        metavar="CIDR,...",
         in_dev=True,
     ),
     Setting(
