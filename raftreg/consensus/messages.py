@@ -10,7 +10,7 @@ The last column gives the sender and the receiver. A stamp is a send time in mic
     RequestPreVote      P  round, term it would have, last index, last term                       voter -> voter
       pre-vote granted  p  round                                                                  voter -> voter
     newer term          T  term                                                any member -> sender of an older term
-    TimeoutNow          X  term                                                                   leader -> transferee
+    TimeoutNow          X  term, and for a slow disk the number of such transfers in a row        leader -> transferee
     ping / pong         Q, q  term, stamp                                               leader -> voter, and back
     InstallSnapshot     S  term, index, term of index, size, offset, crc, data                    leader -> member
       chunk ack         s  term, index, term of index, bytes that the member has                  member -> leader

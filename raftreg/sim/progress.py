@@ -53,7 +53,9 @@ LOOK_S = 0.5
 # How long a fault-free majority may go without a commit; scaled by the profile's timing. A restarted process spends 0.9
 # s of it waiting for objections while another member is away (`admission`).
 STILL_S = 2.4
-HUNG_DISK_S = 2.2  # a leader with a hung disk steps down after this long
+HUNG_DISK_S = (
+    2.2  # a leader with a hung disk steps down after this long, doubled for each step of its backoff
+)
 LAG_S = 1.5  # maximum lag within a fault-free majority; scaled by the profile's timing
 
 
@@ -113,10 +115,14 @@ class ClusterProgress:
     def _some_disk_hangs(self) -> bool:
         return any(host.pace.ends_at > self.loop.now - self.still_s for host in self.cluster.hosts.values())
 
+    def _hung_disk_s(self) -> float:
+        rafts = [host.raft for host in self.cluster.hosts.values()]
+        return HUNG_DISK_S * (1 << max((raft.election.disks.transfers for raft in rafts if raft), default=0))
+
     def _judge(self, now: float, since: float, majority: tuple[str, ...]) -> None:
         checks, cluster = self.cluster.checks, self.cluster
         still = now - max(since, checks.committed_at_s)
-        allowed = self.still_s + (HUNG_DISK_S if self._some_disk_hangs() else 0.0)
+        allowed = self.still_s + (self._hung_disk_s() if self._some_disk_hangs() else 0.0)
         if still > allowed:
             text = f"{', '.join(majority)} fault-free since {since:.3f} s, but nothing was committed for {still:.1f} s"
             checks.violated("progress", text)

@@ -411,6 +411,54 @@ def _slower_than_heartbeats(script: Script) -> None:
     _expect(script, script.raft("n1").member.leading, "the leader gave up")
 
 
+def _keep_writing(script: Script, seconds: int) -> None:
+    for _ in range(seconds):
+        script.write("n1")
+        script.run(1.0)
+
+
+@schedule("all-disks-slow", hosts=3, founders=3)
+def _all_disks_slow(script: Script) -> None:
+    """A leader whose fsync hangs stays if the other disks are as slow, because an election would only stop reads."""
+    script.begin("n1")
+    script.campaigners, term = set(script.cluster.names), script.raft("n1").member.term
+    for sync_s in (2.5, 5.0):
+        for host, share in zip(script.cluster.hosts.values(), (1.0, 0.9, 0.8), strict=True):
+            host.pace.least_s = sync_s * share
+        script.write("n1")
+        script.run(sync_s + 0.5)
+        _keep_writing(script, 10)
+    _expect(script, script.raft("n1").member.term == term, "there was an election")
+
+
+@schedule("one-fast-disk", hosts=3, founders=3)
+def _one_fast_disk(script: Script) -> None:
+    """A leader with a slow disk stays while every quorum has one, and transfers leadership once that changes."""
+    script.begin("n1")
+    hosts, term = script.cluster.hosts, script.raft("n1").member.term
+    hosts["n1"].pace.least_s = hosts["n3"].pace.least_s = 3.0
+    _keep_writing(script, 7)
+    _expect(script, script.raft("n1").member.term == term, "there was an election")
+    hosts["n3"].pace.least_s = 0.0
+    _keep_writing(script, 7)
+    _expect(script, script.cluster.leader() in ("n2", "n3"), "the leader with the slow disk stayed")
+
+
+@schedule("slow-disk-follows-leader", hosts=3, founders=3)
+def _slow_disk_follows_leader(script: Script) -> None:
+    """If each leader's disk becomes slow, transfers of leadership become rarer."""
+    script.begin("n1")
+    term = script.raft("n1").member.term
+    for step in range(150):
+        for name, host in script.cluster.hosts.items():
+            host.pace.least_s = 2.5 if script.raft(name).member.leading else 0.0
+        if step % 5 == 0:
+            script.write(script.cluster.leader() or "n1")
+        script.run(0.2)
+    elections = script.raft("n1").member.term - term
+    _expect(script, elections == 2, f"there were {elections} elections in 30 s, instead of 2")
+
+
 @schedule("slower-than-elections", hosts=3, founders=3)
 def _slower_than_elections(script: Script) -> None:
     """After the leader dies, an election succeeds although fsync is slower than the election timeout."""

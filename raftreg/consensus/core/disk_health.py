@@ -1,8 +1,27 @@
-"""Detects a slow or hung disk under the write-ahead log."""
+"""Detects a slow or hung disk under the write-ahead log, and decides whether another leader would do better.
+
+A leader whose fsync hangs blocks all writes. But an election on slow disks takes several fsyncs, during which reads and
+heartbeats fail too. So the leader transfers leadership only if a quorum of the other voters has shown that it is
+faster: each has acknowledged an entry that the leader is still waiting for, in much less time than the leader's fsync.
+
+If the new leader's disk hangs as well, the transfer did not help. Each such transfer in a row doubles both the fsync
+time that the next leader tolerates and the period for which it does so. TimeoutNow carries their number.
+"""
+
+from bisect import bisect_right
+from collections import deque
+from math import inf
+from operator import itemgetter
 
 from raftreg.consensus.core.member import Member
+from raftreg.consensus.core.progress import Progress
 
-HANGS_S = 2.0  # a leader whose fsync takes longer blocks all writes, and transfers leadership
+HANGS_S = 2.0  # a leader transfers leadership if its fsync takes this much longer than those of a quorum
+HELPED_S = 10.0  # a transfer has helped once the new leader has had no hung fsync for this long
+BACKOFF_S = 15.0  # duration of the backoff after one transfer
+TRANSFERS_MAX = 4  # the backoff stops growing at 32 s per fsync, for 2 minutes
+# Latency varies, so a follower's counts twice, up to this much extra.
+_MARGIN_MAX_S = 5.0
 
 
 class DiskHealth:
@@ -27,11 +46,87 @@ class DiskHealth:
             self.moved()
 
     @property
+    def waited_s(self) -> float:
+        """How long the current fsync has taken so far."""
+        return self._member.now() - self._moved_at
+
+    @property
     def hangs(self) -> bool:
-        """Whether no fsync has completed for so long that another member should lead."""
-        return self._member.now() - self._moved_at > HANGS_S
+        """Whether no fsync has completed for HANGS_S."""
+        return self.waited_s > HANGS_S
 
     @property
     def is_slow(self) -> bool:
         """Whether a record has been waiting for longer than a heartbeat interval."""
-        return self._waits and self._member.now() - self._moved_at > self._member.timing.heartbeat_s
+        return self._waits and self.waited_s > self._member.timing.heartbeat_s
+
+
+class DiskComparison:
+    """Compares the leader's disk with those of its followers. It samples on ticks, so that writes cost nothing more."""
+
+    def __init__(self, member: Member, progress: Progress, disk: DiskHealth) -> None:
+        self._member, self._progress, self._disk = member, progress, disk
+        self.transfers = 0  # consecutive transfers for a slow disk that led to this member's leadership
+        # The end of the log at each tick while it is not durable here, with a time before that entry was appended.
+        self._samples: deque[tuple[int, float]] = deque()
+        self._acks: dict[
+            str, tuple[int, float]
+        ] = {}  # by voter: its newest acknowledged sample, and the latency
+        self._led_since = self._hung_at = self._sampled_at = member.now()
+
+    def begin_term(self, transfers: int) -> None:
+        """Start measuring, because this member became the leader after this many transfers for a slow disk."""
+        self.transfers = min(transfers, TRANSFERS_MAX)
+        self._samples.clear()
+        self._acks.clear()
+        self._led_since = self._hung_at = self._sampled_at = self._member.now()
+
+    def sample(self) -> None:
+        """Measure how long the voters take to acknowledge entries. Call it on each of the leader's ticks."""
+        member, samples = self._member, self._samples
+        log, now = member.log, member.now()
+        while samples and samples[0][0] <= log.durable:
+            samples.popleft()
+        if log.last > (samples[-1][0] if samples else log.durable):
+            samples.append((log.last, self._sampled_at))
+        self._sampled_at = now
+        if self._disk.hangs:
+            self._hung_at = now
+        elif now - self._hung_at > HELPED_S:
+            self.transfers = 0
+        for voter in member.members.voters if samples else ():
+            if acked := self._count_acked(voter):
+                index, appended_at = samples[acked - 1]
+                if voter not in self._acks or self._acks[voter][0] < index:
+                    self._acks[voter] = index, now - appended_at
+
+    def _count_acked(self, voter: str) -> int:
+        return bisect_right(self._samples, self._progress.acked_index(voter), key=itemgetter(0))
+
+    def latency_s(self, voter: str) -> float:
+        """Return an upper bound for a voter's fsync time. It is infinite unless the voter is ahead of this disk."""
+        index, latency_s = self._acks.get(voter, (0, inf))
+        if index <= self._member.log.durable or not self._progress.is_connected(voter):
+            return inf
+        acked = self._count_acked(voter)
+        if acked < len(self._samples):
+            return max(latency_s, self._member.now() - self._samples[acked][1])
+        return latency_s
+
+    @property
+    def tolerated_s(self) -> float:
+        """How much longer than a follower's this leader's fsync may take."""
+        factor = 1 << self.transfers
+        backs_off = self._member.now() - self._led_since < BACKOFF_S * factor / 2
+        return HANGS_S * factor if backs_off else HANGS_S
+
+    def faster_voters(self) -> list[str]:
+        """Return the voters with a clearly faster disk, fastest first, or none if they are not a quorum."""
+        if not self._disk.hangs:
+            return []
+        members, limit_s = self._member.members, self._disk.waited_s - self.tolerated_s
+        latencies = {voter: self.latency_s(voter) for voter in sorted(members.voters - {self._member.id})}
+        faster = [
+            voter for voter, took_s in latencies.items() if took_s + min(took_s, _MARGIN_MAX_S) < limit_s
+        ]
+        return sorted(faster, key=latencies.__getitem__) if members.majority(faster) else []

@@ -22,7 +22,7 @@ timeout starts when they are sent, so that the receivers have all of it for thei
 """
 
 from raftreg.consensus import messages as m
-from raftreg.consensus.core.disk_health import DiskHealth
+from raftreg.consensus.core.disk_health import DiskComparison, DiskHealth
 from raftreg.consensus.core.member import Member, Message
 from raftreg.consensus.core.newer_formats import NewerFormats
 from raftreg.consensus.core.progress import Progress
@@ -42,6 +42,7 @@ class LeadershipTransfer(MutableStruct):
     transferee: str
     deadline: float
     sent: bool = False
+    for_disk: bool = False  # whether the reason is the leader's slow disk
 
 
 class Election:
@@ -49,6 +50,7 @@ class Election:
 
     def __init__(self, member: Member, progress: Progress, disk: DiskHealth, newer: NewerFormats) -> None:
         self.member, self.progress, self.disk, self.newer = member, progress, disk, newer
+        self.disks = DiskComparison(member, progress, disk)
         self.transfer: LeadershipTransfer | None = None
         self.cannot_lead = False  # the disk is full, so this member could not persist its own vote
         self.leader_contact = member.now()  # a restart forgets the leader's lease, so assume a new one
@@ -57,6 +59,7 @@ class Election:
         self.round = 0
         self.granted: set[str] | None = None
         self._timeout_now: int | None = None  # the term in which the leader told this member to take over
+        self._disk_transfers = (0, 0)  # the term of the last TimeoutNow, and its count (see `disk_health`)
         self._tries = 0
         self._vote_seq = 0  # WAL sequence number of a vote that is not durable yet; 0 if none
         self._rest_s = self.deadline = 0.0
@@ -134,6 +137,8 @@ class Election:
 
     def won(self) -> None:
         self.transfer, self.granted, self._heard_none = None, None, False
+        term, transfers = self._disk_transfers
+        self.disks.begin_term(transfers if self.member.term == term + 1 else 0)
         self.leader_contact = self.member.now()
 
     # -- this member's vote --
@@ -158,8 +163,11 @@ class Election:
         member = self.member
         if member.leading:
             self._watch_transfer()
-            if self.cannot_lead or self.disk.hangs or self.newer.text:
+            self.disks.sample()
+            if self.cannot_lead or self.newer.text:
                 self.transfer_leadership()  # Keep trying: this member cannot commit anything.
+            else:
+                self._transfer_to_faster_disk()
             return
         self.transfer = None
         if self._take_over():
@@ -235,6 +243,7 @@ class Election:
         may_lead = not self.cannot_lead and not self.newer.text
         if chosen and member.id in member.members.voters and may_lead:
             self._timeout_now = term
+            self._disk_transfers = term, message[2] if len(message) > 2 else 0
             member.want_tick()
 
     def _take_over(self) -> bool:
@@ -271,6 +280,12 @@ class Election:
         member.want_tick()
         return transferee
 
+    def _transfer_to_faster_disk(self) -> None:
+        for voter in self.disks.faster_voters():
+            if self.transfer_leadership(voter) and self.transfer is not None:
+                self.transfer.for_disk = True
+                return
+
     def _obstacle(self, voter: str) -> str | None:
         """Return why a voter cannot take over now, or None if it can."""
         commit = self.member.commit_index
@@ -301,4 +316,5 @@ class Election:
                 self.newer.resign()
         elif not transfer.sent and progress.has_acked(transferee, member.log.last):
             progress.lease_distrusted = True
-            transfer.sent = member.send(transferee, [m.TIMEOUT_NOW, member.term])
+            transfers = [self.disks.transfers + 1] if transfer.for_disk else []
+            transfer.sent = member.send(transferee, [m.TIMEOUT_NOW, member.term, *transfers])

@@ -1,4 +1,4 @@
-"""Mutants that break durability."""
+"""Mutants that break durability, or the handling of slow disks."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -7,6 +7,7 @@ from typing import Any
 
 from raftreg.consensus.cluster import identity
 from raftreg.consensus.cluster.cluster_peers import ClusterPeers
+from raftreg.consensus.core.disk_health import DiskComparison
 from raftreg.consensus.core.member import Member
 from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.core.replication import Replication
@@ -158,3 +159,27 @@ def _lost_disk_readmitted(patches: Patches) -> None:
     patches.put(identity, "_read_or_make", read_or_make)
     patches.put(ClusterPeers, "_shortened", lambda *_: None)
     patches.put(identity.DataDir, "judge_starts", lambda *_: None)
+
+
+@mutant("disks-not-compared", "all-disks-slow")
+def _disks_not_compared(patches: Patches) -> None:
+    """A leader with a slow disk assumes that the other disks are fast."""
+    patches.put(DiskComparison, "latency_s", lambda disks, voter: 0.0)
+
+
+@mutant("one-faster-disk-suffices", "one-fast-disk")
+def _one_faster_disk_suffices(patches: Patches) -> None:
+    """A leader with a slow disk transfers leadership although no quorum is faster."""
+    original = DiskComparison.latency_s
+
+    def latency_s(disks: DiskComparison, voter: str) -> float:
+        return min(original(disks, one) for one in disks._member.members.voters)
+
+    patches.put(DiskComparison, "latency_s", latency_s)
+
+
+@mutant("transfers-without-backoff", "slow-disk-follows-leader")
+def _transfers_without_backoff(patches: Patches) -> None:
+    """A new leader does not know that its predecessor gave up for a slow disk."""
+    original = DiskComparison.begin_term
+    patches.put(DiskComparison, "begin_term", lambda disks, transfers: original(disks, 0))

@@ -242,6 +242,59 @@ def test_leader_with_a_hung_disk_transfers_leadership(host: Host) -> None:
     assert TIMEOUT_NOW in host.kinds()
 
 
+def hang(host: Host, seconds: float, followers: str, lag_s: float = 0.0) -> None:
+    """Append an entry that the leader cannot persist. The followers acknowledge it after `lag_s`."""
+    before = host.raft.member.log.last
+    host.raft.tick()
+    host.propose(b"x")
+    host.sent.clear()
+    for step in range(round(seconds / 0.05)):
+        host.clock.time += 0.05
+        host.raft.tick()
+        for member in "bc":
+            host.ack(member, None if member in followers and step * 0.05 >= lag_s else before)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "followers", "lag_s", "transfers"),
+    [
+        (2.6, "bc", 2.4, False),
+        (5, "bc", 2.5, False),
+        (8, "bc", 2.5, True),
+        (30, "b", 0, False),
+        (30, "", 0, False),
+    ],
+)
+def test_hung_leader_transfers_only_if_a_quorum_is_much_faster(
+    host: Host, *, seconds: float, followers: str, lag_s: float, transfers: bool
+) -> None:
+    hang(host.lead().settle(), seconds, followers, lag_s)
+    assert transfers == (TIMEOUT_NOW in host.kinds())
+    assert transfers or host.raft.election.transfer is None
+
+
+@pytest.mark.parametrize(
+    ("calm_s", "seconds", "counts"),
+    [(0, 3, []), (0, 4.5, [2]), (11, 2.5, [1])],
+    ids=["backs off", "dead", "helped"],
+)
+def test_leader_backs_off_after_a_transfer_for_a_slow_disk(
+    host: Host, calm_s: float, seconds: float, counts: list[int]
+) -> None:
+    host.append("b", 1, 1, 0, [(NO_OP, 1)])
+    host.raft.receive("b", [*rpc.timeout_now(term=1), 1])
+    host.raft.tick()
+    host.sync()
+    host.raft.receive("b", rpc.vote_granted(term=2))
+    host.raft.tick()
+    host.sync()
+    for _ in range(1 + round(calm_s / 0.1)):
+        host.clock.time += 0.1
+        host.settle().ack("c")
+    hang(host, seconds, "bc")
+    assert counts == sorted({message[2] for _, message in host.sent if message[0] == TIMEOUT_NOW})
+
+
 def test_slow_disk_does_not_trigger_a_transfer(host: Host) -> None:
     host.lead().settle()
     for step in range(200):
