@@ -18,6 +18,7 @@ from raftreg.clock import Clock
 from raftreg.datacenters import Datacenters
 from raftreg.datacenters.forwarder import Forwarder
 from raftreg.http.message import Request, Response
+from raftreg.http.proxies import TrustedProxies
 from raftreg.model import Check
 from raftreg.registry import Registry
 from raftreg.runtime.lru_cache import put_bounded
@@ -133,6 +134,7 @@ class ApiContext(FrozenStruct, frozen=True):
     event_filters: EventFilters = field(default_factory=EventFilters)
     datacenters: Datacenters | None = None
     forwarder: Forwarder | None = None
+    proxies: TrustedProxies = field(default_factory=TrustedProxies)
 
     @property
     def removal_hold(self) -> RemovalHold | None:

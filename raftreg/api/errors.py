@@ -101,6 +101,8 @@ _WANTED: Final[Mapping[str, str]] = {
 def explain(context: ApiContext, request: Request, response: Response) -> None:
     """Hide unreadable names in an error response, and add a hint if one matches."""
     _conceal(context, request, response)
+    if request.advice and response.status >= 400:
+        response.body = b"%b. %b" % (response.body.removesuffix(b"."), request.advice.encode())
     if response.status == 405:
         allowed = [method for method in response.headers.get("Allow", "").split(",") if method != "OPTIONS"]
         if len(allowed) == 1:

@@ -9,7 +9,7 @@ import logging
 from typing import Final
 
 from raftreg.formats.addresses import Address
-from raftreg.http.message import Request, Response, encode_path
+from raftreg.http.message import Request, Response, encode_path, remote_address
 from raftreg.registry.validation import without_values
 from raftreg.runtime.logs import LogDeduplicator
 from raftreg.runtime.redaction import MASK, any_uuid, redact
@@ -60,7 +60,7 @@ class Hints:
         connection = request.connection
         if connection is None or connection.get_extra_info("sslcontext") is not None:
             return
-        if (peer := request.peer) is None or not self._plain.is_new(peer):
+        if (peer := remote_address(connection)) is None or not self._plain.is_new(peer):
             return
         own = connection.get_extra_info("sockname")
         if not Address(peer, 0).is_loopback and not (isinstance(own, tuple) and own[0] == peer):

@@ -22,6 +22,7 @@ from raftreg.http.eager_tasks import Pending, later
 from raftreg.http.go_compat import Activity, close_when_answered
 from raftreg.http.head_cache import HeadCache, RawRequest
 from raftreg.http.origins import is_loopback
+from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import ResponseCache
 from raftreg.http.shared_waits import SharedWait
 from raftreg.runtime.event_loop import JobScheduler, LoopAdmission, spread
@@ -76,6 +77,7 @@ class HttpConnections(Server):
         self.admission = LoopAdmission()
         # Decides whether a target with `dc=` may get a streamed response, which only aiohttp can send.
         self.may_stream: Callable[[str], bool] = lambda target: False
+        self.proxies = TrustedProxies()  # exempt from `per_address_max`, since they connect for many clients
         self.said = LogDeduplicator()  # deduplicates warnings by client address
         self._sweep: asyncio.TimerHandle | None = None
 
@@ -402,7 +404,7 @@ class HttpConnection(asyncio.Protocol):
         server = self._server
         server.open.add(self)
         limit, peer = server.per_address_max, transport.get_extra_info("peername")
-        if limit is None or not isinstance(peer, tuple):
+        if limit is None or not isinstance(peer, tuple) or server.proxies.trusts(str(peer[0])):
             return
         self._address = address = str(peer[0])
         server.of_addresses[address] += 1

@@ -34,6 +34,7 @@ from raftreg.http.message import (
     decode_percent,
     text_response,
 )
+from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import CachedResponse, ResponseCache
 from raftreg.http.tls_listener import TlsListener
 from raftreg.runtime.event_loop import JobScheduler
@@ -136,6 +137,7 @@ class Listener:
         self._error_response = error_response
         self._bodies = BodyReader(body_limit, admit)
         self.may_stream: Callable[[str], bool] = lambda target: False  # see `HttpConnections`
+        self.proxies = TrustedProxies()  # see `HttpConnections`
         self._address = host, port
         self._https = https
         self._web: HttpConnections | None = None
@@ -165,7 +167,7 @@ class Listener:
             max_line_size=LINE_MAX,
             max_field_size=LINE_MAX,
         )
-        self._web.may_stream = self.may_stream
+        self._web.may_stream, self._web.proxies = self.may_stream, self.proxies
         host, port = self._address
         if host is None:
             return

@@ -146,6 +146,12 @@ class ClientConnection(Protocol):
         ...
 
 
+def remote_address(connection: ClientConnection | None) -> str | None:
+    """Return the IP address at the other end of a connection, or None if it is unknown."""
+    name = None if connection is None else connection.get_extra_info("peername")
+    return str(name[0]) if isinstance(name, tuple) and name else None
+
+
 class Request(MutableStruct):
     """An HTTP request.
 
@@ -162,6 +168,9 @@ class Request(MutableStruct):
         credential: The token in the form of another protocol, such as the password of Basic authentication.
         forwarded_to: The datacenter that handles the request, if it is not this one.
         upload: The unread rest of a large body that is forwarded. `parts` has its beginning.
+        is_proxied: Whether the connection comes from a trusted proxy. Such a request never counts as local.
+        forwarded_for: The client's address according to that proxy, or "" if it names none.
+        advice: A sentence that is appended to the error text if the request fails.
     """
 
     method: str
@@ -180,6 +189,9 @@ class Request(MutableStruct):
     credential: str = ""
     forwarded_to: str = ""
     upload: AsyncIterator[bytes] | None = None
+    is_proxied: bool = False
+    forwarded_for: str = ""
+    advice: str = ""
 
     @property
     def is_read(self) -> bool:
@@ -208,11 +220,8 @@ class Request(MutableStruct):
 
     @property
     def peer(self) -> str | None:
-        """The client's IP address, or None if it is unknown."""
-        if self.connection is None:
-            return None
-        name = self.connection.get_extra_info("peername")
-        return str(name[0]) if isinstance(name, tuple) and name else None
+        """The client's IP address, or that of a proxy that does not name its client. None if it is unknown."""
+        return self.forwarded_for or remote_address(self.connection)
 
 
 class Response(MutableStruct):

@@ -19,6 +19,7 @@ _EVEN = Weights(1, 1)
 # Key in `Service.extra` and `Probe.options`: the folded address of the host that registered the record at an agent.
 SOURCE = "Source"
 LOOPBACK = "127.0.0.1"  # the source of local clients in a cluster whose nodes advertise loopback addresses
+UNKNOWN_HOST = "proxy"  # the source of all clients behind trusted proxies that do not name them
 NOMAD_PREFIX = "_nomad-"  # Nomad removes every record with this ID prefix that it sees and does not know.
 
 

@@ -39,6 +39,7 @@ def setup_of(config: Config) -> NodeSetup:
     settings = {name.replace("_", "-"): str(getattr(config, name)) for name in names}
     percent = config.hold_removals_above
     settings["hold-removals-above"] = "off" if percent is None else f"{percent:g}%"
+    settings["trusted-proxies"] = ",".join(sorted(map(str, config.trusted_proxies)))
     dns = config.dns_options
     settings |= {"dns-domain": dns.domain or "", "dns-only-passing": str(dns.only_passing).lower()}
     return NodeSetup(

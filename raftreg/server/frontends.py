@@ -40,6 +40,7 @@ from raftreg.errors import StartRefused
 from raftreg.eureka import CatalogMirror, create_protocol
 from raftreg.formats.addresses import Address
 from raftreg.http.listener import Listener
+from raftreg.http.proxies import TrustedProxies
 from raftreg.http.tls_listener import TlsListener
 from raftreg.registry import Registry
 from raftreg.runtime.audit_log import AuditFile
@@ -122,7 +123,7 @@ class Frontends:
         protocols += _nacos_login(config)
         calls = listener_calls(context, metrics, config.limits, self._audit, self._tracer, protocols)
         listener = _make_listener(config, calls, access, https, protocols)
-        listener.may_stream = partial(may_stream, config.dc)
+        listener.may_stream, listener.proxies = partial(may_stream, config.dc), context.proxies
         doors.push_async_callback(listener.stop, DRAIN_S)
         doors.push_async_callback(_drain, registry, datacenters)
         await parts.start(prober.start, prober.stop)
@@ -261,6 +262,7 @@ def _make_context(
         register_address=config.register_address,
         hold_removals_above=config.hold_removals_above,
         agent_view=config.agent_view,
+        proxies=TrustedProxies(config.trusted_proxies),
         allowed_hosts=config.allowed_hosts,
         warnings=exposure(config.http, config.https, config.nacos),
         render_metrics=metrics.render,

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftreg.model import OWN_HOST, SERVER_SERVICE, Check, Service, moved_from
-from raftreg.model.instances import LOOPBACK, SOURCE, check_source, fold_address, service_source
-from raftreg.state.catalog import Catalog, Host
+from raftreg.model.instances import LOOPBACK, SOURCE, UNKNOWN_HOST, check_source, fold_address, service_source
+from raftreg.state.catalog import Catalog, Host, destinations
 from raftreg.state.catalog_indexes import MARK, IdIndex
 from raftreg.state.changes import Changes, fold
 
@@ -84,6 +84,29 @@ def drop_superseded(catalog: Catalog, changes: Changes, host: Host, service: Ser
             is_same = (given_service_id(host, old), old.name) == (service.id, service.name)
             if is_same and OWN_HOST not in (old.extra or ()):
                 catalog.drop_service(changes, host, old)
+
+
+def is_same_service(one: Service, other: Service) -> bool:
+    """Return whether two instances have the same name and destinations, so that one permission covers both."""
+    return one.name == other.name and destinations(one) == destinations(other)
+
+
+def previous_instances(catalog: Catalog, host: Host, service: Service) -> list[Service]:
+    """Return what the same host registered under this ID at other addresses, least recently changed first.
+
+    On other nodes, a service without an address runs on that node's machine, and is another instance. The exception
+    is a client behind a proxy, whose service has a node's address only because its own is unknown.
+    """
+    source, here = (service.extra or {}).get(SOURCE), place_of(host, service)
+    found = []
+    for node, ids in catalog.sources.services(str(source)).items() if source else ():
+        at = catalog.hosts[node]
+        for old in (at.services[one] for one in catalog.service_places.like(service.id) if one in ids):
+            is_movable = source == UNKNOWN_HOST or (old.address and service.address)
+            is_same = given_service_id(at, old) == service.id and is_same_service(old, service)
+            if is_same and place_of(at, old) != here and (at is host or is_movable):
+                found.append(old)
+    return sorted(found, key=lambda old: (old.modify_index, old.node, old.id))
 
 
 def own_services_called(catalog: Catalog, source: str, name: str) -> list[Service]:

@@ -51,7 +51,7 @@ from raftreg.state.sections import LAYOUT
 from raftreg.state.tables import Core, Limits, StateTables, bound_tombstones, empty
 from raftreg.state.tombstones import TOMBSTONES_MAX
 from raftreg.structs import FrozenStruct
-from raftreg.versions import HOSTS, INSTANCES, REMOVAL_HOLDS, level_required_text
+from raftreg.versions import HOSTS, INSTANCES, MEMBER_GRACE, REMOVAL_HOLDS, level_required_text
 
 REFUSAL_MAX = 2048  # characters of an error message, which quotes the request and is stored with the results
 FORGOTTEN = (
@@ -158,7 +158,13 @@ class State(StateTables):
         )
 
     def _register(self, changes: Changes, command: Register) -> bool:
-        settle = partial(placement.settle, self.core, changes, by_source=self.level >= HOSTS)
+        settle = partial(
+            placement.settle,
+            self.core,
+            changes,
+            by_source=self.level >= HOSTS,
+            any_node=self.level >= MEMBER_GRACE,
+        )
         return registration.register(
             self.catalog, changes, command, settle if self.level >= INSTANCES else None
         )

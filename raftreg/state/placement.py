@@ -16,19 +16,33 @@ from raftreg.state.catalog import Host
 from raftreg.state.catalog_indexes import MARK
 from raftreg.state.changes import Changes, fold
 from raftreg.state.commands import Register, Rehome
-from raftreg.state.instance_lookup import drop_superseded, ending_of, is_id_taken, place_of, services_called
+from raftreg.state.instance_lookup import (
+    drop_superseded,
+    ending_of,
+    is_id_taken,
+    place_of,
+    previous_instances,
+    services_called,
+)
 from raftreg.state.tables import Core
 
 MOVED_MAX = 64  # services that one command moves, which takes some milliseconds
 
 
 def settle(
-    core: Core, changes: Changes, host: Host, command: Register, *, by_source: bool = False
+    core: Core,
+    changes: Changes,
+    host: Host,
+    command: Register,
+    *,
+    by_source: bool = False,
+    any_node: bool = False,
 ) -> tuple[Host, Register]:
     """Move an instance's record to the node. Return the node that stores it, and the registration with the IDs there.
 
     The record stays where it is if a session depends both on its checks and on others, or on a serfHealth that is
-    critical at the target. With `by_source`, it never replaces an instance of another host.
+    critical at the target. With `by_source`, it never replaces an instance of another host. With `any_node`, it
+    replaces the one that the same host registered at another address, whichever node stores that.
     """
     service = command.service
     if service is None:
@@ -36,8 +50,10 @@ def settle(
     if _is_settled(core, host, service, command.checks):
         return host, command
     name, here = service.id, place_of(host, service)
-    known = [one for place, one in services_called(core.catalog, name) if place == here]
-    if by_source and not known:
+    if any_node and (at := _replace_previous(core, changes, host, service)) is not None:
+        return at, _with_ids(at, command, service)
+    known = _at_place(core, name, here)
+    if by_source and not any_node and not known:
         drop_superseded(core.catalog, changes, host, service)
     keeps_others = bool(known) or (by_source and is_id_taken(host, service))
     service = replace(service, id=_service_id(host, service, is_known=keeps_others))
@@ -49,6 +65,42 @@ def settle(
             moved = _move(core, changes, one, name, host, service.id)
             _bring_sessions(core, changes, one.node, host, moved)
     return host, _with_ids(host, command, service)
+
+
+def _at_place(core: Core, name: str, here: str) -> list[Service]:
+    return [one for place, one in services_called(core.catalog, name) if place == here]
+
+
+def _replace_previous(core: Core, changes: Changes, host: Host, service: Service) -> Host | None:
+    """Give the host's previous instance the new address, so that it keeps its checks and sessions at any node.
+
+    Further instances of that host are removed. Return the node if the registration simply overwrites the record there.
+    """
+    catalog, name = core.catalog, service.id
+    previous = previous_instances(catalog, host, service)
+    kept = previous.pop() if previous and not _at_place(core, name, place_of(host, service)) else None
+    for old in previous:
+        catalog.drop_service(changes, catalog.hosts[fold(old.node)], old)
+    if kept is None:
+        return None
+    if service.address and _is_bound(core, kept, host):
+        host = catalog.hosts[fold(kept.node)]
+    # A suffix contains the address, so checks with one have to be renamed.
+    if _is_at(kept, host, service) and not any(MARK in check.id for check in host.checks_of(name)):
+        return host
+    service_id = name if _is_at(kept, host, service) else _service_id(host, service, is_known=True)
+    moved = _move(
+        core, changes, kept, name, host, service_id, replace(service, create_index=kept.create_index)
+    )
+    _bring_sessions(core, changes, kept.node, host, moved)
+    if kept.node == host.node.name:
+        # A check that is back under the same ID keeps its sessions.
+        changes.lost[:] = [
+            (node, check_id)
+            for node, check_id in changes.lost
+            if fold(node) != fold(kept.node) or moved.get(check_id) != check_id
+        ]
+    return None
 
 
 def rehome(core: Core, changes: Changes, command: Rehome, *, marks: bool = False) -> int:
@@ -176,18 +228,25 @@ def _with_ids(host: Host, command: Register, service: Service | None) -> Registe
 
 
 def _move(
-    core: Core, changes: Changes, service: Service, name: str, target: Host, service_id: str
+    core: Core,
+    changes: Changes,
+    service: Service,
+    name: str,
+    target: Host,
+    service_id: str,
+    becomes: Service | None = None,
 ) -> dict[str, str]:
     """Move a service, which clients know as `name`, with its checks. Return the new check IDs by old ID.
 
-    The checks keep their status. Records that the target already has of the same instance are kept.
+    The checks keep their status. Records that the target already has of the same instance are kept. `becomes` is
+    stored instead of the service.
     """
     catalog = core.catalog
     source = catalog.hosts[fold(service.node)]
     checks = source.checks_of(service.id)
     since = {check.id: source.since[check.id] for check in checks if check.id in source.since}
     catalog.drop_service(changes, source, service)
-    here = replace(service, id=service_id, node=target.node.name, modify_index=changes.index)
+    here = replace(becomes or service, id=service_id, node=target.node.name, modify_index=changes.index)
     if service_id not in target.services:
         catalog.put_service(changes, target, here)
     former = service.id.removeprefix(name) if service.id.startswith(name) else ""

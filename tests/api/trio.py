@@ -69,22 +69,39 @@ class Trio:
             await registry.write(Register(name, node=record, service=server, checks=(health,)))
 
     async def ask(
-        self, node: str, method: str, target: str, body: object = None, *, client: str = "127.0.0.1"
+        self,
+        node: str,
+        method: str,
+        target: str,
+        body: object = None,
+        *,
+        client: str = "127.0.0.1",
+        forwarded_for: str = "",
     ) -> Reply:
         """Send a request from an address to a node."""
         context = self.contexts[node]
         path, _, query = target.partition("?")
         data = b"" if body is None else json.dumps(body).encode()
         line = Line(client, "127.0.0.1" if client.startswith("127.") else context.advertise_address)
+        headers = {"X-Forwarded-For": forwarded_for} if forwarded_for else {}
         request = Request(
-            method, decode_percent(path), path, QueryString.parse(query), {}, data, connection=line
+            method, decode_percent(path), path, QueryString.parse(query), headers, data, connection=line
         )
+        context.proxies.identify(request)
         response = await create_handler(context)(request)
         return Reply(response.status, response.headers, response.body.decode())
 
-    async def put(self, node: str, target: str, body: object = None, *, client: str = "127.0.0.1") -> Reply:
+    async def put(
+        self,
+        node: str,
+        target: str,
+        body: object = None,
+        *,
+        client: str = "127.0.0.1",
+        forwarded_for: str = "",
+    ) -> Reply:
         """A PUT that must succeed."""
-        reply = await self.ask(node, "PUT", target, body, client=client)
+        reply = await self.ask(node, "PUT", target, body, client=client, forwarded_for=forwarded_for)
         assert 200 == reply.status, reply
         return reply
 

@@ -63,8 +63,10 @@ def listener_calls(
     answer = measured(answer, metrics, context.clock, [protocol.name for protocol in protocols])
     admit = create_admission(context, routes)
     prefixes = tuple(f"/{protocol.name}/" for protocol in protocols)
+    has_proxies = bool(context.proxies)
 
     def identified(request: Request) -> Request:
+        context.proxies.identify(request)
         for protocol in protocols:
             if protocol.serves(request):
                 request.credential = protocol.credential_of(request)
@@ -74,7 +76,7 @@ def listener_calls(
         return request
 
     def answer_identified(request: Request) -> Awaitable[Response]:
-        is_special = request.path.startswith(prefixes) or FORWARDED in request.headers
+        is_special = has_proxies or request.path.startswith(prefixes) or FORWARDED in request.headers
         return answer(identified(request) if is_special else request)
 
     def refused(request: Request, response: Response) -> None:
@@ -93,7 +95,7 @@ def listener_calls(
         known,
         writes=None if is_recorded or limits.rate is not None else DirectWrites(context, metrics),
         admit=lambda request, size: admit(identified(request), size),
-        needs_all_headers=lambda: is_recorded or bool(links),
+        needs_all_headers=lambda: is_recorded or has_proxies or bool(links),
     )
 
 

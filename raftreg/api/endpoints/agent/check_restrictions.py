@@ -154,6 +154,8 @@ def refuse_unprobed(context: ApiContext, request: Request, checks: Iterable[Chec
     """Raise Refused for a check that this node would never run, because its status would never change."""
     for check in checks:
         if check.type in ("script", "docker") and not _may_register_scripts(context, request):
+            if request.is_proxied and context.scripts != "off":
+                request.advice = "Script checks are never accepted from an address in trusted-proxies."
             raise Refused(500, SCRIPTS_DISABLED)
         if check.type in _ON_ITS_HOST:
             raise Refused(400, f"Invalid check: {_ON_ITS_HOST[check.type]}")
@@ -162,6 +164,8 @@ def refuse_unprobed(context: ApiContext, request: Request, checks: Iterable[Chec
 
 
 def _may_register_scripts(context: ApiContext, request: Request) -> bool:
+    if request.is_proxied:
+        return False
     return context.scripts == "any" or (context.scripts == "local" and _is_local(request.peer))
 
 

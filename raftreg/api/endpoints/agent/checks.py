@@ -23,6 +23,7 @@ from raftreg.api.endpoints.agent.records import (
 )
 from raftreg.api.endpoints.agent.remote_registrations import (
     adapt_to_client,
+    expects_local_agent,
     hint_at_checks,
     hint_at_node_check,
     registering_client,
@@ -94,7 +95,7 @@ async def register(context: ApiContext, request: Request) -> Response:
         check = _of_node(context, with_source(context, request, check, None))
         await write_here(context, request, Register(context.node_name, checks=(check,)))
     response = empty_response()
-    if not check.service_id and registering_client(context, request) is not None:
+    if not check.service_id and expects_local_agent(context, request):
         hint_at_node_check(context, request, response)
     hint_at_checks(context, request, response, (body,), (check,))
     return response

@@ -35,6 +35,8 @@ async def get_by_id(context: ApiContext, request: Request) -> Response:
         absent = {"AggregatedStatus": "critical", "Service": None, "Checks": None}
         text = f"ServiceId {request.rest} not found"
         response = json_response(text if _wants_text(request) else absent, status=404)
+        if request.advice:
+            context.hints.give(request, response, "proxy", request.advice)
         return _with_reason(response, f"ServiceId {encode_path(request.rest)} not found")
     _, service, checks = found
     status = aggregated_status(checks)

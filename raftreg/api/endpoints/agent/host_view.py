@@ -14,7 +14,7 @@ from typing import Final, Generic, cast
 from msgspec.structs import replace
 
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.agent.lookup import Record, client_address, source_address, source_of_connection
+from raftreg.api.endpoints.agent.lookup import Record, is_remote, source_address, source_of_connection
 from raftreg.http.message import Request
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, Service
 from raftreg.model.instances import NOMAD_PREFIX, Instance, check_source, service_source
@@ -135,7 +135,7 @@ def _separate_checks(context: ApiContext, request: Request) -> list[tuple[Host, 
     ]
     if context.agent_view == "host":
         # Node maintenance has no source. It belongs to the node's own machine.
-        is_local = client_address(context, request) is None
+        is_local = not is_remote(context, request)
         checks = [one for one in checks if is_local and not check_source(one)]
     return found + [(node, check) for check in checks]
 
@@ -203,7 +203,10 @@ def checks_for_host(
     source = source_address(context, request) if shared else ""
     if source not in shared:
         if shared and answer.repeat is not None:
-            answer.repeat.is_for = lambda client: source_of_connection(context, client) not in shared
+            # A proxy's connection may carry the request of any host.
+            answer.repeat.is_for = lambda client: (
+                not (context.proxies.is_proxy(client) or source_of_connection(context, client) in shared)
+            )
             answer.repeat.held_bytes += len(shared) * _SHARED_ID_BYTES
         return answer
     seen = _as_seen_by(catalog, source, shared[source])

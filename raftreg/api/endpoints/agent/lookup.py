@@ -7,6 +7,8 @@ An ID resolves to the instance that the sender's host registered. Once that inst
 that host, even if other hosts use it. If the host never registered the ID, it resolves to the only instance, else to
 the one at the client's address. For a client on the node's machine, it resolves to the one registered through that
 node. Anything else is ambiguous and is rejected with an error that shows how to select one.
+
+Behind a trusted proxy, the host is the one that the proxy names. If it names none, the newest registration is meant.
 """
 
 import ipaddress
@@ -15,9 +17,9 @@ from typing import Final, TypeVar
 
 from raftreg.api.context import ApiContext
 from raftreg.errors import Refused
-from raftreg.http.message import ClientConnection, Request
-from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Service, moved_from
-from raftreg.model.instances import LOOPBACK, check_source, fold_address, service_source
+from raftreg.http.message import ClientConnection, Request, remote_address
+from raftreg.model import OWN_HOST, REGISTERED_AT, SERF_HEALTH, SERVER_SERVICE, Check, Service, moved_from
+from raftreg.model.instances import LOOPBACK, UNKNOWN_HOST, check_source, fold_address, service_source
 from raftreg.runtime.lru_cache import bounded_cache
 from raftreg.state.catalog_indexes import MARK
 from raftreg.state.instance_lookup import (
@@ -34,14 +36,18 @@ Record = TypeVar("Record", Check, Service)
 # --- The host that a request comes from
 
 _LOCALHOST: Final = frozenset({LOOPBACK, "::1"})
+_PROXY_ADVICE: Final = (
+    "If the client is behind a load balancer or NAT, list its addresses in the setting trusted-proxies."
+)
 
 
 def client_address(context: ApiContext, request: Request) -> str | None:
     """Return the client's IP address, or None if it is unknown or belongs to this node's machine.
 
-    Behind a proxy this is the proxy's address. Headers such as X-Forwarded-For are ignored, because clients can forge
-    them.
+    Behind a proxy that is not trusted, this is the proxy's address.
     """
+    if request.is_proxied:
+        return request.forwarded_for or None
     peer = request.peer
     if peer is None:
         return None
@@ -51,15 +57,19 @@ def client_address(context: ApiContext, request: Request) -> str | None:
 
 def source_address(context: ApiContext, request: Request) -> str:
     """Return the address that identifies the client's host at every node, or "" if it is unknown."""
+    if request.is_proxied:
+        return request.forwarded_for or UNKNOWN_HOST
     return source_of_connection(context, request.connection)
+
+
+def is_remote(context: ApiContext, request: Request) -> bool:
+    """Return whether the request came from another machine, or through a trusted proxy."""
+    return request.is_proxied or client_address(context, request) is not None
 
 
 def source_of_connection(context: ApiContext, connection: ClientConnection | None) -> str:
     """Return a connection's source address. Localhost maps to the node's advertised address, as peers see it."""
-    name = None if connection is None else connection.get_extra_info("peername")
-    if not isinstance(name, tuple) or not name:
-        return ""
-    address = fold_address(str(name[0]))
+    address = fold_address(remote_address(connection) or "")
     if address not in _LOCALHOST:
         return address
     own = fold_address(context.advertise_address)
@@ -111,13 +121,19 @@ def find_service(
     if service_id == SERVER_SERVICE:
         return None
     source = source_address(context, request)
-    own = own_services_called(context.registry.state.catalog, source, service_id)
+    own = (
+        []
+        if source == UNKNOWN_HOST
+        else own_services_called(context.registry.state.catalog, source, service_id)
+    )
     if len(own) == 1 and _may(context, own[0], access):
         return own[0]
     found = permitted(context, context.registry.whole.local(ServicesCalled(service_id)).value, access)
     claimed = _claimed(context, source, "service", service_id, found, access)
-    if claimed is None and access == "read" and context.agent_view == "host":
+    if claimed is None and access == "read" and context.agent_view == "host" and source != UNKNOWN_HOST:
         claimed = [row for row in found if row[0] == source or _given_id(context, row[1]) != service_id]
+    if claimed is not None and not claimed:
+        _suggest_proxies(context, request, found)
     return _resolve(context, request, service_id, found if claimed is None else claimed)
 
 
@@ -126,7 +142,9 @@ def find_check(context: ApiContext, request: Request, check_id: str, access: str
     if check_id == SERF_HEALTH:
         return None
     source = source_address(context, request)
-    own = own_checks_called(context.registry.state.catalog, source, check_id)
+    own = (
+        [] if source == UNKNOWN_HOST else own_checks_called(context.registry.state.catalog, source, check_id)
+    )
     if len(own) == 1 and _may(context, own[0], access):
         return own[0]
     found = permitted(context, context.registry.whole.local(ChecksCalled(check_id)).value, access)
@@ -136,7 +154,20 @@ def find_check(context: ApiContext, request: Request, check_id: str, access: str
     if len({check.service_name for _, check in claimed}) > 1:
         # A default check ID such as `service:web` resolves to that service's check, even if another service reuses it.
         claimed = [row for row in claimed if _is_named_after(context, row[1], check_id)] or claimed
+    if not claimed:
+        _suggest_proxies(context, request, found)
     return _resolve(context, request, check_id, claimed)
+
+
+def _suggest_proxies(context: ApiContext, request: Request, others: Iterable[tuple[str, Record]]) -> None:
+    """Name `trusted-proxies` in the error if the sender and another host may be two addresses of one proxy."""
+    if request.is_proxied:
+        return
+    for _, record in others:
+        service = _instance_of(context, record)
+        if _sources(context, record) and (service is None or OWN_HOST not in (service.extra or ())):
+            request.advice = f"Another source address registered this ID. {_PROXY_ADVICE}"
+            return
 
 
 def _may(context: ApiContext, record: Service | Check, access: str) -> bool:
@@ -162,6 +193,8 @@ def _claimed(
     A record at the address of the host's removed instance counts as that instance, even if another host re-registered
     it.
     """
+    if source == UNKNOWN_HOST:
+        return None
     if _has_records(context, source) and (
         own := [row for row in found if source in _sources(context, row[1])]
     ):
@@ -175,7 +208,7 @@ def _claimed(
     return [
         (place, record)
         for place, record in found
-        if gone.was_at(place) or (place == source and not _sources(context, record))
+        if gone.was_at(place) or (place == source and _sources(context, record) <= {UNKNOWN_HOST})
     ]
 
 
@@ -186,11 +219,15 @@ def _of_own_service(
     departures, rest = context.registry.state.departures, name.partition(":")[2]
     for service_id in dict.fromkeys((rest, rest.rpartition(":")[0])):
         if not service_id or not (
-            _has_records(context, source) or departures.find("service", source, service_id)
+            source == UNKNOWN_HOST
+            or _has_records(context, source)
+            or departures.find("service", source, service_id)
         ):
             continue
         services = permitted(context, context.registry.whole.local(ServicesCalled(service_id)).value, access)
         claimed = _claimed(context, source, "service", service_id, services, access)
+        if source == UNKNOWN_HOST and len(services) > 1:
+            claimed = [_newest(context, services)]
         if claimed is not None:
             others = {(one.node, one.id) for _, one in services} - {(one.node, one.id) for _, one in claimed}
             found = [
@@ -220,6 +257,24 @@ def _is_named_after(context: ApiContext, check: Check, name: str) -> bool:
 
 def _service_of(context: ApiContext, check: Check) -> Service | None:
     return context.registry.state.catalog.hosts[check.node.lower()].services.get(check.service_id)
+
+
+def _instance_of(context: ApiContext, record: Service | Check) -> Service | None:
+    return record if isinstance(record, Service) else _service_of(context, record)
+
+
+def _newest(context: ApiContext, found: Iterable[tuple[str, Record]]) -> tuple[str, Record]:
+    """Return the record that was registered last, preferring those of cluster members."""
+    members = _members(context)
+    return max(found, key=lambda row: (row[1].node.lower() in members, _registered_index(context, row[1])))
+
+
+def _registered_index(context: ApiContext, record: Service | Check) -> int:
+    """Return the index of a record's last registration. Status changes and moves between nodes do not count."""
+    service = _instance_of(context, record)
+    if service is None:
+        return record.create_index
+    return service.create_index if REGISTERED_AT in (service.extra or ()) else service.modify_index
 
 
 def _given_id(context: ApiContext, record: Service | Check) -> str:
@@ -253,13 +308,18 @@ def _resolve(
     if len(by_place) < 2:
         return next(iter(by_place.values()), None)
     client, source = client_address(context, request), source_address(context, request)
+    if source == UNKNOWN_HOST:
+        return _newest(context, by_place.items())[1]
     if source in by_place and (client is not None or is_loopback_alias(source)):
         return by_place[source]
     if client is None or context.register_address == "node":
         own = _own(context, request, by_place, members)
         if own is not None:
             return own
-    raise _ambiguous(context, name, by_place)
+    error = _ambiguous(context, name, by_place)
+    if not request.is_proxied and any(_sources(context, one) - {place} for place, one in by_place.items()):
+        request.advice = _PROXY_ADVICE
+    raise error
 
 
 def _ambiguous(context: ApiContext, name: str, by_place: dict[str, Record]) -> Refused:

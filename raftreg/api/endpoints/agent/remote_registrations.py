@@ -12,12 +12,18 @@ from msgspec.structs import replace
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.check_restrictions import aimed_at, targets_localhost
-from raftreg.api.endpoints.agent.lookup import client_address, is_loopback_alias, source_address
+from raftreg.api.endpoints.agent.lookup import (
+    client_address,
+    is_loopback_alias,
+    is_remote,
+    source_address,
+    source_of_connection,
+)
 from raftreg.api.hints import quoted
 from raftreg.api.schema.catalog import Body
 from raftreg.http.message import Request, Response
 from raftreg.model import OWN_HOST, Check, Service
-from raftreg.model.instances import SOURCE, fold_address, service_source
+from raftreg.model.instances import LOOPBACK, SOURCE, UNKNOWN_HOST, fold_address, service_source
 
 _NANOSECONDS_MAX: Final = 1e-6  # seconds; a shorter duration was a number without a unit
 _DURATIONS: Final = ("Interval", "Timeout", "TTL", "DeregisterCriticalServiceAfter")
@@ -28,6 +34,11 @@ def registering_client(context: ApiContext, request: Request) -> str | None:
     """Return the client's address if it is remote and register-address = client, else None."""
     client = client_address(context, request) if context.register_address == "client" else None
     return None if client is None or _ZONE in client else client
+
+
+def expects_local_agent(context: ApiContext, request: Request) -> bool:
+    """Return whether a client on another machine may mistake this node for an agent on its own host."""
+    return context.register_address == "client" and is_remote(context, request)
 
 
 def default_address(context: ApiContext, request: Request) -> str | None:
@@ -43,7 +54,12 @@ def from_host(
     context: ApiContext, request: Request, service: Service, checks: Sequence[Check]
 ) -> tuple[Service, tuple[Check, ...]]:
     """Record the request's source address in a service. If it runs there, point its localhost checks there too."""
-    if source := source_address(context, request):
+    source = source_address(context, request)
+    if source == UNKNOWN_HOST and not service.address:
+        # Every node's machine may run a service with this ID, and those must not replace each other.
+        sender = source_of_connection(context, request.connection)
+        source = sender if sender in (LOOPBACK, fold_address(context.advertise_address)) else source
+    if source:
         service = replace(service, extra={**(service.extra or {}), SOURCE: source})
     return adapt_to_client(registering_client(context, request), service, checks)
 
@@ -70,9 +86,21 @@ def hint_at_address(context: ApiContext, request: Request, response: Response, c
     """Add a hint that the service address defaulted to the client's."""
     text = (
         f"no Address was given, so the service is at {client}, the request's source; if that is a proxy, give "
-        "an Address, or set register-address = node"
+        "an Address, list the proxy in trusted-proxies, or set register-address = node"
     )
+    if request.is_proxied:
+        text = f"no Address was given, so the service is at {client}, the address that the proxy forwarded"
     context.hints.give(request, response, "address", text)
+
+
+def hint_at_unknown_host(context: ApiContext, request: Request, response: Response) -> None:
+    """Add a hint if a service without an address came through a trusted proxy that did not name the client."""
+    if context.register_address == "client" and source_address(context, request) == UNKNOWN_HOST:
+        text = (
+            f"no Address was given and the proxy did not name the client, so the service is at the address of node "
+            f"{context.node_name}: give an Address, or make the proxy send X-Forwarded-For"
+        )
+        context.hints.give(request, response, "unknown host", text)
 
 
 def hint_at_node_check(context: ApiContext, request: Request, response: Response) -> None:
@@ -90,6 +118,8 @@ def hint_at_replaced(context: ApiContext, request: Request, response: Response, 
         f"this replaced the service with the same ID at {quoted(address)}; if both are running, give each an ID of "
         "its own"
     )
+    if not request.is_proxied and is_remote(context, request):
+        text += ", or list their proxy in trusted-proxies"
     context.hints.give(request, response, "replaced", text)
 
 
@@ -103,7 +133,7 @@ def hint_at_checks(
     """Add hints for likely mistakes: checks that probe the raftreg node's machine, and unitless durations."""
     if not checks:
         return
-    for check in checks if registering_client(context, request) is not None else ():
+    for check in checks if expects_local_agent(context, request) else ():
         if check.type == "script" or targets_localhost(check):
             what = (
                 "the script of this check runs on"

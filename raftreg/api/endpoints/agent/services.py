@@ -26,6 +26,7 @@ from raftreg.api.endpoints.agent.remote_registrations import (
     hint_at_address,
     hint_at_checks,
     hint_at_replaced,
+    hint_at_unknown_host,
 )
 from raftreg.api.endpoints.agent.sidecars import register_sidecar, take_sidecar
 from raftreg.api.endpoints.catalog import row_filter, shown_as
@@ -39,10 +40,11 @@ from raftreg.errors import Refused
 from raftreg.formats.durations import parse_duration
 from raftreg.http.large_json import OBJECT
 from raftreg.http.message import Request, Response
-from raftreg.model.instances import fold_address
+from raftreg.model import Service
+from raftreg.model.instances import UNKNOWN_HOST, fold_address, service_source
 from raftreg.registry import ReadOptions
 from raftreg.state.commands import Register
-from raftreg.state.instance_lookup import services_called
+from raftreg.state.instance_lookup import is_same_service, services_called
 from raftreg.state.queries import ServicesCalled
 
 
@@ -130,7 +132,15 @@ async def register(context: ApiContext, request: Request) -> Response:
     place = fold_address(service.address or context.advertise_address)
     before = dict(services_called(context.registry.state.catalog, service.id))
     await write_here(context, request, command)
-    if place in before:
+    if service.address and service_source(service) == UNKNOWN_HOST:
+        await _remove_from_proxies(context, request, service)
+    after = (
+        dict(services_called(context.registry.state.catalog, service.id))
+        if before.keys() - {place}
+        else before
+    )
+    replaced = [before[gone] for gone in sorted(before.keys() - after.keys())]
+    if place in before or replaced:
         await reset_check_timers(context, place, checks)
     if sidecar is not None:
         await register_sidecar(context, service, sidecar, partial(from_host, context, request))
@@ -139,13 +149,22 @@ async def register(context: ApiContext, request: Request) -> Response:
         response.headers["X-Raftreg-Replaced"] = "true"
     if client is not None and lacks_address:
         hint_at_address(context, request, response, client)
-    if before.keys() - {place}:
-        after = dict(services_called(context.registry.state.catalog, service.id))
-        for gone in sorted(before.keys() - after.keys()):
-            if before[gone].node == context.node_name and readable(context, [before[gone]]):
-                hint_at_replaced(context, request, response, before[gone].address or gone)
+    elif not service.address:
+        hint_at_unknown_host(context, request, response)
+    for gone in replaced:
+        is_by_this = gone.node == context.node_name or service_source(gone) == service_source(service)
+        if is_by_this and readable(context, [gone]):
+            hint_at_replaced(context, request, response, gone.address or context.advertise_address)
     hint_at_checks(context, request, response, definitions, checks)
     return response
+
+
+async def _remove_from_proxies(context: ApiContext, request: Request, service: Service) -> None:
+    """Remove the previous instance if it was registered through a proxy before that proxy was trusted."""
+    for place, old in services_called(context.registry.state.catalog, service.id):
+        is_previous = place != fold_address(service.address) and is_same_service(old, service)
+        if is_previous and old.address and context.proxies.trusts(service_source(old)):
+            await remove_service(context, request, old, service.id)
 
 
 def _replaces_checks(request: Request) -> bool:
