@@ -444,6 +444,18 @@ def _one_fast_disk(script: Script) -> None:
     _expect(script, script.cluster.leader() in ("n2", "n3"), "the leader with the slow disk stayed")
 
 
+@schedule("dead-among-slow-disks", hosts=3, founders=3)
+def _dead_among_slow_disks(script: Script) -> None:
+    """A leader with a dead disk transfers leadership to a slow member, and does not disturb that election."""
+    script.begin("n1")
+    script.campaigners, term = set(script.cluster.names), script.raft("n1").member.term
+    for name, host in script.cluster.hosts.items():
+        host.pace.least_s = 1000.0 if name == "n1" else 2.5
+    _keep_writing(script, 25)
+    _expect(script, any(script.raft(name).member.settled for name in ("n2", "n3")), "no other leader commits")
+    _expect(script, script.raft("n2").member.term == term + 1, "there were several elections")
+
+
 @schedule("slow-disk-follows-leader", hosts=3, founders=3)
 def _slow_disk_follows_leader(script: Script) -> None:
     """If each leader's disk becomes slow, transfers of leadership become rarer."""

@@ -95,10 +95,11 @@ def _replace_previous(core: Core, changes: Changes, host: Host, service: Service
     _bring_sessions(core, changes, kept.node, host, moved)
     if kept.node == host.node.name:
         # A check that is back under the same ID keeps its sessions.
+        back = {check_id for check_id, new_id in moved.items() if check_id == new_id}
         changes.lost[:] = [
             (node, check_id)
             for node, check_id in changes.lost
-            if fold(node) != fold(kept.node) or moved.get(check_id) != check_id
+            if fold(node) != fold(kept.node) or check_id not in back
         ]
     return None
 

@@ -52,8 +52,8 @@ class DiskHealth:
 
     @property
     def hangs(self) -> bool:
-        """Whether no fsync has completed for HANGS_S."""
-        return self.waited_s > HANGS_S
+        """Whether a record has been waiting for longer than HANGS_S."""
+        return self._waits and self.waited_s > HANGS_S
 
     @property
     def is_slow(self) -> bool:

@@ -18,7 +18,8 @@ start campaigns as soon as it is connected to a majority.
 
 Votes and vote requests are sent only after they are durable. Until then the member takes part in no other election,
 because a newer term would void them; with an fsync slower than the election timeout, that would repeat forever. The
-timeout starts when they are sent, so that the receivers have all of it for their own fsync.
+timeout starts when they are sent, so that the receivers have all of it for their own fsync. A member whose
+disk hangs stays out of elections in the same way, since its vote would never arrive.
 """
 
 from raftreg.consensus import messages as m
@@ -147,6 +148,11 @@ class Election:
         """Whether a vote of this member, for itself or another candidate, is not durable yet."""
         return self._vote_seq > self.member.log.wal.synced
 
+    @property
+    def abstains(self) -> bool:
+        """Whether this member neither campaigns nor grants pre-votes, because its disk has to catch up first."""
+        return self.vote_waits or self.disk.hangs
+
     def voted(self) -> None:
         """Record that a vote was appended to the WAL. The vote is sent once it is durable."""
         self._vote_seq = self.member.log.wal.seq
@@ -180,7 +186,7 @@ class Election:
             if member.now() < self.deadline:
                 return
         self._rest()
-        if self.vote_waits:
+        if self.abstains:
             return
         if self._tries < _RETRIES_QUICK:
             self._tries += 1
@@ -217,7 +223,7 @@ class Election:
         member.notice_outsider(peer)
         if term <= member.term:
             member.send(peer, [m.NEWER_TERM, member.term])
-        elif member.leading or self.sticky() or self.vote_waits:
+        elif member.leading or self.sticky() or self.abstains:
             return
         elif (last_term, last_index) >= (log.term_at(log.last), log.last):
             if self.granted is not None and peer > member.id:

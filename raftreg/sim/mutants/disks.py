@@ -8,6 +8,7 @@ from typing import Any
 from raftreg.consensus.cluster import identity
 from raftreg.consensus.cluster.cluster_peers import ClusterPeers
 from raftreg.consensus.core.disk_health import DiskComparison
+from raftreg.consensus.core.election import Election
 from raftreg.consensus.core.member import Member
 from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.core.replication import Replication
@@ -183,3 +184,9 @@ def _transfers_without_backoff(patches: Patches) -> None:
     """A new leader does not know that its predecessor gave up for a slow disk."""
     original = DiskComparison.begin_term
     patches.put(DiskComparison, "begin_term", lambda disks, transfers: original(disks, 0))
+
+
+@mutant("hung-disk-votes", "dead-among-slow-disks")
+def _hung_disk_votes(patches: Patches) -> None:
+    """A member whose disk hangs campaigns and grants pre-votes."""
+    patches.put(Election, "abstains", Election.vote_waits)
