@@ -160,7 +160,13 @@ class State(StateTables):
         )
 
     def _register(self, changes: Changes, command: Register) -> bool:
-        settle = partial(placement.settle, self.core, changes, by_source=self.level >= HOSTS)
+        settle = partial(
+            placement.settle,
+            self.core,
+            changes,
+            by_source=self.level >= HOSTS,
+            any_node=self.level >= MEMBER_GRACE,
+        )
         return registration.register(
             self.catalog, changes, command, settle if self.level >= INSTANCES else None
         )
