@@ -31,7 +31,7 @@ private_apt() {
     mkdir -p "$home"/{lists/partial,cache/archives/partial}
     echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $suite main" >"$home/sources.list"
     apt-get -qq -o Dir::Etc::sourcelist="$home/sources.list" -o Dir::Etc::sourceparts=- -o Dir::State::lists="$home/lists" \
-        -o Dir::Cache="$home/cache" -o APT::Sandbox::User="$(id -un)" "$@"
+        -o Dir::State::status=/dev/null -o Dir::Cache="$home/cache" -o APT::Sandbox::User="$(id -un)" "$@"
 }
 
 # debian NAME SUITE PACKAGE...: the packages of that suite, unpacked into .clients/NAME.
