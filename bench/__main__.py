@@ -30,6 +30,7 @@ BUILT_IN = {
     "election": ("1 min", "How long does it take to detect a failed leader and to elect another?"),
     "replication": ("1 min", "How soon is a write committed, and applied by the followers?"),
     "consistency": ("1 min", "Do the consistency guarantees hold while nodes fail?"),
+    "impact": ("1 min", "What do watchers, lock holders and health checks notice of a node failure?"),
 }
 SCRIPTS = {
     "fleet": ("2 min", "What do 10,000 instances cost, and how many fit? Also with --versus"),

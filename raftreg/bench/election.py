@@ -130,13 +130,13 @@ async def failover(cluster: BenchCluster, fault: str, timeout_s: float = TIMEOUT
     writers = [round_.write(node, number / WRITES_PER_S) for number, node in enumerate(cluster.nodes)]
     missing = "the nodes did not agree on a leader"
     try:
-        async with asyncio.timeout(timeout_s) as limit, _running(*writers) as tasks:
+        async with asyncio.timeout(timeout_s) as limit, running(*writers) as tasks:
             await asyncio.sleep(BEFORE_S)
             leader = await round_.current_leader()
             at = stopwatch()
             async with (
-                _running(*map(round_.watch, round_.survivors)),
-                _failed(cluster, fault, leader) as acting,
+                running(*map(round_.watch, round_.survivors)),
+                failed(cluster, fault, leader) as acting,
             ):
                 while math.isinf(round_.recovered()):
                     has_leader = math.isfinite(round_.elected())
@@ -155,7 +155,7 @@ async def failover(cluster: BenchCluster, fault: str, timeout_s: float = TIMEOUT
 
 
 @asynccontextmanager
-async def _running(*coroutines: Coroutine[Any, Any, None]) -> AsyncIterator[list["asyncio.Task[None]"]]:
+async def running(*coroutines: Coroutine[Any, Any, None]) -> AsyncIterator[list["asyncio.Task[None]"]]:
     """Run coroutines in the background until the block ends."""
     tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
     try:
@@ -167,7 +167,7 @@ async def _running(*coroutines: Coroutine[Any, Any, None]) -> AsyncIterator[list
 
 
 @asynccontextmanager
-async def _failed(cluster: BenchCluster, fault: str, node: str) -> AsyncIterator["asyncio.Task[None]"]:
+async def failed(cluster: BenchCluster, fault: str, node: str) -> AsyncIterator["asyncio.Task[None]"]:
     """Inject a fault in the background, and undo it when the block ends, also after Ctrl-C."""
     target = cluster.target
     pairs = [pair for other in cluster.nodes if other != node for pair in ((node, other), (other, node))]

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from html import escape
 from urllib.parse import quote
 
-from raftreg.bench import election, summary
+from raftreg.bench import election, impact, summary
 from raftreg.bench.election import FAULTS, WRITES_PER_S
 from raftreg.bench.load import CONNECTIONS_MAX
 from raftreg.bench.replication import SMALL, WriteLatency, case_name
@@ -112,6 +112,15 @@ METHOD = {
         "newer write was acknowledged. Every node is read, including a partitioned one, which can lag for as long as "
         "the partition lasts."
     ),
+    "impact": (
+        "Each node has its own clients: instances with HTTP and TTL checks, a blocking query on each healthy service, "
+        "and the holder of a lock whose session has the default checks. After an error or a timeout of "
+        f"{impact.TIMEOUT_S:g} s, a client tries the next node. A wake-up is a blocking query that returns a new "
+        "index, and a changed lookup is one that returns other instances. As soon as a node is down, the instances of "
+        "two more services really fail. The node stays down until their checks are critical, for "
+        f"{impact.DOWN_S:g} to {impact.NOTICE_S:g} s. The rolling restart then stops each other node for "
+        f"{impact.DOWN_S:g} s. Each fault runs once."
+    ),
 }
 LOCAL = (
     "Each part starts a new cluster with fsync and encrypted Raft traffic. The nodes and the Python load generator "
@@ -154,6 +163,8 @@ def page(results: BenchResults) -> str:
         )
         parts += ["<h2>Consistency</h2>", _figure(numbers, Timeline(checked.run).draw(), caption)]
         parts += [_definitions(summary.consistency_facts(results)), checks_table(checked.verdicts)]
+    if results.impacts:
+        parts += ["<h2>Impact</h2>", *map(_table, summary.impact_tables(results))]
     method = {part.title(): METHOD[part] for part in results.options.parts} | {
         "Percentiles": "Nearest rank. A dash stands for a p99 of fewer than 100 samples.",
         "Setup": REMOTE if results.options.remote else LOCAL,

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from raftreg import __version__
-from raftreg.bench import consistency, election, machine, replication
+from raftreg.bench import consistency, election, impact, machine, replication
 from raftreg.bench.cluster import BenchCluster
 from raftreg.bench.load import expect_ok
 from raftreg.checkers.randomness import RandomStreams
@@ -27,11 +27,13 @@ from raftreg.verify.remote_cluster import Remote
 from raftreg.verify.run import NAME_OF_RUNS, RunProgress, product_of, require_write_access, wait_until_served
 from raftreg.verify.target import VerifyTarget
 
-PARTS = ("election", "replication", "consistency")
+PARTS = ("election", "replication", "consistency", "impact")
+LOAD_PARTS = ("replication", "consistency")
 ROUNDS = 10
 # Without --rounds, no round starts later than this plus the load time, so that a slow machine finishes in 3 minutes.
 BUDGET_S = 120.0
 ROUND_S = 1.3
+IMPACT_S = 45.0
 FAILURES_IN_A_ROW = 2
 BUSY_CORES = 0.5
 CLEANUP_S = 15.0
@@ -45,7 +47,7 @@ ShowProgress = Callable[[float, str, str], None]
 
 @dataclass(frozen=True, slots=True)
 class BenchOptions:
-    """The options of one run. Without `remote`, each part starts its own cluster."""
+    """The options of one run. Without `remote`, each part starts its own cluster; with it, "impact" is left out."""
 
     parts: tuple[str, ...] = PARTS
     nodes: int = 3
@@ -58,6 +60,11 @@ class BenchOptions:
     remote: Remote | None = None
     token: str = field(default="", repr=False)
     tls: ClientTls | None = None
+
+    def __post_init__(self) -> None:
+        # Remote nodes could not probe the instances, which listen on loopback.
+        if self.remote is not None:
+            object.__setattr__(self, "parts", tuple(part for part in self.parts if part != "impact"))
 
     @property
     def step_s(self) -> float:
@@ -82,6 +89,7 @@ class BenchResults:
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     is_interrupted: bool = False
+    impacts: list[impact.FaultImpact] = field(default_factory=list)
 
     @property
     def has_violation(self) -> bool:
@@ -91,7 +99,12 @@ class BenchResults:
     @property
     def missing(self) -> list[str]:
         """The requested parts without any result."""
-        found = {"election": self.failovers, "replication": self.writes, "consistency": self.checked}
+        found = {
+            "election": self.failovers,
+            "replication": self.writes,
+            "consistency": self.checked,
+            "impact": self.impacts,
+        }
         return [part for part in self.options.parts if not found[part]]
 
 
@@ -126,7 +139,7 @@ class _Runner:
             options, f"raftreg {__version__}", self._clock.wall(), machine.describe()
         )
         self._began = stopwatch()
-        expected = dict.fromkeys(("replication", "consistency"), options.seconds + 6)
+        expected = dict.fromkeys(LOAD_PARTS, options.seconds + 6) | {"impact": IMPACT_S}
         expected["election"] = (options.rounds or ROUNDS) * len(election.FAULTS) * ROUND_S
         # The election part comes last, because it can use whatever time is left.
         self._expected = {part: seconds for part, seconds in expected.items() if part in options.parts}
@@ -155,6 +168,7 @@ class _Runner:
             "election": self._election,
             "replication": self._replication,
             "consistency": self._consistency,
+            "impact": self._impact,
         }
         busiest = 0.0
         try:
@@ -230,7 +244,9 @@ class _Runner:
     async def _election(self) -> None:
         options, warn = self._options, self._results.warnings.append
         rounds, order = options.rounds or ROUNDS, RandomStreams(options.seed).stream("elections")
-        deadline = self._began + BUDGET_S + options.seconds * (len(options.parts) - 1)
+        deadline = (
+            self._began + BUDGET_S + options.seconds * sum(part in LOAD_PARTS for part in options.parts)
+        )
         async with self._cluster(proxied=True) as cluster:
             faults = [name for name, needs in election.FAULTS.items() if needs in cluster.target.abilities]
             if unsupported := [name for name in election.FAULTS if name not in faults]:
@@ -318,6 +334,15 @@ class _Runner:
                 self._progress(progress.share, f"{progress.calls:,} operations  {progress.fault}")
 
         self._results.checked = await consistency.check(verify_options, target, tell)
+
+    async def _impact(self) -> None:
+        """A fault from which the cluster does not recover ends the part, because it would distort the next ones."""
+        async with self._cluster(proxied=True) as cluster, (fleet := impact.ClientFleet(cluster)).started():
+            for done, fault in enumerate(impact.FAULTS):
+                self._progress(
+                    done / len(impact.FAULTS), "no fault" if fault == "none" else fault.replace("_", " ")
+                )
+                self._results.impacts.append(await fleet.measure(fault))
 
 
 async def _delete_keys(cluster: BenchCluster) -> None:

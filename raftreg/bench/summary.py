@@ -2,10 +2,11 @@
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from typing import Any
 
+from raftreg.bench import impact
 from raftreg.bench.election import FAULTS, Failover
 from raftreg.bench.replication import SMALL, case_name
 from raftreg.bench.run import BenchResults
@@ -16,6 +17,7 @@ from raftreg.verify.report.svg import seconds
 from raftreg.verify.run import staleness
 
 FAULT_NAMES = {"kill": "kill -9", "stop": "graceful stop", "pause": "pause", "partition": "partition"}
+FAULT_NAMES |= {"none": "no fault", "rolling_restart": "rolling restart"}
 TIMES: dict[str, Callable[[Failover], float]] = {
     "detect": lambda each: each.detect_s,
     "elect": lambda each: each.elect_s,
@@ -74,7 +76,12 @@ def caveats(results: BenchResults) -> list[str]:
 
 def sentences(results: BenchResults) -> dict[str, str]:
     """Return the verdict on each requested part. A violation comes first."""
-    writers = {"election": _election, "replication": _replication, "consistency": _consistency}
+    writers = {
+        "election": _election,
+        "replication": _replication,
+        "consistency": _consistency,
+        "impact": _impact,
+    }
     parts = sorted(
         results.options.parts, key=lambda part: not (results.has_violation and part == "consistency")
     )
@@ -115,6 +122,24 @@ def _consistency(results: BenchResults) -> str:
     if empty := count[VerdictKind.EMPTY]:
         return f"No violation in {tried}, but {empty} of {len(verdicts)} checks had no evidence."
     return f"No violation in {tried}: all {len(verdicts)} checks passed."
+
+
+def _impact(results: BenchResults) -> str:
+    found = results.impacts
+    counts = {
+        "wake-up": sum(each.wakeups for each in found),
+        "changed lookup": sum(each.changed_lookups for each in found),
+        "lost lock": sum(each.lost_locks for each in found),
+        "failed request": sum(each.failed_requests for each in found),
+    }
+    faults = _count(sum(each.fault != "none" for each in found), "fault")
+    text = f"Under {faults}, healthy clients saw {', '.join(_count(n, noun) for noun, n in counts.items())}."
+    if missed := [FAULT_NAMES[each.fault] for each in found if None in each.noticed_s.values()]:
+        return (
+            f"{text} A real failure was NOT noticed within {seconds(impact.NOTICE_S)} ({', '.join(missed)})."
+        )
+    probe, heartbeat = (seconds(max(each.noticed_s[kind] or 0 for each in found)) for kind in impact.KINDS)
+    return f"{text} Real failures were noticed within {probe} by probes, and {heartbeat} by heartbeats."
 
 
 def overview_table(results: BenchResults) -> ResultTable:
@@ -182,6 +207,34 @@ def rate_table(results: BenchResults) -> ResultTable:
     ]
     title = f"Open loop (ms; {seconds(results.options.step_s)} at each rate)"
     return ResultTable(title, ("Offered writes/s", "Achieved", "p50", "p99", "Max"), rows)
+
+
+def impact_tables(results: BenchResults) -> tuple[ResultTable, ResultTable]:
+    """Return what healthy clients saw of each fault, and how soon real failures were noticed meanwhile."""
+    counts, times = [], []
+    for each in results.impacts:
+        name = FAULT_NAMES[each.fault]
+        seen = (
+            each.wakeups,
+            each.changed_lookups,
+            each.lost_locks,
+            each.failed_requests,
+            each.retried_requests,
+        )
+        counts.append((name, *map(str, seen)))
+        times.append(
+            (name, *("not noticed" if at is None else f"{at:.1f}" for at in each.noticed_s.values()))
+        )
+    note = (
+        f"Of {sum(each.requests for each in results.impacts):,} requests, Retried ones succeeded on another node, "
+        "and Failed ones on none. Kill, pause and partition hit the leader."
+    )
+    heads = ("Fault", "Wake-ups", "Changed lookups", "Lost locks", "Failed", "Retried")
+    checks = ("Fault", f"Probe every {impact.INTERVAL_S} s", f"Heartbeat with a TTL of {impact.TTL_S} s")
+    return (
+        ResultTable("Impact on healthy clients", heads, counts, note),
+        ResultTable("Time to notice a real failure during the fault (s)", checks, times),
+    )
 
 
 def consistency_facts(results: BenchResults) -> dict[str, str]:
@@ -260,4 +313,5 @@ def document(results: BenchResults) -> dict[str, Any]:
         "consistency": checked
         and verification.document(checked.run, checked.verdicts, staleness(checked.run))
         | {"failovers": checked.failovers, "stale_during_failover": checked.stale.json()},
+        "impact": [asdict(each) for each in results.impacts],
     }

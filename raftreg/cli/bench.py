@@ -1,4 +1,4 @@
-"""`raftreg bench` measures election latency, replication latency and consistency."""
+"""`raftreg bench` measures election latency, replication latency, consistency and the impact of faults on clients."""
 
 import json
 import math
@@ -18,15 +18,16 @@ from raftreg.verify.options import NODE_COUNTS, ConflictingOptions
 
 if TYPE_CHECKING:
     from raftreg.bench.run import BenchOptions, BenchResults
+    from raftreg.bench.summary import ResultTable
 
-PARTS = ("election", "replication", "consistency")
+PARTS = ("election", "replication", "consistency", "impact")
 # A longer round trip would exceed the election timeout.
 DELAY_MAX_S = {"lan": 0.05, "wan": 0.1}
 WIDTH = 80
-HELP = """Measure election latency, replication latency, and consistency under node failure.
+HELP = """Measure election latency, replication latency, consistency under node failure, and what clients notice.
 
 \b
-  raftreg bench                            all three parts, about two minutes
+  raftreg bench                            all four parts, under three minutes
   raftreg bench election --rounds 50
   raftreg bench replication --delay 20ms
   raftreg bench --http 10.0.0.1:8500,10.0.0.2:8500,10.0.0.3:8500
@@ -35,6 +36,7 @@ HELP = """Measure election latency, replication latency, and consistency under n
   election      write outage when the leader is killed, stopped, paused or partitioned
   replication   commit and follower latency, and latency against throughput
   consistency   the checks of `raftreg verify` while nodes fail
+  impact        wake-ups, changed lookups, lost locks and failed requests while nodes fail
 
 Without --http it starts its own cluster in a temporary directory, and leaves only the HTML report behind. With --http
 it loads an existing cluster to saturation, under keys that it deletes afterwards; faults then need --allow-faults.
@@ -107,6 +109,8 @@ def bench(**given: Any) -> None:
         line.end()
     if not given["part"] and "election" not in options.parts:
         results.warnings.append("the election part was skipped: it needs --allow-faults and a fault driver")
+    if not given["part"] and options.remote:
+        results.warnings.append("the impact part was skipped: it needs a cluster that bench starts")
     has_results = len(results.missing) < len(options.parts)
     try:
         # An earlier report is not replaced by an empty one.
@@ -133,6 +137,8 @@ def _options(given: dict[str, Any]) -> "BenchOptions":
             raise ConflictingOptions(
                 f"--{name} applies only to a cluster that bench starts: omit it, or omit --http"
             )
+    if remote and given["part"] == "impact":
+        raise ConflictingOptions("the impact part needs a cluster that bench starts: omit --http")
     if remote and not given["allow_faults"]:
         parts = tuple(part for part in parts if part != "election")
         if not parts:
@@ -170,14 +176,7 @@ def _text(results: "BenchResults") -> str:
     from raftreg.bench import summary
 
     blocks = [[plain(summary.setup(results))]]
-    for table in (summary.election_table(results), summary.replication_table(results)):
-        rows = [table.heads, *table.rows]
-        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-        lines = [
-            "  ".join(["", row[0].ljust(widths[0]), *map(str.rjust, row[1:], widths[1:])]) for row in rows
-        ]
-        lines += textwrap.wrap(table.note, WIDTH, initial_indent="  ", subsequent_indent="  ")
-        blocks.append([click.style(table.title, bold=True), *lines] if table.rows else [])
+    blocks += map(_table, (summary.election_table(results), summary.replication_table(results)))
     if results.checked:
         facts = [_item(f"  {name}", text) for name, text in summary.consistency_facts(results).items()]
         facts += [
@@ -190,13 +189,25 @@ def _text(results: "BenchResults") -> str:
             if each.outcome != "PASS"
         ]
         blocks.append([click.style("Consistency", bold=True), *facts])
+    blocks += map(_table, summary.impact_tables(results))
     blocks.append([_item("Warning", text, "yellow") for text in summary.caveats(results)])
-    colours = {"consistency": "red" if results.has_violation else "green"} | dict.fromkeys(
-        results.missing, "red"
-    )
+    colours = dict.fromkeys(results.missing, "red")
+    if results.has_violation:
+        colours["consistency"] = "red"
+    if any(each.is_visible or None in each.noticed_s.values() for each in results.impacts):
+        colours["impact"] = "yellow"
     sentences = summary.sentences(results).items()
     blocks.append([_item(part.title(), text, colours.get(part, "green")) for part, text in sentences])
     return "\n\n".join("\n".join(block) for block in blocks if block)
+
+
+def _table(table: "ResultTable") -> list[str]:
+    """Return the lines of a table, or none if it has no rows."""
+    rows = [table.heads, *table.rows]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    lines = ["  ".join(["", row[0].ljust(widths[0]), *map(str.rjust, row[1:], widths[1:])]) for row in rows]
+    lines += textwrap.wrap(table.note, WIDTH, initial_indent="  ", subsequent_indent="  ")
+    return [click.style(table.title, bold=True), *lines] if table.rows else []
 
 
 def _item(name: str, text: str, colour: str | None = None) -> str:
