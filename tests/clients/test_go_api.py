@@ -11,6 +11,7 @@ from contextlib import suppress
 import pytest
 
 from raftreg.verify.proxies import FaultProxies
+from tests.clients.haproxy import rolling_restart, three_hosts
 from tests.clients.installed import CLIENTS, needs
 from tests.e2e.cluster import Cluster, Node, wait_until
 from tests.e2e.proxies import around, lay
@@ -95,6 +96,9 @@ class GoClient:
     def restart(self) -> None:
         self.cluster.start(self.leader.name)
 
+    def roll(self) -> None:
+        rolling_restart(self.cluster)
+
     def isolate(self) -> None:
         self.wires.hold(around(self.cluster, [self.leader.name]))
 
@@ -126,3 +130,13 @@ def test_go_client(go, name):
     """The Go test of that name passes."""
     output = go.run(name)
     assert f"--- PASS: Test{name} " in output, output
+
+
+@needs("haproxy")
+def test_locks_and_semaphores_survive_a_rolling_restart(trio, tmp_path):
+    """The clients have the library's default options, and reach the nodes through HAProxy."""
+    with FaultProxies() as wires, three_hosts(trio, tmp_path) as ports:
+        go = GoClient(trio, wires, has_acls=False)
+        go.environ["NODES"] = " ".join(f"127.0.0.1:{port}" for port in ports)
+        output = go.run("RollingRestart")
+    assert "--- PASS: TestRollingRestart " in output, output

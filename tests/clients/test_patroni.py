@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,6 +18,7 @@ from typing import Any
 import pytest
 
 from tests.clients.acl_cluster import closed
+from tests.clients.haproxy import rolling_restart, three_hosts
 from tests.clients.installed import POSTGRES, needs, needs_program, python_of, takes_long
 from tests.e2e.cluster import Cluster, Node, free_ports, wait_until
 
@@ -184,6 +186,32 @@ def test_primary_survives_the_loss_of_the_raftreg_leader(trio: Cluster, database
         assert leading.name == _lock(door)
     finally:
         trio.start(node.name)
+
+
+@needs("haproxy")
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "checks", [", checks: [serfHealth]", pytest.param("", marks=pytest.mark.slow_client)]
+)
+def test_primary_survives_a_rolling_restart(trio: Cluster, tmp_path: Path, checks: str) -> None:
+    """Each database reaches the nodes through HAProxy. By default, Patroni's sessions have no checks."""
+    trio["n1"].request("DELETE", "/v1/kv/service/pgtest/?recurse")
+    with three_hosts(trio, tmp_path) as ports, _running(ports[:2], checks) as databases:
+        primary = wait_until("a database leads", lambda: _leader(databases), _WAIT_S)
+        (replica,) = (database for database in databases if database is not primary)
+        wait_until("the other follows", lambda: replica.role() == "replica", _WAIT_S)
+
+        def state() -> tuple[object, ...]:
+            """A demotion restarts PostgreSQL, even if the same database is promoted again."""
+            lock = trio["n1"].get("/v1/kv/service/pgtest/leader").json()
+            return lock, primary.sql("SELECT pg_postmaster_start_time(), pg_is_in_recovery()")
+
+        before = state()
+        rolling_restart(trio)
+        # Let each Patroni run two more loops.
+        time.sleep(4)
+        assert before == state()
+        assert ("master", "replica") == (primary.role(), replica.role())
 
 
 @pytest.mark.timeout(600)

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"fmt"
 	"os"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -36,7 +37,7 @@ func lock(address, key string, retries int) primitive {
 	return primitive{lock.Lock, lock.Unlock}
 }
 
-// If session is empty, the library creates one that ends when the node fails.
+// If session is empty, the library creates one with the default checks.
 func slot(address, prefix, session string, retries int) primitive {
 	semaphore := must(connect(address, token).SemaphoreOpts(&api.SemaphoreOptions{
 		Prefix: prefix, Limit: 2, Session: session, MonitorRetries: retries, MonitorRetryTime: 200 * time.Millisecond,
@@ -118,5 +119,31 @@ func TestFaultPartition(t *testing.T) {
 	request("heal")
 	for _, c := range contests {
 		ok(c.contender.release())
+	}
+}
+
+// Each address is a proxy that prefers another node. With the default options, one failed request loses the lock.
+func TestRollingRestart(t *testing.T) {
+	holders, lost := map[string]primitive{}, map[string]<-chan struct{}{}
+	for number := range addresses {
+		key := fmt.Sprint("app/rolling/lock", number)
+		lock, semaphore := must(node(number).LockKey(key)), must(node(number).SemaphorePrefix("app/rolling/slots", 3))
+		holders[key] = primitive{lock.Lock, lock.Unlock}
+		holders[fmt.Sprint("slot ", number)] = primitive{semaphore.Acquire, semaphore.Release}
+	}
+	for name, holder := range holders {
+		lost[name] = must(holder.acquire(nil))
+	}
+	keys := func() api.KVPairs { return result(node(0).KV().List("app/rolling/", nil)) }
+	before := keys()
+	request("roll")
+	if !reflect.DeepEqual(before, keys()) {
+		t.Error("the keys or their sessions changed")
+	}
+	for name, holder := range holders {
+		if isClosed(lost[name]) {
+			t.Errorf("%s was lost", name)
+		}
+		ok(holder.release())
 	}
 }
