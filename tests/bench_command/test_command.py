@@ -11,7 +11,7 @@ from collections import Counter
 import pytest
 from click.testing import CliRunner
 
-from raftreg.bench import consistency, election, machine, replication, run
+from raftreg.bench import consistency, election, impact, machine, replication, run
 from raftreg.bench.load import NotMeasured
 from raftreg.cli.root import raftreg
 from raftreg.formats.addresses import Address
@@ -45,6 +45,11 @@ def test_a_run_measures_all_parts_and_leaves_only_its_report(tmp_path):
     assert all(len(each["applied"]) == 2 for each in found["replication"])
     assert 100 == found["open_loop"][0]["rate"]
     assert found["consistency"]["tried"]["faults"]
+    assert list(impact.FAULTS) == [each["fault"] for each in found["impact"]], found["problems"]
+    for each in found["impact"]:
+        assert (0, 0, 0) == (each["wakeups"], each["changed_lookups"], each["lost_locks"]), each
+        assert all(each["noticed_s"].values()), each
+        assert each["retried_requests"] or each["fault"] == "none"
     assert "election: " in progress
     assert any("ran for only 0.15 s" in warning for warning in found["warnings"])
     report = tmp_path / "raftreg-bench.html"
@@ -52,6 +57,7 @@ def test_a_run_measures_all_parts_and_leaves_only_its_report(tmp_path):
     html = report.read_text("utf-8")
     assert 6 == html.count("<svg") == html.count("<figcaption>")
     assert all(text in html for text in ("can be shorter", "can be lower than Commit", "150 ms at each rate"))
+    assert "<td>rolling restart</td>" in html
     assert not any(text in html for text in ("<script", "<link", "src=", "url("))
 
 
@@ -239,6 +245,7 @@ def test_a_part_without_results_fails_the_run(bench, monkeypatch):
         (["--delay", "1s"], "at most 50ms with --timing lan"),
         (["election", "--delay", "5ms"], "only to the replication part"),
         (["election", "--http", "127.0.0.1:0"], "pass --allow-faults"),
+        (["impact", "--http", "127.0.0.1:0"], "needs a cluster that bench starts"),
         (["--http", "127.0.0.1:0", "--nodes", "5"], "--nodes applies only to a cluster that bench starts"),
         (["--out", "/no/such/directory/report.html"], "cannot be written"),
         (["--out", f"{sys.executable}/report.html"], "cannot be written: Not a directory"),

@@ -8,10 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftreg.bench import election, replication
+from raftreg.bench import election, impact, replication, summary
 from raftreg.bench.cluster import BenchCluster
 from raftreg.bench.consistency import failover_windows
 from raftreg.bench.load import BlockingConnection, LoadResult, NotMeasured, closed_loop, open_loop
+from raftreg.bench.run import BenchOptions, BenchResults
 from raftreg.bench.stats import Samples
 from raftreg.clock import stopwatch
 from raftreg.formats.addresses import Address
@@ -193,6 +194,32 @@ def test_a_link_delay_shows_in_the_replication_latency(tmp_path):
     assert 2 == len(found.applied)
     assert found.load.latency.at(0) >= 0.04
     assert found.everywhere.at(0) >= 0.06
+
+
+async def test_the_impact_part_counts_what_clients_see(tmp_path, monkeypatch):
+    """A session is destroyed and an instance is deregistered during the control run, and a real failure is missed."""
+    monkeypatch.setattr(impact, "NOTICE_S", 1.0)
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.settle()
+        async with (fleet := impact.ClientFleet(cluster)).started():
+            await fleet._call("n1", "PUT", f"session/destroy/{fleet._sessions['n2']}")
+            await fleet._call("n1", "PUT", "agent/service/deregister/heartbeat-n1")
+            await asyncio.sleep(3 * impact.HEARTBEAT_S)
+            instance = {
+                "ID": "heartbeat-n1",
+                "Name": "heartbeat",
+                "Address": "127.0.0.1",
+                "Check": {"TTL": "1m"},
+            }
+            await fleet._call("n1", "PUT", "agent/service/register", instance)
+            found = await fleet.measure("none")
+    # Each of three watchers sees the instance leave and return.
+    assert (1, 6, None) == (found.lost_locks, found.changed_lookups, found.noticed_s["heartbeat"])
+    assert found.wakeups >= 6
+    assert 0 < found.failed_requests < found.requests
+    results = BenchResults(BenchOptions(("impact",)), "raftreg", 0.0, {}, impacts=[found])
+    assert "6 changed lookups, 1 lost lock" in summary.sentences(results)["impact"]
+    assert "NOT noticed within 1 s (no fault)" in summary.sentences(results)["impact"]
 
 
 def test_delayed_chunks_overlap():
