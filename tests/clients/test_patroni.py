@@ -189,10 +189,9 @@ def test_primary_survives_the_loss_of_the_raftreg_leader(trio: Cluster, database
 
 
 @needs("haproxy")
+@pytest.mark.slow_client
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    "checks", [", checks: [serfHealth]", pytest.param("", marks=pytest.mark.slow_client)]
-)
+@pytest.mark.parametrize("checks", ["", ", checks: [serfHealth]"], ids=["default", "serfHealth"])
 def test_primary_survives_a_rolling_restart(trio: Cluster, tmp_path: Path, checks: str) -> None:
     """Each database reaches the nodes through HAProxy. By default, Patroni's sessions have no checks."""
     trio["n1"].request("DELETE", "/v1/kv/service/pgtest/?recurse")
