@@ -14,7 +14,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from raftreg.versions import TOKENS
+from raftreg.versions import LEVEL_MAX
 from tests.e2e.cluster import Cluster, Node, Reply, wait_until
 
 CLIENTS = 3
@@ -129,14 +129,16 @@ def close(
     cluster.start()
     with Load(nodes) as load:
         load.go_on()
-        assert all(node.status()["FeatureLevel"] < TOKENS for node in nodes), "this is not the former release"
+        assert all(node.status()["FeatureLevel"] < LEVEL_MAX for node in nodes), (
+            "this is not an older release"
+        )
         for node in nodes:
             node.signal(signal.SIGTERM)
             node.wait()
             as_new(node)
             node.start()
             wait_until(f"{node.name} is ready", node.is_ready)
-        wait_until("the level", lambda: all(node.status()["FeatureLevel"] >= TOKENS for node in nodes))
+        wait_until("the level", lambda: all(node.status()["FeatureLevel"] == LEVEL_MAX for node in nodes))
         assert [] == [error for client in (*load.clients, load.forgotten) for error in client.errors]
 
         admin = json.loads(command(nodes[0], "acl", "bootstrap", "--format", "json"))["SecretID"]
