@@ -15,6 +15,7 @@ import re
 import socket
 import time
 from collections import defaultdict
+from contextlib import closing, suppress
 
 from bench.harness.cli import new_parser, number, run_main, table
 from bench.harness.clusters import pid_of, temporary_cluster
@@ -32,15 +33,17 @@ def serve_targets(pipe: Pipe) -> None:
     arrivals: defaultdict[bytes, list[float]] = defaultdict(list)
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        arrivals[(await reader.readuntil(b"\r\n\r\n")).split()[1]].append(time.monotonic())
-        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok")
-        writer.close()
+        # A node that is killed abandons its probes.
+        with closing(writer), suppress(OSError, asyncio.IncompleteReadError):
+            arrivals[(await reader.readuntil(b"\r\n\r\n")).split()[1]].append(time.monotonic())
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok")
 
     async def serve() -> None:
         server = await asyncio.start_server(respond, "127.0.0.1", 0, backlog=1024)
         pipe.send(server.sockets[0].getsockname()[1])
         await asyncio.to_thread(pipe.recv)
         pipe.send(arrivals)
+        await server.serve_forever()
 
     asyncio.run(serve())
 

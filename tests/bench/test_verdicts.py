@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import faults, members, soak
+from bench import faults, members, node_loss, soak
 from bench.harness import time_series as series
 from tests.e2e.cluster import Cluster, Node
 from tests.e2e.faults import Outcome
@@ -189,3 +189,11 @@ def test_samples_round_trip_through_csv(tmp_path: Path) -> None:
     rows: list[series.Row] = [{"seconds": 2.0, "n1_fds": 40.0}, {"seconds": 4.0}]
     series.write_csv(tmp_path / "soak.csv", rows)
     assert rows == series.read_csv(tmp_path / "soak.csv")
+
+
+def test_a_check_that_is_never_probed_again_has_the_largest_gap() -> None:
+    """Gaps that ended before the period do not count, and one that began before it counts in full."""
+    punctual, late, abandoned = [-50.0, 0.0, 10.0, 20.0, 30.0], [0.0, 18.0, 28.0, 99.0], [2.0]
+    assert [10.0, 18.0, 33.0] == [
+        node_loss.largest_gap([one], 5.0, 35.0) for one in (punctual, late, abandoned)
+    ]
