@@ -47,9 +47,10 @@ class FaultImpact:
     failed_requests: int = 0
 
     @property
-    def is_visible(self) -> bool:
-        """Whether a client that fails over to another node noticed the fault."""
-        return any((self.wakeups, self.changed_lookups, self.lost_locks, self.failed_requests))
+    def is_harmless(self) -> bool:
+        """Whether clients that fail over saw nothing of the fault, and the real failures were noticed."""
+        seen = self.wakeups, self.changed_lookups, self.lost_locks, self.failed_requests
+        return not any(seen) and None not in self.noticed_s.values()
 
 
 class _Client:
@@ -215,7 +216,7 @@ class ClientFleet:
             writer.write(b"HTTP/1.1 %s\r\nContent-Length: 0\r\nConnection: close\r\n\r\n" % status)
 
     async def _watch(self, client: _Client, service: str) -> None:
-        index, instances = 0, set()
+        index, instances = 0, set[str]()
         while True:
             path = f"health/service/{service}?passing&index={index}&wait={WAIT_S:g}s"
             if response := await client.send("GET", path):

@@ -136,7 +136,8 @@ def page(results: BenchResults) -> str:
     verdict = "".join(
         f"<dt>{part.title()}</dt><dd>{escape(text)}</dd>" for part, text in data["verdict"].items()
     )
-    word = "FAIL" if results.has_violation else "EMPTY" if results.missing else "PASS"
+    is_fine = not results.missing and all(each.is_harmless for each in results.impacts)
+    word = "FAIL" if results.has_violation else "PASS" if is_fine else "EMPTY"
     parts = [
         f'<h1>raftreg bench</h1><p class="soft">{escape(data["setup"])}, {data["started"][:10]}</p>',
         f'<dl class="verdict {word}">{verdict}</dl>',

@@ -194,7 +194,7 @@ def _text(results: "BenchResults") -> str:
     colours = dict.fromkeys(results.missing, "red")
     if results.has_violation:
         colours["consistency"] = "red"
-    if any(each.is_visible or None in each.noticed_s.values() for each in results.impacts):
+    if not all(each.is_harmless for each in results.impacts):
         colours["impact"] = "yellow"
     sentences = summary.sentences(results).items()
     blocks.append([_item(part.title(), text, colours.get(part, "green")) for part, text in sentences])

@@ -216,6 +216,7 @@ async def test_the_impact_part_counts_what_clients_see(tmp_path, monkeypatch):
     # Each of three watchers sees the instance leave and return.
     assert (1, 6, None) == (found.lost_locks, found.changed_lookups, found.noticed_s["heartbeat"])
     assert found.wakeups >= 6
+    assert not found.is_harmless
     assert 0 < found.failed_requests < found.requests
     results = BenchResults(BenchOptions(("impact",)), "raftreg", 0.0, {}, impacts=[found])
     assert "6 changed lookups, 1 lost lock" in summary.sentences(results)["impact"]
