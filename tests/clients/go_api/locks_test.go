@@ -29,18 +29,19 @@ type primitive struct {
 // Without retries, the library reports a lock as lost at the first error.
 const throughElection = 20
 
-// The lock delay must exceed the nodes' read-timeout, as it does with the defaults of both.
+// The shortest TTL. It exceeds the nodes' read-timeout, after which an isolated node notifies its holders.
+const sessionTTL = "10s"
+
 func lock(address, key string, retries int) primitive {
 	lock := must(connect(address, token).LockOpts(&api.LockOptions{
-		Key: key, LockDelay: 6 * time.Second, MonitorRetries: retries, MonitorRetryTime: 200 * time.Millisecond,
+		Key: key, SessionTTL: sessionTTL, LockDelay: time.Millisecond, MonitorRetries: retries, MonitorRetryTime: 200 * time.Millisecond,
 	}))
 	return primitive{lock.Lock, lock.Unlock}
 }
 
-// If session is empty, the library creates one with the default checks.
-func slot(address, prefix, session string, retries int) primitive {
+func slot(address, prefix string, retries int) primitive {
 	semaphore := must(connect(address, token).SemaphoreOpts(&api.SemaphoreOptions{
-		Prefix: prefix, Limit: 2, Session: session, MonitorRetries: retries, MonitorRetryTime: 200 * time.Millisecond,
+		Prefix: prefix, Limit: 2, SessionTTL: sessionTTL, MonitorRetries: retries, MonitorRetryTime: 200 * time.Millisecond,
 	}))
 	return primitive{semaphore.Acquire, semaphore.Release}
 }
@@ -54,8 +55,8 @@ type contest struct {
 }
 
 // contend starts a contest for a lock, and one for the second slot of a semaphore.
-func contend(t *testing.T, prefix, holderAt, contenderAt, slotSession string, retries int) []contest {
-	first := slot(contenderAt, prefix+"/semaphore", "", throughElection)
+func contend(t *testing.T, prefix, holderAt, contenderAt string, retries int) []contest {
+	first := slot(contenderAt, prefix+"/semaphore", throughElection)
 	firstLost := must(first.acquire(nil))
 	t.Cleanup(func() {
 		equal(t, false, isClosed(firstLost))
@@ -63,7 +64,7 @@ func contend(t *testing.T, prefix, holderAt, contenderAt, slotSession string, re
 	})
 	contests := []contest{
 		{holder: lock(holderAt, prefix+"/lock", retries), contender: lock(contenderAt, prefix+"/lock", throughElection)},
-		{holder: slot(holderAt, prefix+"/semaphore", slotSession, retries), contender: slot(contenderAt, prefix+"/semaphore", "", throughElection)},
+		{holder: slot(holderAt, prefix+"/semaphore", retries), contender: slot(contenderAt, prefix+"/semaphore", throughElection)},
 	}
 	for number := range contests {
 		c := &contests[number]
@@ -92,7 +93,7 @@ func isClosed(channel <-chan struct{}) bool {
 
 func TestFaultLeaderKill(t *testing.T) {
 	nodes := request("nodes")
-	contests := contend(t, "app/kill", nodes[1], nodes[2], "", throughElection)
+	contests := contend(t, "app/kill", nodes[1], nodes[2], throughElection)
 	request("kill")
 	eventually(t, "a write commits", func() bool {
 		_, err := connect(nodes[1], token).KV().Put(&api.KVPair{Key: "app/after-kill"}, nil)
@@ -109,9 +110,7 @@ func TestFaultLeaderKill(t *testing.T) {
 
 func TestFaultPartition(t *testing.T) {
 	nodes := request("nodes")
-	// A semaphore has no lock delay, so only a session without node checks outlasts the read-timeout.
-	session := result(connect(nodes[0], token).Session().CreateNoChecks(&api.SessionEntry{TTL: "10s"}, nil))
-	contests := contend(t, "app/partition", nodes[0], nodes[1], session, 0)
+	contests := contend(t, "app/partition", nodes[0], nodes[1], 0)
 	request("isolate")
 	for _, c := range contests {
 		equal(t, true, receive(t, "the contender acquires", c.acquired))
