@@ -30,6 +30,7 @@ BUILT_IN = {
     "election": ("1 min", "How long does it take to detect a failed leader and to elect another?"),
     "replication": ("1 min", "How soon is a write committed, and applied by the followers?"),
     "consistency": ("1 min", "Do the consistency guarantees hold while nodes fail?"),
+    "impact": ("1 min", "What do watchers, lock holders and health checks notice of a node failure?"),
 }
 SCRIPTS = {
     "fleet": ("2 min", "What do 10,000 instances cost, and how many fit? Also with --versus"),
@@ -50,6 +51,7 @@ SCRIPTS = {
     "checker": ("10 s", "How fast is the linearizability checker?"),
     "expiry": ("80 s", "Do sessions expire on time, also across a failover?"),
     "removals": ("3 min", "Do instances stay registered when most of them miss their heartbeats?"),
+    "node_loss": ("6 min", "Do 10,000 instances and their probes move evenly when a node is lost?"),
     "datacenters": ("4 min", "How fast is a link to another datacenter, and what does its copy cost?"),
     "clients": ("5 min", "Does the client library hide node failures from programs?"),
     "faults": ("60 min", "Is a write lost or a read stale under crashes, partitions and power cuts?"),
@@ -57,7 +59,7 @@ SCRIPTS = {
     "crashes": ("3 min", "Does storage recover from a power cut at every disk operation?"),
     "soak": ("60 min", "Do memory, disk use and latency stay flat under churn?"),
     "conformance": ("5 min", "Do the recorded Consul scenarios pass while a follower restarts?"),
-    "upgrade": ("1 min", "Can a cluster be upgraded, and ACLs enabled, under load?"),
+    "upgrade": ("2 min", "Can a cluster be upgraded, and ACLs enabled, under load? Which locks are lost?"),
     "fuzz_api": ("1 min", "Do random requests cause internal errors or bypass ACLs?"),
     "fuzz_limits": ("10 min", "Do extreme requests crash or stall a node?"),
     "compare": ("1 s", "What became worse between two sets of results?"),
