@@ -30,7 +30,7 @@ class InvalidDocument(ValueError):
 
 
 class DocumentValidator:
-    """Validates values of one format. Creating it may take 100 ms; it can be used by any thread."""
+    """Validates values of one format. With a schema its cost has no bound, so nodes use `validation_worker`."""
 
     def __init__(self, format_name: str, schema: str = "") -> None:
         """`schema` is a JSON Schema as text. Raises InvalidDocument if it is invalid or has a remote `$ref`."""
@@ -39,18 +39,38 @@ class DocumentValidator:
 
     def check(self, value: bytes) -> None:
         """Raise InvalidDocument unless the value is valid."""
+        if mismatches := self.mismatches(self.parse(value)):
+            raise self.explain(mismatches[0])
+
+    def parse(self, value: bytes) -> list[object]:
+        """Return the documents of a value. Raises InvalidDocument if it does not have the format."""
         try:
-            documents = [_plain(one, ()) for one in self._parse(value.decode())]
-            for document in documents if self._schema is not None else ():
-                self._schema.validate(document)
+            return [_plain(one, ()) for one in self._parse(value.decode())]
         except InvalidDocument:
             raise
         except UnicodeDecodeError as error:
             raise InvalidDocument(f"byte {error.start}", "not valid UTF-8") from None
         except RecursionError:
             raise InvalidDocument(_pointer(()), _TOO_DEEP) from None
-        except ValueError as error:  # a violation of the schema, or a number that is too long
+        except ValueError as error:  # a number that is too long
             raise _schema_error(error) from None
+
+    def mismatches(self, documents: Sequence[object]) -> list[object]:
+        """Return the documents that violate the schema. This can be far cheaper than `explain`."""
+        try:
+            return (
+                [] if self._schema is None else [one for one in documents if not self._schema.is_valid(one)]
+            )
+        except ValueError as error:  # a string that is not valid Unicode
+            raise _schema_error(error) from None
+
+    def explain(self, mismatch: object) -> InvalidDocument:
+        """Return the error for one of the `mismatches`."""
+        try:
+            self._schema.validate(mismatch)
+        except ValueError as error:
+            return _schema_error(error)
+        return InvalidDocument(_pointer(()), "the value does not match the schema")
 
 
 def _compile(schema: str) -> Any:

@@ -4,13 +4,16 @@ import asyncio
 import json
 import re
 from collections.abc import Iterator, Sequence
-from functools import lru_cache
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
+from raftreg.clock import SystemClock
 from raftreg.errors import Refused
 from raftreg.formats.documents import DocumentValidator, InvalidDocument
+from raftreg.formats.validation_worker import InvalidSchema, validate
 from raftreg.state import State
 from raftreg.state.commands import Command, KVLock, KVSet, KVUnlock, OperationError, Transaction
 from raftreg.state.features.kv_rollouts import KeyChange, RolloutEnd, RolloutStart
@@ -20,13 +23,14 @@ from raftreg.state.tombstones import as_name
 
 NAME_THEIR_RULES: Final = (KVRollback, RolloutStart, RolloutEnd)
 _RULE_CHANGES: Final = (RuleSet, RuleDelete)
-_INLINE_BYTES: Final = 4096  # of JSON, which takes up to a millisecond
-_THREADS: Final = 2  # Each further one makes the event loop wait longer for the interpreter lock.
-_COMPILED_MAX: Final = 128
+_INLINE_BYTES: Final = 4096  # of JSON without a schema, which takes up to a millisecond
+_JSON: Final = DocumentValidator("json")
+# Each thread waits for one worker process, so this also limits their number.
+_THREADS: Final = ThreadPoolExecutor(2, "validation")
+_SLICE_S: Final = 0.05  # After this long, a batch of values lets other requests use its worker.
 _REASON: Final = re.compile(r'(invalid value for key .*?"): .*', re.DOTALL)
 
 Candidate = tuple[int, str, bytes, KeyRule]  # position in the command, key, value, rule
-_validator_for: Final = lru_cache(_COMPILED_MAX)(DocumentValidator)
 
 
 class InvalidValues(Refused):
@@ -64,17 +68,18 @@ async def check_rule(rule: KeyRule) -> None:
     """Raise Refused (400) if the schema of the rule cannot be used."""
     try:
         if rule.schema:
-            await asyncio.to_thread(_validator_for, rule.format, rule.schema)
-    except InvalidDocument as error:
+            loop = asyncio.get_running_loop()
+            await loop.run_in_executor(_THREADS, validate, rule.format, rule.schema, None)
+    except InvalidSchema as error:
         raise Refused(400, f"Invalid Schema: {error}") from None
 
 
 class ValueValidator:
-    """Validates small JSON values on the event loop, and all others in threads."""
+    """Validates small JSON values without a schema on the event loop, and all others in worker processes."""
 
     def __init__(self) -> None:
-        self._threads = asyncio.Semaphore(_THREADS)
-        self._compiled: dict[str, DocumentValidator] = {"": DocumentValidator("json")}  # JSON, by schema
+        # A rule uses one worker at a time, so that its expensive values do not delay those of other rules.
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()  # by prefix
 
     async def errors_of(self, state: State, command: Command) -> list[OperationError]:
         """Validate the values of a command against the rules that the state has at the time of the call."""
@@ -83,43 +88,46 @@ class ValueValidator:
         return await self.errors([(*row, rule) for *row, rule in values if rule is not None and rule.format])  # type: ignore[misc]
 
     async def errors(self, candidates: Sequence[Candidate]) -> list[OperationError]:
-        compiled = self._compiled
+        """Return an error for each invalid value. Raises Overloaded if a worker process fails."""
+        # Tools create empty keys as folders.
+        candidates = [one for one in candidates if one[2] or not one[1].endswith("/")]
+        reasons: list[str] = []
         if sum([len(value) for _, _, value, _ in candidates]) <= _INLINE_BYTES and all(
-            rule.format == "json" and rule.schema in compiled for *_, rule in candidates
+            rule.format == "json" and not rule.schema for *_, rule in candidates
         ):
-            return _errors(candidates, [compiled[rule.schema] for *_, rule in candidates])
-        async with self._threads:
-            errors, validators = await asyncio.to_thread(_compile_and_check, candidates)
-        for (*_, rule), validator in zip(candidates, validators, strict=True):
-            if rule.format == "json":
-                compiled[rule.schema] = validator
-            if len(compiled) > _COMPILED_MAX:
-                del compiled[next(iter(compiled))]
-        return errors
+            reasons = [_json_error(value) for _, _, value, _ in candidates]
+        while rest := candidates[len(reasons) :]:
+            async with self._locks.setdefault(rest[0][3].prefix, asyncio.Lock()):
+                reasons += await asyncio.get_running_loop().run_in_executor(_THREADS, _validate_slice, rest)
+        return [
+            OperationError(place, f"invalid value for key {json.dumps(key, ensure_ascii=False)}: {reason}")
+            for (place, key, _, _), reason in zip(candidates, reasons, strict=True)
+            if reason
+        ]
 
 
-def _compile_and_check(
-    candidates: Sequence[Candidate],
-) -> tuple[list[OperationError], list[DocumentValidator]]:
+def _json_error(value: bytes) -> str:
     try:
-        validators = [_validator_for(rule.format, rule.schema) for *_, rule in candidates]
-    except InvalidDocument as error:  # Another release or a backup has stored the rule.
-        raise Refused(
-            500, f"This node cannot use the schema of a rule; set the rule again: {error}"
-        ) from None
-    return _errors(candidates, validators), validators
+        _JSON.check(value)
+    except InvalidDocument as error:
+        return str(error)
+    return ""
 
 
-def _errors(candidates: Sequence[Candidate], validators: Sequence[DocumentValidator]) -> list[OperationError]:
-    errors = []
-    for (place, key, value, _), validator in zip(candidates, validators, strict=True):
+def _validate_slice(candidates: Sequence[Candidate]) -> list[str]:
+    """Return the error, or "", for each of the first candidates that have the same rule. Blocks."""
+    now = SystemClock().now
+    reasons: list[str] = []
+    end, first_rule = now() + _SLICE_S, candidates[0][3]
+    for _, _, value, rule in candidates:
+        if reasons and (rule.prefix != first_rule.prefix or now() > end):
+            break
         try:
-            if value or not key.endswith("/"):  # Tools create empty keys as folders.
-                validator.check(value)
-        except InvalidDocument as error:
-            quoted = json.dumps(key, ensure_ascii=False)
-            errors.append(OperationError(place, f"invalid value for key {quoted}: {error}"))
-    return errors
+            reasons.append(validate(rule.format, rule.schema, value))
+        except InvalidSchema as error:  # Another release or a backup has stored the rule.
+            text = f"This node cannot use the schema of a rule; set the rule again: {error}"
+            raise Refused(500, text) from None
+    return reasons
 
 
 def _values(state: State, command: Command) -> Iterator[tuple[int, str, bytes]]:
