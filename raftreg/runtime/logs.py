@@ -9,11 +9,15 @@ logs every header that it sends.
 
 import json
 import logging
+import os
+import select
 import sys
+import threading
 import traceback
+from collections import deque
 from collections.abc import Callable, Hashable
 from datetime import UTC, datetime
-from typing import TextIO
+from typing import Final, TextIO
 
 from raftreg.runtime.lru_cache import put_bounded
 from raftreg.runtime.redaction import redact
@@ -46,9 +50,92 @@ _STANDARD = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime
 _TALKATIVE = ("aiohttp.access", "aiohttp.server", "asyncio")
 
 
-def configure(level: str, *, as_json: bool, stream: TextIO | None = None) -> None:
-    """Log at `level` and above to `stream` (default: standard error), replacing existing handlers."""
-    handler = logging.StreamHandler(sys.stderr if stream is None else stream)
+QUEUE_BYTES: Final = 1 << 20
+FLUSH_S: Final = 1.0  # how long an exiting process waits for the reader of its log
+
+
+class BackgroundHandler(logging.Handler):
+    """Writes to a file descriptor from a thread, so that a stalled reader cannot block the code that logs.
+
+    Lines that do not fit into the queue, or cannot be written, are counted in `dropped`, and reported in the log once
+    it accepts lines again. It bypasses `sys.stderr`, whose lock a blocked thread would still hold at exit.
+    """
+
+    def __init__(self, descriptor: int) -> None:
+        super().__init__()
+        self.dropped = self._reported = 0
+        self._descriptor = descriptor
+        self._lines: deque[bytes] = deque()
+        self._bytes = 0  # queued or being written
+        self._changed = threading.Condition()
+        threading.Thread(target=self._run, name="log", daemon=True).start()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            line = f"{self.format(record)}\n".encode(errors="backslashreplace")
+        except Exception as error:
+            line = f"cannot format a log line of {record.name}: {type(error).__name__}\n".encode()
+        with self._changed:
+            if self._bytes + len(line) > QUEUE_BYTES:
+                self.dropped += 1
+                return
+            self._lines.append(line)
+            self._bytes += len(line)
+            self._changed.notify_all()
+
+    def flush(self) -> None:
+        """Wait up to FLUSH_S until all lines are written."""
+        with self._changed:
+            self._changed.wait_for(lambda: not self._bytes, FLUSH_S)
+
+    def _run(self) -> None:
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: self._lines)
+                # A pipe keeps a write of this size in one piece, even if other processes write to it too.
+                data = self._lines.popleft()
+                while self._lines and len(data) + len(self._lines[0]) <= select.PIPE_BUF:
+                    data += self._lines.popleft()
+            lost = self._write(data)
+            with self._changed:
+                self._bytes -= len(data)
+                self.dropped += lost
+                if not lost and not self._lines and self.dropped > self._reported:
+                    text = "%d log lines were dropped, because standard error was blocked or not writable"
+                    count, self._reported = self.dropped - self._reported, self.dropped
+                    self.emit(_OWN.makeRecord(__name__, logging.WARNING, "", 0, text, (count,), None))
+                self._changed.notify_all()
+
+    def _write(self, data: bytes) -> int:
+        """Return the number of lines that could not be written."""
+        while data:
+            try:
+                data = data[os.write(self._descriptor, data) :]
+            except BlockingIOError:  # Another process has made the shared descriptor non-blocking.
+                select.select([], [self._descriptor], [])
+            except OSError:
+                break
+        return data.count(b"\n")
+
+
+def dropped_lines() -> int:
+    """Return how many log lines could not be written to standard error."""
+    return sum(one.dropped for one in logging.getLogger().handlers if isinstance(one, BackgroundHandler))
+
+
+def configure(
+    level: str, *, as_json: bool, stream: TextIO | None = None, in_background: bool = False
+) -> None:
+    """Log at `level` and above to `stream` (default: standard error), replacing existing handlers.
+
+    With `in_background`, neither log lines nor Python's warnings block. The stream then needs a file descriptor.
+    """
+    stream = sys.stderr if stream is None else stream
+    handler: logging.Handler = logging.StreamHandler(stream)
+    # Standard error is None if the process was started without one.
+    if in_background and stream:
+        handler = BackgroundHandler(stream.fileno())
+        logging.captureWarnings(True)
     handler.setFormatter(JsonFormatter() if as_json else LineFormatter())
     handler.setLevel(level.upper())
     root = logging.getLogger()

@@ -57,7 +57,7 @@ def run(config: Config, load: Callable[[], Config] | None = None) -> int:
 
     `load` re-reads the configuration on a reload.
     """
-    logs.configure(config.log_level, as_json=config.log_json)
+    logs.configure(config.log_level, as_json=config.log_json, in_background=True)
     sys.setswitchinterval(SWITCH_S)
     tune_malloc()
     gc.freeze()  # exclude the imported modules from garbage collection
@@ -93,7 +93,6 @@ def end_process(error: BaseException) -> None:
         log.critical("fatal, stopping at once: %s", error, exc_info=error)
         code = EXIT_FATAL
     logging.shutdown()
-    sys.stderr.flush()
     os._exit(code)
 
 
@@ -190,6 +189,9 @@ class Server:
         config, clock = self.config, self._clock
         _check_ports(config)
         metrics = Metrics()
+        metrics.add_counter(
+            "log_lines_dropped", "Lines that are missing in the node's log.", logs.dropped_lines
+        )
         certificate = await self._read_certificate(metrics)
         await self._parts.start(self._traces.start, self._traces.stop)
         replica = Replica(self.state)

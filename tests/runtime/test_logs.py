@@ -2,6 +2,9 @@
 
 import io
 import logging
+import os
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -48,3 +51,30 @@ def test_log_tap_gets_no_library_debug_lines() -> None:
     _say_all()
     assert 3 + len(LIBRARIES) == len(heard)
     assert 2 * (1 + len(LIBRARIES)) == len(stream.getvalue().splitlines())
+
+
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_a_stalled_reader_loses_lines_and_learns_how_many(is_blocking: bool) -> None:
+    reading, writing = os.pipe()
+    os.set_blocking(writing, is_blocking)
+    with open(reading) as reader, open(writing, "w") as writer:
+        logs.configure("info", as_json=False, stream=writer, in_background=True)
+        logging.captureWarnings(False)
+        for number in range(1500):
+            logging.getLogger("raftreg.part").info("%s %d", "x" * 1000, number)
+        dropped = logs.dropped_lines()
+        assert 0 < dropped < 600
+        numbers = [int(reader.readline().split()[-1]) for _ in range(1500 - dropped)]
+        assert sorted(set(numbers)) == numbers
+        assert f" {dropped} log lines were dropped" in reader.readline()
+
+
+@pytest.mark.slow
+def test_a_process_exits_although_its_log_is_not_read() -> None:
+    program = (
+        "import logging; from raftreg.runtime import logs; logs.FLUSH_S = 0.01\n"
+        "logs.configure('info', as_json=False, in_background=True)\n"
+        "for _ in range(500): logging.error('x' * 1000)"
+    )
+    with subprocess.Popen([sys.executable, "-c", program], stderr=subprocess.PIPE) as process:
+        assert 0 == process.wait(30)

@@ -90,7 +90,7 @@ def test_a_fatal_error_ends_the_process_with_one_line(error: str, code: int, sai
     """The exit code is 70 for a violated invariant, and 1 for an operator's mistake."""
     program = (
         "from raftreg import logs, server; from raftreg.errors import Fatal, StartRefused;"
-        f"logs.configure('info', as_json=False); server.end_process({error})"
+        f"logs.configure('info', as_json=False, in_background=True); server.end_process({error})"
     )
     ended = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, timeout=30, check=False
