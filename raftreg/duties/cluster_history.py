@@ -224,7 +224,7 @@ class QuotaDuty:
     async def step(self) -> float:
         """Exchange quota reports with the leader."""
         registry, quota = self._registry, self._registry.quota
-        quota.refresh()
+        await quota.measure()
         if registry.state.level >= TIMES:
             reports = await registry.tell_leader(FIGURES_CALL, quota.reports())
             if isinstance(reports, dict):

@@ -5,7 +5,7 @@ read at scrape time. `exposition` renders them; it is imported lazily to speed u
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from raftreg.clock import SystemClock
@@ -60,6 +60,7 @@ class Metrics:
         self.durations = {"commit": Durations(began), "fsync": Durations(began)}
         self.backup_at = 0.0
         self.sources: list[Source] = []
+        self.before_scrape: list[Callable[[], Awaitable[object]]] = []
         self.waiting = 0  # blocking queries
         # blocking queries that share the wait of an identical one
         self.shared_waits: Callable[[], int] = lambda: 0
@@ -126,6 +127,11 @@ class Metrics:
     def add_counter(self, name: str, text: str, read: Callable[[], float]) -> None:
         """Add a counter `raftreg_NAME_total` that calls `read` during each scrape."""
         self.sources.append(Source("counter", f"raftreg_{name}", text, read))
+
+    async def refresh(self) -> None:
+        """Update the values that are too slow to read during a scrape."""
+        for update in self.before_scrape:
+            await update()
 
     def render(self) -> bytes:
         """Return all metrics in the text exposition format, version 0.0.4."""

@@ -244,6 +244,7 @@ def _make_context(
     node_id: str,
     end: Callable[[], None] | None,
 ) -> ApiContext:
+    metrics.before_scrape.append(ServiceMetrics(metrics, access.registry).refresh)
     return ApiContext(
         registry=access.registry,
         access=access,
@@ -265,7 +266,7 @@ def _make_context(
         warnings=exposure(config.http, config.https, config.nacos),
         render_metrics=metrics.render,
         summarize_metrics=metrics.summarize,
-        refresh_metrics=ServiceMetrics(metrics, access.registry).refresh,
+        refresh_metrics=metrics.refresh,
         note_backup=metrics.note_backup,
         setup=setup_of(config),
         end=end,

@@ -15,7 +15,6 @@ import os
 import signal
 import sys
 from collections.abc import Callable
-from shutil import disk_usage
 from typing import TYPE_CHECKING, cast
 
 from raftreg.access import AclResolver
@@ -227,7 +226,7 @@ class Server:
             https_address=_advertised(config, config.https_address),
             acl=access.least,
             management_token=config.management_token,
-            free_bytes=lambda: None if config.data_dir is None else disk_usage(config.data_dir).free,
+            free_bytes=registry.quota.free_bytes,
         )
         doors = ComponentStack()
         self._parts.push_async_callback(doors.aclose)  # runs after the duties have stopped

@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+import threading
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 
 from raftreg.config.parsers import AUTO, OFF, parse_quota
 from raftreg.consensus import PeerStatus
+from raftreg.consensus.storage.metrics import add_disk_gauges
 from raftreg.duties.cluster_history import FIGURES_CALL, ClusterDuty, QuotaDuty
 from raftreg.errors import Refused
 from raftreg.model import Check, Service
@@ -19,6 +21,7 @@ from raftreg.model.acl import AclToken
 from raftreg.registry import Registry
 from raftreg.registry.event_buffer import EventBuffer
 from raftreg.registry.quota.growth import MAY_GROW, NEVER_GROW
+from raftreg.runtime import measurement
 from raftreg.runtime.metrics import Metrics
 from raftreg.state import State
 from raftreg.state.commands import COMMAND_TYPES, CheckUpdate, KVSet, Register, WriteRequest
@@ -97,7 +100,7 @@ def test_only_growth_is_rejected(full: str, tmp_path: Path, monkeypatch: pytest.
         assert 200 == (await node.get("/v1/kv/large")).status
         assert 200 == (await node.call("DELETE", "/v1/kv/large")).status
         disk.free = disk.total
-        quota.refresh()
+        await quota.measure()
         assert 200 == (await node.put("/v1/kv/new")).status
 
     run(scenario)
@@ -176,6 +179,44 @@ def test_low_disks_stop_growth_once_no_quorum_has_room(
         assert (quota.used, True) == (values["raftreg_state_bytes"], values["raftreg_disk_usage_ratio"] > 1)
 
     trio.run(scenario)
+
+
+def test_a_disk_that_hangs_blocks_nothing_and_writes_count_against_its_last_measurement(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    disk, threads, resume = SimpleNamespace(free=65 << 20, total=1 << 30), [], threading.Event()
+
+    def hang(path: Path) -> object:
+        threads.append(threading.current_thread())
+        resume.wait(5)
+        return disk
+
+    async def scenario(node: Node) -> None:
+        quota, metrics = node.registry.quota, Metrics()
+        monkeypatch.setattr(shutil, "disk_usage", lambda path: disk)
+        quota.configure(OFF, tmp_path)
+        quota.add_metrics(metrics)
+        monkeypatch.setattr(shutil, "disk_usage", hang)
+        monkeypatch.setattr(measurement, "WAIT_S", 0.01)
+        statuses = []
+        for _ in range(4):
+            await QuotaDuty(node.registry).step()
+            statuses.append((await node.put("/v1/kv/a", bytes(400_000))).status)
+        assert b"raftreg_disk_usage_ratio 0.9" in metrics.render()
+        resume.set()
+        assert (200, 507) == (statuses[0], statuses[-1])
+        assert [False] == [thread is threading.current_thread() for thread in threads]
+
+    run(scenario)
+
+
+async def test_the_sizes_of_files_are_read_before_a_scrape_and_not_during_it(tmp_path: Path) -> None:
+    metrics = Metrics()
+    add_disk_gauges(metrics, tmp_path, tmp_path / "log")
+    (tmp_path / "snapshot-1").write_bytes(b"abc")
+    await metrics.refresh()
+    (tmp_path / "snapshot-1").unlink()
+    assert b"raftreg_raft_snapshot_bytes 3.0" in metrics.render()
 
 
 def test_recent_changes_count_names_and_tags() -> None:

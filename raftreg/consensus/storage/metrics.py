@@ -4,18 +4,22 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from raftreg.runtime.measurement import BlockingMeasurement
 from raftreg.runtime.metrics import Metrics
 
 
 def add_disk_gauges(metrics: Metrics, snapshots: Path, log: Path) -> None:
-    metrics.add_gauge(
-        "raft_log_bytes", "Size of the log on disk.", lambda: sum(state.st_size for state in _states(log, ""))
-    )
-    metrics.add_gauge("raft_snapshot_bytes", "Size of the newest snapshot.", lambda: _newest(snapshots)[1])
+    def measure() -> tuple[int, float, int]:
+        return sum(state.st_size for state in _states(log, "")), *_newest(snapshots)
+
+    files = BlockingMeasurement(measure, (0, 0.0, 0))
+    metrics.before_scrape.append(files.update)
+    metrics.add_gauge("raft_log_bytes", "Size of the log on disk.", lambda: files.value[0])
+    metrics.add_gauge("raft_snapshot_bytes", "Size of the newest snapshot.", lambda: files.value[2])
     metrics.add_gauge(
         "raft_snapshot_timestamp_seconds",
         "When the newest snapshot was written; 0 if there is none.",
-        lambda: _newest(snapshots)[0],
+        lambda: files.value[1],
     )
 
 

@@ -6,10 +6,8 @@ exchange their quotas and free disk space through the leader (`raftreg.duties.cl
 """
 
 import logging
-import shutil
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,8 +17,10 @@ from raftreg.config.parsers import AUTO
 from raftreg.consensus import Consensus
 from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE
+from raftreg.registry.quota.disk import DiskSpace, measure_disk
 from raftreg.registry.quota.growth import NEVER_GROW, growth_of
 from raftreg.registry.quota.work import MAINTENANCE, check_limits
+from raftreg.runtime.measurement import BlockingMeasurement
 from raftreg.runtime.memory import budget_for, memory_limit
 from raftreg.runtime.metrics import Metrics
 from raftreg.state import State
@@ -30,7 +30,6 @@ from raftreg.state.instance_lookup import services_called
 from raftreg.state.ruled_writes import unwrapped
 from raftreg.state.sizes import HEALTH_BYTES
 from raftreg.state.tables import size_of
-from raftreg.structs import FrozenStruct
 
 log = logging.getLogger(__name__)
 
@@ -42,15 +41,8 @@ _WELL_BELOW: Final = 0.9
 _TRACKED_BYTES: Final = 4096  # Growth above this counts while its write is in flight.
 _IN_FLIGHT_S: Final = 10.0
 _DISK_MARGIN_BYTES: Final = 64 << 20  # one segment of the Raft log
-_MEASURE_EVERY_BYTES: Final = 1 << 20
+_REFRESH_EVERY_BYTES: Final = 1 << 20
 _REPORT_VALID_S: Final = 10.0
-
-
-class DiskSpace(FrozenStruct, frozen=True):
-    """Bytes of the file system that holds the data directory."""
-
-    free: int
-    total: int
 
 
 class Quota:
@@ -66,16 +58,19 @@ class Quota:
         # By member: its quota, whether its disk is low, and when that was reported.
         self._members: dict[str, tuple[int | None, bool, float]] = {}
         self._low_disks: list[str] = []  # empty while a quorum has enough space
-        self._unmeasured = 0  # bytes admitted since the disk was measured
+        self._disk = BlockingMeasurement(lambda: measure_disk(self._data_dir), None)
+        # Bytes admitted since the disk was measured, and how many of them `refresh` has seen.
+        self._unmeasured = self._refreshed_at_bytes = 0
         self._in_flight: OrderedDict[bytes, tuple[int, float]] = OrderedDict()  # by request id: growth, time
         self._in_flight_bytes = 0
         self._warned_at = float("-inf")
         self._used, self._used_index = 0, -1  # the size of the state at an index
 
     def configure(self, setting: int, data_dir: Path | None = None) -> None:
-        """Apply the setting `max-state-bytes`, and watch the free space of the data directory."""
+        """Apply the setting `max-state-bytes`, and watch the free space of the data directory. Blocks."""
         self._own_limit = budget_for(memory_limit()).state if setting == AUTO else setting or None
         self._data_dir = data_dir
+        self._disk.value, self._unmeasured = measure_disk(data_dir), 0
         self.refresh()
 
     @property
@@ -98,7 +93,7 @@ class Quota:
         if kind is not KVSet and not self._is_of_member(command) and not self._state.remembers(request_id):
             check_limits(self._state, unwrapped(command))
         self._unmeasured += size
-        if self._unmeasured > _MEASURE_EVERY_BYTES:
+        if self._unmeasured - self._refreshed_at_bytes > _REFRESH_EVERY_BYTES:
             self.refresh()
         limit = self.limit
         if not self._low_disks and (
@@ -165,20 +160,24 @@ class Quota:
 
     # Disk space, and the other members.
 
-    def _measure_disk(self) -> DiskSpace | None:
-        if self._data_dir is None or not self._data_dir.is_dir():
-            return None
-        usage = shutil.disk_usage(self._data_dir)
-        return DiskSpace(usage.free, usage.total)
+    async def measure(self) -> None:
+        """Measure this node's disk in a thread, and `refresh`."""
+        if self._data_dir is not None and await self._disk.update():
+            self._unmeasured = 0
+        self.refresh()
+
+    def free_bytes(self) -> int | None:
+        """Return the free disk space at the last measurement, or None if it is unknown."""
+        return None if self._disk.value is None else self._disk.value.free
 
     def disk_reserve(self, space: DiskSpace) -> int:
         """Return the free bytes below which a disk is low: room for the next snapshot, and for logging deletions."""
         return self.used + min(_DISK_MARGIN_BYTES, space.total // 10)
 
     def refresh(self) -> None:
-        """Measure this node's disk, and derive the limits of the cluster again."""
-        space, now, self._unmeasured = self._measure_disk(), self._now(), 0
-        is_low = space is not None and space.free < self.disk_reserve(space)
+        """Derive the limits of the cluster again. Writes since the last `measure` count as used disk space."""
+        space, now, self._refreshed_at_bytes = self._disk.value, self._now(), self._unmeasured
+        is_low = space is not None and space.free - self._unmeasured < self.disk_reserve(space)
         self._members[self._name] = self._own_limit, is_low, now
         voters = {peer.name: peer.voter for peer in self._consensus.status().peers} or {self._name: True}
         self._members = {name: row for name, row in self._members.items() if name in {*voters, self._name}}
@@ -208,14 +207,10 @@ class Quota:
 
     def disk_usage(self) -> float | None:
         """Return how much of the space that is available to this node is taken or reserved. At 1 the disk is low."""
-        space, stored = self._measure_disk(), 0
-        if space is None or self._data_dir is None:
+        space = self._disk.value
+        if space is None:
             return None
-        for path in (*self._data_dir.glob("snapshot-*"), *self._data_dir.glob("log/*")):
-            # A snapshot may have replaced the file meanwhile.
-            with suppress(FileNotFoundError):
-                stored += path.stat().st_size
-        return round((stored + self.disk_reserve(space)) / max(1, stored + space.free), 4)
+        return round((space.stored + self.disk_reserve(space)) / max(1, space.stored + space.free), 4)
 
     def add_metrics(self, metrics: Metrics) -> None:
         metrics.add_gauge("state_bytes", "Estimated size of the state in memory.", lambda: self.used)

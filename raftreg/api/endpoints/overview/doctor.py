@@ -61,7 +61,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "SyncSeconds": None
         if folder is None
         else round(await asyncio.to_thread(self_checks.sync_s, clock, folder), 4),
-        "DiskFree": None if folder is None else self_checks.free_bytes(folder),
+        "DiskFree": None if folder is None else await asyncio.to_thread(self_checks.free_bytes, folder),
         "DiskUsage": context.registry.quota.disk_usage(),
         "StateBytes": context.registry.quota.used,
         "StateQuota": context.registry.quota.limit,
