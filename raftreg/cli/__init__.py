@@ -8,6 +8,7 @@ Exit codes:
     1   failure, with a one-line message on standard error
     2   usage error, such as a missing or invalid setting
     70  the node shut itself down, because continuing could have violated a guarantee
+    75  a listen address of the node does not exist yet; start it again
 """
 
 import sys

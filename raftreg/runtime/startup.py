@@ -3,10 +3,12 @@
 import asyncio
 import contextlib
 import errno
+import logging
 import os
 import socket
 import sys
-from collections.abc import Awaitable, Callable
+import threading
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack
 from importlib import import_module
 from pathlib import Path
@@ -14,6 +16,8 @@ from typing import Final
 
 from raftreg.errors import StartRefused
 from raftreg.formats.addresses import Address
+
+log = logging.getLogger(__name__)
 
 # --- Libraries without their C extension. They silently fall back to slow pure Python, so the node reports them.
 
@@ -72,6 +76,36 @@ class ComponentStack(AsyncExitStack):
 _TABLES = (("tcp", "0A"), ("tcp6", "0A"), ("udp", "07"), ("udp6", "07"))
 
 
+# With this delay, restarts stay below systemd's default limit of five in ten seconds.
+ADDRESS_WAIT_S: Final = 10.0
+_ADDRESS_RETRY_S: Final = 0.5
+
+
+class AddressUnavailable(StartRefused):
+    """A listen address is not assigned to this machine, or its name does not resolve. Both happen while it boots."""
+
+
+def wait_for_addresses(addresses: Mapping[str, Address | None]) -> None:
+    """Block until the listen addresses exist, by purpose.
+
+    Raises AddressUnavailable after ADDRESS_WAIT_S, and StartRefused at once if a port is taken.
+    """
+    attempts = round(ADDRESS_WAIT_S / _ADDRESS_RETRY_S)
+    for attempt in range(attempts + 1):
+        try:
+            for purpose, address in addresses.items():
+                if address is not None:
+                    check_free(address, purpose)
+        except AddressUnavailable as error:
+            if attempt == attempts:
+                raise
+            if not attempt:
+                log.warning("%s. Waiting up to %g s for the network.", error, ADDRESS_WAIT_S)
+            threading.Event().wait(_ADDRESS_RETRY_S)
+        else:
+            return
+
+
 def check_free(address: Address, purpose: str) -> None:
     """Raise StartRefused if a server could not listen at `address` now.
 
@@ -83,7 +117,7 @@ def check_free(address: Address, purpose: str) -> None:
     try:
         family, kind, protocol, _, where = socket.getaddrinfo(*address, type=socket.SOCK_STREAM)[0]
     except socket.gaierror as error:
-        raise StartRefused(f"{purpose}: the host of {address} is not known: {error.strerror}") from None
+        raise AddressUnavailable(f"{purpose}: the host of {address} is not known: {error.strerror}") from None
     with socket.socket(family, kind, protocol) as probe:
         try:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -91,7 +125,8 @@ def check_free(address: Address, purpose: str) -> None:
             # Two sockets with SO_REUSEADDR may share a port until one listens.
             probe.listen(1)
         except OSError as error:
-            raise StartRefused(f"{purpose}: {refusal(address, error)}") from None
+            failure = AddressUnavailable if error.errno == errno.EADDRNOTAVAIL else StartRefused
+            raise failure(f"{purpose}: {refusal(address, error)}") from None
 
 
 def dual_stack(host: str, port: int) -> tuple[list[str], int]:

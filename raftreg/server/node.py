@@ -5,7 +5,7 @@
 Components start from left to right. SIGTERM and SIGINT shut down gracefully with exit code 0: duties stop, blocking
 queries return, requests in flight finish, and a leader transfers leadership. SIGHUP reloads the configuration. An error
 that needs an operator exits with a one-line message and code 1. If continuing could break a guarantee, the process
-exits immediately with code 70.
+exits immediately with code 70. A listen address that does not exist yet gives code 75, so that a supervisor retries.
 """
 
 import asyncio
@@ -34,7 +34,14 @@ from raftreg.runtime.audit_log import AuditFile, wait_for_restart
 from raftreg.runtime.memory import GcScheduler, budget_for, memory_limit, raft_log_budget, tune_malloc
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.reload import Reloads
-from raftreg.runtime.startup import ComponentStack, check_free, load_later, slow_libraries
+from raftreg.runtime.startup import (
+    AddressUnavailable,
+    ComponentStack,
+    check_free,
+    load_later,
+    slow_libraries,
+    wait_for_addresses,
+)
 from raftreg.server.frontends import Frontends
 from raftreg.state import State
 from raftreg.tracing import Traces
@@ -46,6 +53,7 @@ log = logging.getLogger(__name__)
 
 EXIT_REFUSED = 1
 EXIT_FATAL = 70  # EX_SOFTWARE of sysexits.h
+EXIT_TRY_AGAIN = 75  # EX_TEMPFAIL
 # The GIL switch interval. With Python's default of 5 ms, the disk thread would delay every write.
 SWITCH_S = 0.0005
 STOP_S_MAX = 20.0  # shutdown is aborted after this long
@@ -63,12 +71,25 @@ def run(config: Config, load: Callable[[], Config] | None = None) -> int:
     for warning in config.warnings:
         log.warning(warning)
     try:
+        if config.data_dir is not None:
+            wait_for_addresses(_listen_addresses(config))
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             runner.run(_serve(config, load))
     except StartRefused as error:
         log.error(error)
-        return EXIT_REFUSED
+        return EXIT_TRY_AGAIN if isinstance(error, AddressUnavailable) else EXIT_REFUSED
     return 0
+
+
+def _listen_addresses(config: Config) -> dict[str, Address | None]:
+    return {
+        "HTTP (--http)": config.http,
+        "HTTPS (--https)": config.https_address,
+        "Raft (--raft)": config.raft,
+        "DNS (--dns)": config.dns if config.dns_is_given else None,
+        "xDS (--xds)": config.xds,
+        "Nacos (--nacos)": config.nacos,
+    }
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:

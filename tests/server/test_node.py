@@ -1,18 +1,25 @@
 """Starting and stopping an in-memory node, and its startup errors."""
 
+import base64
+import gc
 import json
 import os
 import socket
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
 
 from raftreg.cli.root import raftreg
+from raftreg.config import load
 from raftreg.errors import StartRefused
+from raftreg.formats.addresses import Address
+from raftreg.runtime import logs, startup
 from raftreg.runtime.startup import holder_of
+from raftreg.server import node as server
 from tests.certificates import Authority
 from tests.dev_node import DevNode
 from tests.e2e.cluster import finish_get, free_ports, request, start_get
@@ -74,6 +81,57 @@ def test_port_in_use_names_the_process_that_holds_it() -> None:
         named = holder_of(port)
     assert f"HTTP (--http): 127.0.0.1:{port} is taken" in str(caught.value)
     assert not sys.platform.startswith("linux") or str(named).startswith(f"process {os.getpid()} ")
+
+
+def _missing_address(monkeypatch: pytest.MonkeyPatch, failures: int) -> None:
+    """Make the name late.test fail to resolve this many times, and then resolve to loopback."""
+    resolve, attempts = socket.getaddrinfo, iter(range(failures))
+
+    def late(host: str, *more: Any, **named: Any) -> Any:
+        if host == "late.test" and next(attempts, None) is not None:
+            raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+        return resolve("127.0.0.1" if host == "late.test" else host, *more, **named)
+
+    monkeypatch.setattr(socket, "getaddrinfo", late)
+    monkeypatch.setattr(startup, "ADDRESS_WAIT_S", 0.01)
+    monkeypatch.setattr(startup, "_ADDRESS_RETRY_S", 0.002)
+
+
+def test_a_node_waits_for_a_name_that_resolves_late(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    _missing_address(monkeypatch, 3)
+    startup.wait_for_addresses({"HTTP": Address("late.test", port)})
+    (warning,) = caplog.messages
+    assert "late.test" in warning
+
+
+@pytest.mark.parametrize("host", ["192.0.2.1", "late.test"])
+@pytest.mark.parametrize("listener", ["http", "https", "raft", "dns", "xds", "nacos"])
+def test_a_missing_address_gives_an_exit_code_that_is_restarted(
+    listener: str,
+    host: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    flags = {"node": "n1", "data-dir": str(tmp_path), "http": "127.0.0.1:0", "dns": "off", "acl": "deny"}
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        flags |= {"raft": f"127.0.0.1:{free.getsockname()[1]}", listener: f"{host}:9848"}
+    config = load(flags, {"RAFTREG_CLUSTER_KEY": base64.b64encode(b"k" * 32).decode()})
+    _missing_address(monkeypatch, 1000)
+    # These would change the test process.
+    for owner, name in (
+        (logs, "configure"),
+        (sys, "setswitchinterval"),
+        (gc, "freeze"),
+        (server, "tune_malloc"),
+    ):
+        monkeypatch.setattr(owner, name, lambda *_, **__: None)
+    assert 75 == server.run(config)
+    assert (True, []) == (f"(--{listener})" in caplog.messages[-1], list(tmp_path.iterdir()))
 
 
 def test_non_local_address_is_rejected() -> None:
