@@ -5,7 +5,7 @@
 Components start from left to right. SIGTERM and SIGINT shut down gracefully with exit code 0: duties stop, blocking
 queries return, requests in flight finish, and a leader transfers leadership. SIGHUP reloads the configuration. An error
 that needs an operator exits with a one-line message and code 1. If continuing could break a guarantee, the process
-exits immediately with code 70.
+exits immediately with code 70. A listen address that does not exist yet gives code 75, so that a supervisor retries.
 """
 
 import asyncio
@@ -15,7 +15,6 @@ import os
 import signal
 import sys
 from collections.abc import Callable
-from shutil import disk_usage
 from typing import TYPE_CHECKING, cast
 
 from raftreg.access import AclResolver
@@ -35,7 +34,14 @@ from raftreg.runtime.audit_log import AuditFile, wait_for_restart
 from raftreg.runtime.memory import GcScheduler, budget_for, memory_limit, raft_log_budget, tune_malloc
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.reload import Reloads
-from raftreg.runtime.startup import ComponentStack, check_free, load_later, slow_libraries
+from raftreg.runtime.startup import (
+    AddressUnavailable,
+    ComponentStack,
+    check_free,
+    load_later,
+    slow_libraries,
+    wait_for_addresses,
+)
 from raftreg.server.frontends import Frontends
 from raftreg.state import State
 from raftreg.tracing import Traces
@@ -47,6 +53,7 @@ log = logging.getLogger(__name__)
 
 EXIT_REFUSED = 1
 EXIT_FATAL = 70  # EX_SOFTWARE of sysexits.h
+EXIT_TRY_AGAIN = 75  # EX_TEMPFAIL
 # The GIL switch interval. With Python's default of 5 ms, the disk thread would delay every write.
 SWITCH_S = 0.0005
 STOP_S_MAX = 20.0  # shutdown is aborted after this long
@@ -57,19 +64,32 @@ def run(config: Config, load: Callable[[], Config] | None = None) -> int:
 
     `load` re-reads the configuration on a reload.
     """
-    logs.configure(config.log_level, as_json=config.log_json)
+    logs.configure(config.log_level, as_json=config.log_json, in_background=True)
     sys.setswitchinterval(SWITCH_S)
     tune_malloc()
     gc.freeze()  # exclude the imported modules from garbage collection
     for warning in config.warnings:
         log.warning(warning)
     try:
+        if config.data_dir is not None:
+            wait_for_addresses(_listen_addresses(config))
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
             runner.run(_serve(config, load))
     except StartRefused as error:
         log.error(error)
-        return EXIT_REFUSED
+        return EXIT_TRY_AGAIN if isinstance(error, AddressUnavailable) else EXIT_REFUSED
     return 0
+
+
+def _listen_addresses(config: Config) -> dict[str, Address | None]:
+    return {
+        "HTTP (--http)": config.http,
+        "HTTPS (--https)": config.https_address,
+        "Raft (--raft)": config.raft,
+        "DNS (--dns)": config.dns if config.dns_is_given else None,
+        "xDS (--xds)": config.xds,
+        "Nacos (--nacos)": config.nacos,
+    }
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
@@ -93,7 +113,6 @@ def end_process(error: BaseException) -> None:
         log.critical("fatal, stopping at once: %s", error, exc_info=error)
         code = EXIT_FATAL
     logging.shutdown()
-    sys.stderr.flush()
     os._exit(code)
 
 
@@ -190,6 +209,9 @@ class Server:
         config, clock = self.config, self._clock
         _check_ports(config)
         metrics = Metrics()
+        metrics.add_counter(
+            "log_lines_dropped", "Lines that are missing in the node's log.", logs.dropped_lines
+        )
         certificate = await self._read_certificate(metrics)
         await self._parts.start(self._traces.start, self._traces.stop)
         replica = Replica(self.state)
@@ -225,7 +247,7 @@ class Server:
             https_address=_advertised(config, config.https_address),
             acl=access.least,
             management_token=config.management_token,
-            free_bytes=lambda: None if config.data_dir is None else disk_usage(config.data_dir).free,
+            free_bytes=registry.quota.free_bytes,
         )
         doors = ComponentStack()
         self._parts.push_async_callback(doors.aclose)  # runs after the duties have stopped
