@@ -25,6 +25,7 @@ from raftreg.state.commands import OUTDATED
 
 _OF_THIS_NODE: Final = frozenset({"agent", "node"})  # resources that are named after the node
 _RELOAD: Final = "/v1/agent/reload"
+_SNAPSHOT: Final = "/v1/snapshot"
 _MISSING: Final = "/v1/raftreg/acl/missing"
 # Reads about the cluster whose handlers have no read barrier.
 _WITHOUT_BARRIER: Final = ("/v1/acl/templated-", "/v1/coordinate/datacenters")
@@ -87,19 +88,25 @@ async def _catch_up(access: AclResolver, request: Request, route: Route) -> None
     """Bring the ACLs up to date before a request whose handler may have no read barrier of its own.
 
     Snapshots and operations on the node or the cluster need confirmation from the leader. The exceptions help a node to
-    find a leader: a reload, and any operation on a node that has not joined a cluster yet.
+    find a leader: a reload, and any operation on a node that has not joined a cluster yet. A stale snapshot needs none
+    with the node's configured management token, which cannot have been revoked: the leader would create it again.
     """
     registry = access.registry
     operates = route.guard == "acl:write" or (
         not request.is_read and (route.guard not in (REGISTRY, NAMED) or route.path == _MISSING)
     )
-    if access.mode == "off":
+    if access.mode == "off" or _is_last_backup(access, request, route):
         if operates:
             await registry.try_catch_up()
     elif operates and route.path != _RELOAD and registry.consensus.status().role != "starting":
         await access.catch_up()
     elif operates or "stale" not in request.query:
         await (access.catch_up() if route.path.startswith(_WITHOUT_BARRIER) else registry.try_catch_up())
+
+
+def _is_last_backup(access: AclResolver, request: Request, route: Route) -> bool:
+    is_stale_snapshot = route.path == _SNAPSHOT and request.is_read and "stale" in request.query
+    return is_stale_snapshot and request.secret == access.first_token
 
 
 async def _settle(access: AclResolver, route: Route, is_read: bool) -> None:

@@ -7,14 +7,16 @@ import signal
 import subprocess
 import sys
 import threading
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import click
 
-from raftreg.api.schema.snapshot_archive import Meta, unpack_all
+from raftreg.api.schema.snapshot_archive import Meta, pack, unpack_all
 from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
 from raftreg.cli.options import CommandGroup, http_address, output, read_bytes
@@ -36,7 +38,7 @@ def store(content: bytes, target: Path, clock: Clock) -> Path:
     """Write a snapshot to the file `target`, or to a new file in that directory, and return its path.
 
     Raises CommandFailed, leaving any existing file untouched, if the write fails or the data does not verify when read
-    back.
+    back. Warns if the snapshot is marked as stale.
     """
     target = target.resolve() if target.is_symlink() else target
     if target.exists() and not (target.is_file() or target.is_dir()):
@@ -61,7 +63,13 @@ def store(content: bytes, target: Path, clock: Clock) -> Path:
     except OSError as error:
         raise CommandFailed(f"{target} cannot be written: {error.strerror}") from None
     sync_directory(folder)
+    _warn_if_stale(path, meta)
     return path
+
+
+def _warn_if_stale(file: Path | str, meta: Meta) -> None:
+    if meta.is_stale:
+        table.warn(f"{file} may be stale: it was saved without a leader, so it may lack acknowledged writes")
 
 
 def delete_older(newest: Path, keep: int) -> tuple[list[Path], list[Path]]:
@@ -119,16 +127,15 @@ def snapshot() -> None:
 class _Job:
     """The options of a `snapshot save`, which may run repeatedly."""
 
-    client: Client
+    fetch: Callable[[], bytes]
     target: Path
-    stale: bool
     keep: int | None
     command: str | None
 
     def save(self) -> Path:
-        """Download a snapshot and write it to the target."""
+        """Fetch a snapshot and write it to the target."""
         with progress(lambda: "saving the snapshot"):
-            content = self.client.get(_PATH, {"stale": self.stale}).body
+            content = self.fetch()
             path = store(content, self.target, SystemClock())
         table.say(f"saved {path}, {len(content)} bytes")
         return path
@@ -166,9 +173,21 @@ class _Job:
     help='Run this shell command after each save. The file name is passed as "$1", or else appended.',
 )
 @click.option("--stale", is_flag=True, help="Save the node's local state, even without a leader.")
+@click.option(
+    "--data-dir",
+    metavar="DIR",
+    type=click.Path(path_type=Path),
+    help="Read the data directory of a stopped node instead of contacting a node.",
+)
 @http_address
 def save(
-    target: str, keep: int | None, every: str | None, command: str | None, stale: bool, http_addr: str | None
+    target: str,
+    keep: int | None,
+    every: str | None,
+    command: str | None,
+    stale: bool,
+    http_addr: str | None,
+    data_dir: Path | None = None,
 ) -> None:
     """Save a snapshot of all cluster data to FILE, or to a new file in DIR.
 
@@ -186,7 +205,12 @@ def save(
         _make_folder(path)
     if keep is not None and not path.is_dir():
         raise ConfigError(f"--keep requires a directory: use {target}/")
-    job = _Job(client_for(http_addr, _SAVING), path, stale, keep, command)
+    if data_dir is None:
+        job = _Job(partial(_download, client_for(http_addr, _SAVING), stale), path, keep, command)
+    elif every_s is None:
+        job = _Job(partial(_read_directory, data_dir), path, keep, command)
+    else:
+        raise ConfigError("--every needs a running node: omit --data-dir")
     if every_s is None:
         job.finish(job.save())
         return
@@ -208,7 +232,7 @@ def inspect(file: str, as_json: bool) -> None:
     if as_json:
         servers = [{"ID": member, "Address": address} for member, address in meta.servers]
         document = {"Saved": saved, "Index": meta.index, "Term": meta.term, "Size": size, "Servers": servers}
-        table.show_json(document)
+        table.show_json(document | {"Stale": meta.is_stale})
         return
     voters = ", ".join(address for _, address in meta.servers)
     rows = (("Saved", saved), ("Index", meta.index), ("Term", meta.term), ("Unpacked bytes", size))
@@ -226,19 +250,26 @@ def check(file: str, as_json: bool) -> None:
     # Imported here, because the other commands need no node.
     from raftreg.server.restore_check import dry_run_restore
 
+    content = read_bytes(file)
     try:
         with progress(lambda: "checking the snapshot"):
-            restored = asyncio.run(dry_run_restore([read_bytes(file)]))
+            _opened(file, content)
+            restored = asyncio.run(dry_run_restore([content]))
     except Refused as error:
         raise _is_bad(file, error) from None
     if as_json:
-        table.show_json({name.capitalize(): count for name, count in asdict(restored).items()})
+        table.show_json({name.title().replace("_", ""): count for name, count in asdict(restored).items()})
         return
     counts = [
         f"{count} {name.removesuffix('s') if count == 1 else name}"
         for name, count in asdict(restored).items()
+        if name != "state_bytes"
     ]
     table.say(f"{file} can be restored: {', '.join(counts)}")
+    mebibytes = max(1, -(-restored.state_bytes >> 20))
+    table.say(
+        f"its state takes {restored.state_bytes} bytes, so a max-state-bytes of {mebibytes}MiB is enough"
+    )
 
 
 @snapshot.command()
@@ -259,6 +290,20 @@ def restore(file: str, yes: bool, http_addr: str | None) -> None:
     with progress(lambda: f"restoring {len(content):,} bytes"):
         client.call("PUT", _PATH, None, content)
     table.say(f"restored {file}: the cluster now has the state of {saved}")
+
+
+def _download(client: Client, stale: bool) -> bytes:
+    return client.get(_PATH, {"stale": stale}).body
+
+
+def _read_directory(data_dir: Path) -> bytes:
+    # Imported here, because the other commands need no node.
+    from raftreg.registry.recovery import RecoveryDirectory
+
+    clock = SystemClock()
+    with RecoveryDirectory(data_dir, clock) as directory:
+        meta = Meta(directory.state.index, directory.survivor.term, (), clock.wall(), is_stale=True)
+        return b"".join(pack(meta, directory.state.freeze_archive()()))
 
 
 def _repeat(job: _Job, every_s: float) -> None:
@@ -308,9 +353,11 @@ def _time_of(meta: Meta) -> str:
 
 def _opened(file: str, content: bytes) -> tuple[Meta, list[bytes]]:
     try:
-        return unpack_all([content])
+        meta, dump = unpack_all([content])
     except Refused as error:
         raise _is_bad(file, error) from None
+    _warn_if_stale(file, meta)
+    return meta, dump
 
 
 def _is_bad(file: str, error: Refused) -> CommandFailed:

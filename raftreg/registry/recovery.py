@@ -51,6 +51,11 @@ class RecoveryDirectory:
         self._opened.close()
 
     @property
+    def state(self) -> State:
+        """The state after all log entries, including those that may not have been committed."""
+        return self._replica.state
+
+    @property
     def contents(self) -> Contents:
         """Count the records, with those of log entries that may not have been committed."""
         state = self._replica.state

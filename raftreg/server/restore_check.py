@@ -7,9 +7,10 @@ from dataclasses import dataclass
 
 from raftreg import versions
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.snapshot import restore
+from raftreg.api.endpoints.snapshot import BODY_MAX, restore
 from raftreg.clock import SystemClock
 from raftreg.consensus.memory import LocalConsensus
+from raftreg.errors import Refused
 from raftreg.model import SERVER_SERVICE
 from raftreg.registry import Registry, Replica
 from raftreg.state import State
@@ -26,10 +27,13 @@ class Restored:
     services: int
     instances: int
     sessions: int
+    state_bytes: int = 0  # as the storage quota counts them
 
 
 async def dry_run_restore(archive: list[bytes]) -> Restored:
     """Restore a snapshot, consuming its list of chunks. Raises Refused if a cluster would reject it."""
+    if sum(map(len, archive)) > BODY_MAX:
+        raise Refused(413, f"the file is larger than {BODY_MAX >> 20} MiB")
     clock, state = SystemClock(), State()
     replica = Replica(state)
     consensus = LocalConsensus(replica, clock, name=_NAME)
@@ -43,4 +47,5 @@ async def dry_run_restore(archive: list[bytes]) -> Restored:
         for service in host.services.values()
         if service.name != SERVER_SERVICE
     ]
-    return Restored(len(state.kv.entries), len(set(names)), len(names), len(state.sessions.sessions))
+    sessions = len(state.sessions.sessions)
+    return Restored(len(state.kv.entries), len(set(names)), len(names), sessions, registry.quota.used)

@@ -114,7 +114,8 @@ def load(pieces: Iterable[bytes], limits: Limits, size_max: int | None = None) -
 def over_quota(size_max: int) -> Refused:
     """Return the error for a snapshot that is too large to be restored."""
     what = f"storage quota exceeded: the snapshot needs more than {size_max} bytes"
-    return Refused(507, f"{what}. Raise max-state-bytes or the memory limit of the nodes.")
+    fix = "Raise max-state-bytes or the memory limit of the nodes. To see the size, run `raftreg snapshot check`"
+    return Refused(507, f"{what}. {fix}.")
 
 
 class Loader:

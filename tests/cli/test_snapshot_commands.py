@@ -158,8 +158,11 @@ def test_check_reports_the_restored_counts(tmp_path: Path) -> None:
         request(node.port, "PUT", "/v1/session/create", b"{}")
         cli.output("snapshot", "save", archive)
     counts = json.loads(cli.output("snapshot", "check", archive, "--json"))
+    size = counts.pop("StateBytes")
+    assert 5000 < size < 50_000
     assert {"Keys": 3, "Services": 1, "Instances": 3, "Sessions": 1} == counts
     said = f"{archive} can be restored: 3 keys, 1 service, 3 instances, 1 session\n"
+    said += f"its state takes {size} bytes, so a max-state-bytes of 1MiB is enough\n"
     assert said == cli.output("snapshot", "check", archive)
 
 
@@ -180,7 +183,8 @@ def test_inspect_shows_the_save_time_and_index(cli: Runner, tmp_path: Path) -> N
     archive = str(tmp_path / "a.snap")
     cli.output("snapshot", "save", archive, "--stale")
     document = json.loads(cli.output("snapshot", "inspect", archive, "--json"))
-    assert {"Saved", "Index", "Term", "Size", "Servers"} == set(document)
+    assert {"Saved", "Index", "Term", "Size", "Servers", "Stale"} == set(document)
+    assert document["Stale"] is False, "the leader confirmed the state"
     assert document["Saved"] in cli.output("snapshot", "inspect", archive)
 
 

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftreg.api.schema.snapshot_archive import Meta, pack
 from raftreg.config.parsers import AUTO, OFF, parse_quota
 from raftreg.consensus import PeerStatus
 from raftreg.consensus.storage.metrics import add_disk_gauges
@@ -24,7 +25,7 @@ from raftreg.registry.quota.growth import MAY_GROW, NEVER_GROW
 from raftreg.runtime import measurement
 from raftreg.runtime.metrics import Metrics
 from raftreg.state import State
-from raftreg.state.commands import COMMAND_TYPES, CheckUpdate, KVSet, Register, WriteRequest
+from raftreg.state.commands import COMMAND_TYPES, CheckUpdate, KVDelete, KVSet, Register, WriteRequest
 from raftreg.state.features.acl import TokenDelete, TokenPut
 from tests.api import trio
 from tests.api.in_process import Node, run
@@ -236,3 +237,19 @@ def test_quota_setting_accepts_bytes_with_or_without_a_unit() -> None:
     for text in ("", "-1", "1.5GiB", "MiB", "1x"):
         with pytest.raises(ValueError, match="is not a size"):
             parse_quota(text)
+
+
+@async_test(run)
+async def test_a_backup_that_uses_the_headroom_is_restored(node: Node) -> None:
+    """A backup that writes could not have produced under the quota is still rejected."""
+    quota = node.registry.quota
+    await node.put("/v1/kv/large", bytes(400_000))
+    size = quota.used
+    backup = b"".join(pack(Meta(1, 1, (), 0.0), node.registry.state.freeze_archive()()))
+    quota.configure(size // 2)
+    assert 200 == (await node.put("/v1/snapshot", backup)).status, "no larger than the current state"
+    await node.registry.write(KVDelete("large"))
+    assert 507 == (await node.put("/v1/snapshot", backup)).status
+    quota.configure(int(size / 1.25))
+    assert 200 == (await node.put("/v1/snapshot", backup)).status
+    assert bytes(400_000) == node.registry.state.kv.get("large").value

@@ -19,9 +19,9 @@ from raftreg.api.member_ids import node_ids
 from raftreg.api.request_options import check_datacenter, parse_options
 from raftreg.api.responses import empty_response, index_headers
 from raftreg.clock import with_rests
-from raftreg.errors import Refused
+from raftreg.errors import NewerFormat, NoLeader, Refused
 from raftreg.http.message import Request, Response
-from raftreg.registry import ReadOptions
+from raftreg.registry import ReadOptions, ReadResult, Registry
 from raftreg.runtime.memory import FreedInSteps, postpone_collection
 from raftreg.state import State, codec
 from raftreg.state.commands import RestoreBegin, RestoreChunk, RestoreCommit
@@ -48,13 +48,23 @@ _PAUSE_RATIO: Final = (
 
 
 async def get(context: ApiContext, request: Request) -> Response:
-    """GET /v1/snapshot: return a snapshot at the requested consistency. It is encoded in a worker thread."""
+    """GET /v1/snapshot: return a snapshot at the requested consistency. It is encoded in a worker thread.
+
+    A stale snapshot that no leader confirms is marked as such.
+    """
     options = parse_options(context, request)
     check_datacenter(context, options.datacenter)
-    answer = await context.registry.read(RestoreProgress(), ReadOptions(options.read.mode))
     registry = context.registry
+    is_stale = options.read.mode == "stale" and not await registry.try_catch_up()
+    if is_stale and not registry.consensus.has_leader() and not registry.consensus.is_removed():
+        state = await _with_whole_log(registry)
+        result = ReadResult(state.index, None, False, registry.freshness.contact("stale")[1])
+        headers = index_headers(options, result, effective=False)
+    else:
+        progress = await registry.read(RestoreProgress(), ReadOptions(options.read.mode))
+        state, headers = registry.state, index_headers(options, progress, effective=False)
     postpone_collection()
-    index, encode, status = registry.state.index, registry.state.freeze_archive(), registry.consensus.status()
+    index, encode, status = state.index, state.freeze_archive(), registry.consensus.status()
     ids = node_ids(context)
     servers = [(ids.get(peer.name.lower(), peer.id), peer.address) for peer in status.peers if peer.voter]
 
@@ -63,14 +73,35 @@ async def get(context: ApiContext, request: Request) -> Response:
             snapshot_archive,  # imported here, so that a node starts without tarfile
         )
 
-        meta = snapshot_archive.Meta(index, status.term, servers, context.clock.wall())
+        meta = snapshot_archive.Meta(index, status.term, servers, context.clock.wall(), is_stale)
         return snapshot_archive.pack(meta, with_rests(encode()))
 
     pieces = await asyncio.to_thread(pack)
-    if context.note_backup is not None:
+    if context.note_backup is not None and not is_stale:
         context.note_backup(context.clock.wall())
-    headers = index_headers(options, answer, effective=False)
     return Response(200, headers | {"Content-Type": CONTENT_TYPE}, pieces=FreedInSteps(pieces))
+
+
+async def _with_whole_log(registry: Registry) -> State:
+    """Return the state after all entries of this node's Raft log, as `raftreg recover` would.
+
+    Only a leader can say which of them are committed, and after a restart none is applied. Raises NoLeader if the node
+    has no data.
+    """
+    state, entries = registry.state, list(registry.consensus.unapplied())
+    if entries:
+        postpone_collection()
+        encode, state = state.freeze(), State()
+        state.become(await asyncio.to_thread(state.decode, with_rests(encode())))
+        for entry in entries:
+            try:
+                state.apply_entry(entry)
+            except NewerFormat as newer:
+                raise Refused(500, f"The Raft log has {newer}. Upgrade this node first.") from None
+            await asyncio.sleep(0)
+    if state.index == 1:
+        raise NoLeader("this node has no data yet")
+    return state
 
 
 async def put(context: ApiContext, request: Request) -> Response:
@@ -92,7 +123,9 @@ async def put(context: ApiContext, request: Request) -> Response:
 
 async def restore(context: ApiContext, body: list[bytes]) -> None:
     """Restore the snapshot in `body`, consuming the list. Raises Refused if it is invalid."""
-    chunks, index = await asyncio.to_thread(_read, context.registry.state, body, context.registry.quota.limit)
+    chunks, index = await asyncio.to_thread(
+        _read, context.registry.state, body, context.registry.quota.restore_limit
+    )
     await _replicate(context, chunks, index)
 
 

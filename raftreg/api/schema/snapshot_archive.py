@@ -50,6 +50,7 @@ class Meta(FrozenStruct, frozen=True):
     term: int
     servers: Sequence[tuple[str, str]]
     wall_s: float
+    is_stale: bool = False  # no leader confirmed that it has every acknowledged write
 
 
 def pack(meta: Meta, dump: Iterable[bytes]) -> list[bytes]:
@@ -156,6 +157,7 @@ def _meta_json(meta: Meta, size: int) -> dict[str, object]:
         "Configuration": {"Servers": servers},
         "ConfigurationIndex": 1,
         "Size": size,
+        **({"Stale": True} if meta.is_stale else {}),
     }
 
 
@@ -295,7 +297,9 @@ def _described(meta: Mapping[str, Any]) -> Meta:
     try:
         servers = [(str(server["ID"]), str(server["Address"])) for server in meta["Configuration"]["Servers"]]
         milliseconds = int(str(meta["ID"]).rpartition("-")[2])
-        return Meta(int(meta["Index"]), int(meta["Term"]), servers, milliseconds / 1000)
+        return Meta(
+            int(meta["Index"]), int(meta["Term"]), servers, milliseconds / 1000, meta.get("Stale") is True
+        )
     except (ValueError, KeyError, TypeError) as error:
         raise _unreadable(f"failed to decode snapshot metadata: {error}") from None
 

@@ -36,6 +36,7 @@ log = logging.getLogger(__name__)
 FULL: Final = 507  # HTTP status: Insufficient Storage
 # Writes that keep existing instances and permissions up to date may use this multiple of the quota.
 HEADROOM: Final = 1.25
+_OVERSHOOT_BYTES: Final = 4 << 20  # Nodes admit concurrent writes without knowing of each other's.
 _SMALL_BYTES: Final = 1024  # A smaller command is not examined while the state is well below the quota.
 _WELL_BELOW: Final = 0.9
 _TRACKED_BYTES: Final = 4096  # Growth above this counts while its write is in flight.
@@ -79,6 +80,13 @@ class Quota:
         if self._used_index != self._state.index:
             self._used, self._used_index = size_of(self._state), self._state.index
         return self._used
+
+    @property
+    def restore_limit(self) -> int | None:
+        """The largest state that a restore may bring: any that writes can reach, and at least the current one."""
+        if self.limit is None:
+            return None
+        return max(int(self.limit * HEADROOM) + min(self.limit // 4, _OVERSHOOT_BYTES), self.used)
 
     def admit(self, command: Command, request_id: bytes, size: int) -> Command:
         """Return the command to propose, or raise Refused. `size` is that of its encoding.
