@@ -41,6 +41,7 @@ REMOVAL_HOLDS = (
 KEY_RULES = 7  # rules for key prefixes, with histories, rollbacks and rollouts
 # An absent member keeps its instances and sessions for a grace period, and an instance is replaced through any node.
 MEMBER_GRACE = 8
+COMPACTION = 8  # `raftreg operator compact`
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9

@@ -53,6 +53,7 @@ from raftreg.state.commands import (
     Transaction,
     TxnOperation,
 )
+from raftreg.state.compaction import Compact
 from raftreg.state.features import prepared_queries
 from raftreg.state.features.acl import (
     AclBootstrap,
@@ -303,6 +304,7 @@ COMMANDS: Final[Mapping[type, Rule]] = {
     LockDelaysEnd: _inside,
     LevelRaise: _inside,
     RestoreAbandon: _inside,
+    Compact: _inside,
 }
 LOOKS_UP: Final = frozenset(
     {Transaction, Register, Deregister, CheckUpdate, SessionDestroy, QueryPut, QueryDelete, RolloutEnd}

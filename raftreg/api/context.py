@@ -20,6 +20,7 @@ from raftreg.datacenters.forwarder import Forwarder
 from raftreg.http.message import Request, Response
 from raftreg.model import Check
 from raftreg.registry import Registry
+from raftreg.registry.compaction import Compaction
 from raftreg.runtime.lru_cache import put_bounded
 from raftreg.runtime.self_checks import NodeSetup
 from raftreg.state.silence import HOLD_PERCENT, RemovalHold
@@ -133,6 +134,7 @@ class ApiContext(FrozenStruct, frozen=True):
     event_filters: EventFilters = field(default_factory=EventFilters)
     datacenters: Datacenters | None = None
     forwarder: Forwarder | None = None
+    compaction: Compaction | None = None
 
     @property
     def removal_hold(self) -> RemovalHold | None:

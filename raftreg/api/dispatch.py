@@ -20,6 +20,7 @@ from raftreg.api.lookups import is_remote_lookup, look_up
 from raftreg.api.request_options import check_scope
 from raftreg.api.routes import BODY_SETTING, NAMED, OPEN, ROUTES, Route
 from raftreg.api.schema.catalog import NAME_MAX
+from raftreg.api.space_usage import with_consumers
 from raftreg.errors import Denied, RaftregError, Refused
 from raftreg.formats import json_text
 from raftreg.formats.json_text import TOO_DEEP
@@ -35,6 +36,7 @@ from raftreg.http.message import (
 )
 from raftreg.http.origins import create_origin_check
 from raftreg.http.router import Router, clean_path
+from raftreg.registry.quota import FULL
 
 HttpHandler = Callable[[Request], Awaitable[Response]]
 _DISCOVERY_VALUES_MAX = 32_768  # Envoy lists its extensions, and the name of every service that it uses
@@ -96,7 +98,7 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
                 return response
             response = await _without_handler(context, router, request, route)
         except RaftregError as error:
-            response = _failure(route, error)
+            response = await _failure(context, request, route, error)
         except Exception as error:  # a bug in a handler fails this request only
             response = unexpected_response(request, error)
         if route.failed_reads_carry_index and response.status in (403, 500) and request.method == "GET":
@@ -114,7 +116,9 @@ def _report(context: ApiContext, request: Request, response: Response) -> Respon
     return response
 
 
-def _failure(route: Route, error: RaftregError) -> Response:
+async def _failure(context: ApiContext, request: Request, route: Route, error: RaftregError) -> Response:
+    if isinstance(error, Refused) and error.status == FULL and route.path != "/v1/snapshot":
+        error = await with_consumers(context, request, error)
     response = failure_response(error)
     if isinstance(error, Denied) and route.guard == NAMED:
         response.body = f"{error.text}: Missing {error.named}".encode("utf-8", "surrogateescape")

@@ -1,4 +1,4 @@
-"""`raftreg operator raft` shows and changes the members of the cluster."""
+"""`raftreg operator` shows and changes the members of the cluster, and maintains it."""
 
 import sys
 import threading
@@ -9,7 +9,7 @@ import click
 from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
 from raftreg.cli.options import CommandGroup, http_address, output, wide
-from raftreg.cli.transport import Client, CommandFailed
+from raftreg.cli.transport import Client, CommandFailed, Timeouts
 from raftreg.clock import SystemClock
 from raftreg.consensus.members import goes_by
 
@@ -113,6 +113,7 @@ def _show(state: str) -> None:
 
 MEMBERS = "/v1/raftreg/members"
 _TIMEOUT_S = 600.0
+_COMPACTING = Timeouts(answer_s=_TIMEOUT_S)
 _SILENT_S = 1.0  # The leader considers a member dead after this time without contact.
 
 _timeout = click.option(
@@ -131,7 +132,34 @@ _standby = click.option(
 
 @click.group(cls=CommandGroup)
 def operator() -> None:
-    """Add, remove and replace nodes, and transfer leadership."""
+    """Add, remove and replace nodes, and free disk space."""
+
+
+@operator.command()
+@output
+@http_address
+def compact(as_json: bool, http_addr: str | None) -> None:
+    """Remove deleted data from the disks of all members.
+
+    Each member writes a snapshot, and deletes its older snapshots and its Raft log. Exits with 1 if deleted data may
+    remain on a member, for example because it is down.
+    """
+    with table.progress(lambda: "compacting"):
+        response = client_for(http_addr, _COMPACTING).post("/v1/raftreg/compact", {}, accept=(200, 409))
+    if not response.body.startswith(b"{"):
+        raise CommandFailed(response.body.decode("utf-8", "replace"))
+    nodes = response.table("Nodes")["Nodes"]
+    if as_json:
+        table.show_json({"Nodes": nodes})
+    else:
+        rows = [
+            (row["Node"], row["BytesBefore"], row["BytesAfter"], row["Error"] or "compacted") for row in nodes
+        ]
+        table.show(("Node", "Bytes before", "Bytes after", "Result"), rows)
+    if failed := [row["Node"] for row in nodes if row["Error"]]:
+        raise CommandFailed(
+            f"Deleted data may remain on {', '.join(failed)}. Fix the cause, and compact again."
+        )
 
 
 @operator.group(cls=CommandGroup)

@@ -16,7 +16,7 @@ lease (6.4), leadership transfer (3.10), one-at-a-time membership (4.1 to 4.4).
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from typing import Any, Literal, Protocol
+from typing import Any, Literal, Protocol, runtime_checkable
 
 from raftreg.structs import FrozenStruct
 
@@ -139,6 +139,19 @@ class Status(FrozenStruct, frozen=True):
     former: frozenset[str] = frozenset()  # names of members that were removed since the last snapshot
     level: int = 1  # the cluster's feature level as of the last applied entry
     too_old: str = ""  # describes data from a newer release that this node cannot read, and the fix
+
+
+@runtime_checkable
+class Compactable(Protocol):
+    """A `Consensus` that keeps its log on a disk. Both methods raise Refused with the reason if they fail."""
+
+    async def drop_fallback(self) -> None:
+        """Delete the older of the two snapshots, and the log that only it needs. Works on a full disk."""
+        ...
+
+    async def compact(self, append: Callable[[], Awaitable[object]]) -> None:
+        """Replace all snapshots and the log by a new snapshot. `append` commits an entry without effect."""
+        ...
 
 
 class Consensus(Protocol):

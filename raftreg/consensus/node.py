@@ -290,6 +290,12 @@ class RaftNode:
     async def transfer_leadership(self, to: str | None = None) -> str:
         return await self._member().operations.transfer_leadership(to)
 
+    async def drop_fallback(self) -> None:
+        await self._joined().compaction.drop_fallback()
+
+    async def compact(self, append: Callable[[], Awaitable[object]]) -> None:
+        await self._joined().compaction.compact(append)
+
     def join(self, address: tuple[str, int]) -> None:
         assert self._peers is not None, "not started"
         if why := self._peers.waiting.no_use(self.settings, address):

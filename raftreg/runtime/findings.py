@@ -163,6 +163,11 @@ def _slow_disks(reports: Reports) -> Iterator[Finding]:
             )
 
 
+def _largest(facts: Mapping[str, Any]) -> str:
+    names = ", ".join(one["Text"] for one in facts.get("Largest", ()))
+    return f"; largest: {names}" if names else ""
+
+
 def _full_disks(reports: Reports) -> Iterator[Finding]:
     for name, facts in _answers(reports):
         free, usage = facts["DiskFree"], facts.get("DiskUsage") or 0.0
@@ -171,9 +176,9 @@ def _full_disks(reports: Reports) -> Iterator[Finding]:
                 "disk-room",
                 "error" if free < _FREE_LEAST or usage >= 1 else "warning",
                 name,
-                f"its disk has {free >> 20} MiB left",
+                f"its disk has {free >> 20} MiB left{_largest(facts)}",
                 "a node stops when it cannot write its Raft log",
-                "free disk space, or move data-dir to a larger disk",
+                "free disk space, delete data and run raftreg operator compact, or move data-dir to a larger disk",
             )
 
 
@@ -185,7 +190,7 @@ def _full_state(reports: Reports) -> Iterator[Finding]:
             "state-quota",
             "error" if usage >= 0.99 else "warning",
             facts["StateQuotaNode"],
-            f"the state takes {usage:.0%} of its storage quota of {facts['StateQuota'] >> 20} MiB",
+            f"the state takes {usage:.0%} of its storage quota of {facts['StateQuota'] >> 20} MiB{_largest(facts)}",
             "at the quota, writes that grow the state are rejected with 507",
             "delete data, or raise the memory limit or max-state-bytes of this node",
         )

@@ -42,6 +42,7 @@ from raftreg.formats.addresses import Address
 from raftreg.http.listener import Listener
 from raftreg.http.tls_listener import TlsListener
 from raftreg.registry import Registry
+from raftreg.registry.compaction import Compaction
 from raftreg.runtime.audit_log import AuditFile
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.redaction import known_secrets
@@ -77,10 +78,11 @@ class Frontends:
         audit: AuditFile | None,
         certificate: "ServedCertificate | None",
         tracer: Tracer | None,
+        compaction: Compaction | None = None,
     ) -> None:
         self._config, self._clock, self._access, self._duties = config, clock, access, duties
         self._metrics, self._reloads, self._audit, self._tracer = metrics, reloads, audit, tracer
-        self._certificate = certificate
+        self._certificate, self._compaction = certificate, compaction
         self.http_port = self.https_port = self.dns_port = 0
         self.datacenters = Datacenters(access.registry)
 
@@ -106,6 +108,7 @@ class Frontends:
             cluster_view=self._duties.cluster.view,
             datacenters=datacenters,
             forwarder=forwarder,
+            compaction=self._compaction,
             discovery=Discovery(
                 choose, tuple(filter(None, (DOMAIN, config.dns_options.domain))), datacenters
             ),

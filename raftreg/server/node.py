@@ -29,6 +29,7 @@ from raftreg.formats.addresses import Address
 from raftreg.model import node_id_of
 from raftreg.model.acl import AclMode
 from raftreg.registry import Registry, Replica
+from raftreg.registry.compaction import Compaction
 from raftreg.runtime import logs
 from raftreg.runtime.audit_log import AuditFile, wait_for_restart
 from raftreg.runtime.memory import GcScheduler, budget_for, memory_limit, raft_log_budget, tune_malloc
@@ -232,6 +233,7 @@ class Server:
         clock = registry.clock  # cluster time, for all that follows
         access = _make_access(config, registry, clock)
         audit = await self._start_audit(metrics)
+        compaction = Compaction(registry, config.data_dir)
         await self._parts.start(consensus.start, consensus.stop)
         registry.quota.configure(config.max_state_bytes, config.data_dir)
         node_id = node_id_of(consensus.status().id) or clock.uuid()
@@ -253,6 +255,7 @@ class Server:
         self._parts.push_async_callback(doors.aclose)  # runs after the duties have stopped
         await self._parts.start(access.start, access.stop)
         await self._parts.start(duties.start, duties.stop)
+        await self._parts.start(compaction.start, compaction.stop)
         front = Frontends(
             config,
             clock,
@@ -263,6 +266,7 @@ class Server:
             audit=audit,
             certificate=certificate,
             tracer=self._traces.tracer,
+            compaction=compaction,
         )
         await front.start(self._parts, doors, node_id, self._on_left)
         self.http_port, self.https_port, self.dns_port = front.http_port, front.https_port, front.dns_port

@@ -39,6 +39,7 @@ from raftreg.state.commands import (
     decode_entry,
     decode_request,
 )
+from raftreg.state.compaction import Compact, compact
 from raftreg.state.deferred_free import free_some
 from raftreg.state.feature import FEATURES, HANDLERS
 from raftreg.state.features.kv_rollouts import RolloutEnd, RolloutStart
@@ -331,6 +332,7 @@ _CORE_COMMANDS: Final[dict[type, Callable[[State, Changes, Any], object]]] = {
     RestoreChunk: State._add_restore_chunk,
     RestoreCommit: State._commit_restore,
     RestoreAbandon: State._abandon_restore,
+    Compact: lambda state, changes, command: compact(state.results, changes, command),
 }
 
 

@@ -108,6 +108,23 @@ class Results:
         self._results[request_id] = result
         self._parts[number - self._dropped] = ids, [*results[:place], result, *results[place + 1 :]]
 
+    def after(self, index: int) -> Iterator[tuple[int, int, Result]]:
+        """Yield the results with a higher index, oldest first, each after its part's number and its place in it."""
+        for number, (_, results) in enumerate(list(self._parts), self._dropped):
+            if results[-1].index > index:
+                for place in range(self._forgotten if number == self._dropped else 0, len(results)):
+                    if results[place].index > index:
+                        yield number, place, results[place]
+
+    def drop_outcome(self, number: int, place: int) -> None:
+        """Replace the outcome of a transaction with b"". The arguments come from `after`."""
+        ids, results = self._parts[number - self._dropped]
+        result = results[place]
+        assert isinstance(result, Ok)
+        if (size := _outcome_size(result)) > LARGE_BYTES:
+            self._large_bytes -= size
+        self._replace(ids[place], number, place, replace(result, value=b""))
+
     def copy(self) -> Iterator[tuple[bytes, Result]]:
         """Return the current IDs and results, oldest first. Only the last block is copied."""
         parts = list(self._parts)

@@ -20,6 +20,7 @@ from raftreg.model.acl import MANAGEMENT, AclPolicy, AclRole, AclToken, AuthMeth
 from raftreg.state import State, commands, transactions
 from raftreg.state import commands as c
 from raftreg.state.commands import KVOperand, Transaction, TxnOperation
+from raftreg.state.compaction import Compact
 from raftreg.state.features import acl
 from raftreg.state.features.autopilot import AutopilotSet
 from raftreg.state.features.config_entries import ConfigDelete, ConfigSet
@@ -192,6 +193,7 @@ BOUNDS: dict[str, Bound] = {
     "update coordinates": Bound(CoordinatesUpdate((m.Coordinate("n1", "a", (0.0,), 0.0, 0.0, 0.0),))),
     "set autopilot": Bound(AutopilotSet(m.Autopilot())),
     "raise level": Bound(commands.LevelRaise(LEVEL_MAX)),
+    "compact": Bound(Compact(0, 2**40), 8),
     "begin restore": Bound(_BEGIN, 3),
     "restore chunk": Bound(_CHUNK, before=(_BEGIN,)),
     # A restore has a fixed cost for each table.

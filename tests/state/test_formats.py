@@ -17,6 +17,7 @@ from raftreg.model.instances import SOURCE
 from raftreg.state import State, commands
 from raftreg.state import commands as c
 from raftreg.state.commands import KVOperand, Precondition, Transaction, TxnOperation
+from raftreg.state.compaction import Compact
 from raftreg.state.features import acl
 from raftreg.state.features.autopilot import AutopilotSet
 from raftreg.state.features.config_entries import ConfigDelete, ConfigSet
@@ -153,6 +154,8 @@ LEVEL_7 = {
 }
 UP_TO_LEVEL_6 = tuple(REQUESTS)
 REQUESTS |= {name: c.WriteRequest(b"7.%d" % at, 1, LEVEL_7[name]) for at, name in enumerate(LEVEL_7)}
+UP_TO_LEVEL_7 = tuple(REQUESTS)
+REQUESTS["compact"] = c.WriteRequest(b"8.c", 1, Compact(2, 3))
 
 
 def _state(*names, time_ms=None):
@@ -183,7 +186,7 @@ def _snapshots():
         "restored from the backup": _restored(backup).dump(),
         "restored from the full snapshot": _restored(full.dump()).dump(),
         "restored from an empty snapshot": _restored(State().dump()).dump(),
-        "level 7": _state(*REQUESTS, time_ms=1000).dump(),
+        "level 7": _state(*UP_TO_LEVEL_7, time_ms=1000).dump(),
     }
 
 

@@ -52,6 +52,7 @@ class Snapshotter:
         self._effort, self._size_bytes = self.machine.effort(), 0
         # Newest and previous entry of the snapshot being loaded.
         self.loading: tuple[Entry, Entry] | None = None
+        self.failure = ""  # why the last snapshot was not written
         self._running: int | None = None
         self._finished: tuple[Any, int] | None = None
         self._quiet_until = 0.0
@@ -62,6 +63,10 @@ class Snapshotter:
     def under_way(self) -> bool:
         """Whether a snapshot is being written, or is written but not yet reported to pysyncobj."""
         return self._running is not None or self._finished is not None
+
+    @property
+    def is_writing(self) -> bool:
+        return self._running is not None
 
     def stands_for(self, size_bytes: int) -> None:
         """Record that the state machine was loaded from a snapshot of this size."""
@@ -177,8 +182,10 @@ class Snapshotter:
 
     def _written(self, outcome: object) -> None:
         running, self._running = self._running, None
+        self.failure = ""
         if isinstance(outcome, (OSError, StartRefused)):
             _log.error("snapshot not written, retrying in %.0f s: %s", RETRY_S, outcome)
+            self.failure = str(outcome)
             self._quiet_until = self.member.now() + RETRY_S
             self._finished = (SERIALIZER_STATE.FAILED, running or 0)
         elif isinstance(outcome, BaseException):

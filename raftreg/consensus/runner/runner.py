@@ -22,6 +22,7 @@ from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.environment import Callbacks, Environment
 from raftreg.consensus.members import APP, Members, name_of
 from raftreg.consensus.runner.admin import Admin
+from raftreg.consensus.runner.compaction import LogCompaction
 from raftreg.consensus.runner.leader_calls import LeaderCalls
 from raftreg.consensus.runner.open_log import recover
 from raftreg.consensus.settings import RaftSettings
@@ -117,6 +118,7 @@ class RaftRunner:
         wal, log = self.wal, self.raft.member.log
         self.calls = LeaderCalls(loop, self.raft)
         self.operations = Admin(loop, self.raft, on_fatal)
+        self.compaction = LogCompaction(self.raft, wal)
         self._handlers = {**self.raft.handlers, **self.calls.handlers}
         wal.measured = partial(settings.measured, "fsync")
         wal.start(loop, self._synced, log.preamble, on_fatal, self._disk_filled)

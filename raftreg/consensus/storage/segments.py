@@ -204,6 +204,16 @@ class Segments:
         """
         return self._end + size > self._segment_bytes if self._batches else bool(self._older)
 
+    @property
+    def last_written(self) -> int:
+        """The number of the newest segment that holds a batch."""
+        return self._number if self._batches else self._number - 1
+
+    @property
+    def oldest(self) -> int:
+        """The number of the oldest segment."""
+        return self._older[0].number if self._older else self._number
+
     def begin(self, first_entry_index: int) -> bool:
         """Start a new segment. Return False, and reuse the newest one, if that is still empty."""
         if not self._batches:

@@ -273,6 +273,15 @@ class SnapshotStore:
         self._prune()
         return size
 
+    def keep_only_newest(self) -> None:
+        """Delete the older snapshot, after reading the newest one back. Raises Damaged if that is not intact."""
+        older = self.indexes()[1:]
+        if older:
+            self.check_newest()
+            for index in older:
+                self.disk.unlink(self.path(index))
+            self.disk.sync_directory(self.directory)
+
     # -- sending and receiving --
     def open_newest(self) -> tuple[int, int, int, int]:
         """Open the newest snapshot.

@@ -72,6 +72,7 @@ class Wal:
         self._flight: _Batch | None = None
         self._flight_began = 0.0
         self._drop_to = -1
+        self._ends_segment = False
         self._full = False
         self._failed = False
         self._closed: asyncio.Future[None] | None = None
@@ -148,6 +149,28 @@ class Wal:
             self._drop_to = entry_index
             self._writer.submit(self._drop)
 
+    def end_segment(self) -> int:
+        """Start a new segment with the next batch. Return the number of the last one with durable records."""
+        self._ends_segment = True
+        return self._segments.last_written
+
+    async def drop_again(self) -> int:
+        """Repeat the last `drop_through` and wait for it. Return the number of the oldest segment that is left."""
+        loop = asyncio.get_running_loop()
+        done = asyncio.Event()
+        oldest = 0
+
+        def job() -> None:
+            nonlocal oldest
+            self._drop()
+            oldest = self._segments.oldest
+            loop.call_soon_threadsafe(done.set)
+
+        if not self._failed and self._closed is None:
+            self._writer.submit(job)
+            await done.wait()
+        return oldest
+
     async def close(self) -> None:
         """Flush the buffered records and stop. On a full disk they are dropped; they were never acknowledged."""
         if self._loop is None or self._closed is not None:
@@ -172,13 +195,15 @@ class Wal:
             records.append(record)
             size, first, top = longer, first or index, max(top, index)
         del self._buffer[: len(records)]
+        begins_segment = self._ends_segment or self._segments.is_full(size + BATCH_HEADER_BYTES)
+        self._ends_segment = False
         return _Batch(
             records=records,
             seq=self.seq - len(self._buffer),
             size=size,
             first_entry_index=first,
             top=top,
-            preamble=self._preamble() if self._segments.is_full(size + BATCH_HEADER_BYTES) else None,
+            preamble=self._preamble() if begins_segment else None,
         )
 
     def _submit(self) -> None:

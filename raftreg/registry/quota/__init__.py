@@ -19,6 +19,7 @@ from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE
 from raftreg.registry.quota.disk import DiskSpace, measure_disk
 from raftreg.registry.quota.growth import NEVER_GROW, growth_of
+from raftreg.registry.quota.usage import SpaceUsage
 from raftreg.registry.quota.work import MAINTENANCE, check_limits
 from raftreg.runtime.measurement import BlockingMeasurement
 from raftreg.runtime.memory import budget_for, memory_limit
@@ -54,6 +55,8 @@ class Quota:
         self.limit: int | None = None  # bytes: the smallest quota of all members
         self.limited_by = node_name
         self.rejected = 0
+        self.peak = 0  # the highest value of `used` since the last compaction
+        self.usage = SpaceUsage(state, lambda: self.used, now)
         self._own_limit: int | None = None
         self._data_dir: Path | None = None
         # By member: its quota, whether its disk is low, and when that was reported.
@@ -79,6 +82,7 @@ class Quota:
         """The estimated bytes of the state."""
         if self._used_index != self._state.index:
             self._used, self._used_index = size_of(self._state), self._state.index
+            self.peak = max(self.peak, self._used)
         return self._used
 
     @property
@@ -173,6 +177,11 @@ class Quota:
         if self._data_dir is not None and await self._disk.update():
             self._unmeasured = 0
         self.refresh()
+
+    @property
+    def disk(self) -> DiskSpace | None:
+        """The last measurement of this node's disk."""
+        return self._disk.value
 
     def free_bytes(self) -> int | None:
         """Return the free disk space at the last measurement, or None if it is unknown."""

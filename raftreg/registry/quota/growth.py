@@ -31,6 +31,7 @@ from raftreg.state.commands import (
     Transaction,
     TxnOperation,
 )
+from raftreg.state.compaction import Compact
 from raftreg.state.feature import HANDLERS
 from raftreg.state.features.kv_history import VERSION_BYTES, KeyVersion
 from raftreg.state.features.kv_rollouts import RolloutEnd, RolloutStart
@@ -178,7 +179,7 @@ _GROWTH: Final[dict[type, Callable[[State, Any], int]]] = {
 NEVER_GROW: Final = frozenset(
     {KVDelete, KVDeleteTree, Deregister, Rehome, RuleDelete, RolloutEnd}
     | {SessionDestroy, SessionsKeep, SessionExpire, LockDelaysEnd}
-    | {LevelRaise, RestoreBegin, RestoreChunk, RestoreCommit, RestoreAbandon}
+    | {LevelRaise, RestoreBegin, RestoreChunk, RestoreCommit, RestoreAbandon, Compact}
     | {kind for kind, (_, handler) in HANDLERS.items() if handler.growth is None}
 )
 MAY_GROW: Final = frozenset(_GROWTH.keys() | (HANDLERS.keys() - NEVER_GROW))

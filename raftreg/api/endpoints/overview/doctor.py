@@ -12,6 +12,7 @@ from typing import Final
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.datacenters import links_json
 from raftreg.api.responses import json_response
+from raftreg.api.space_usage import largest_consumers
 from raftreg.errors import NoLeader
 from raftreg.formats.addresses import parse_address
 from raftreg.http.message import Request, Response
@@ -24,6 +25,7 @@ from raftreg.xds.diagnosis import diagnose
 
 _ROUNDS: Final = 5
 _ROUND_S_MAX: Final = 5.0
+_SCAN_S_MAX: Final = 3.0
 _FLAPPING_S: Final = 600.0
 _FLAPPING_MIN: Final = 5  # status changes within _FLAPPING_S
 _AT_ONCE: Final = 500  # rows per event loop iteration
@@ -66,6 +68,10 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "StateBytes": context.registry.quota.used,
         "StateQuota": context.registry.quota.limit,
         "StateQuotaNode": context.registry.quota.limited_by,
+        "Largest": [
+            {"Kind": one.kind, "Name": one.name, "Bytes": one.size, "Text": one.text}
+            for one in await largest_consumers(context.registry, _SCAN_S_MAX)
+        ],
         "OpenFilesMax": self_checks.open_files_max(),
         "Names": await _names(context, view),
         "DNS": await _dns(context),
