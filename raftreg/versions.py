@@ -4,8 +4,8 @@
     level     the feature level: which commands, entries and files a cluster may write
     Consul    the API version reported to clients; raftreg's own version is `raftreg.__version__`
 
-The feature level is part of the replicated state and never decreases. The leader raises it once all members support the
-next one, so no node writes what another cannot read. Format changes follow two rules:
+The feature level is part of the replicated state and never decreases. The leader raises it once all members support and
+allow the next one, so no node writes what another cannot read. Format changes follow two rules:
 
     * Every release reads what all earlier releases wrote.
     * Anything that older releases cannot read gets its own number (command, entry kind or file version) and a feature
@@ -41,6 +41,7 @@ REMOVAL_HOLDS = (
 KEY_RULES = 7  # rules for key prefixes, with histories, rollbacks and rollouts
 # An absent member keeps its instances and sessions for a grace period, and an instance is replaced through any node.
 MEMBER_GRACE = 8
+LEVEL_HOLDS = 8  # Releases that support this level report their `max-feature-level` to the leader.
 COMPACTION = 8  # `raftreg operator compact`
 
 Range = tuple[int, int]
@@ -83,5 +84,6 @@ def level_required_text(what: str, needed: int, level: int) -> str:
     """Explain that a feature needs a higher feature level, and how that is reached."""
     return (
         f"{what} needs feature level {needed}, and the cluster is at {level}: it is raised by itself once every member "
-        f"is connected and runs a release that knows level {needed} (see raftreg status)"
+        f"is connected, runs a release that knows level {needed}, and allows it in max-feature-level "
+        "(see raftreg status)"
     )

@@ -17,6 +17,7 @@ from raftreg.api.schema.event_stream import EventViews
 from raftreg.clock import Clock
 from raftreg.datacenters import Datacenters
 from raftreg.datacenters.forwarder import Forwarder
+from raftreg.duties.feature_levels import LevelHold
 from raftreg.http.message import Request, Response
 from raftreg.model import Check
 from raftreg.registry import Registry
@@ -135,6 +136,7 @@ class ApiContext(FrozenStruct, frozen=True):
     datacenters: Datacenters | None = None
     forwarder: Forwarder | None = None
     compaction: Compaction | None = None
+    level_hold: LevelHold | None = None
 
     @property
     def removal_hold(self) -> RemovalHold | None:

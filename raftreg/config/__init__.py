@@ -97,6 +97,7 @@ class Config(FrozenStruct, frozen=True):
     nacos: Address | None = None  # None if disabled
     member_grace_s: float = 60.0
     trusted_proxies: tuple[Network, ...] = ()
+    max_feature_level: int | None = None  # None raises the level automatically
 
     @property
     def https_address(self) -> Address | None:
@@ -301,6 +302,7 @@ def _config(
         warnings=(*doubts, *(() if acl == "deny" else exposure(http, https, _address(values, "nacos")))),
         acl=acl,
         max_state_bytes=values.get("max-state-bytes", int),
+        max_feature_level=values.optional("max-feature-level", int),
         management_token=management_token,
         management_token_file=values.optional("acl-management-token-file", Path),
         register_address=values.get("register-address", str),

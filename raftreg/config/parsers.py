@@ -73,6 +73,17 @@ def parse_count(text: str) -> int:
     return int(text)
 
 
+def parse_level(text: str) -> int | None:
+    """Parse a feature level, and `auto` into None."""
+    if text.lower() == "auto":
+        return None
+    if not text.isascii() or not text.isdigit() or len(text) > 9 or int(text) < 1:
+        raise ValueError(
+            f'"{text}" is not a feature level: write the number that `raftreg status` shows, or auto'
+        )
+    return int(text)
+
+
 def parse_percent(text: str) -> float | None:
     """Parse a percentage such as `30%` into 30.0, and `off` into None."""
     if text.lower() == "off":

@@ -23,6 +23,7 @@ from raftreg.config.dns import (
 from raftreg.config.parsers import (
     one_of,
     parse_count,
+    parse_level,
     parse_path,
     parse_percent,
     parse_quota,
@@ -487,6 +488,14 @@ SETTINGS: tuple[Setting, ...] = (
         default="auto",
         metavar="SIZE",
         in_dev=True,
+    ),
+    Setting(
+        "max-feature-level",
+        "Hold the cluster's feature level at this number, so that an upgrade can be undone. `auto` raises it once all "
+        "members support the next.",
+        parse_level,
+        default="auto",
+        metavar="LEVEL|auto",
     ),
     Setting(
         "enable-script-checks",

@@ -1,30 +1,102 @@
 """Raises the cluster's feature level once every member supports a higher one (see `raftreg.versions`)."""
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftreg import versions
-from raftreg.registry import Registry, levels_of
+from raftreg.registry import Registry, Status, levels_of
+from raftreg.registry.member_advice import Note
 from raftreg.state import Topic
 from raftreg.state.commands import LevelRaise
 
 log = logging.getLogger(__name__)
+LEVEL_CALL: Final = "max-feature-level"
+_REPORT_S: Final = 1.0
+_REPORT_VALID_S: Final = 3.0
 _LOOK_S: Final = 0.2  # while the level can still rise
 _DONE_S: Final = 3600.0
 _FOLLOWS_S: Final = 3600.0  # on a follower; a leader change wakes all duties anyway
 
 
+class LevelHold:
+    """This node's `max-feature-level` and, on the leader, those that the other members have reported."""
+
+    def __init__(self, registry: Registry, limit: int | None) -> None:
+        self._registry, self.limit = registry, limit
+        self.wake: Callable[[], None] = lambda: None  # runs the duty's next step
+        self._reports: dict[
+            str, tuple[int | None, float]
+        ] = {}  # by member: its limit, and when it was reported
+        self._holders: dict[str, int] = {}  # as the leader last replied
+        registry.on_leader_call(LEVEL_CALL, self._on_report)
+
+    def use(self, limit: int | None) -> bool:
+        """Apply a reloaded setting. Return whether it changed."""
+        is_new, self.limit = limit != self.limit, limit
+        self.wake()
+        return is_new
+
+    async def report(self, status: Status) -> None:
+        """Send this node's limit to the leader, unless that runs a release without the setting."""
+        if any(peer.id == status.leader_id and _reports(peer.levels) for peer in status.peers):
+            holders = await self._registry.tell_leader(LEVEL_CALL, self.limit)
+            self._holders = holders if isinstance(holders, dict) else {}
+
+    async def _on_report(self, caller: str, limit: object) -> object:
+        self._reports[caller] = limit if isinstance(limit, int) else None, self._registry.clock.now()
+        self.wake()
+        return self.holders()
+
+    def holders(self) -> dict[str, int]:
+        """Return the limits of the members that have one below this release's highest level, by name."""
+        status = self._registry.consensus.status()
+        limits: dict[str, int | None] = dict(self._holders)
+        if status.role == "leader":
+            limits = {
+                peer.name: self._reports[peer.name][0] for peer in status.peers if peer.name in self._reports
+            }
+        limits[status.name] = self.limit
+        return {
+            name: limit for name, limit in limits.items() if limit is not None and limit < versions.LEVEL_MAX
+        }
+
+    def allowed(self, status: Status) -> int:
+        """On the leader, return the highest level that all members allow. One that has not reported allows none."""
+        since = self._registry.clock.now() - _REPORT_VALID_S
+        reported = {status.name, *(name for name, (_, at) in self._reports.items() if at > since)}
+        if any(_reports(peer.levels) and peer.name not in reported for peer in status.peers):
+            return 0
+        return min(self.holders().values(), default=versions.LEVEL_MAX)
+
+    def note(self) -> Note | None:
+        """Return advice if a member's setting holds the level back."""
+        level = self._registry.state.level
+        names = sorted(name for name, limit in self.holders().items() if limit <= level)
+        if level >= versions.LEVEL_MAX or not names:
+            return None
+        text = f"max-feature-level on {', '.join(names)} holds the feature level at {level}"
+        return Note(
+            "level-held",
+            f"{text}. To finish the upgrade, remove that setting and reload.",
+            {"Level": level, "Names": names},
+        )
+
+
+def _reports(levels: versions.Range | None) -> bool:
+    return levels is not None and levels[1] >= versions.LEVEL_HOLDS
+
+
 class LevelDuty:
-    """On the leader, raises the feature level to the highest that all members support.
+    """On the leader, raises the feature level to the highest that all members support and allow.
 
     All voters and learners must be connected, so that their reported levels are current. Pending nodes do not count.
     """
 
     name = "feature level"
 
-    def __init__(self, registry: Registry) -> None:
-        self._registry = registry
+    def __init__(self, registry: Registry, hold: LevelHold | None = None) -> None:
+        self._registry, self._hold = registry, hold
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         pass
@@ -35,8 +107,13 @@ class LevelDuty:
             return _DONE_S
         status = self._registry.consensus.status()
         if status.role != "leader":
-            return _FOLLOWS_S
+            if self._hold is None:
+                return _FOLLOWS_S
+            await self._hold.report(status)
+            return _REPORT_S
         common, _ = levels_of(status)
+        if self._hold is not None:
+            common = min(common, self._hold.allowed(status))
         if common <= level or not status.members_committed:
             return _LOOK_S
         result = await self._registry.write(LevelRaise(common), as_leader=True)

@@ -11,7 +11,7 @@ from raftreg.duties.acl import AclDuty
 from raftreg.duties.autopilot import HEALTH_CALL, AutopilotDuty, ServerHealthDuty
 from raftreg.duties.checks import CheckDuty
 from raftreg.duties.cluster_history import FIGURES_CALL, VIEW_CALL, ClusterDuty, NodeStatsDuty, QuotaDuty
-from raftreg.duties.feature_levels import LevelDuty
+from raftreg.duties.feature_levels import LevelDuty, LevelHold
 from raftreg.duties.messages import AGAIN_CALL, RENEWAL_CALL, TTL_CALL
 from raftreg.duties.node_health import LivenessDuty, OwnNodeDuty
 from raftreg.duties.rollouts import RolloutDuty
@@ -93,6 +93,7 @@ class Duties:
         management_token: str | None = None,
         free_bytes: Callable[[], int | None] = lambda: None,
         hold_removals_above: float | None = HOLD_PERCENT,
+        level_hold: LevelHold | None = None,
     ) -> None:
         """Create the duties without starting them.
 
@@ -103,7 +104,7 @@ class Duties:
         self._registry = registry
         check_worker, session_worker, own_node_worker = DutyWorker(), DutyWorker(), DutyWorker()
         checks = CheckDuty(registry, check_worker.wake, hold_removals_above)
-        self.holds = checks.holds
+        self.holds, self.level_hold = checks.holds, level_hold
         self.sessions = SessionDuty(registry, session_worker.wake)
         health = ServerHealthDuty(registry)
         self.cluster = ClusterDuty(registry)
@@ -120,7 +121,11 @@ class Duties:
         )
         rollout_worker = DutyWorker()
         rollouts = RolloutDuty(registry, rollout_worker.wake)
+        levels, level_worker = LevelDuty(registry, level_hold), DutyWorker()
+        if level_hold is not None:
+            level_hold.wake = level_worker.wake
         workers: dict[Duty, DutyWorker] = {
+            levels: level_worker,
             rollouts: rollout_worker,
             checks: check_worker,
             self.sessions: session_worker,
@@ -134,7 +139,7 @@ class Duties:
             health,
             RestoreDuty(registry),
             AutopilotDuty(registry, rejoin=rejoin, admit=admit),
-            LevelDuty(registry),
+            levels,
             self._acl,
             self.cluster,
             NodeStatsDuty(registry, free_bytes, self.cluster.take_over, self.cluster.copy_latencies),

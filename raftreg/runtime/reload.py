@@ -33,6 +33,7 @@ _READ_AGAIN: Final = frozenset(
         "log_level",
         "management_token",
         "management_token_file",
+        "max_feature_level",
         "other_cluster_keys",
         "warnings",
     }

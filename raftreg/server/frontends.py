@@ -109,6 +109,7 @@ class Frontends:
             datacenters=datacenters,
             forwarder=forwarder,
             compaction=self._compaction,
+            level_hold=self._duties.level_hold,
             discovery=Discovery(
                 choose, tuple(filter(None, (DOMAIN, config.dns_options.domain))), datacenters
             ),

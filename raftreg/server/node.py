@@ -44,6 +44,7 @@ from raftreg.runtime.startup import (
     wait_for_addresses,
 )
 from raftreg.server.frontends import Frontends
+from raftreg.server.switches import hold_level
 from raftreg.state import State
 from raftreg.tracing import Traces
 
@@ -249,6 +250,7 @@ class Server:
             https_address=_advertised(config, config.https_address),
             acl=access.least,
             management_token=config.management_token,
+            level_hold=hold_level(registry, config, self.reloads),
             free_bytes=registry.quota.free_bytes,
         )
         doors = ComponentStack()

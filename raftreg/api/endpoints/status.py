@@ -42,6 +42,8 @@ async def get_cluster_status(context: ApiContext, request: Request) -> Response:
     ]
     if (hold := context.removal_hold) is not None:
         warnings.append(Note("removals-held", hold.text, hold.json()))
+    if context.level_hold is not None and (held := context.level_hold.note()) is not None:
+        advice.append(held)
     document: dict[str, object] = {
         "Node": context.node_name,
         "NodeID": context.node_id,

@@ -7,6 +7,7 @@ export default {
   "two-voters": () => "有 2 个投票成员：每次写入都需要两者，失去任何一个集群都会停止。请再添加一个",
   "even-voters": ({ Voters, Tolerated }) =>
     `${Voters} 个投票成员只能承受失去 ${Tolerated} 个，与 ${Voters - 1} 个时相同，而每次写入还要多一个确认。请添加或移除一个`,
+  "level-held": ({ Level, Names }) => `${names(Names)} 的 max-feature-level 将功能级别保持在 ${Level}。要完成升级，请删除该设置并重新加载。`,
   level: ({ Level, Names }) => `功能级别 ${Level} 需要所有成员支持，正在等待：${names(Names)}`,
   "not-caught-up": () => "此节点启动后尚未追上领导者，数据不完整，因此不提供任何数据（包括 stale 读取）",
   "too-old": () => "此节点的版本过旧，请升级此节点",
