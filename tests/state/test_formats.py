@@ -155,6 +155,11 @@ LEVEL_7 = {
 UP_TO_LEVEL_6 = tuple(REQUESTS)
 REQUESTS |= {name: c.WriteRequest(b"7.%d" % at, 1, LEVEL_7[name]) for at, name in enumerate(LEVEL_7)}
 UP_TO_LEVEL_7 = tuple(REQUESTS)
+LEVEL_8 = {
+    "absence": c.AbsenceSet("n1", True),
+    "move": c.Move("from", "to", ("web1",), ("s1",)),
+}
+REQUESTS |= {name: c.WriteRequest(b"8.%d" % at, 1, LEVEL_8[name]) for at, name in enumerate(LEVEL_8)}
 REQUESTS["compact"] = c.WriteRequest(b"8.c", 1, Compact(2, 3))
 
 
