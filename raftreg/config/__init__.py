@@ -264,13 +264,7 @@ def _config(
     doubts = [*warnings]
     management_token = read_secret(values, "acl-management-token", str, parse_secret, doubts, "uuidgen >")
     links = _links(values, doubts)
-    served = [address for address in (http, https and https.address) if address and not address.is_loopback]
-    if values.get("enable-script-checks", bool) and served:
-        raise ConfigError(
-            f"{values.source('enable-script-checks')}: {served[0]} can be reached from other machines, and whoever "
-            "reaches it could run programs here: give --enable-local-script-checks, so that only this machine "
-            "registers them"
-        )
+    _check_scripts(values, http, https)
     return Config(
         node=node,
         data_dir=data_dir,
@@ -315,6 +309,16 @@ def _config(
         limits=_limits(values),
         links=links,
     )
+
+
+def _check_scripts(values: SettingValues, http: Address | None, https: HttpsOptions | None) -> None:
+    served = [address for address in (http, https and https.address) if address and not address.is_loopback]
+    if values.get("enable-script-checks", bool) and served:
+        raise ConfigError(
+            f"{values.source('enable-script-checks')}: {served[0]} can be reached from other machines, and whoever "
+            "reaches it could run programs here: give --enable-local-script-checks, so that only this machine "
+            "registers them"
+        )
 
 
 def _links(values: SettingValues, warnings: list[str]) -> LinkOptions:

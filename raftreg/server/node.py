@@ -239,22 +239,7 @@ class Server:
         await self._parts.start(registry.standing.pauses.start, registry.standing.pauses.stop)
         registry.quota.configure(config.max_state_bytes, config.data_dir)
         node_id = node_id_of(consensus.status().id) or clock.uuid()
-        duties = Duties(
-            registry,
-            node_id=node_id,
-            address=config.advertise,
-            raft_port=config.raft_advertise.port,
-            rejoin=config.rejoin == "auto",
-            admit=config.admit == "auto",
-            hold_removals_above=config.hold_removals_above,
-            http_address=_advertised(config, config.http),
-            https_address=_advertised(config, config.https_address),
-            member_grace_s=config.member_grace_s,
-            acl=access.least,
-            management_token=config.management_token,
-            level_hold=hold_level(registry, config, self.reloads),
-            free_bytes=registry.quota.free_bytes,
-        )
+        duties = _make_duties(config, registry, access, node_id, self.reloads)
         doors = ComponentStack()
         self._parts.push_async_callback(doors.aclose)  # runs after the duties have stopped
         await self._parts.start(access.start, access.stop)
@@ -367,6 +352,27 @@ def _make_consensus(
 
     reloads.add("cluster key", read_keys, lambda config: (config.cluster_key_file,))
     return node
+
+
+def _make_duties(
+    config: Config, registry: Registry, access: AclResolver, node_id: str, reloads: Reloads
+) -> Duties:
+    return Duties(
+        registry,
+        node_id=node_id,
+        address=config.advertise,
+        raft_port=config.raft_advertise.port,
+        rejoin=config.rejoin == "auto",
+        admit=config.admit == "auto",
+        hold_removals_above=config.hold_removals_above,
+        http_address=_advertised(config, config.http),
+        https_address=_advertised(config, config.https_address),
+        member_grace_s=config.member_grace_s,
+        acl=access.least,
+        management_token=config.management_token,
+        level_hold=hold_level(registry, config, reloads),
+        free_bytes=registry.quota.free_bytes,
+    )
 
 
 def _make_access(config: Config, registry: Registry, clock: Clock) -> AclResolver:
