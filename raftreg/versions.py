@@ -42,6 +42,7 @@ KEY_RULES = 7  # rules for key prefixes, with histories, rollbacks and rollouts
 # An absent member keeps its instances and sessions for a grace period, and an instance is replaced through any node.
 MEMBER_GRACE = 8
 LEVEL_HOLDS = 8  # Releases that support this level report their `max-feature-level` to the leader.
+SCALE_DOWN = 8  # `raftreg operator accept-scale-down`
 COMPACTION = 8  # `raftreg operator compact`
 
 Range = tuple[int, int]

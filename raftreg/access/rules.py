@@ -95,6 +95,7 @@ from raftreg.state.kv import Keys
 from raftreg.state.ordered_table import end_of
 from raftreg.state.queries import TransactionRead
 from raftreg.state.ruled_writes import KVRollback, RuledWrite
+from raftreg.state.scale_down import SilenceAccept
 from raftreg.state.tombstones import as_name
 from raftreg.structs import FrozenStruct
 
@@ -310,6 +311,7 @@ COMMANDS: Final[Mapping[type, Rule]] = {
     LevelRaise: _inside,
     RestoreAbandon: _inside,
     Compact: _inside,
+    SilenceAccept: _needs("operator", "write"),
 }
 LOOKS_UP: Final = frozenset(
     {Transaction, Register, Deregister, CheckUpdate, SessionDestroy, QueryPut, QueryDelete, RolloutEnd}

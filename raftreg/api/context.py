@@ -17,6 +17,7 @@ from raftreg.api.schema.event_stream import EventViews
 from raftreg.clock import Clock
 from raftreg.datacenters import Datacenters
 from raftreg.datacenters.forwarder import Forwarder
+from raftreg.duties.deregistration import RemovalHolds
 from raftreg.duties.feature_levels import LevelHold
 from raftreg.http.message import Request, Response
 from raftreg.model import Check
@@ -137,10 +138,13 @@ class ApiContext(FrozenStruct, frozen=True):
     forwarder: Forwarder | None = None
     compaction: Compaction | None = None
     level_hold: LevelHold | None = None
+    removal_holds: RemovalHolds | None = None  # follows reloads, and overrides `hold_removals_above`
 
     @property
     def removal_hold(self) -> RemovalHold | None:
         """Why DeregisterCriticalServiceAfter is suspended for all instances, or None."""
+        if self.removal_holds is not None:
+            return self.removal_holds.current()
         state = self.registry.state
         return state.catalog.silence.hold(self.clock.wall(), self.hold_removals_above, state.times)
 

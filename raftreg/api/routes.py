@@ -132,6 +132,7 @@ ROUTES: tuple[Route, ...] = (
     Route("/v1/raftreg/doctor", "operator", {"GET": doctor.get_doctor}),
     Route("/v1/raftreg/datacenters", "operator", {"GET": datacenters.get_links}),
     Route("/v1/raftreg/compact", "operator", {"POST": operator.post_compact}),
+    Route("/v1/raftreg/scale-down", "operator", {"POST": operator.post_scale_down}),
     Route("/v1/raftreg/members", "operator", {"GET": members.get_members}),
     Route("/v1/raftreg/members/add", "operator", {"POST": members.post_add}),
     Route("/v1/raftreg/members/promote", "operator", {"POST": members.post_promote}),

@@ -132,7 +132,7 @@ _standby = click.option(
 
 @click.group(cls=CommandGroup)
 def operator() -> None:
-    """Add, remove and replace nodes, and free disk space."""
+    """Add, remove and replace nodes, free disk space, and accept a scale-down."""
 
 
 @operator.command()
@@ -160,6 +160,24 @@ def compact(as_json: bool, http_addr: str | None) -> None:
         raise CommandFailed(
             f"Deleted data may remain on {', '.join(failed)}. Fix the cause, and compact again."
         )
+
+
+@operator.command(name="accept-scale-down")
+@output
+@http_address
+def accept_scale_down(as_json: bool, http_addr: str | None) -> None:
+    """Declare that the instances that are silent now were stopped on purpose.
+
+    They no longer count towards self-preservation, so DeregisterCriticalServiceAfter applies again after its full
+    delay. Instances that fall silent later count as usual.
+    """
+    result = client_for(http_addr).post("/v1/raftreg/scale-down", {}).table("Accepted", "RemovalsHeld")
+    if as_json:
+        table.show_json(result)
+        return
+    table.say(f"silent instances that no longer suspend deregistration: {result['Accepted']}")
+    if result["RemovalsHeld"] is not None:
+        _print_notes([f"more have fallen silent meanwhile; {result['RemovalsHeld']['Text']}"])
 
 
 @operator.group(cls=CommandGroup)

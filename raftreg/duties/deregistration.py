@@ -1,21 +1,28 @@
 """Implements DeregisterCriticalServiceAfter, and suspends it when an outage may be to blame."""
 
+import asyncio
 import logging
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Final, cast
 
 from raftreg.duties.deadlines import AT_ONCE_MAX, Deadlines, Key
 from raftreg.duties.ttl import RETRY_S, key_of
+from raftreg.errors import Refused
 from raftreg.model import Check
 from raftreg.registry import Registry
 from raftreg.state.commands import Deregister
 from raftreg.state.outages import Outage, outages_of, registration_node
+from raftreg.state.queries import Nothing
+from raftreg.state.scale_down import SilenceAccept
 from raftreg.state.silence import RemovalHold
+from raftreg.versions import SCALE_DOWN, level_required_text
 
 log = logging.getLogger(__name__)
 
+_ACCEPTED_AT_ONCE: Final = 64  # checks per command
+_SCANNED_AT_ONCE: Final = 1000  # instances per event loop iteration
 _OUTAGES_MAX: Final = 64  # past node outages that the leader remembers
 
 
@@ -29,7 +36,7 @@ class RemovalHolds:
 
     def __init__(self, registry: Registry, percent: float | None) -> None:
         self._registry = registry
-        self._percent = percent
+        self.percent = percent
         self._is_held = False
         self._held_until = -math.inf
         self._down: dict[str, Outage] = {}
@@ -42,7 +49,7 @@ class RemovalHolds:
     def current(self) -> RemovalHold | None:
         """Return the cluster-wide suspension of deregistrations, or None. Works on any node."""
         state = self._registry.state
-        return state.catalog.silence.hold(self._registry.clock.wall(), self._percent, state.times)
+        return state.catalog.silence.hold(self._registry.clock.wall(), self.percent, state.times)
 
     def observe(self, now: float) -> None:
         """Record which conditions apply now, and which have ended since the last call."""
@@ -74,6 +81,26 @@ class RemovalHolds:
             if name == node and outage.explains(check, since_ms)
         ]
         return max([self._held_until, *ends])
+
+
+async def accept_scale_down(registry: Registry) -> int:
+    """Stop counting the instances that are silent now, and return how many there were. Raises as `Registry.write`."""
+    await registry.whole.read(Nothing())
+    state, accepted = registry.state, 0
+    if state.level < SCALE_DOWN:
+        raise Refused(409, level_required_text("accepting a scale-down", SCALE_DOWN, state.level))
+    # Collect them first, so that an instance that falls silent during the writes is not included.
+    batches: list[list[tuple[str, str, int]]] = [[]]
+    for count, checks in enumerate(state.catalog.silence.counted(registry.clock.wall()), 1):
+        if len(batches[-1]) >= _ACCEPTED_AT_ONCE:
+            batches.append([])
+        batches[-1] += checks
+        if count % _SCANNED_AT_ONCE == 0:
+            await asyncio.sleep(0)
+    for batch in filter(None, batches):
+        command = SilenceAccept(tuple(row[:2] for row in batch), max(row[2] for row in batch))
+        accepted += cast("int", (await registry.write(command)).value)
+    return accepted
 
 
 class DeregistrationDeadlines:

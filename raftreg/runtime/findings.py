@@ -341,8 +341,8 @@ def _removals_held(reports: Reports) -> Iterator[Finding]:
             hold["Text"],
             "so many missed heartbeats or failed probes suggest a network fault, so DeregisterCriticalServiceAfter "
             "is suspended",
-            "check the network between the instances and the nodes; remove instances that are gone with raftreg "
-            "services deregister",
+            "check the network between the instances and the nodes; if they were stopped on purpose, run "
+            "raftreg operator accept-scale-down",
         )
 
 

@@ -47,8 +47,8 @@ from raftreg.runtime.audit_log import AuditFile
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.redaction import known_secrets
 from raftreg.runtime.reload import Reloads
-from raftreg.runtime.self_checks import setup_of
 from raftreg.runtime.startup import ComponentStack, refusal
+from raftreg.server.switches import follow_reloads
 from raftreg.server.systemd import Systemd
 from raftreg.tracing import Tracer
 from raftreg.xds import diagnosis
@@ -110,6 +110,8 @@ class Frontends:
             forwarder=forwarder,
             compaction=self._compaction,
             level_hold=self._duties.level_hold,
+            removal_holds=self._duties.holds,
+            setup=follow_reloads(registry, self._duties.holds, config, self._reloads),
             discovery=Discovery(
                 choose, tuple(filter(None, (DOMAIN, config.dns_options.domain))), datacenters
             ),
@@ -272,7 +274,6 @@ def _make_context(
         summarize_metrics=metrics.summarize,
         refresh_metrics=metrics.refresh,
         note_backup=metrics.note_backup,
-        setup=setup_of(config),
         end=end,
         scripts="any"
         if config.enable_script_checks

@@ -1,9 +1,19 @@
 """Applies the settings that an operator changes during an incident or an upgrade, without a restart."""
 
+import asyncio
+from typing import Final
+
+from msgspec.structs import replace
+
 from raftreg.config import Config
+from raftreg.duties.deregistration import RemovalHolds
 from raftreg.duties.feature_levels import LevelHold
 from raftreg.registry import Registry
+from raftreg.registry.quota import limit_for
 from raftreg.runtime.reload import Reloads
+from raftreg.runtime.self_checks import NodeSetup, setup_of
+
+_HOLD: Final = "hold-removals-above"
 
 
 def hold_level(registry: Registry, config: Config, reloads: Reloads) -> LevelHold:
@@ -15,3 +25,22 @@ def hold_level(registry: Registry, config: Config, reloads: Reloads) -> LevelHol
 
     reloads.add("max-feature-level", reload)
     return hold
+
+
+def follow_reloads(registry: Registry, holds: RemovalHolds, config: Config, reloads: Reloads) -> NodeSetup:
+    """Make `max-state-bytes` and `hold-removals-above` reloadable. Return a setup that shows the values in use."""
+    setup = setup_of(config)
+    shown = dict(setup.settings)
+
+    async def reload_quota(config: Config) -> str:
+        limit = await asyncio.to_thread(limit_for, config.max_state_bytes)
+        return f"max-state-bytes {limit or 'off'}" if registry.quota.use_limit(limit) else ""
+
+    async def reload_hold(config: Config) -> str:
+        is_new, holds.percent = config.hold_removals_above != holds.percent, config.hold_removals_above
+        shown[_HOLD] = setup_of(config).settings[_HOLD]
+        return f"{_HOLD} {shown[_HOLD]}" if is_new else ""
+
+    reloads.add("max-state-bytes", reload_quota)
+    reloads.add(_HOLD, reload_hold)
+    return replace(setup, settings=shown)

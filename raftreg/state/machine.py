@@ -50,6 +50,7 @@ from raftreg.state.preconditions import holds
 from raftreg.state.restore import RESERVE, PendingRestore, check_current, staged_again
 from raftreg.state.results import RESULTS_MAX
 from raftreg.state.ruled_writes import KEY_WRITES, RULES_CHANGED, KVRollback, RuledWrite, has_rule
+from raftreg.state.scale_down import SilenceAccept, accept_silence
 from raftreg.state.sections import LAYOUT
 from raftreg.state.tables import Core, Limits, StateTables, bound_tombstones, empty
 from raftreg.state.tombstones import TOMBSTONES_MAX
@@ -337,6 +338,7 @@ _CORE_COMMANDS: Final[dict[type, Callable[[State, Changes, Any], object]]] = {
     RestoreChunk: State._add_restore_chunk,
     RestoreCommit: State._commit_restore,
     RestoreAbandon: State._abandon_restore,
+    SilenceAccept: lambda state, changes, command: accept_silence(state.catalog, changes, command),
     Compact: lambda state, changes, command: compact(state.results, changes, command),
 }
 

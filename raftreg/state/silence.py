@@ -4,7 +4,7 @@ The count is derived from the check records, so it is the same on all nodes and 
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from raftreg.model import SILENT_SINCE, Check
@@ -85,6 +85,14 @@ class SilenceIndex:
         if times is not None and end and times.corrected(self._times[-1]) < begin_ms:
             end = bisect_right(self._times, times.now)
         return end - bisect_left(self._times, begin_ms, hi=end)
+
+    def counted(self, wall_s: float) -> Iterator[list[tuple[str, str, int]]]:
+        """Yield (node, check ID, mark) of the checks of each silent instance, or [] if it counts no longer."""
+        begin_ms = (wall_s - WINDOW_S) * 1000
+        for key in list(self._silent):
+            checks = self._silent.get(key, {})
+            counts = max(checks.values(), default=0) >= begin_ms
+            yield [(key[0], check_id, since) for check_id, since in checks.items()] if counts else []
 
     def hold(self, wall_s: float, percent: float | None, times: Times | None = None) -> RemovalHold | None:
         """Return the hold if more than `percent` of the monitored instances are silent. None disables it."""

@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftreg.duties.checks import CheckDuty
+from raftreg.duties.deregistration import accept_scale_down
 from raftreg.duties.messages import Heartbeat
 from raftreg.duties.node_health import ALIVE, LOST
 from raftreg.model import SERF_HEALTH, SILENT_SINCE, Check, Probe, Service
@@ -15,7 +16,7 @@ from raftreg.state import State
 from raftreg.state.commands import CheckUpdate, Deregister, LevelRaise, Register, Rehome
 from raftreg.state.instance_lookup import checks_called
 from raftreg.state.silence import WINDOW_S, RemovalHold, is_monitored, mark_of
-from raftreg.versions import REMOVAL_HOLDS
+from raftreg.versions import REMOVAL_HOLDS, SCALE_DOWN
 from tests.asynchronous import async_test
 from tests.duties.in_memory import Stage
 
@@ -373,3 +374,27 @@ async def test_only_a_failure_after_that_of_the_node_is_held(
     await scene.fail("n2")
     await scene.wait(70)
     assert left == scene.registered
+
+
+@async_test(run)
+async def test_an_accepted_scale_down_ends_the_hold_only_for_those_silent_now(scene: Scene) -> None:
+    """It survives a new leader and a repeated registration."""
+    await scene.registry.write(LevelRaise(SCALE_DOWN))
+    await scene.add(100)
+    scene.alive = set(range(70, 100))
+    await scene.wait(80)
+    assert (70, 0) == (await accept_scale_down(scene.registry), await accept_scale_down(scene.registry))
+    await scene.add(70)
+    scene.elect()
+    await scene.expect_full_delay(100, 30)
+    scene.alive = set()
+    await scene.wait(90)
+    assert (RemovalHold(30, 30), 30) == (scene.duty.holds.current(), scene.registered)
+
+
+@async_test(run)
+async def test_a_changed_percentage_applies_to_running_timers(scene: Scene) -> None:
+    await scene.add(20)
+    await scene.wait(80)
+    scene.duty.holds.percent = None
+    await scene.expect_full_delay(20, 0)

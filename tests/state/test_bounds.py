@@ -40,6 +40,7 @@ from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.placement import MOVED_MAX
 from raftreg.state.queries import TransactionRead
 from raftreg.state.ruled_writes import KVRollback, RuledWrite
+from raftreg.state.scale_down import SilenceAccept
 from raftreg.state.snapshot import objects
 from raftreg.versions import LEVEL_MAX
 
@@ -196,6 +197,7 @@ BOUNDS: dict[str, Bound] = {
     "update coordinates": Bound(CoordinatesUpdate((m.Coordinate("n1", "a", (0.0,), 0.0, 0.0, 0.0),))),
     "set autopilot": Bound(AutopilotSet(m.Autopilot())),
     "raise level": Bound(commands.LevelRaise(LEVEL_MAX)),
+    "accept silence": Bound(SilenceAccept((("n1", "c1"),), 2)),
     "compact": Bound(Compact(0, 2**40), 8),
     "begin restore": Bound(_BEGIN, 3),
     "restore chunk": Bound(_CHUNK, before=(_BEGIN,)),

@@ -34,6 +34,7 @@ from raftreg.state.features.kv_rollouts import (
 from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleSet
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.ruled_writes import KVRollback, RuledWrite
+from raftreg.state.scale_down import SilenceAccept
 from tests.state.restores import restore_commands
 
 PINNED = Path(__file__).with_name("pinned_formats.json")
@@ -161,6 +162,7 @@ LEVEL_8 = {
 }
 REQUESTS |= {name: c.WriteRequest(b"8.%d" % at, 1, LEVEL_8[name]) for at, name in enumerate(LEVEL_8)}
 REQUESTS["compact"] = c.WriteRequest(b"8.c", 1, Compact(2, 3))
+REQUESTS["accept silence"] = c.WriteRequest(b"8.s", 1, SilenceAccept((("n1", "c"),), 2))
 
 
 def _state(*names, time_ms=None):

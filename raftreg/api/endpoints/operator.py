@@ -18,6 +18,7 @@ from raftreg.api.request_options import (
 from raftreg.api.responses import answer_response, empty_response, json_response
 from raftreg.api.schema.decode import BOOL, DURATION, STRING, UINT, Object, decode
 from raftreg.api.schema.encode import Json
+from raftreg.duties.deregistration import accept_scale_down
 from raftreg.errors import Refused
 from raftreg.formats.durations import format_duration
 from raftreg.formats.json_text import DecodeError
@@ -381,3 +382,19 @@ async def post_compact(context: ApiContext, request: Request) -> Response:
     if any(one.error for one in results):
         response.status = 409
     return response
+
+
+async def post_scale_down(context: ApiContext, request: Request) -> Response:
+    """POST /v1/raftreg/scale-down: end self-preservation for the instances that are silent now."""
+    options = parse_options(context, request)
+    check_datacenter(context, options.datacenter)
+    if request.query.without("dc", "datacenter", "pretty", "token") or request.body.strip() not in (
+        b"",
+        b"{}",
+    ):
+        raise Refused(
+            400, "This request applies to all silent instances, so it takes no parameters and no body."
+        )
+    accepted, hold = await accept_scale_down(context.registry), context.removal_hold
+    document = {"Accepted": accepted, "RemovalsHeld": None if hold is None else hold.json()}
+    return json_response(document, pretty=options.pretty)

@@ -47,6 +47,11 @@ _REFRESH_EVERY_BYTES: Final = 1 << 20
 _REPORT_VALID_S: Final = 10.0
 
 
+def limit_for(setting: int) -> int | None:
+    """Return the bytes that a value of `max-state-bytes` stands for, or None for no quota. Blocks."""
+    return budget_for(memory_limit()).state if setting == AUTO else setting or None
+
+
 class Quota:
     """The limits of this node and of its peers. Without `configure` there are none."""
 
@@ -72,10 +77,16 @@ class Quota:
 
     def configure(self, setting: int, data_dir: Path | None = None) -> None:
         """Apply the setting `max-state-bytes`, and watch the free space of the data directory. Blocks."""
-        self._own_limit = budget_for(memory_limit()).state if setting == AUTO else setting or None
+        self._own_limit = limit_for(setting)
         self._data_dir = data_dir
         self._disk.value, self._unmeasured = measure_disk(data_dir), 0
         self.refresh()
+
+    def use_limit(self, limit: int | None) -> bool:
+        """Change this node's quota to a result of `limit_for`. Return whether it differs."""
+        is_new, self._own_limit = limit != self._own_limit, limit
+        self.refresh()
+        return is_new
 
     @property
     def used(self) -> int:

@@ -41,6 +41,7 @@ from raftreg.state.features.kv_rules import RuleDelete
 from raftreg.state.host import Host
 from raftreg.state.machine import State
 from raftreg.state.ruled_writes import KVRollback, RuledWrite
+from raftreg.state.scale_down import SilenceAccept
 from raftreg.state.sizes import (
     HEALTH_BYTES,
     KEY_BYTES,
@@ -181,7 +182,7 @@ _GROWTH: Final[dict[type, Callable[[State, Any], int]]] = {
 NEVER_GROW: Final = frozenset(
     {KVDelete, KVDeleteTree, Deregister, Rehome, Move, AbsenceSet, RuleDelete, RolloutEnd}
     | {SessionDestroy, SessionsKeep, SessionExpire, LockDelaysEnd}
-    | {LevelRaise, RestoreBegin, RestoreChunk, RestoreCommit, RestoreAbandon, Compact}
+    | {LevelRaise, RestoreBegin, RestoreChunk, RestoreCommit, RestoreAbandon, Compact, SilenceAccept}
     | {kind for kind, (_, handler) in HANDLERS.items() if handler.growth is None}
 )
 MAY_GROW: Final = frozenset(_GROWTH.keys() | (HANDLERS.keys() - NEVER_GROW))
