@@ -58,7 +58,7 @@ class Reloads:
         self._lock = asyncio.Lock()
         self._requested = asyncio.Event()
         self._reason = ""
-        self._seen: object = None
+        self._seen: dict[Path, tuple[int, ...]] = {}
         self._watching: asyncio.Task[None] | None = None
 
     def add(self, name: str, read: Read, files: Files = lambda config: ()) -> None:
@@ -66,8 +66,10 @@ class Reloads:
 
         `read` returns a description of what changed, or "". To reject the change, it keeps its old state and raises
         RaftregError, OSError or ValueError with a message for the operator. It must not block the event loop. A change
-        to any of `files` triggers a reload; None entries are ignored.
+        to any of `files` triggers a reload; None entries are ignored. Changes count from this call on, so that a file
+        that is replaced while the node starts is not missed.
         """
+        self._seen = {file: _state_of(file) for file in files(self._config) if file is not None} | self._seen
         self._parts.append(_Part(name, read, files))
 
     def request(self, reason: str) -> None:
@@ -105,7 +107,6 @@ class Reloads:
 
     async def start(self) -> None:
         """Start watching the files."""
-        self._seen = await self._look()
         self._watching = asyncio.create_task(self._watch())
 
     async def stop(self) -> None:
@@ -135,7 +136,7 @@ class Reloads:
             if found == previous:
                 return True
 
-    async def _look(self) -> object:
+    async def _look(self) -> dict[Path, tuple[int, ...]]:
         files = {file for part in self._parts for file in part.files(self._config) if file is not None}
         return await asyncio.to_thread(lambda: {file: _state_of(file) for file in files})
 

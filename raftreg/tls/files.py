@@ -42,8 +42,11 @@ class FilePair(FrozenStruct, frozen=True):
             raise ConfigError(f"OpenSSL rejects the certificate: {error.reason or error}") from None
 
 
-def read_pair(certificate_file: Path, key_file: Path, now: datetime) -> FilePair:
-    """Read a server's certificate and key. Raises ConfigError with the file name and a remedy."""
+def read_pair(certificate_file: Path, key_file: Path, now: datetime | None = None) -> FilePair:
+    """Read a server's certificate and key. Raises ConfigError with the file name and a remedy.
+
+    `now` is ignored: `chain_faults` checks the validity period.
+    """
     text = read_pem(certificate_file)
     chain = certificates_in(certificate_file, text)
     key, doubts = read_key(key_file)
@@ -53,7 +56,8 @@ def read_pair(certificate_file: Path, key_file: Path, now: datetime) -> FilePair
             f"the key {key_file} does not belong to the certificate {certificate_file}: give the two files that were "
             "made together"
         )
-    _check(leaf, certificate_file, now)
+    if is_authority(leaf) and not names_of(leaf):
+        raise ConfigError(f"{certificate_file} is the certificate of a CA, not of a server: {_SERVERS}")
     ordered = [leaf, *(one for one in chain if one is not leaf)]
     return FilePair(leaf, _text_of(ordered), pem_of(key), doubts, tuple(ordered[1:]))
 
@@ -123,16 +127,6 @@ def read_pem(file: Path) -> str:
         return decode_text(content)
     except ValueError as error:
         raise ConfigError(f"{file} {error}") from None
-
-
-def _check(leaf: x509.Certificate, file: Path, now: datetime) -> None:
-    """Raise ConfigError for a certificate that no client would accept."""
-    if is_authority(leaf) and not names_of(leaf):
-        raise ConfigError(f"{file} is the certificate of a CA, not of a server: {_SERVERS}")
-    if leaf.not_valid_after_utc <= now:
-        raise ConfigError(
-            f"the certificate {file} expired on {leaf.not_valid_after_utc:%Y-%m-%d %H:%M} UTC: renew it"
-        )
 
 
 def chain_member(certificate: x509.Certificate, file: Path) -> str:

@@ -253,7 +253,7 @@ class ServedCertificate:
         if https.cert_file is None or https.key_file is None:
             chain = [self._make_own(config, context)]
         else:
-            pair = read_pair(https.cert_file, https.key_file, self._now())
+            pair = read_pair(https.cert_file, https.key_file)
             pair.load(context)
             chain, doubts = [pair.certificate, *pair.intermediates], pair.doubts
             names = [

@@ -23,7 +23,6 @@ def folder(tmp_path_factory):
     authority = Authority(folder)
     authority.issue("web")
     authority.issue("other")
-    authority.issue("old", days=5.0, ago_days=6.0)
     key = load_pem_private_key((folder / "web-key.pem").read_bytes(), None)
     (folder / "secret-key.pem").write_bytes(
         key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"word"))
@@ -67,7 +66,6 @@ def test_common_pem_layouts_are_accepted(folder, certificate, key):
         ("absent", "web-key", "absent.pem cannot be read: No such file"),
         ("web", "absent", "absent.pem cannot be read: No such file"),
         ("ca", "ca-key", "ca.pem is the certificate of a CA, not of a server: raftreg tls cert create"),
-        ("old", "old-key", r"old.pem expired on \d{4}-\d\d-\d\d \d\d:\d\d UTC: renew it"),
         ("web", "secret-key", "secret-key.pem has a passphrase, .* openssl pkey -in "),
         ("utf16", "web-key", "utf16.pem is text in UTF-16: save it as UTF-8"),
         ("der", "web-key", "der.pem is DER, where PEM is expected"),

@@ -105,6 +105,19 @@ def test_mismatched_files_keep_the_old_certificate_in_use(tmp_path, clock):
     assert "" == asyncio.run(certificate.reload(config))
 
 
+def test_an_expired_certificate_is_a_warning_at_start_and_rejected_by_a_reload(tmp_path, clock):
+    files, config = _from_files(tmp_path, days=-0.01)
+    certificate = ServedCertificate(config, clock)
+    (warning,) = certificate.warnings()
+    assert f"the certificate {files.certificate} expired on " in warning
+    _from_files(tmp_path)
+    asyncio.run(certificate.reload(config))
+    assert () == certificate.warnings()
+    _from_files(tmp_path, days=-0.01)
+    with pytest.raises(ConfigError, match="expired on"):
+        asyncio.run(certificate.reload(config))
+
+
 def test_expiry_warnings_start_30_days_ahead(tmp_path, clock):
     files, config = _from_files(tmp_path)
     certificate = ServedCertificate(config, clock)
