@@ -73,7 +73,7 @@ def alert_of(error: ssl.SSLError) -> bytes:
 OWN_DAYS: Final = 90.0  # validity of a certificate that the node issues itself
 _RENEWED: Final = timedelta(days=60)  # renew such a certificate this long before it expires
 _ANNOUNCED: Final = timedelta(days=30)
-_LOOK_S: Final = 3600.0
+_LOOK_S: Final = 10.0  # short, because the clock can be corrected at any time
 _RETRY_S: Final = 10.0  # between two attempts to load files that are not valid yet
 _SAID_AGAIN: Final = timedelta(days=1)
 
@@ -221,16 +221,19 @@ class ServedCertificate:
         return datetime.fromtimestamp(self._clock.wall(), UTC)
 
     async def _watch(self) -> None:
-        """Renew the node's own certificate in time, and log warnings once a day."""
-        said = None
+        """Renew the node's own certificate in time or after the clock was set back, and log warnings once a day."""
+        said, failure = None, ""
         while True:
-            now = self._now()
-            if self._served.is_own and self.expires - now < _RENEWED:
+            now, leaf = self._now(), self._served.chain[0]
+            if self._served.is_own and not leaf.not_valid_before_utc <= now <= self.expires - _RENEWED:
                 try:
                     self._serve(await asyncio.to_thread(self._make, self._config))
+                    failure = ""
                 except ConfigError as error:  # The client CA file may be missing briefly.
-                    log.error("the certificate for HTTPS could not be renewed, will retry: %s", error)
-            if said is None or now - said >= _SAID_AGAIN:
+                    if str(error) != failure:
+                        log.error("the certificate for HTTPS could not be renewed, will retry: %s", error)
+                    failure = str(error)
+            if said is None or abs(now - said) >= _SAID_AGAIN:
                 said = now
                 self._tell()
             await asyncio.sleep(_LOOK_S)

@@ -66,6 +66,24 @@ async def test_certificate_from_the_cluster_key_is_renewed_automatically(tmp_pat
     assert () == certificate.warnings()
 
 
+@pytest.mark.parametrize("wrong_days", [3, -400])
+async def test_certificate_from_the_cluster_key_follows_a_clock_correction(
+    wrong_days, tmp_path, clock, monkeypatch
+):
+    assert served._LOOK_S < 60
+    monkeypatch.setattr(served, "_LOOK_S", 0.001)
+    clock.time += wrong_days * DAY_S
+    certificate = ServedCertificate(_config(tmp_path), clock)
+    first = certificate.context
+    await certificate.start()
+    clock.time -= wrong_days * DAY_S
+    async with asyncio.timeout(10):
+        while certificate.context is first:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+    await certificate.stop()
+    assert OWN_DAYS == round((_shown(certificate.context).timestamp() - clock.time) / DAY_S)
+
+
 def test_failed_renewal_is_retried(tmp_path, clock, monkeypatch, caplog):
     """The client CA file may be missing while it is replaced."""
     monkeypatch.setattr(served, "_LOOK_S", 0.001)
