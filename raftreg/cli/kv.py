@@ -258,14 +258,9 @@ def edit(key: str, http_addr: str | None, why: str | None = None) -> None:
       raftreg kv edit app/config
       EDITOR="code --wait" raftreg kv edit app/config
     """
-    import tempfile  # imported late for faster startup
-
     client = client_for(http_addr)
     before, place = _read(client, key)
-    descriptor, name = tempfile.mkstemp(prefix="raftreg-", suffix=Path(key).suffix[:16])
-    path = Path(name)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(before)
+    path = _temporary_file(before, Path(key).suffix[:16])
     _run_editor(path, before)
     after = path.read_bytes()
     if after.endswith(b"\n") and not before.endswith(b"\n"):
@@ -282,6 +277,23 @@ def edit(key: str, http_addr: str | None, why: str | None = None) -> None:
         raise CommandFailed(f"not stored: {failed}; your text is in {path}") from None
     path.unlink()
     say(f"stored {key}")
+
+
+def _temporary_file(content: bytes, suffix: str) -> Path:
+    import tempfile  # imported late for faster startup
+
+    name = None
+    try:
+        descriptor, name = tempfile.mkstemp(prefix="raftreg-", suffix=suffix)
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(content)
+    except OSError as error:
+        if name is not None:
+            os.unlink(name)
+        raise CommandFailed(
+            f"cannot write a temporary file: {error.strerror}; free space, or set TMPDIR"
+        ) from None
+    return Path(name)
 
 
 def _read(client: Client, key: str) -> tuple[bytes, dict[str, int]]:

@@ -219,15 +219,15 @@ def diff(context: click.Context, key: str, old: int | None, new: int | None, htt
         versions = _versions(client, key)
         after = _version_at(client, key, versions, new or versions[0]["Index"])
         before = _version_at(client, key, versions, old or max(after["Index"] - 1, 1))
-    except RaftregError as error:
-        table.warn(str(error))
-        context.exit(2)
-    lines = list(_differences(before, after))
-    if lines:
-        for mark, version in (("---", before), ("+++", after)):
+        lines = list(_differences(before, after))
+        for mark, version in (("---", before), ("+++", after)) if lines else ():
             table.say(f"{mark} {key} at index {version['Index']}{' (absent)' if version['Deleted'] else ''}")
         for line in lines:
             table.show_bytes(line)
+    except RaftregError as error:
+        table.warn(str(error))
+        context.exit(2)
+    if lines:
         context.exit(1)
 
 

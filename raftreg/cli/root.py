@@ -10,6 +10,7 @@ import click
 from raftreg import __version__
 from raftreg.cli import output as table
 from raftreg.cli.options import WORDS, CommandGroup, output, tls_options, token_file
+from raftreg.cli.standard_output import OutputFailed, checked_output
 from raftreg.errors import ConfigError, RaftregError
 
 # The sections of `raftreg --help`, with the module of each command. Only the requested module is imported.
@@ -147,4 +148,8 @@ def show_help(context: click.Context, words: tuple[str, ...]) -> None:
 
 def main() -> None:
     """Run the command line and exit."""
-    sys.exit(raftreg.main(prog_name="raftreg", standalone_mode=True))
+    try:
+        with checked_output():
+            sys.exit(raftreg.main(prog_name="raftreg", standalone_mode=True))
+    except OutputFailed as error:
+        sys.exit(show_error(error))
