@@ -32,6 +32,7 @@ from raftreg.cli.options import (
 )
 from raftreg.cli.output import progress, say
 from raftreg.cli.transport import Client, CommandFailed
+from raftreg.cli.typos import warn_about_keys
 from raftreg.errors import ConfigError
 
 # `raftreg kv export` and `raftreg kv import`, in the format of `consul kv export`.
@@ -110,6 +111,7 @@ def import_keys(
         wanted = _operations(read_given(file))
     except ValueError as error:
         raise CommandFailed(f"{display_name(file)}: {error}") from None
+    warn_about_keys(one["Key"] for one in wanted)
     client, changes = client_for(http_addr), wanted
     if dry_run or prune or len(list(_batches(wanted))) > 1:
         stored = _stored(client, wanted, prune)
@@ -277,6 +279,7 @@ def edit(key: str, http_addr: str | None, why: str | None = None) -> None:
         raise CommandFailed(f"not stored: {failed}; your text is in {path}") from None
     path.unlink()
     say(f"stored {key}")
+    warn_about_keys([key])
 
 
 def _temporary_file(content: bytes, suffix: str) -> Path:
@@ -450,6 +453,7 @@ def put(
     if answer.json() is not True:
         raise CommandFailed(_refusal("stored", key, cas))
     table.say(f"stored {key}")
+    warn_about_keys([key])
     if value is None:
         table.warn("no VALUE was given, so the value is empty; use - to read it from standard input")
 

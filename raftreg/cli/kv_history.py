@@ -20,6 +20,7 @@ from raftreg.cli.options import (
     why_option,
 )
 from raftreg.cli.transport import Client, CommandFailed
+from raftreg.cli.typos import warn_about_keys
 from raftreg.errors import ConfigError, RaftregError
 
 _RULES: Final = "/v1/raftreg/kv/rules"
@@ -81,6 +82,7 @@ def set_rule(
     }
     body = {name: value for name, value in fields.items() if value is not None}
     result = client_for(http_addr).put(f"{_RULES}/{prefix}", body, headers=author(why)).table("Failing")
+    warn_about_keys([prefix])
     if as_json:
         table.show_json(result)
         return

@@ -19,6 +19,7 @@ from raftreg.cli.options import (
     wide,
 )
 from raftreg.cli.transport import Client, CommandResponse
+from raftreg.cli.typos import warn_about_keys
 from raftreg.errors import ConfigError
 
 _ROLLOUTS: Final = "/v1/raftreg/kv/rollouts"
@@ -99,6 +100,7 @@ def start(
     if wait and not steps:
         raise ConfigError("--wait needs --steps; without steps, a rollout runs until you promote or abort it")
     changes = [*map(_change, pairs), *({"Key": key, "Delete": True} for key in deleted)]
+    warn_about_keys(pair.partition("=")[0] for pair in pairs)
     options = {"Instances": instances, "Percent": percent, "Steps": steps, "Wait": wait, "Grace": grace}
     body = {"Service": service, "Changes": changes} | {name: one for name, one in options.items() if one}
     started = client_for(http_addr).post(_ROLLOUTS, body, headers=author(why)).table(*_FIELDS)

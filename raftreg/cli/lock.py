@@ -15,6 +15,7 @@ from raftreg.cli.environment import client_for
 from raftreg.cli.lock_process import supervise
 from raftreg.cli.options import http_address
 from raftreg.cli.transport import Client, CommandFailed, call_with_timeout
+from raftreg.cli.typos import warn_about_keys
 from raftreg.client.lock_keys import (
     LOCK_FLAG,
     RENEWALS_PER_TTL,
@@ -74,7 +75,9 @@ def lock(
     for word in (prefix, command[0]):
         if word.startswith("-"):
             raise click.NoSuchOption(word.partition("=")[0], ctx=click.get_current_context())
-    held = SessionLock(client_for(http_addr), f"{prefix.rstrip('/')}/{KEY_NAME}", _seconds(ttl, "--ttl"))
+    key = f"{prefix.rstrip('/')}/{KEY_NAME}"
+    warn_about_keys([key])
+    held = SessionLock(client_for(http_addr), key, _seconds(ttl, "--ttl"))
     held.create(name or f"raftreg lock {prefix}", ttl)
     try:
         held.acquire(None if timeout is None else _seconds(timeout, "--timeout"))

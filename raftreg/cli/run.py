@@ -26,6 +26,7 @@ from raftreg.cli.instances import host_problem
 from raftreg.cli.options import http_address, parse_pairs, seconds
 from raftreg.cli.process_group import ProcessGroup, exit_code
 from raftreg.cli.transport import Client, CommandFailed, Timeouts, call_with_timeout
+from raftreg.cli.typos import warn_about_lists, warn_about_name
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import LOOPBACK, Address, address_towards, is_here, likely_address
@@ -497,6 +498,8 @@ def run(
         tags=tags or _listed("SERVICE_TAGS"),
         meta=parse_pairs(meta) if meta else parse_pairs(_listed("SERVICE_META"), "SERVICE_META"),
     )
+    warn_about_name(name)
+    warn_about_lists(instance.tags, instance.meta)
     keeper = InstanceReporter(client, instance, check, is_guess=known is None)
     sys.exit(_run(command, os.environ | instance.environment(), keeper, drain))
 

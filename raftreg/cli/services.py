@@ -25,6 +25,7 @@ from raftreg.cli.options import (
     seconds,
 )
 from raftreg.cli.transport import Client, CommandFailed, CommandResponse
+from raftreg.cli.typos import warn_about_lists, warn_about_name
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import Address, parse_address
@@ -64,6 +65,7 @@ def wait(
       raftreg services wait web --count 0 --meta version=6
     """
     wanted = _Wanted(name, count, tags, parse_pairs(meta))
+    warn_about_lists(tags, wanted.meta)
     client = client_for(http_addr)
     for answer in _answers(client, name, timeout):
         found = answer.rows()
@@ -251,6 +253,8 @@ def find(
       raftreg services find web
       raftreg services find web --passing --tag blue
     """
+    if tag and "," in tag.partition("=")[0]:
+        table.warn(f'"{tag}" is one tag, and this command filters by only one.')
     parameters = {"passing": passing, "tag": tag, "stale": stale, "consistent": consistent}
     client = client_for(http_addr)
     found = client.get(f"/v1/health/service/{name}", parameters).rows()
@@ -448,6 +452,8 @@ def _definition(
         document["Meta"] = parse_pairs(meta)
     if found := _checks(**checks):
         document["Checks"] = found
+    warn_about_name(name)
+    warn_about_lists(tags, document.get("Meta"))
     return document
 
 

@@ -263,7 +263,7 @@ class TestFailures:
 
     def test_slashes_and_dots_in_names_are_preserved(self, cli: Runner) -> None:
         for name in ("/a", "a//b", "a///b", "../a", "a/..", "a/./b"):
-            cli.output("kv", "put", name, "v")
+            assert "Consul clients cannot read it" in cli.run("kv", "put", name, "v").stderr
             assert f"{name}\n" == cli.output("kv", "list", name)
             cli.output("kv", "delete", name)
             assert "" == cli.output("kv", "list", name)

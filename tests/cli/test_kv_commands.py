@@ -33,7 +33,7 @@ STORE = {
 def fill(cli: Runner, store: dict[str, bytes]) -> None:
     """Write keys with flags."""
     for number, (key, value) in enumerate(store.items()):
-        cli.output("kv", "put", key, "-", "--flags", str(number), given=value)
+        assert 0 == cli.run("kv", "put", key, "-", "--flags", str(number), given=value).exit_code
 
 
 def kept(cli: Runner, prefix: str) -> dict[str, tuple[bytes, int]]:
@@ -50,7 +50,7 @@ def test_export_and_import_round_trip(cli: Runner, tmp_path: Path) -> None:
     (tmp_path / "m.json").write_bytes(b"\xef\xbb\xbf" + exported.replace("\n", "\r\n").encode())
     for source, given in ((str(tmp_path / "m.json"), None), ("-", exported.encode())):
         cli.output("kv", "delete", "m/", "--recurse")
-        assert f"stored {len(STORE)} keys\n" == cli.output("kv", "import", source, given=given)
+        assert f"stored {len(STORE)} keys\n" == cli.run("kv", "import", source, given=given).stdout
         assert before == kept(cli, "m/")
     assert "[]\n" == cli.output("kv", "export", "nothing/")
     assert "stored 0 keys\n" == cli.output("kv", "import", "-", given=b"[]")
