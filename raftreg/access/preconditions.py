@@ -134,6 +134,28 @@ _KEPT_CHANGING: Final = (
 )
 
 
+class _Attempts:
+    """Decides whether a request whose precondition failed is authorized and sent again.
+
+    An edit of the token, its roles or its policies fails the precondition even if the permission stays. Such edits can
+    follow each other as fast as the attempts do, so these attempts are limited by time and not by number.
+    """
+
+    def __init__(self, now: Callable[[], float], timeout_s: float) -> None:
+        self._now, self._deadline = now, now() + timeout_s
+        self._left = _ATTEMPTS_MAX
+        self._version: int | None = None
+
+    def note_failure(self, precondition: Precondition) -> None:
+        """Raise Overloaded if the request should not be sent again."""
+        previous, self._version = self._version, precondition.version
+        is_edited = previous is not None and previous != precondition.version
+        if not is_edited:
+            self._left -= 1
+        if not self._left or (is_edited and self._now() >= self._deadline):
+            raise Overloaded(_KEPT_CHANGING)
+
+
 class AclModeSource(Protocol):
     """Knows the effective ACL mode of this node."""
 
@@ -175,8 +197,8 @@ class ConditionalRegistry(Registry, ABC):
         author: Author = NOBODY,
     ) -> Ok:
         """Replicate a command if the client may write it at its position in the Raft log. See `Registry.write`."""
-        state = self.state
-        for _ in range(_ATTEMPTS_MAX):
+        state, attempts = self.state, _Attempts(self.clock.now, self.write_timeout_s)
+        while True:
             if TOKENS <= state.level < PRECONDITIONS:
                 await self._reader.read(Nothing(), DEFAULT_READ)
             if request_id is not None:
@@ -203,7 +225,7 @@ class ConditionalRegistry(Registry, ABC):
             except Refused as refused:
                 if refused.text != OUTDATED:
                     raise
-        raise Overloaded(_KEPT_CHANGING)
+            attempts.note_failure(precondition)
 
     async def write_step(self, command: Command, need: RequiredPermission) -> Ok:
         return await self._attempt(
@@ -227,8 +249,9 @@ class ConditionalRegistry(Registry, ABC):
         self, permit: Callable[[], Precondition], send: Callable[[Precondition | None], Awaitable[T]]
     ) -> T:
         """Authorize and send until the precondition holds at the leader."""
-        for attempt in range(_ATTEMPTS_MAX):
-            if attempt or TOKENS <= self.state.level < PRECONDITIONS:
+        attempts, is_retry = _Attempts(self.clock.now, self.write_timeout_s), False
+        while True:
+            if is_retry or TOKENS <= self.state.level < PRECONDITIONS:
                 await self._reader.read(Nothing(), DEFAULT_READ)
             precondition = permit()
             try:
@@ -236,7 +259,8 @@ class ConditionalRegistry(Registry, ABC):
             except Refused as refused:
                 if refused.text != OUTDATED:
                     raise
-        raise Overloaded(_KEPT_CHANGING)
+            attempts.note_failure(precondition)
+            is_retry = True
 
 
 async def write_step(registry: Registry, command: Command, need: RequiredPermission) -> Ok:

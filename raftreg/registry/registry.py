@@ -78,6 +78,7 @@ class Registry:
         self.clock = ClusterClock(clock, consensus, lambda: replica.state.times.now / 1000)
         self.node_name = node_name
         self.datacenter = datacenter
+        self.write_timeout_s = write_timeout_s
         self.recent = replica.recent
         self.quota = Quota(self.state, consensus, node_name, clock.now)
         self.validator = ValueValidator()

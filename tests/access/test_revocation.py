@@ -1,6 +1,7 @@
 """A deleted token, or a permission that was taken away, stops working at once, also at a node that lags."""
 
 import asyncio
+import itertools
 import json
 from dataclasses import replace
 
@@ -164,6 +165,40 @@ async def test_a_write_that_is_still_allowed_after_a_change_is_applied_once(pair
     change = PolicyPut(AclPolicy("p", "p", rules=rule("key", "new")), is_new=False)
     assert b"true" == (await pair.after(change, *request, **key)).body.strip()
     assert b"true" == (await pair.send(*request, **key)).body.strip()
+
+
+def _overtake(pair, edits):
+    """Edit the token's policy just before each of the next requests of n1 reaches the leader."""
+    call_leader, numbers = pair.follower.call_leader, iter(edits)
+
+    async def after_an_edit(*arguments, **options):
+        if (number := next(numbers, None)) is not None:
+            rules = "\n".join((KEYS, rule("service", "web"), rule("key", str(number))))
+            await pair.leader.write(PolicyPut(AclPolicy("p", "p", rules=rules), is_new=False))
+        return await call_leader(*arguments, **options)
+
+    pair.follower.call_leader = after_an_edit
+
+
+@pytest.mark.parametrize("target", ["/v1/kv/x", "/v1/agent/check/pass/service:web"])
+@async_test(run)
+async def test_many_edits_that_keep_the_permission_do_not_fail_a_request(pair, *, target):
+    pair.registry.write_timeout_s = 10.0
+    await pair.enable(f"{KEYS}\n{rule('service', 'web')}")
+    service = {"Name": "web", "Check": {"TTL": "9s", "Status": "passing"}}
+    assert 200 == (await pair.send("PUT", "/v1/agent/service/register", service)).status
+    _overtake(pair, range(20))
+    before = len(pair.cluster.log)
+    assert 200 == (await pair.send("PUT", target)).status
+    assert len(pair.cluster.log) >= before + 20
+
+
+@async_test(run)
+async def test_a_write_that_is_always_overtaken_ends_at_the_write_timeout(pair):
+    pair.registry.write_timeout_s = 0.0
+    await pair.enable(KEYS)
+    _overtake(pair, itertools.count())
+    assert (503, None) == ((await pair.send("PUT", "/v1/kv/x", b"1")).status, pair.value("x"))
 
 
 @async_test(run)
