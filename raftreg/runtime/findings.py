@@ -12,6 +12,7 @@ Level = Literal["note", "warning", "error"]
 _LAG_MAX: Final = 1000  # log entries
 _SKEW_S_MAX: Final = 0.5
 _SYNC_S_MAX: Final = 0.05
+_INODES_MIN: Final = 1000
 _FREE_MIN: Final = 1 << 30  # bytes
 _FREE_LEAST: Final = 100 << 20
 _USAGE_MAX: Final = 0.8  # of the storage quota, and of the available disk space
@@ -166,7 +167,16 @@ def _slow_disks(reports: Reports) -> Iterator[Finding]:
 def _full_disks(reports: Reports) -> Iterator[Finding]:
     for name, facts in _answers(reports):
         free, usage = facts["DiskFree"], facts.get("DiskUsage") or 0.0
-        if free is not None and (free < _FREE_MIN or usage >= _USAGE_MAX):
+        if (inodes := facts.get("InodesFree")) is not None and inodes < _INODES_MIN:
+            yield Finding(
+                "disk-room",
+                "error" if usage >= 1 else "warning",
+                name,
+                f"its disk has {inodes} inodes left",
+                "a node stops when it cannot create files for its Raft log",
+                "delete files on that file system, or move data-dir to another one",
+            )
+        elif free is not None and (free < _FREE_MIN or usage >= _USAGE_MAX):
             yield Finding(
                 "disk-room",
                 "error" if free < _FREE_LEAST or usage >= 1 else "warning",

@@ -82,8 +82,10 @@ def _took_s(clock: Clock, do: Callable[[], object]) -> float:
     return clock.now() - begun
 
 
-def free_bytes(folder: Path) -> int:
-    return shutil.disk_usage(folder).free
+def free_bytes(folder: Path) -> int | None:
+    """Return None if the file system reports no size. Blocks; run in a thread."""
+    usage = shutil.disk_usage(folder)
+    return usage.free if usage.total else None
 
 
 def open_files_max() -> int:

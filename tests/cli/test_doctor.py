@@ -155,3 +155,8 @@ def test_https_token_is_never_sent_to_a_plain_http_port():
     client = SimpleNamespace(address=HttpsAddress("127.0.0.1", 2))
     assert "its HTTPS port is not known" == _ask(client, "n1", peer).error
     assert _asked({**peer, "Connected": True}, {"Node": "n1"}, client).address is None
+
+
+def test_a_disk_with_few_inodes_is_reported():
+    (finding,) = examine(planted(InodesFree=3, DiskUsage=10.0), 3600.0)
+    assert ("error", True) == (finding.json()["Level"], "3 inodes left" in str(finding.json()))

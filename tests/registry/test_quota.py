@@ -1,6 +1,7 @@
 """Above the storage quota, or with too little disk space, only writes that grow the state are rejected."""
 
 import asyncio
+import os
 import shutil
 import threading
 from dataclasses import replace
@@ -20,11 +21,12 @@ from raftreg.model import Node as NodeRecord
 from raftreg.model.acl import AclToken
 from raftreg.registry import Registry
 from raftreg.registry.event_buffer import EventBuffer
+from raftreg.registry.quota import Quota
 from raftreg.registry.quota.growth import MAY_GROW, NEVER_GROW
-from raftreg.runtime import measurement
+from raftreg.runtime import measurement, self_checks
 from raftreg.runtime.metrics import Metrics
 from raftreg.state import State
-from raftreg.state.commands import COMMAND_TYPES, CheckUpdate, KVSet, Register, WriteRequest
+from raftreg.state.commands import COMMAND_TYPES, CheckUpdate, KVDelete, KVSet, Register, WriteRequest
 from raftreg.state.features.acl import TokenDelete, TokenPut
 from tests.api import trio
 from tests.api.in_process import Node, run
@@ -179,6 +181,63 @@ def test_low_disks_stop_growth_once_no_quorum_has_room(
         assert (quota.used, True) == (values["raftreg_state_bytes"], values["raftreg_disk_usage_ratio"] > 1)
 
     trio.run(scenario)
+
+
+def _quota_of(voters: str) -> Quota:
+    """Return the quota of the node `a`, in a cluster with one voter for each letter."""
+    peers = tuple(PeerStatus(name, name, "", True, True, 0.0) for name in voters)
+    return Quota(State(), SimpleNamespace(status=lambda: SimpleNamespace(peers=peers)), "a", lambda: 0.0)
+
+
+def _rejection(quota: Quota) -> str:
+    try:
+        quota.admit(KVSet("new", bytes(2000)), b"id", 2000)
+    except Refused as refused:
+        return refused.text
+    return ""
+
+
+@pytest.mark.parametrize(
+    ("others", "expected"),
+    [
+        (["low", "ok"], ""),
+        (["ok", "silent"], ""),
+        (["low", "silent"], "on b (bytes or inodes). Free some space there, or restart c."),
+        (["low", "unknown"], "on b "),
+        (["low", "ok", "ok", "silent"], ""),
+        (["low", "ok", "silent", "silent"], "on b "),
+        (["low", "low", "ok"], "on b, c "),
+        # Without a quorum the problem is not the disk.
+        (["low", "silent", "silent", "silent"], ""),
+    ],
+)
+def test_only_reachable_voters_count_as_having_space(others: list[str], expected: str) -> None:
+    quota = _quota_of("abcde"[: len(others) + 1])
+    reports = zip("bcde", others, strict=False)
+    quota.learn(
+        {
+            name: [None, one == "low", 60.0 if one == "silent" else 1.0]
+            for name, one in reports
+            if one != "unknown"
+        }
+    )
+    assert (bool(expected), True) == (bool(_rejection(quota)), expected in _rejection(quota))
+
+
+@pytest.mark.parametrize(
+    ("size", "inodes", "free_inodes", "is_low"),
+    [(0, 0, 0, False), (0, 100, 3, True), (1 << 30, 100, 3, True), (1 << 30, 0, 0, False)],
+)
+def test_a_disk_without_a_size_is_not_full_and_one_without_free_inodes_is(
+    size: int, inodes: int, free_inodes: int, is_low: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found = os.statvfs_result((1, 1, size, size, size, inodes, free_inodes, free_inodes, 0, 255))
+    monkeypatch.setattr(os, "statvfs", lambda path: found)
+    quota = _quota_of("a")
+    quota.configure(OFF, tmp_path)
+    quota.admit(KVDelete("old"), b"id", 10)
+    assert (is_low, is_low) == (bool(_rejection(quota)), (quota.disk_usage() or 0) >= 1)
+    assert (size or None) == quota.free_bytes() == self_checks.free_bytes(tmp_path)
 
 
 def test_a_disk_that_hangs_blocks_nothing_and_writes_count_against_its_last_measurement(

@@ -17,7 +17,7 @@ from raftreg.config.parsers import AUTO
 from raftreg.consensus import Consensus
 from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE
-from raftreg.registry.quota.disk import DiskSpace, measure_disk
+from raftreg.registry.quota.disk import INODE_RESERVE, DiskSpace, measure_disk
 from raftreg.registry.quota.growth import NEVER_GROW, growth_of
 from raftreg.registry.quota.work import MAINTENANCE, check_limits
 from raftreg.runtime.measurement import BlockingMeasurement
@@ -58,6 +58,7 @@ class Quota:
         # By member: its quota, whether its disk is low, and when that was reported.
         self._members: dict[str, tuple[int | None, bool, float]] = {}
         self._low_disks: list[str] = []  # empty while a quorum has enough space
+        self._silent_voters: list[str] = []
         self._disk = BlockingMeasurement(lambda: measure_disk(self._data_dir), None)
         # Bytes admitted since the disk was measured, and how many of them `refresh` has seen.
         self._unmeasured = self._refreshed_at_bytes = 0
@@ -146,7 +147,10 @@ class Quota:
 
     def _rejection(self, growth: int) -> Refused:
         if self._low_disks:
-            text = f"not enough free disk space on {', '.join(self._low_disks)}. Free some space there"
+            names = ", ".join(self._low_disks)
+            text = f"not enough free disk space on {names} (bytes or inodes). Free some space there"
+            if self._silent_voters:
+                text += f", or restart {', '.join(self._silent_voters)}"
         else:
             text = (
                 f"storage quota exceeded: the state takes {self.used} of {self.limit} bytes, and this write adds "
@@ -168,7 +172,11 @@ class Quota:
 
     def free_bytes(self) -> int | None:
         """Return the free disk space at the last measurement, or None if it is unknown."""
-        return None if self._disk.value is None else self._disk.value.free
+        space = self._disk.value
+        return space.free if space is not None and space.total else None
+
+    def free_inodes(self) -> int | None:
+        return None if self._disk.value is None else self._disk.value.free_inodes
 
     def disk_reserve(self, space: DiskSpace) -> int:
         """Return the free bytes below which a disk is low: room for the next snapshot, and for logging deletions."""
@@ -176,20 +184,33 @@ class Quota:
 
     def refresh(self) -> None:
         """Derive the limits of the cluster again. Writes since the last `measure` count as used disk space."""
-        space, now, self._refreshed_at_bytes = self._disk.value, self._now(), self._unmeasured
-        is_low = space is not None and space.free - self._unmeasured < self.disk_reserve(space)
-        self._members[self._name] = self._own_limit, is_low, now
+        now, self._refreshed_at_bytes = self._now(), self._unmeasured
+        self._members[self._name] = self._own_limit, self._is_low(), now
         voters = {peer.name: peer.voter for peer in self._consensus.status().peers} or {self._name: True}
         self._members = {name: row for name, row in self._members.items() if name in {*voters, self._name}}
         limits = [(limit, name) for name, (limit, _, _) in self._members.items() if limit is not None]
         self.limit, self.limited_by = min(limits, default=(None, self._name))
-        low = [
-            name
+        recent = {
+            name: is_low
             for name, (_, is_low, at) in self._members.items()
-            if is_low and voters.get(name) and now - at < _REPORT_VALID_S
-        ]
-        # A node with a full disk only falls behind. Writes go on as long as a quorum can store them.
-        self._low_disks = sorted(low) if 2 * len(low) >= sum(voters.values()) else []
+            if voters.get(name) and now - at < _REPORT_VALID_S
+        }
+        low, count = sorted(name for name, is_low in recent.items() if is_low), sum(voters.values())
+        # A node with a full disk only falls behind. Writes go on as long as a quorum is reachable and can store them.
+        # If too few voters have reported, this node may be cut off, and its clients should try another one.
+        is_decisive = 2 * len(recent) > count or 2 * len(low) >= count
+        self._silent_voters = sorted(
+            name for name, is_voter in voters.items() if is_voter and name not in recent
+        )
+        self._low_disks = low if is_decisive and 2 * (len(recent) - len(low)) <= count else []
+
+    def _is_low(self) -> bool:
+        space = self._disk.value
+        if space is None:
+            return False
+        if space.free_inodes is not None and space.free_inodes < INODE_RESERVE:
+            return True
+        return space.total > 0 and space.free - self._unmeasured < self.disk_reserve(space)
 
     def reports(self) -> dict[str, list[Any]]:
         """Return [quota, low disk, age in seconds] for each member, to send to other nodes."""
@@ -208,9 +229,12 @@ class Quota:
     def disk_usage(self) -> float | None:
         """Return how much of the space that is available to this node is taken or reserved. At 1 the disk is low."""
         space = self._disk.value
-        if space is None:
-            return None
-        return round((space.stored + self.disk_reserve(space)) / max(1, space.stored + space.free), 4)
+        shares = []
+        if space is not None and space.total:
+            shares.append((space.stored + self.disk_reserve(space)) / max(1, space.stored + space.free))
+        if space is not None and space.free_inodes is not None:
+            shares.append(INODE_RESERVE / max(1, space.free_inodes))
+        return round(max(shares), 4) if shares else None
 
     def add_metrics(self, metrics: Metrics) -> None:
         metrics.add_gauge("state_bytes", "Estimated size of the state in memory.", lambda: self.used)

@@ -63,6 +63,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         else round(await asyncio.to_thread(self_checks.sync_s, clock, folder), 4),
         "DiskFree": None if folder is None else await asyncio.to_thread(self_checks.free_bytes, folder),
         "DiskUsage": context.registry.quota.disk_usage(),
+        "InodesFree": context.registry.quota.free_inodes(),
         "StateBytes": context.registry.quota.used,
         "StateQuota": context.registry.quota.limit,
         "StateQuotaNode": context.registry.quota.limited_by,
