@@ -229,7 +229,8 @@ class QuotaDuty:
             reports = await registry.tell_leader(FIGURES_CALL, quota.reports())
             if isinstance(reports, dict):
                 quota.learn(reports)
-        if self._retries and len(quota.reports()) < len(registry.consensus.status().peers):
+        await quota.save()
+        if self._retries and not quota.has_heard_from_all():
             self._retries -= 1
             return _QUOTA_RETRY_S
         return _QUOTA_S

@@ -177,6 +177,7 @@ def test_low_disks_stop_growth_once_no_quorum_has_room(
             assert status == (await cluster.ask("b", "PUT", f"/v1/kv/{name}", "value")).status
         metrics = Metrics()
         quota.add_metrics(metrics)
+        assert (tmp_path / "quotas.json").exists()
         values = {source.name: source.read() for source in metrics.sources}
         assert (quota.used, True) == (values["raftreg_state_bytes"], values["raftreg_disk_usage_ratio"] > 1)
 
@@ -238,6 +239,38 @@ def test_a_disk_without_a_size_is_not_full_and_one_without_free_inodes_is(
     quota.admit(KVDelete("old"), b"id", 10)
     assert (is_low, is_low) == (bool(_rejection(quota)), (quota.disk_usage() or 0) >= 1)
     assert (size or None) == quota.free_bytes() == self_checks.free_bytes(tmp_path)
+
+
+async def test_the_quota_of_a_stopped_member_applies_after_a_restart(tmp_path: Path) -> None:
+    """It ends when the member reports another quota, or is removed."""
+    before = _quota_of("abc")
+    before.configure(OFF, tmp_path)
+    before.learn({"b": [None, False, 0.0], "c": [1000, False, 0.0]})
+    await before.save()
+    restarted, without_c = _quota_of("abc"), _quota_of("ab")
+    for quota in (without_c, restarted):
+        quota.configure(OFF, tmp_path)
+        await quota.save()
+    assert (True, "") == ("of node c" in _rejection(restarted), _rejection(without_c))
+    assert not restarted.has_heard_from_all()
+    restarted.learn({"c": [1 << 20, False, 5.0]})
+    assert "" == _rejection(restarted)
+
+
+async def test_a_damaged_or_unwritable_file_of_quotas_causes_one_warning_each(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "quotas.json").write_text('{"b": "x"}')
+    (tmp_path / "quotas.new").mkdir()
+    quota = _quota_of("ab")
+    quota.configure(OFF, tmp_path)
+    quota.learn({"b": [1000, False, 0.0]})
+    await quota.save()
+    await quota.save()
+    assert ["ignoring", "cannot"] == [message.split()[0] for message in caplog.messages]
+    (tmp_path / "quotas.new").rmdir()
+    await quota.save()
+    assert '{"b": 1000}' == (tmp_path / "quotas.json").read_text()
 
 
 def test_a_disk_that_hangs_blocks_nothing_and_writes_count_against_its_last_measurement(

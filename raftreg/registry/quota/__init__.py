@@ -5,6 +5,7 @@ committed command does. Every member holds the whole state, so the smallest quot
 exchange their quotas and free disk space through the leader (`raftreg.duties.cluster_history`).
 """
 
+import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
@@ -19,6 +20,7 @@ from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE
 from raftreg.registry.quota.disk import INODE_RESERVE, DiskSpace, measure_disk
 from raftreg.registry.quota.growth import NEVER_GROW, growth_of
+from raftreg.registry.quota.member_quotas import MemberQuotas
 from raftreg.registry.quota.work import MAINTENANCE, check_limits
 from raftreg.runtime.measurement import BlockingMeasurement
 from raftreg.runtime.memory import budget_for, memory_limit
@@ -43,6 +45,7 @@ _IN_FLIGHT_S: Final = 10.0
 _DISK_MARGIN_BYTES: Final = 64 << 20  # one segment of the Raft log
 _REFRESH_EVERY_BYTES: Final = 1 << 20
 _REPORT_VALID_S: Final = 10.0
+_SAVED_AGE_S: Final = 1e9  # of a report from before this node started, so that any other replaces it
 
 
 class Quota:
@@ -55,6 +58,7 @@ class Quota:
         self.rejected = 0
         self._own_limit: int | None = None
         self._data_dir: Path | None = None
+        self._file: MemberQuotas | None = None
         # By member: its quota, whether its disk is low, and when that was reported.
         self._members: dict[str, tuple[int | None, bool, float]] = {}
         self._low_disks: list[str] = []  # empty while a quorum has enough space
@@ -72,6 +76,9 @@ class Quota:
         self._own_limit = budget_for(memory_limit()).state if setting == AUTO else setting or None
         self._data_dir = data_dir
         self._disk.value, self._unmeasured = measure_disk(data_dir), 0
+        self._file = None if data_dir is None else MemberQuotas(data_dir)
+        for name, limit in self._file.saved.items() if self._file else ():
+            self._members.setdefault(name, (limit, False, self._now() - _SAVED_AGE_S))
         self.refresh()
 
     @property
@@ -187,8 +194,12 @@ class Quota:
         now, self._refreshed_at_bytes = self._now(), self._unmeasured
         self._members[self._name] = self._own_limit, self._is_low(), now
         voters = {peer.name: peer.voter for peer in self._consensus.status().peers} or {self._name: True}
-        self._members = {name: row for name, row in self._members.items() if name in {*voters, self._name}}
-        limits = [(limit, name) for name, (limit, _, _) in self._members.items() if limit is not None]
+        # Rows of other nodes are kept, because the list of members is incomplete until the Raft log is loaded.
+        limits = [
+            (limit, name)
+            for name, (limit, _, _) in self._members.items()
+            if limit is not None and (name in voters or name == self._name)
+        ]
         self.limit, self.limited_by = min(limits, default=(None, self._name))
         recent = {
             name: is_low
@@ -214,8 +225,21 @@ class Quota:
 
     def reports(self) -> dict[str, list[Any]]:
         """Return [quota, low disk, age in seconds] for each member, to send to other nodes."""
-        now = self._now()
-        return {name: [limit, is_low, now - at] for name, (limit, is_low, at) in self._members.items()}
+        now, names = self._now(), {self._name, *(peer.name for peer in self._consensus.status().peers)}
+        return {
+            name: [limit, low, now - at] for name, (limit, low, at) in self._members.items() if name in names
+        }
+
+    def has_heard_from_all(self) -> bool:
+        """Return whether every member has reported recently."""
+        ages = [age_s for _, _, age_s in self.reports().values()]
+        return sum(age_s < _REPORT_VALID_S for age_s in ages) >= len(self._consensus.status().peers)
+
+    async def save(self) -> None:
+        """Store the other members' quotas in the data directory if they have changed."""
+        quotas = {name: limit for name, (limit, _, _) in self._members.items() if name != self._name}
+        if self._file is not None and quotas != self._file.saved:
+            await asyncio.to_thread(self._file.save, quotas)
 
     def learn(self, reports: Mapping[str, Any]) -> None:
         """Merge the `reports` of another node, keeping the newer entry for each member."""
