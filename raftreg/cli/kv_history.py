@@ -20,6 +20,7 @@ from raftreg.cli.options import (
     why_option,
 )
 from raftreg.cli.transport import Client, CommandFailed
+from raftreg.cli.typos import warn_about_keys
 from raftreg.errors import ConfigError, RaftregError
 
 _RULES: Final = "/v1/raftreg/kv/rules"
@@ -81,6 +82,7 @@ def set_rule(
     }
     body = {name: value for name, value in fields.items() if value is not None}
     result = client_for(http_addr).put(f"{_RULES}/{prefix}", body, headers=author(why)).table("Failing")
+    warn_about_keys([prefix])
     if as_json:
         table.show_json(result)
         return
@@ -219,15 +221,15 @@ def diff(context: click.Context, key: str, old: int | None, new: int | None, htt
         versions = _versions(client, key)
         after = _version_at(client, key, versions, new or versions[0]["Index"])
         before = _version_at(client, key, versions, old or max(after["Index"] - 1, 1))
-    except RaftregError as error:
-        table.warn(str(error))
-        context.exit(2)
-    lines = list(_differences(before, after))
-    if lines:
-        for mark, version in (("---", before), ("+++", after)):
+        lines = list(_differences(before, after))
+        for mark, version in (("---", before), ("+++", after)) if lines else ():
             table.say(f"{mark} {key} at index {version['Index']}{' (absent)' if version['Deleted'] else ''}")
         for line in lines:
             table.show_bytes(line)
+    except RaftregError as error:
+        table.warn(str(error))
+        context.exit(2)
+    if lines:
         context.exit(1)
 
 

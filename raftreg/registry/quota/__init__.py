@@ -5,6 +5,7 @@ committed command does. Every member holds the whole state, so the smallest quot
 exchange their quotas and free disk space through the leader (`raftreg.duties.cluster_history`).
 """
 
+import asyncio
 import logging
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
@@ -17,8 +18,9 @@ from raftreg.config.parsers import AUTO
 from raftreg.consensus import Consensus
 from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE
-from raftreg.registry.quota.disk import DiskSpace, measure_disk
+from raftreg.registry.quota.disk import INODE_RESERVE, DiskSpace, measure_disk
 from raftreg.registry.quota.growth import NEVER_GROW, growth_of
+from raftreg.registry.quota.member_quotas import MemberQuotas
 from raftreg.registry.quota.usage import SpaceUsage
 from raftreg.registry.quota.work import MAINTENANCE, check_limits
 from raftreg.runtime.measurement import BlockingMeasurement
@@ -45,6 +47,7 @@ _IN_FLIGHT_S: Final = 10.0
 _DISK_MARGIN_BYTES: Final = 64 << 20  # one segment of the Raft log
 _REFRESH_EVERY_BYTES: Final = 1 << 20
 _REPORT_VALID_S: Final = 10.0
+_SAVED_AGE_S: Final = 1e9  # of a report from before this node started, so that any other replaces it
 
 
 def limit_for(setting: int) -> int | None:
@@ -64,9 +67,11 @@ class Quota:
         self.usage = SpaceUsage(state, lambda: self.used, now)
         self._own_limit: int | None = None
         self._data_dir: Path | None = None
+        self._file: MemberQuotas | None = None
         # By member: its quota, whether its disk is low, and when that was reported.
         self._members: dict[str, tuple[int | None, bool, float]] = {}
         self._low_disks: list[str] = []  # empty while a quorum has enough space
+        self._silent_voters: list[str] = []
         self._disk = BlockingMeasurement(lambda: measure_disk(self._data_dir), None)
         # Bytes admitted since the disk was measured, and how many of them `refresh` has seen.
         self._unmeasured = self._refreshed_at_bytes = 0
@@ -80,6 +85,9 @@ class Quota:
         self._own_limit = limit_for(setting)
         self._data_dir = data_dir
         self._disk.value, self._unmeasured = measure_disk(data_dir), 0
+        self._file = None if data_dir is None else MemberQuotas(data_dir)
+        for name, limit in self._file.saved.items() if self._file else ():
+            self._members.setdefault(name, (limit, False, self._now() - _SAVED_AGE_S))
         self.refresh()
 
     def use_limit(self, limit: int | None) -> bool:
@@ -169,7 +177,10 @@ class Quota:
 
     def _rejection(self, growth: int) -> Refused:
         if self._low_disks:
-            text = f"not enough free disk space on {', '.join(self._low_disks)}. Free some space there"
+            names = ", ".join(self._low_disks)
+            text = f"not enough free disk space on {names} (bytes or inodes). Free some space there"
+            if self._silent_voters:
+                text += f", or restart {', '.join(self._silent_voters)}"
         else:
             text = (
                 f"storage quota exceeded: the state takes {self.used} of {self.limit} bytes, and this write adds "
@@ -196,7 +207,11 @@ class Quota:
 
     def free_bytes(self) -> int | None:
         """Return the free disk space at the last measurement, or None if it is unknown."""
-        return None if self._disk.value is None else self._disk.value.free
+        space = self._disk.value
+        return space.free if space is not None and space.total else None
+
+    def free_inodes(self) -> int | None:
+        return None if self._disk.value is None else self._disk.value.free_inodes
 
     def disk_reserve(self, space: DiskSpace) -> int:
         """Return the free bytes below which a disk is low: room for the next snapshot, and for logging deletions."""
@@ -204,25 +219,55 @@ class Quota:
 
     def refresh(self) -> None:
         """Derive the limits of the cluster again. Writes since the last `measure` count as used disk space."""
-        space, now, self._refreshed_at_bytes = self._disk.value, self._now(), self._unmeasured
-        is_low = space is not None and space.free - self._unmeasured < self.disk_reserve(space)
-        self._members[self._name] = self._own_limit, is_low, now
+        now, self._refreshed_at_bytes = self._now(), self._unmeasured
+        self._members[self._name] = self._own_limit, self._is_low(), now
         voters = {peer.name: peer.voter for peer in self._consensus.status().peers} or {self._name: True}
-        self._members = {name: row for name, row in self._members.items() if name in {*voters, self._name}}
-        limits = [(limit, name) for name, (limit, _, _) in self._members.items() if limit is not None]
-        self.limit, self.limited_by = min(limits, default=(None, self._name))
-        low = [
-            name
-            for name, (_, is_low, at) in self._members.items()
-            if is_low and voters.get(name) and now - at < _REPORT_VALID_S
+        # Rows of other nodes are kept, because the list of members is incomplete until the Raft log is loaded.
+        limits = [
+            (limit, name)
+            for name, (limit, _, _) in self._members.items()
+            if limit is not None and (name in voters or name == self._name)
         ]
-        # A node with a full disk only falls behind. Writes go on as long as a quorum can store them.
-        self._low_disks = sorted(low) if 2 * len(low) >= sum(voters.values()) else []
+        self.limit, self.limited_by = min(limits, default=(None, self._name))
+        recent = {
+            name: is_low
+            for name, (_, is_low, at) in self._members.items()
+            if voters.get(name) and now - at < _REPORT_VALID_S
+        }
+        low, count = sorted(name for name, is_low in recent.items() if is_low), sum(voters.values())
+        # A node with a full disk only falls behind. Writes go on as long as a quorum is reachable and can store them.
+        # If too few voters have reported, this node may be cut off, and its clients should try another one.
+        is_decisive = 2 * len(recent) > count or 2 * len(low) >= count
+        self._silent_voters = sorted(
+            name for name, is_voter in voters.items() if is_voter and name not in recent
+        )
+        self._low_disks = low if is_decisive and 2 * (len(recent) - len(low)) <= count else []
+
+    def _is_low(self) -> bool:
+        space = self._disk.value
+        if space is None:
+            return False
+        if space.free_inodes is not None and space.free_inodes < INODE_RESERVE:
+            return True
+        return space.total > 0 and space.free - self._unmeasured < self.disk_reserve(space)
 
     def reports(self) -> dict[str, list[Any]]:
         """Return [quota, low disk, age in seconds] for each member, to send to other nodes."""
-        now = self._now()
-        return {name: [limit, is_low, now - at] for name, (limit, is_low, at) in self._members.items()}
+        now, names = self._now(), {self._name, *(peer.name for peer in self._consensus.status().peers)}
+        return {
+            name: [limit, low, now - at] for name, (limit, low, at) in self._members.items() if name in names
+        }
+
+    def has_heard_from_all(self) -> bool:
+        """Return whether every member has reported recently."""
+        ages = [age_s for _, _, age_s in self.reports().values()]
+        return sum(age_s < _REPORT_VALID_S for age_s in ages) >= len(self._consensus.status().peers)
+
+    async def save(self) -> None:
+        """Store the other members' quotas in the data directory if they have changed."""
+        quotas = {name: limit for name, (limit, _, _) in self._members.items() if name != self._name}
+        if self._file is not None and quotas != self._file.saved:
+            await asyncio.to_thread(self._file.save, quotas)
 
     def learn(self, reports: Mapping[str, Any]) -> None:
         """Merge the `reports` of another node, keeping the newer entry for each member."""
@@ -236,9 +281,12 @@ class Quota:
     def disk_usage(self) -> float | None:
         """Return how much of the space that is available to this node is taken or reserved. At 1 the disk is low."""
         space = self._disk.value
-        if space is None:
-            return None
-        return round((space.stored + self.disk_reserve(space)) / max(1, space.stored + space.free), 4)
+        shares = []
+        if space is not None and space.total:
+            shares.append((space.stored + self.disk_reserve(space)) / max(1, space.stored + space.free))
+        if space is not None and space.free_inodes is not None:
+            shares.append(INODE_RESERVE / max(1, space.free_inodes))
+        return round(max(shares), 4) if shares else None
 
     def add_metrics(self, metrics: Metrics) -> None:
         metrics.add_gauge("state_bytes", "Estimated size of the state in memory.", lambda: self.used)
