@@ -1,18 +1,13 @@
 """Accepts that silent instances were stopped on purpose, so that they no longer suspend deregistration."""
 
-from typing import Final
-
 from msgspec.structs import replace
 
 from raftreg.model import SILENT_SINCE
 from raftreg.state.catalog import Catalog
 from raftreg.state.changes import Changes
 from raftreg.state.commands import Command, command_type
-from raftreg.state.silence import mark_of
+from raftreg.state.silence import LONG_AGO_MS, mark_of
 from raftreg.versions import SCALE_DOWN
-
-# The checks stay silent, but since a time that is far outside of `silence.WINDOW_S`.
-_LONG_AGO_MS: Final = 1
 
 
 @command_type(51, level=SCALE_DOWN)
@@ -33,8 +28,8 @@ def accept_silence(catalog: Catalog, changes: Changes, command: SilenceAccept) -
         check = None if host is None else host.checks.get(check_id)
         if host is None or check is None:
             continue
-        if _LONG_AGO_MS < mark_of(check, SILENT_SINCE) <= command.until_ms:
-            definition = {**(check.definition or {}), SILENT_SINCE: _LONG_AGO_MS}
+        if LONG_AGO_MS < mark_of(check, SILENT_SINCE) <= command.until_ms:
+            definition = {**(check.definition or {}), SILENT_SINCE: LONG_AGO_MS}
             catalog.put_check(
                 changes, host, replace(check, definition=definition, modify_index=changes.index)
             )

@@ -16,6 +16,7 @@ from raftreg.structs import FrozenStruct
 HOLD_PERCENT: Final = 30.0  # the default of the setting hold-removals-above
 SILENT_MIN: Final = 10  # fewer silent instances never suspend removals
 WINDOW_S: Final = 3600.0  # an instance that has been silent for longer does not count
+LONG_AGO_MS: Final = 1  # the mark of a silent check that never counts, whatever the clock says
 
 
 class RemovalHold(FrozenStruct, frozen=True):
@@ -81,14 +82,14 @@ class SilenceIndex:
 
         `times` corrects the marks of a clock that was ahead, which would otherwise count until their date.
         """
-        begin_ms, end = (wall_s - WINDOW_S) * 1000, len(self._times)
+        begin_ms, end = _window_begin_ms(wall_s), len(self._times)
         if times is not None and end and times.corrected(self._times[-1]) < begin_ms:
             end = bisect_right(self._times, times.now)
         return end - bisect_left(self._times, begin_ms, hi=end)
 
     def counted(self, wall_s: float) -> Iterator[list[tuple[str, str, int]]]:
         """Yield (node, check ID, mark) of the checks of each silent instance, or [] if it counts no longer."""
-        begin_ms = (wall_s - WINDOW_S) * 1000
+        begin_ms = _window_begin_ms(wall_s)
         for key in list(self._silent):
             checks = self._silent.get(key, {})
             counts = max(checks.values(), default=0) >= begin_ms
@@ -113,6 +114,10 @@ class SilenceIndex:
         if checks:
             self._silent[key] = checks
             insort(self._times, max(checks.values()))
+
+
+def _window_begin_ms(wall_s: float) -> float:
+    return max((wall_s - WINDOW_S) * 1000, LONG_AGO_MS + 1)
 
 
 def _is_only(host: Host, check: Check) -> bool:
