@@ -173,8 +173,9 @@ class Compaction:
         quota = self._registry.quota
         await storage.drop_fallback()
         await quota.measure()
-        if quota.disk is not None and quota.disk.free < (needed := min(quota.used, quota.disk.stored)):
-            raise Refused(507, f"a snapshot needs about {needed} bytes, and {quota.disk.free} are free")
+        disk = quota.disk
+        if disk is not None and disk.total and disk.free < (needed := min(quota.used, disk.stored)):
+            raise Refused(507, f"a snapshot needs about {needed} bytes, and {disk.free} are free")
 
     async def _measure(self) -> int | None:
         quota = self._registry.quota
