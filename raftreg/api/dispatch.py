@@ -98,7 +98,8 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
                 return response
             response = await _without_handler(context, router, request, route)
         except RaftregError as error:
-            response = await _failure(context, request, route, error)
+            is_full = isinstance(error, Refused) and error.status == FULL and route.path != "/v1/snapshot"
+            response = _failure(route, await with_consumers(context, request, error) if is_full else error)
         except Exception as error:  # a bug in a handler fails this request only
             response = unexpected_response(request, error)
         if route.failed_reads_carry_index and response.status in (403, 500) and request.method == "GET":
@@ -116,9 +117,7 @@ def _report(context: ApiContext, request: Request, response: Response) -> Respon
     return response
 
 
-async def _failure(context: ApiContext, request: Request, route: Route, error: RaftregError) -> Response:
-    if isinstance(error, Refused) and error.status == FULL and route.path != "/v1/snapshot":
-        error = await with_consumers(context, request, error)
+def _failure(route: Route, error: RaftregError) -> Response:
     response = failure_response(error)
     if isinstance(error, Denied) and route.guard == NAMED:
         response.body = f"{error.text}: Missing {error.named}".encode("utf-8", "surrogateescape")

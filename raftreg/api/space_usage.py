@@ -3,9 +3,10 @@
 from typing import Final
 
 from raftreg.api.context import ApiContext
-from raftreg.errors import Refused
+from raftreg.errors import RaftregError, Refused
 from raftreg.http.message import Request
 from raftreg.registry import Registry
+from raftreg.registry.quota import FULL
 from raftreg.registry.quota.usage import Consumer
 
 _REJECTION_WAIT_S: Final = 1.0
@@ -17,7 +18,7 @@ async def largest_consumers(registry: Registry, wait_s: float) -> list[Consumer]
     )
 
 
-async def with_consumers(context: ApiContext, request: Request, rejection: Refused) -> Refused:
+async def with_consumers(context: ApiContext, request: Request, rejection: RaftregError) -> RaftregError:
     """Return a 507 error with the largest consumers appended."""
     registry, access = context.registry, context.access
     try:
@@ -29,4 +30,4 @@ async def with_consumers(context: ApiContext, request: Request, rejection: Refus
         return rejection
     if not largest:
         return rejection
-    return Refused(rejection.status, f"{rejection.text} Largest: {', '.join(one.text for one in largest)}.")
+    return Refused(FULL, f"{rejection} Largest: {', '.join(one.text for one in largest)}.")
