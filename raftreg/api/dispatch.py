@@ -98,6 +98,8 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
                 return response
             response = await _without_handler(context, router, request, route)
         except RaftregError as error:
+            # Break the reference cycle through the traceback.
+            request.failure = None
             is_full = isinstance(error, Refused) and error.status == FULL and route.path != "/v1/snapshot"
             response = _failure(route, await with_consumers(context, request, error) if is_full else error)
         except Exception as error:  # a bug in a handler fails this request only

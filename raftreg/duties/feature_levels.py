@@ -95,8 +95,12 @@ class LevelDuty:
 
     name = "feature level"
 
-    def __init__(self, registry: Registry, hold: LevelHold | None = None) -> None:
+    def __init__(
+        self, registry: Registry, hold: LevelHold | None = None, wake: Callable[[], None] = lambda: None
+    ) -> None:
         self._registry, self._hold = registry, hold
+        if hold is not None:
+            hold.wake = wake
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         pass

@@ -108,8 +108,7 @@ class Duties:
         self.holds, self.level_hold = checks.holds, level_hold
         self.sessions = SessionDuty(registry, session_worker.wake)
         health = ServerHealthDuty(registry)
-        self.cluster = ClusterDuty(registry)
-        self._acl = AclDuty(registry, acl, management_token)
+        self.cluster, self._acl = ClusterDuty(registry), AclDuty(registry, acl, management_token)
         own_node = OwnNodeDuty(
             registry,
             own_node_worker.wake,
@@ -120,11 +119,9 @@ class Duties:
             https_address=https_address,
             acl=acl,
         )
-        rollout_worker = DutyWorker()
+        rollout_worker, level_worker = DutyWorker(), DutyWorker()
         rollouts = RolloutDuty(registry, rollout_worker.wake)
-        levels, level_worker = LevelDuty(registry, level_hold), DutyWorker()
-        if level_hold is not None:
-            level_hold.wake = level_worker.wake
+        levels = LevelDuty(registry, level_hold, level_worker.wake)
         workers: dict[Duty, DutyWorker] = {
             levels: level_worker,
             rollouts: rollout_worker,

@@ -67,8 +67,7 @@ def test_quota_reached(tmp_path, monkeypatch):
 @pytest.fixture
 def disk(tmp_path):
     small = SmallDisk(tmp_path / "disk")
-    if not small.is_mounted:
-        pytest.skip("this user may not mount a small file system")
+    assert small.is_mounted, "these tests need root, to mount a small file system"
     yield small
     small.close()
 

@@ -190,8 +190,9 @@ def test_both_languages_have_the_same_message_keys(modules):
 
 
 def test_node_advice_is_translated(modules):
-    given = [_PACKAGE / name for name in ("registry/member_advice.py", "api/endpoints/status.py")]
-    ids = {note for path in given for note in re.findall(r'\bNote\("([a-z-]+)"', path.read_text("utf-8"))}
+    names = ("registry/member_advice.py", "api/endpoints/status.py", "duties/feature_levels.py")
+    given = [_PACKAGE / name for name in names]
+    ids = {note for path in given for note in re.findall(r'\bNote\(\s*"([a-z-]+)"', path.read_text("utf-8"))}
     assert len(ids) > 10
     assert ids == set(_call(modules, "locales/zh_notes.js", "return Object.keys(m.default)"))
     note = {"ID": "failed", "Text": "n2 has failed", "Values": {"Name": "n2"}}
