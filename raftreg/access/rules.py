@@ -11,6 +11,7 @@ from raftreg.access.authorizer import HIDDEN as HIDDEN
 from raftreg.access.authorizer import Authorizer
 from raftreg.duties.autopilot import HEALTH_CALL
 from raftreg.duties.cluster_history import FIGURES_CALL, VIEW_CALL
+from raftreg.duties.feature_levels import LEVEL_CALL
 from raftreg.duties.messages import AGAIN_CALL, RENEWAL_CALL, TTL_CALL
 from raftreg.duties.sessions import TIMES_CALL
 from raftreg.errors import Denied
@@ -55,6 +56,7 @@ from raftreg.state.commands import (
     Transaction,
     TxnOperation,
 )
+from raftreg.state.compaction import Compact
 from raftreg.state.features import prepared_queries
 from raftreg.state.features.acl import (
     AclBootstrap,
@@ -93,6 +95,7 @@ from raftreg.state.kv import Keys
 from raftreg.state.ordered_table import end_of
 from raftreg.state.queries import TransactionRead
 from raftreg.state.ruled_writes import KVRollback, RuledWrite
+from raftreg.state.scale_down import SilenceAccept
 from raftreg.state.tombstones import as_name
 from raftreg.structs import FrozenStruct
 
@@ -307,6 +310,8 @@ COMMANDS: Final[Mapping[type, Rule]] = {
     LockDelaysEnd: _inside,
     LevelRaise: _inside,
     RestoreAbandon: _inside,
+    Compact: _inside,
+    SilenceAccept: _needs("operator", "write"),
 }
 LOOKS_UP: Final = frozenset(
     {Transaction, Register, Deregister, CheckUpdate, SessionDestroy, QueryPut, QueryDelete, RolloutEnd}
@@ -319,6 +324,7 @@ MESSAGES: Final[Mapping[str, Rule]] = {
     HEALTH_CALL: _needs("operator", "read"),
     VIEW_CALL: _needs("operator", "read"),
     FIGURES_CALL: _needs("operator", "write"),
+    LEVEL_CALL: _needs("operator", "write"),
 }
 
 

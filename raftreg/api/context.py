@@ -17,10 +17,13 @@ from raftreg.api.schema.event_stream import EventViews
 from raftreg.clock import Clock
 from raftreg.datacenters import Datacenters
 from raftreg.datacenters.forwarder import Forwarder
+from raftreg.duties.deregistration import RemovalHolds
+from raftreg.duties.feature_levels import LevelHold
 from raftreg.http.message import Request, Response
 from raftreg.http.proxies import TrustedProxies
 from raftreg.model import Check
 from raftreg.registry import Registry
+from raftreg.registry.compaction import Compaction
 from raftreg.runtime.lru_cache import put_bounded
 from raftreg.runtime.self_checks import NodeSetup
 from raftreg.state.silence import HOLD_PERCENT, RemovalHold
@@ -135,10 +138,15 @@ class ApiContext(FrozenStruct, frozen=True):
     datacenters: Datacenters | None = None
     forwarder: Forwarder | None = None
     proxies: TrustedProxies = field(default_factory=TrustedProxies)
+    compaction: Compaction | None = None
+    level_hold: LevelHold | None = None
+    removal_holds: RemovalHolds | None = None  # follows reloads, and overrides `hold_removals_above`
 
     @property
     def removal_hold(self) -> RemovalHold | None:
         """Why DeregisterCriticalServiceAfter is suspended for all instances, or None."""
+        if self.removal_holds is not None:
+            return self.removal_holds.current()
         state = self.registry.state
         return state.catalog.silence.hold(self.clock.wall(), self.hold_removals_above, state.times)
 

@@ -32,6 +32,7 @@ from raftreg.cli.options import (
 )
 from raftreg.cli.output import progress, say
 from raftreg.cli.transport import Client, CommandFailed
+from raftreg.cli.typos import warn_about_keys
 from raftreg.errors import ConfigError
 
 # `raftreg kv export` and `raftreg kv import`, in the format of `consul kv export`.
@@ -110,6 +111,7 @@ def import_keys(
         wanted = _operations(read_given(file))
     except ValueError as error:
         raise CommandFailed(f"{display_name(file)}: {error}") from None
+    warn_about_keys(one["Key"] for one in wanted)
     client, changes = client_for(http_addr), wanted
     if dry_run or prune or len(list(_batches(wanted))) > 1:
         stored = _stored(client, wanted, prune)
@@ -258,14 +260,9 @@ def edit(key: str, http_addr: str | None, why: str | None = None) -> None:
       raftreg kv edit app/config
       EDITOR="code --wait" raftreg kv edit app/config
     """
-    import tempfile  # imported late for faster startup
-
     client = client_for(http_addr)
     before, place = _read(client, key)
-    descriptor, name = tempfile.mkstemp(prefix="raftreg-", suffix=Path(key).suffix[:16])
-    path = Path(name)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(before)
+    path = _temporary_file(before, Path(key).suffix[:16])
     _run_editor(path, before)
     after = path.read_bytes()
     if after.endswith(b"\n") and not before.endswith(b"\n"):
@@ -282,6 +279,24 @@ def edit(key: str, http_addr: str | None, why: str | None = None) -> None:
         raise CommandFailed(f"not stored: {failed}; your text is in {path}") from None
     path.unlink()
     say(f"stored {key}")
+    warn_about_keys([key])
+
+
+def _temporary_file(content: bytes, suffix: str) -> Path:
+    import tempfile  # imported late for faster startup
+
+    name = None
+    try:
+        descriptor, name = tempfile.mkstemp(prefix="raftreg-", suffix=suffix)
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(content)
+    except OSError as error:
+        if name is not None:
+            os.unlink(name)
+        raise CommandFailed(
+            f"cannot write a temporary file: {error.strerror}; free space, or set TMPDIR"
+        ) from None
+    return Path(name)
 
 
 def _read(client: Client, key: str) -> tuple[bytes, dict[str, int]]:
@@ -438,6 +453,7 @@ def put(
     if answer.json() is not True:
         raise CommandFailed(_refusal("stored", key, cas))
     table.say(f"stored {key}")
+    warn_about_keys([key])
     if value is None:
         table.warn("no VALUE was given, so the value is empty; use - to read it from standard input")
 

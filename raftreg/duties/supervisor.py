@@ -11,7 +11,7 @@ from raftreg.duties.acl import AclDuty
 from raftreg.duties.autopilot import HEALTH_CALL, AutopilotDuty, ServerHealthDuty
 from raftreg.duties.checks import CheckDuty
 from raftreg.duties.cluster_history import FIGURES_CALL, VIEW_CALL, ClusterDuty, NodeStatsDuty, QuotaDuty
-from raftreg.duties.feature_levels import LevelDuty
+from raftreg.duties.feature_levels import LevelDuty, LevelHold
 from raftreg.duties.messages import AGAIN_CALL, RENEWAL_CALL, TTL_CALL
 from raftreg.duties.node_health import GRACE_S, LivenessDuty, OwnNodeDuty
 from raftreg.duties.rollouts import RolloutDuty
@@ -94,6 +94,7 @@ class Duties:
         free_bytes: Callable[[], int | None] = lambda: None,
         hold_removals_above: float | None = HOLD_PERCENT,
         member_grace_s: float = GRACE_S,
+        level_hold: LevelHold | None = None,
     ) -> None:
         """Create the duties without starting them.
 
@@ -104,11 +105,10 @@ class Duties:
         self._registry = registry
         check_worker, session_worker, own_node_worker = DutyWorker(), DutyWorker(), DutyWorker()
         checks = CheckDuty(registry, check_worker.wake, hold_removals_above)
-        self.holds = checks.holds
+        self.holds, self.level_hold = checks.holds, level_hold
         self.sessions = SessionDuty(registry, session_worker.wake)
         health = ServerHealthDuty(registry)
-        self.cluster = ClusterDuty(registry)
-        self._acl = AclDuty(registry, acl, management_token)
+        self.cluster, self._acl = ClusterDuty(registry), AclDuty(registry, acl, management_token)
         own_node = OwnNodeDuty(
             registry,
             own_node_worker.wake,
@@ -119,9 +119,11 @@ class Duties:
             https_address=https_address,
             acl=acl,
         )
-        rollout_worker = DutyWorker()
+        rollout_worker, level_worker = DutyWorker(), DutyWorker()
         rollouts = RolloutDuty(registry, rollout_worker.wake)
+        levels = LevelDuty(registry, level_hold, level_worker.wake)
         workers: dict[Duty, DutyWorker] = {
+            levels: level_worker,
             rollouts: rollout_worker,
             checks: check_worker,
             self.sessions: session_worker,
@@ -135,7 +137,7 @@ class Duties:
             health,
             RestoreDuty(registry),
             AutopilotDuty(registry, rejoin=rejoin, admit=admit),
-            LevelDuty(registry),
+            levels,
             self._acl,
             self.cluster,
             NodeStatsDuty(registry, free_bytes, self.cluster.take_over, self.cluster.copy_latencies),

@@ -12,6 +12,7 @@ Level = Literal["note", "warning", "error"]
 _LAG_MAX: Final = 1000  # log entries
 _SKEW_S_MAX: Final = 0.5
 _SYNC_S_MAX: Final = 0.05
+_INODES_MIN: Final = 1000
 _FREE_MIN: Final = 1 << 30  # bytes
 _FREE_LEAST: Final = 100 << 20
 _USAGE_MAX: Final = 0.8  # of the storage quota, and of the available disk space
@@ -163,17 +164,31 @@ def _slow_disks(reports: Reports) -> Iterator[Finding]:
             )
 
 
+def _largest(facts: Mapping[str, Any]) -> str:
+    names = ", ".join(one["Text"] for one in facts.get("Largest", ()))
+    return f"; largest: {names}" if names else ""
+
+
 def _full_disks(reports: Reports) -> Iterator[Finding]:
     for name, facts in _answers(reports):
         free, usage = facts["DiskFree"], facts.get("DiskUsage") or 0.0
-        if free is not None and (free < _FREE_MIN or usage >= _USAGE_MAX):
+        if (inodes := facts.get("InodesFree")) is not None and inodes < _INODES_MIN:
+            yield Finding(
+                "disk-room",
+                "error" if usage >= 1 else "warning",
+                name,
+                f"its disk has {inodes} inodes left",
+                "a node stops when it cannot create files for its Raft log",
+                "delete files on that file system, or move data-dir to another one",
+            )
+        elif free is not None and (free < _FREE_MIN or usage >= _USAGE_MAX):
             yield Finding(
                 "disk-room",
                 "error" if free < _FREE_LEAST or usage >= 1 else "warning",
                 name,
-                f"its disk has {free >> 20} MiB left",
+                f"its disk has {free >> 20} MiB left{_largest(facts)}",
                 "a node stops when it cannot write its Raft log",
-                "free disk space, or move data-dir to a larger disk",
+                "free disk space, delete data and run raftreg operator compact, or move data-dir to a larger disk",
             )
 
 
@@ -185,7 +200,7 @@ def _full_state(reports: Reports) -> Iterator[Finding]:
             "state-quota",
             "error" if usage >= 0.99 else "warning",
             facts["StateQuotaNode"],
-            f"the state takes {usage:.0%} of its storage quota of {facts['StateQuota'] >> 20} MiB",
+            f"the state takes {usage:.0%} of its storage quota of {facts['StateQuota'] >> 20} MiB{_largest(facts)}",
             "at the quota, writes that grow the state are rejected with 507",
             "delete data, or raise the memory limit or max-state-bytes of this node",
         )
@@ -336,8 +351,8 @@ def _removals_held(reports: Reports) -> Iterator[Finding]:
             hold["Text"],
             "so many missed heartbeats or failed probes suggest a network fault, so DeregisterCriticalServiceAfter "
             "is suspended",
-            "check the network between the instances and the nodes; remove instances that are gone with raftreg "
-            "services deregister",
+            "check the network between the instances and the nodes; if they were stopped on purpose, run "
+            "raftreg operator accept-scale-down",
         )
 
 

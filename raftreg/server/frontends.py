@@ -43,12 +43,13 @@ from raftreg.http.listener import Listener
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.tls_listener import TlsListener
 from raftreg.registry import Registry
+from raftreg.registry.compaction import Compaction
 from raftreg.runtime.audit_log import AuditFile
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.redaction import known_secrets
 from raftreg.runtime.reload import Reloads
-from raftreg.runtime.self_checks import setup_of
 from raftreg.runtime.startup import ComponentStack, refusal
+from raftreg.server.switches import follow_reloads
 from raftreg.server.systemd import Systemd
 from raftreg.tracing import Tracer
 from raftreg.xds import diagnosis
@@ -78,10 +79,11 @@ class Frontends:
         audit: AuditFile | None,
         certificate: "ServedCertificate | None",
         tracer: Tracer | None,
+        compaction: Compaction | None = None,
     ) -> None:
         self._config, self._clock, self._access, self._duties = config, clock, access, duties
         self._metrics, self._reloads, self._audit, self._tracer = metrics, reloads, audit, tracer
-        self._certificate = certificate
+        self._certificate, self._compaction = certificate, compaction
         self.http_port = self.https_port = self.dns_port = 0
         self.datacenters = Datacenters(access.registry)
 
@@ -107,6 +109,10 @@ class Frontends:
             cluster_view=self._duties.cluster.view,
             datacenters=datacenters,
             forwarder=forwarder,
+            compaction=self._compaction,
+            level_hold=self._duties.level_hold,
+            removal_holds=self._duties.holds,
+            setup=follow_reloads(registry, self._duties.holds, config, self._reloads),
             discovery=Discovery(
                 choose, tuple(filter(None, (DOMAIN, config.dns_options.domain))), datacenters
             ),
@@ -245,6 +251,7 @@ def _make_context(
     node_id: str,
     end: Callable[[], None] | None,
 ) -> ApiContext:
+    metrics.before_scrape.append(ServiceMetrics(metrics, access.registry).refresh)
     return ApiContext(
         registry=access.registry,
         access=access,
@@ -267,9 +274,8 @@ def _make_context(
         warnings=exposure(config.http, config.https, config.nacos),
         render_metrics=metrics.render,
         summarize_metrics=metrics.summarize,
-        refresh_metrics=ServiceMetrics(metrics, access.registry).refresh,
+        refresh_metrics=metrics.refresh,
         note_backup=metrics.note_backup,
-        setup=setup_of(config),
         end=end,
         scripts="any"
         if config.enable_script_checks

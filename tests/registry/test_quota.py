@@ -1,7 +1,9 @@
 """Above the storage quota, or with too little disk space, only writes that grow the state are rejected."""
 
 import asyncio
+import os
 import shutil
+import threading
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -9,8 +11,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftreg.api.schema.snapshot_archive import Meta, pack
 from raftreg.config.parsers import AUTO, OFF, parse_quota
 from raftreg.consensus import PeerStatus
+from raftreg.consensus.storage.metrics import add_disk_gauges
 from raftreg.duties.cluster_history import FIGURES_CALL, ClusterDuty, QuotaDuty
 from raftreg.errors import Refused
 from raftreg.model import Check, Service
@@ -18,10 +22,12 @@ from raftreg.model import Node as NodeRecord
 from raftreg.model.acl import AclToken
 from raftreg.registry import Registry
 from raftreg.registry.event_buffer import EventBuffer
+from raftreg.registry.quota import Quota
 from raftreg.registry.quota.growth import MAY_GROW, NEVER_GROW
+from raftreg.runtime import measurement, self_checks
 from raftreg.runtime.metrics import Metrics
 from raftreg.state import State
-from raftreg.state.commands import COMMAND_TYPES, CheckUpdate, KVSet, Register, WriteRequest
+from raftreg.state.commands import COMMAND_TYPES, CheckUpdate, KVDelete, KVSet, Register, WriteRequest
 from raftreg.state.features.acl import TokenDelete, TokenPut
 from tests.api import trio
 from tests.api.in_process import Node, run
@@ -97,7 +103,7 @@ def test_only_growth_is_rejected(full: str, tmp_path: Path, monkeypatch: pytest.
         assert 200 == (await node.get("/v1/kv/large")).status
         assert 200 == (await node.call("DELETE", "/v1/kv/large")).status
         disk.free = disk.total
-        quota.refresh()
+        await quota.measure()
         assert 200 == (await node.put("/v1/kv/new")).status
 
     run(scenario)
@@ -172,10 +178,138 @@ def test_low_disks_stop_growth_once_no_quorum_has_room(
             assert status == (await cluster.ask("b", "PUT", f"/v1/kv/{name}", "value")).status
         metrics = Metrics()
         quota.add_metrics(metrics)
+        assert (tmp_path / "quotas.json").exists()
         values = {source.name: source.read() for source in metrics.sources}
         assert (quota.used, True) == (values["raftreg_state_bytes"], values["raftreg_disk_usage_ratio"] > 1)
 
     trio.run(scenario)
+
+
+def _quota_of(voters: str) -> Quota:
+    """Return the quota of the node `a`, in a cluster with one voter for each letter."""
+    peers = tuple(PeerStatus(name, name, "", True, True, 0.0) for name in voters)
+    return Quota(State(), SimpleNamespace(status=lambda: SimpleNamespace(peers=peers)), "a", lambda: 0.0)
+
+
+def _rejection(quota: Quota) -> str:
+    try:
+        quota.admit(KVSet("new", bytes(2000)), b"id", 2000)
+    except Refused as refused:
+        return refused.text
+    return ""
+
+
+@pytest.mark.parametrize(
+    ("others", "expected"),
+    [
+        (["low", "ok"], ""),
+        (["ok", "silent"], ""),
+        (["low", "silent"], "on b (bytes or inodes). Free some space there, or restart c."),
+        (["low", "unknown"], "on b "),
+        (["low", "ok", "ok", "silent"], ""),
+        (["low", "ok", "silent", "silent"], "on b "),
+        (["low", "low", "ok"], "on b, c "),
+        # Without a quorum the problem is not the disk.
+        (["low", "silent", "silent", "silent"], ""),
+    ],
+)
+def test_only_reachable_voters_count_as_having_space(others: list[str], expected: str) -> None:
+    quota = _quota_of("abcde"[: len(others) + 1])
+    reports = zip("bcde", others, strict=False)
+    quota.learn(
+        {
+            name: [None, one == "low", 60.0 if one == "silent" else 1.0]
+            for name, one in reports
+            if one != "unknown"
+        }
+    )
+    assert (bool(expected), True) == (bool(_rejection(quota)), expected in _rejection(quota))
+
+
+@pytest.mark.parametrize(
+    ("size", "inodes", "free_inodes", "is_low"),
+    [(0, 0, 0, False), (0, 100, 3, True), (1 << 30, 100, 3, True), (1 << 30, 0, 0, False)],
+)
+def test_a_disk_without_a_size_is_not_full_and_one_without_free_inodes_is(
+    size: int, inodes: int, free_inodes: int, is_low: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found = os.statvfs_result((1, 1, size, size, size, inodes, free_inodes, free_inodes, 0, 255))
+    monkeypatch.setattr(os, "statvfs", lambda path: found)
+    quota = _quota_of("a")
+    quota.configure(OFF, tmp_path)
+    quota.admit(KVDelete("old"), b"id", 10)
+    assert (is_low, is_low) == (bool(_rejection(quota)), (quota.disk_usage() or 0) >= 1)
+    assert (size or None) == quota.free_bytes() == self_checks.free_bytes(tmp_path)
+
+
+async def test_the_quota_of_a_stopped_member_applies_after_a_restart(tmp_path: Path) -> None:
+    """It ends when the member reports another quota, or is removed."""
+    before = _quota_of("abc")
+    before.configure(OFF, tmp_path)
+    before.learn({"b": [None, False, 0.0], "c": [1000, False, 0.0]})
+    await before.save()
+    restarted, without_c = _quota_of("abc"), _quota_of("ab")
+    for quota in (without_c, restarted):
+        quota.configure(OFF, tmp_path)
+        await quota.save()
+    assert (True, "") == ("of node c" in _rejection(restarted), _rejection(without_c))
+    assert not restarted.has_heard_from_all()
+    restarted.learn({"c": [1 << 20, False, 5.0]})
+    assert "" == _rejection(restarted)
+
+
+async def test_a_damaged_or_unwritable_file_of_quotas_causes_one_warning_each(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "quotas.json").write_text('{"b": "x"}')
+    (tmp_path / "quotas.new").mkdir()
+    quota = _quota_of("ab")
+    quota.configure(OFF, tmp_path)
+    quota.learn({"b": [1000, False, 0.0]})
+    await quota.save()
+    await quota.save()
+    assert ["ignoring", "cannot"] == [message.split()[0] for message in caplog.messages]
+    (tmp_path / "quotas.new").rmdir()
+    await quota.save()
+    assert '{"b": 1000}' == (tmp_path / "quotas.json").read_text()
+
+
+def test_a_disk_that_hangs_blocks_nothing_and_writes_count_against_its_last_measurement(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    disk, threads, resume = SimpleNamespace(free=65 << 20, total=1 << 30), [], threading.Event()
+
+    def hang(path: Path) -> object:
+        threads.append(threading.current_thread())
+        resume.wait(5)
+        return disk
+
+    async def scenario(node: Node) -> None:
+        quota, metrics = node.registry.quota, Metrics()
+        monkeypatch.setattr(shutil, "disk_usage", lambda path: disk)
+        quota.configure(OFF, tmp_path)
+        quota.add_metrics(metrics)
+        monkeypatch.setattr(shutil, "disk_usage", hang)
+        monkeypatch.setattr(measurement, "WAIT_S", 0.01)
+        statuses = []
+        for _ in range(4):
+            await QuotaDuty(node.registry).step()
+            statuses.append((await node.put("/v1/kv/a", bytes(400_000))).status)
+        assert b"raftreg_disk_usage_ratio 0.9" in metrics.render()
+        resume.set()
+        assert (200, 507) == (statuses[0], statuses[-1])
+        assert [False] == [thread is threading.current_thread() for thread in threads]
+
+    run(scenario)
+
+
+async def test_the_sizes_of_files_are_read_before_a_scrape_and_not_during_it(tmp_path: Path) -> None:
+    metrics = Metrics()
+    add_disk_gauges(metrics, tmp_path, tmp_path / "log")
+    (tmp_path / "snapshot-1").write_bytes(b"abc")
+    await metrics.refresh()
+    (tmp_path / "snapshot-1").unlink()
+    assert b"raftreg_raft_snapshot_bytes 3.0" in metrics.render()
 
 
 def test_recent_changes_count_names_and_tags() -> None:
@@ -195,3 +329,19 @@ def test_quota_setting_accepts_bytes_with_or_without_a_unit() -> None:
     for text in ("", "-1", "1.5GiB", "MiB", "1x"):
         with pytest.raises(ValueError, match="is not a size"):
             parse_quota(text)
+
+
+@async_test(run)
+async def test_a_backup_that_uses_the_headroom_is_restored(node: Node) -> None:
+    """A backup that writes could not have produced under the quota is still rejected."""
+    quota = node.registry.quota
+    await node.put("/v1/kv/large", bytes(400_000))
+    size = quota.used
+    backup = b"".join(pack(Meta(1, 1, (), 0.0), node.registry.state.freeze_archive()()))
+    quota.configure(size // 2)
+    assert 200 == (await node.put("/v1/snapshot", backup)).status, "no larger than the current state"
+    await node.registry.write(KVDelete("large"))
+    assert 507 == (await node.put("/v1/snapshot", backup)).status
+    quota.configure(int(size / 1.25))
+    assert 200 == (await node.put("/v1/snapshot", backup)).status
+    assert bytes(400_000) == node.registry.state.kv.get("large").value

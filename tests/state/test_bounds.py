@@ -21,6 +21,7 @@ from raftreg.state import State, commands, transactions
 from raftreg.state import commands as c
 from raftreg.state.absence import CHECKS_MAX
 from raftreg.state.commands import KVOperand, Transaction, TxnOperation
+from raftreg.state.compaction import Compact
 from raftreg.state.features import acl
 from raftreg.state.features.autopilot import AutopilotSet
 from raftreg.state.features.config_entries import ConfigDelete, ConfigSet
@@ -39,6 +40,7 @@ from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.placement import MOVED_MAX
 from raftreg.state.queries import TransactionRead
 from raftreg.state.ruled_writes import KVRollback, RuledWrite
+from raftreg.state.scale_down import SilenceAccept
 from raftreg.state.snapshot import objects
 from raftreg.versions import LEVEL_MAX
 
@@ -195,6 +197,8 @@ BOUNDS: dict[str, Bound] = {
     "update coordinates": Bound(CoordinatesUpdate((m.Coordinate("n1", "a", (0.0,), 0.0, 0.0, 0.0),))),
     "set autopilot": Bound(AutopilotSet(m.Autopilot())),
     "raise level": Bound(commands.LevelRaise(LEVEL_MAX)),
+    "accept silence": Bound(SilenceAccept((("n1", "c1"),), 2)),
+    "compact": Bound(Compact(0, 2**40), 8),
     "begin restore": Bound(_BEGIN, 3),
     "restore chunk": Bound(_CHUNK, before=(_BEGIN,)),
     # A restore has a fixed cost for each table.

@@ -17,6 +17,7 @@ from raftreg.model.instances import SOURCE
 from raftreg.state import State, commands
 from raftreg.state import commands as c
 from raftreg.state.commands import KVOperand, Precondition, Transaction, TxnOperation
+from raftreg.state.compaction import Compact
 from raftreg.state.features import acl
 from raftreg.state.features.autopilot import AutopilotSet
 from raftreg.state.features.config_entries import ConfigDelete, ConfigSet
@@ -33,6 +34,7 @@ from raftreg.state.features.kv_rollouts import (
 from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleSet
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.ruled_writes import KVRollback, RuledWrite
+from raftreg.state.scale_down import SilenceAccept
 from tests.state.restores import restore_commands
 
 PINNED = Path(__file__).with_name("pinned_formats.json")
@@ -159,6 +161,8 @@ LEVEL_8 = {
     "move": c.Move("from", "to", ("web1",), ("s1",)),
 }
 REQUESTS |= {name: c.WriteRequest(b"8.%d" % at, 1, LEVEL_8[name]) for at, name in enumerate(LEVEL_8)}
+REQUESTS["compact"] = c.WriteRequest(b"8.c", 1, Compact(2, 3))
+REQUESTS["accept silence"] = c.WriteRequest(b"8.s", 1, SilenceAccept((("n1", "c"),), 2))
 
 
 def _state(*names, time_ms=None):

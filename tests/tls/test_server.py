@@ -66,6 +66,24 @@ async def test_certificate_from_the_cluster_key_is_renewed_automatically(tmp_pat
     assert () == certificate.warnings()
 
 
+@pytest.mark.parametrize("wrong_days", [3, -400])
+async def test_certificate_from_the_cluster_key_follows_a_clock_correction(
+    wrong_days, tmp_path, clock, monkeypatch
+):
+    assert served._LOOK_S < 60
+    monkeypatch.setattr(served, "_LOOK_S", 0.001)
+    clock.time += wrong_days * DAY_S
+    certificate = ServedCertificate(_config(tmp_path), clock)
+    first = certificate.context
+    await certificate.start()
+    clock.time -= wrong_days * DAY_S
+    async with asyncio.timeout(10):
+        while certificate.context is first:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+    await certificate.stop()
+    assert OWN_DAYS == round((_shown(certificate.context).timestamp() - clock.time) / DAY_S)
+
+
 def test_failed_renewal_is_retried(tmp_path, clock, monkeypatch, caplog):
     """The client CA file may be missing while it is replaced."""
     monkeypatch.setattr(served, "_LOOK_S", 0.001)
@@ -103,6 +121,19 @@ def test_mismatched_files_keep_the_old_certificate_in_use(tmp_path, clock):
     assert asyncio.run(certificate.reload(config)).startswith("certificate for HTTPS until ")
     assert before is not certificate.context
     assert "" == asyncio.run(certificate.reload(config))
+
+
+def test_an_expired_certificate_is_a_warning_at_start_and_rejected_by_a_reload(tmp_path, clock):
+    files, config = _from_files(tmp_path, days=-0.01)
+    certificate = ServedCertificate(config, clock)
+    (warning,) = certificate.warnings()
+    assert f"the certificate {files.certificate} expired on " in warning
+    _from_files(tmp_path)
+    asyncio.run(certificate.reload(config))
+    assert () == certificate.warnings()
+    _from_files(tmp_path, days=-0.01)
+    with pytest.raises(ConfigError, match="expired on"):
+        asyncio.run(certificate.reload(config))
 
 
 def test_expiry_warnings_start_30_days_ahead(tmp_path, clock):

@@ -5,11 +5,10 @@ committed command does. Every member holds the whole state, so the smallest quot
 exchange their quotas and free disk space through the leader (`raftreg.duties.cluster_history`).
 """
 
+import asyncio
 import logging
-import shutil
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,8 +18,12 @@ from raftreg.config.parsers import AUTO
 from raftreg.consensus import Consensus
 from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE
+from raftreg.registry.quota.disk import INODE_RESERVE, DiskSpace, measure_disk
 from raftreg.registry.quota.growth import NEVER_GROW, growth_of
+from raftreg.registry.quota.member_quotas import MemberQuotas
+from raftreg.registry.quota.usage import SpaceUsage
 from raftreg.registry.quota.work import MAINTENANCE, check_limits
+from raftreg.runtime.measurement import BlockingMeasurement
 from raftreg.runtime.memory import budget_for, memory_limit
 from raftreg.runtime.metrics import Metrics
 from raftreg.state import State
@@ -30,27 +33,26 @@ from raftreg.state.instance_lookup import services_called
 from raftreg.state.ruled_writes import unwrapped
 from raftreg.state.sizes import HEALTH_BYTES
 from raftreg.state.tables import size_of
-from raftreg.structs import FrozenStruct
 
 log = logging.getLogger(__name__)
 
 FULL: Final = 507  # HTTP status: Insufficient Storage
 # Writes that keep existing instances and permissions up to date may use this multiple of the quota.
 HEADROOM: Final = 1.25
+_OVERSHOOT_BYTES: Final = 4 << 20  # Nodes admit concurrent writes without knowing of each other's.
 _SMALL_BYTES: Final = 1024  # A smaller command is not examined while the state is well below the quota.
 _WELL_BELOW: Final = 0.9
 _TRACKED_BYTES: Final = 4096  # Growth above this counts while its write is in flight.
 _IN_FLIGHT_S: Final = 10.0
 _DISK_MARGIN_BYTES: Final = 64 << 20  # one segment of the Raft log
-_MEASURE_EVERY_BYTES: Final = 1 << 20
+_REFRESH_EVERY_BYTES: Final = 1 << 20
 _REPORT_VALID_S: Final = 10.0
+_SAVED_AGE_S: Final = 1e9  # of a report from before this node started, so that any other replaces it
 
 
-class DiskSpace(FrozenStruct, frozen=True):
-    """Bytes of the file system that holds the data directory."""
-
-    free: int
-    total: int
+def limit_for(setting: int) -> int | None:
+    """Return the bytes that a value of `max-state-bytes` stands for, or None for no quota. Blocks."""
+    return budget_for(memory_limit()).state if setting == AUTO else setting or None
 
 
 class Quota:
@@ -61,29 +63,53 @@ class Quota:
         self.limit: int | None = None  # bytes: the smallest quota of all members
         self.limited_by = node_name
         self.rejected = 0
+        self.peak = 0  # the highest value of `used` since the last compaction
+        self.usage = SpaceUsage(state, lambda: self.used, now)
         self._own_limit: int | None = None
         self._data_dir: Path | None = None
+        self._file: MemberQuotas | None = None
         # By member: its quota, whether its disk is low, and when that was reported.
         self._members: dict[str, tuple[int | None, bool, float]] = {}
         self._low_disks: list[str] = []  # empty while a quorum has enough space
-        self._unmeasured = 0  # bytes admitted since the disk was measured
+        self._silent_voters: list[str] = []
+        self._disk = BlockingMeasurement(lambda: measure_disk(self._data_dir), None)
+        # Bytes admitted since the disk was measured, and how many of them `refresh` has seen.
+        self._unmeasured = self._refreshed_at_bytes = 0
         self._in_flight: OrderedDict[bytes, tuple[int, float]] = OrderedDict()  # by request id: growth, time
         self._in_flight_bytes = 0
         self._warned_at = float("-inf")
         self._used, self._used_index = 0, -1  # the size of the state at an index
 
     def configure(self, setting: int, data_dir: Path | None = None) -> None:
-        """Apply the setting `max-state-bytes`, and watch the free space of the data directory."""
-        self._own_limit = budget_for(memory_limit()).state if setting == AUTO else setting or None
+        """Apply the setting `max-state-bytes`, and watch the free space of the data directory. Blocks."""
+        self._own_limit = limit_for(setting)
         self._data_dir = data_dir
+        self._disk.value, self._unmeasured = measure_disk(data_dir), 0
+        self._file = None if data_dir is None else MemberQuotas(data_dir)
+        for name, limit in self._file.saved.items() if self._file else ():
+            self._members.setdefault(name, (limit, False, self._now() - _SAVED_AGE_S))
         self.refresh()
+
+    def use_limit(self, limit: int | None) -> bool:
+        """Change this node's quota to a result of `limit_for`. Return whether it differs."""
+        is_new, self._own_limit = limit != self._own_limit, limit
+        self.refresh()
+        return is_new
 
     @property
     def used(self) -> int:
         """The estimated bytes of the state."""
         if self._used_index != self._state.index:
             self._used, self._used_index = size_of(self._state), self._state.index
+            self.peak = max(self.peak, self._used)
         return self._used
+
+    @property
+    def restore_limit(self) -> int | None:
+        """The largest state that a restore may bring: any that writes can reach, and at least the current one."""
+        if self.limit is None:
+            return None
+        return max(int(self.limit * HEADROOM) + min(self.limit // 4, _OVERSHOOT_BYTES), self.used)
 
     def admit(self, command: Command, request_id: bytes, size: int) -> Command:
         """Return the command to propose, or raise Refused. `size` is that of its encoding.
@@ -98,7 +124,7 @@ class Quota:
         if kind is not KVSet and not self._is_of_member(command) and not self._state.remembers(request_id):
             check_limits(self._state, unwrapped(command))
         self._unmeasured += size
-        if self._unmeasured > _MEASURE_EVERY_BYTES:
+        if self._unmeasured - self._refreshed_at_bytes > _REFRESH_EVERY_BYTES:
             self.refresh()
         limit = self.limit
         if not self._low_disks and (
@@ -151,7 +177,10 @@ class Quota:
 
     def _rejection(self, growth: int) -> Refused:
         if self._low_disks:
-            text = f"not enough free disk space on {', '.join(self._low_disks)}. Free some space there"
+            names = ", ".join(self._low_disks)
+            text = f"not enough free disk space on {names} (bytes or inodes). Free some space there"
+            if self._silent_voters:
+                text += f", or restart {', '.join(self._silent_voters)}"
         else:
             text = (
                 f"storage quota exceeded: the state takes {self.used} of {self.limit} bytes, and this write adds "
@@ -165,37 +194,80 @@ class Quota:
 
     # Disk space, and the other members.
 
-    def _measure_disk(self) -> DiskSpace | None:
-        if self._data_dir is None or not self._data_dir.is_dir():
-            return None
-        usage = shutil.disk_usage(self._data_dir)
-        return DiskSpace(usage.free, usage.total)
+    async def measure(self) -> None:
+        """Measure this node's disk in a thread, and `refresh`."""
+        if self._data_dir is not None and await self._disk.update():
+            self._unmeasured = 0
+        self.refresh()
+
+    @property
+    def disk(self) -> DiskSpace | None:
+        """The last measurement of this node's disk."""
+        return self._disk.value
+
+    def free_bytes(self) -> int | None:
+        """Return the free disk space at the last measurement, or None if it is unknown."""
+        space = self._disk.value
+        return space.free if space is not None and space.total else None
+
+    def free_inodes(self) -> int | None:
+        return None if self._disk.value is None else self._disk.value.free_inodes
 
     def disk_reserve(self, space: DiskSpace) -> int:
         """Return the free bytes below which a disk is low: room for the next snapshot, and for logging deletions."""
         return self.used + min(_DISK_MARGIN_BYTES, space.total // 10)
 
     def refresh(self) -> None:
-        """Measure this node's disk, and derive the limits of the cluster again."""
-        space, now, self._unmeasured = self._measure_disk(), self._now(), 0
-        is_low = space is not None and space.free < self.disk_reserve(space)
-        self._members[self._name] = self._own_limit, is_low, now
+        """Derive the limits of the cluster again. Writes since the last `measure` count as used disk space."""
+        now, self._refreshed_at_bytes = self._now(), self._unmeasured
+        self._members[self._name] = self._own_limit, self._is_low(), now
         voters = {peer.name: peer.voter for peer in self._consensus.status().peers} or {self._name: True}
-        self._members = {name: row for name, row in self._members.items() if name in {*voters, self._name}}
-        limits = [(limit, name) for name, (limit, _, _) in self._members.items() if limit is not None]
-        self.limit, self.limited_by = min(limits, default=(None, self._name))
-        low = [
-            name
-            for name, (_, is_low, at) in self._members.items()
-            if is_low and voters.get(name) and now - at < _REPORT_VALID_S
+        # Rows of other nodes are kept, because the list of members is incomplete until the Raft log is loaded.
+        limits = [
+            (limit, name)
+            for name, (limit, _, _) in self._members.items()
+            if limit is not None and (name in voters or name == self._name)
         ]
-        # A node with a full disk only falls behind. Writes go on as long as a quorum can store them.
-        self._low_disks = sorted(low) if 2 * len(low) >= sum(voters.values()) else []
+        self.limit, self.limited_by = min(limits, default=(None, self._name))
+        recent = {
+            name: is_low
+            for name, (_, is_low, at) in self._members.items()
+            if voters.get(name) and now - at < _REPORT_VALID_S
+        }
+        low, count = sorted(name for name, is_low in recent.items() if is_low), sum(voters.values())
+        # A node with a full disk only falls behind. Writes go on as long as a quorum is reachable and can store them.
+        # If too few voters have reported, this node may be cut off, and its clients should try another one.
+        is_decisive = 2 * len(recent) > count or 2 * len(low) >= count
+        self._silent_voters = sorted(
+            name for name, is_voter in voters.items() if is_voter and name not in recent
+        )
+        self._low_disks = low if is_decisive and 2 * (len(recent) - len(low)) <= count else []
+
+    def _is_low(self) -> bool:
+        space = self._disk.value
+        if space is None:
+            return False
+        if space.free_inodes is not None and space.free_inodes < INODE_RESERVE:
+            return True
+        return space.total > 0 and space.free - self._unmeasured < self.disk_reserve(space)
 
     def reports(self) -> dict[str, list[Any]]:
         """Return [quota, low disk, age in seconds] for each member, to send to other nodes."""
-        now = self._now()
-        return {name: [limit, is_low, now - at] for name, (limit, is_low, at) in self._members.items()}
+        now, names = self._now(), {self._name, *(peer.name for peer in self._consensus.status().peers)}
+        return {
+            name: [limit, low, now - at] for name, (limit, low, at) in self._members.items() if name in names
+        }
+
+    def has_heard_from_all(self) -> bool:
+        """Return whether every member has reported recently."""
+        ages = [age_s for _, _, age_s in self.reports().values()]
+        return sum(age_s < _REPORT_VALID_S for age_s in ages) >= len(self._consensus.status().peers)
+
+    async def save(self) -> None:
+        """Store the other members' quotas in the data directory if they have changed."""
+        quotas = {name: limit for name, (limit, _, _) in self._members.items() if name != self._name}
+        if self._file is not None and quotas != self._file.saved:
+            await asyncio.to_thread(self._file.save, quotas)
 
     def learn(self, reports: Mapping[str, Any]) -> None:
         """Merge the `reports` of another node, keeping the newer entry for each member."""
@@ -208,14 +280,13 @@ class Quota:
 
     def disk_usage(self) -> float | None:
         """Return how much of the space that is available to this node is taken or reserved. At 1 the disk is low."""
-        space, stored = self._measure_disk(), 0
-        if space is None or self._data_dir is None:
-            return None
-        for path in (*self._data_dir.glob("snapshot-*"), *self._data_dir.glob("log/*")):
-            # A snapshot may have replaced the file meanwhile.
-            with suppress(FileNotFoundError):
-                stored += path.stat().st_size
-        return round((stored + self.disk_reserve(space)) / max(1, stored + space.free), 4)
+        space = self._disk.value
+        shares = []
+        if space is not None and space.total:
+            shares.append((space.stored + self.disk_reserve(space)) / max(1, space.stored + space.free))
+        if space is not None and space.free_inodes is not None:
+            shares.append(INODE_RESERVE / max(1, space.free_inodes))
+        return round(max(shares), 4) if shares else None
 
     def add_metrics(self, metrics: Metrics) -> None:
         metrics.add_gauge("state_bytes", "Estimated size of the state in memory.", lambda: self.used)
