@@ -74,7 +74,7 @@ class _Worker:
             with ours, theirs:
                 self._process = subprocess.Popen(
                     [sys.executable, "-P", "-m", __name__],
-                    stdin=theirs,
+                    stdin=theirs.fileno(),
                     stdout=subprocess.DEVNULL,
                     stderr=subprocess.DEVNULL,
                     env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "RUST_BACKTRACE": "0"},

@@ -37,7 +37,7 @@ class MemberQuotas:
             with open(
                 os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="ascii"
             ) as file:
-                json.dump(quotas, file)
+                file.write(json.dumps(quotas))
                 file.flush()
                 os.fsync(file.fileno())
             new.replace(self._path)
