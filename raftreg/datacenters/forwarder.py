@@ -13,6 +13,7 @@ from raftreg.datacenters.link import Link
 from raftreg.datacenters.views import NO_PATH
 from raftreg.errors import OutcomeUnknown, Overloaded, Refused
 from raftreg.formats.addresses import Address
+from raftreg.runtime.connection_budget import ADVICE, ConnectionBudget
 from raftreg.structs import MutableStruct
 
 if TYPE_CHECKING:
@@ -82,7 +83,8 @@ class AttemptFailed(Exception):
 class Forwarder:
     """A node's pool of connections for forwarded requests."""
 
-    def __init__(self, is_stopping: Callable[[], bool]) -> None:
+    def __init__(self, is_stopping: Callable[[], bool], budget: ConnectionBudget | None = None) -> None:
+        self._budget = budget or ConnectionBudget()
         self._is_stopping = is_stopping
         self._session: aiohttp.ClientSession | None = None
 
@@ -93,8 +95,14 @@ class Forwarder:
     async def send(self, link: Link, request: RemoteRequest) -> RemoteResponse:
         """Return the first final response. Raises OutcomeUnknown for a write that may have been applied.
 
-        Otherwise raises Refused (500) if no address responds, or Overloaded if this node is stopping.
+        Otherwise raises Refused (500) if no address responds, or Overloaded if this node is stopping or full.
         """
+        if not self._budget.may_borrow():
+            raise Overloaded(f"This node has too many connections to forward another request. {ADVICE}")
+        with self._budget.borrowing():
+            return await self._send(link, request)
+
+    async def _send(self, link: Link, request: RemoteRequest) -> RemoteResponse:
         uncertain, last = "", None
         # The first address gets a second attempt, because a pooled connection may just have been closed.
         untried = [*link.addresses, *link.addresses[:1]]
@@ -180,9 +188,10 @@ class Forwarder:
 
     async def _stream(self, link: Link, response: "aiohttp.ClientResponse") -> AsyncGenerator[bytes]:
         async with response:
-            yield b""  # Send the headers now.
-            while chunk := await self._watch(link, _read(response)):
-                yield chunk
+            with self._budget.borrowing():
+                yield b""  # Send the headers now.
+                while chunk := await self._watch(link, _read(response)):
+                    yield chunk
 
 
 async def _without_retry(

@@ -5,7 +5,7 @@ import logging
 import socket
 import sys
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from raftreg.access import AclResolver
 from raftreg.access.dns_view import DnsLookup
@@ -22,6 +22,7 @@ from raftreg.errors import StartRefused
 from raftreg.formats.addresses import Address
 from raftreg.registry import Registry
 from raftreg.runtime.audit_log import AuditEvent, AuditFile
+from raftreg.runtime.connection_budget import ConnectionBudget
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.startup import check_free, dual_stack, refusal
 
@@ -116,6 +117,7 @@ class DnsListener:
         count: Count,
         recursors: Recursors | None = None,
         note: Note | None = None,
+        budget: ConnectionBudget | None = None,
     ) -> None:
         """`note` is called with the client address and the response whenever ACLs filtered an answer."""
         self.port = port
@@ -124,6 +126,7 @@ class DnsListener:
         self._recursors = recursors
         self._count = count
         self._note = note
+        self._budget = budget or ConnectionBudget()
         self._udp: list[socket.socket] = []
         self._tcp: asyncio.Server | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -225,6 +228,9 @@ class DnsListener:
         if task is not None:
             self._spawn(task)
         self._connections += 1
+        transport = cast("asyncio.Transport", writer.transport)
+        if not self._budget.admit(transport):
+            self._budget.admit_to_reserve(transport)
         try:
             if self._connections <= CONNECTIONS_MAX:
                 await self._converse(reader, writer)
@@ -232,13 +238,15 @@ class DnsListener:
             log.debug("DNS: a connection ended: %r", error)
         finally:
             self._connections -= 1
-            writer.transport.abort()
+            self._budget.release(transport)
+            transport.abort()
 
     async def _converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer queries in order until the client times out or disconnects (RFC 7766)."""
         while True:
             async with asyncio.timeout(IDLE_S):
                 query = await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
+            self._budget.note_request(cast("asyncio.Transport", writer.transport))
             reply = self._reply(query, udp=False)
             if reply is None:
                 return
@@ -251,6 +259,7 @@ class DnsListener:
                 writer.write(len(data).to_bytes(2) + data)
                 await writer.drain()
             self._count(wire.RCODES.get(rcode, str(rcode)), "tcp")
+            await asyncio.sleep(0)  # Buffered queries are returned without yielding.
 
     # Both.
 
@@ -275,7 +284,10 @@ class DnsListener:
                     reply = self._reply(query, udp=udp, goes_on=True) or reply
         if self._may_recurse(reply):
             assert self._recursors is not None
-            return await self._recursors.improve(self._answerer, query, reply, udp=udp)
+            if not self._budget.may_borrow():
+                return wire.bare_reply(query, wire.SERVFAIL)
+            with self._budget.borrowing():
+                return await self._recursors.improve(self._answerer, query, reply, udp=udp)
         return reply.data
 
     def _may_recurse(self, reply: DnsReply) -> bool:
@@ -300,6 +312,7 @@ class DnsService:
         metrics: Metrics,
         audit: AuditFile | None = None,
         datacenters: Datacenters | None = None,
+        budget: ConnectionBudget | None = None,
     ) -> None:
         """Raises StartRefused if an explicitly configured port is in use. Opens no socket yet.
 
@@ -343,7 +356,12 @@ class DnsService:
         if config.dns is not None:
             recursors = Recursors(options.recursors, clock) if options.recursors else None
             self._listener = DnsListener(
-                answerer, *config.dns, count=metrics.count_question, recursors=recursors, note=note
+                answerer,
+                *config.dns,
+                count=metrics.count_question,
+                recursors=recursors,
+                note=note,
+                budget=budget,
             )
 
     async def start(self) -> None:

@@ -58,7 +58,7 @@ class HeadLimit:
 class AiohttpProtocol(RequestHandler):
     """Handles the bytes that `HttpConnection` passes on, and tracks where in a request aiohttp's parser is."""
 
-    __slots__ = ("_body", "_head", "_heads", "_position", "_renamer", "_said", "is_surplus")
+    __slots__ = ("_body", "_head", "_heads", "_position", "_renamer", "_said", "is_in_reserve", "is_surplus")
 
     def __init__(self, manager: Server, heads: HeadCache, said: LogDeduplicator, **options: Any) -> None:
         """`said` deduplicates warnings by client address."""
@@ -68,6 +68,7 @@ class AiohttpProtocol(RequestHandler):
         self._head, self._renamer = HeadLimit(), RepeatedHeaders()
         self._position = _AT_BEGINNING  # body bytes that the parser still expects, or _UNKNOWN
         self.is_surplus = False  # above the per-address limit, so it only gets a 429
+        self.is_in_reserve = False  # above the node's limit, so it gets one short request
 
     def data_received(self, data: bytes) -> None:
         if data[:1] == _TLS and not self._request_count and not self._head.size:

@@ -4,7 +4,8 @@ aiohttp's protocol, parser and task cost more than serving a read, so they are c
 The fast path applies only at a message boundary, while aiohttp is idle on the connection. Bytes that arrive before a
 response is sent are buffered.
 
-A connection above the limit per client address gets a 429 for its first request, and is closed.
+A connection above the limit per client address gets a 429 for its first request, and is closed. One above the
+node's limit (see `ConnectionBudget`) may send a single request that does not block.
 """
 
 import asyncio
@@ -18,12 +19,16 @@ from msgspec.structs import replace
 
 from raftreg.http.aiohttp_protocol import AiohttpProtocol
 from raftreg.http.aiohttp_server import Server
+from raftreg.http.budgets import ClientBudgets
+from raftreg.http.buffered_response import encode_response
 from raftreg.http.eager_tasks import Pending, later
-from raftreg.http.go_compat import Activity, close_when_answered
+from raftreg.http.go_compat import Activity, close_when_answered, is_blocking
 from raftreg.http.head_cache import HeadCache, RawRequest
+from raftreg.http.message import TEXT_TYPE
 from raftreg.http.origins import is_loopback
 from raftreg.http.response_cache import ResponseCache
 from raftreg.http.shared_waits import SharedWait
+from raftreg.runtime.connection_budget import ADVICE
 from raftreg.runtime.event_loop import JobScheduler, LoopAdmission, spread
 from raftreg.runtime.logs import LogDeduplicator
 
@@ -41,6 +46,8 @@ _SLICE_BYTES = 4096  # at most 700 chunks of a body
 _LOOPBACK = b"loopback"
 _ID_FIELD = b"\r\nX-Request-Id: "
 _NO_REQUEST = RawRequest("", "", {}, b"", b"", is_usual=False)
+FULL = f"This node has too many client connections for another blocking query or stream. {ADVICE}"
+_FULL_HEADERS = {"Content-Type": TEXT_TYPE, "Retry-After": "1"}
 
 Answer = bytes | Sequence[bytes]
 Shortcut = Callable[[RawRequest, asyncio.Transport], Answer | Pending[Answer]]
@@ -74,6 +81,7 @@ class HttpConnections(Server):
         self.options = {key: value for key, value in options.items() if key != "handler_cancellation"}
         self.open: set[HttpConnection] = set()
         self.admission = LoopAdmission()
+        self.budgets = ClientBudgets()
         # Decides whether a target with `dc=` may get a streamed response, which only aiohttp can send.
         self.may_stream: Callable[[str], bool] = lambda target: False
         self.said = LogDeduplicator()  # deduplicates warnings by client address
@@ -109,7 +117,8 @@ class HttpConnection(asyncio.Protocol):
 
     __slots__ = (
         "_active", "_address", "_aiohttp", "_answering", "_asked", "_held", "_is_late", "_joined", "_loop",
-        "_options", "_owned", "_request", "_scope", "_server", "_transport", "_writable", "is_closing", "is_surplus",
+        "_options", "_owned", "_request", "_scope", "_server", "_transport", "_writable", "is_closing",
+        "is_in_reserve", "is_surplus",
     )  # fmt: skip
     _transport: asyncio.Transport
 
@@ -130,6 +139,7 @@ class HttpConnection(asyncio.Protocol):
         self._address: str | None = None  # the client's address, if connections are limited
         self._scope = b""  # part of each cache key
         self.is_surplus = False  # above the per-address limit, so it only gets a 429
+        self.is_in_reserve = False  # above the node's limit, so it gets one short request
         self.is_closing = False  # no further request is accepted
 
     def data_received(self, data: bytes) -> None:
@@ -148,7 +158,11 @@ class HttpConnection(asyncio.Protocol):
 
     def _recognize(self, data: bytes) -> RawRequest | None:
         """Return the request in `data` if it can take the fast path."""
-        if self.is_surplus or (self._aiohttp is not None and not self._aiohttp.is_idle()):
+        if (
+            self.is_surplus
+            or self.is_in_reserve
+            or (self._aiohttp is not None and not self._aiohttp.is_idle())
+        ):
             return None
         request = self._server.heads.recognize(data, self._scope)
         if request is None or not request.target.startswith(self._server.prefixes):
@@ -158,11 +172,23 @@ class HttpConnection(asyncio.Protocol):
     def _admit(self, data: bytes) -> None:
         """Handle input in the first event loop iteration that has room. Cached reads have a queue of their own."""
         request, known = self._recognize(data), self._server.known
+        if request is None and self.is_in_reserve and self._aiohttp is None and self._turn_away(data):
+            return
         is_known = request is not None and (known.find(request.key) or request.key in known.waits.open)
         if (known if is_known else self._server).admission.admits(partial(self._go_on, data, request)):
             self._go_on(data, request)
         else:
             self._is_late = True
+
+    def _turn_away(self, data: bytes) -> bool:
+        """Reject a blocking query in the reserve at once, so that retrying watchers do not crowd out other requests."""
+        self._server.budgets.connections.note_request(self._transport)
+        method, _, rest = data.partition(b"\r\n")[0].decode("latin-1").partition(" ")
+        if method != "GET" or not is_blocking(rest):
+            return False
+        self._transport.write(encode_response(503, _FULL_HEADERS, FULL.encode(), keeps=False))
+        self._close()
+        return True
 
     def _admit_held(self) -> None:
         if self._held:
@@ -201,7 +227,7 @@ class HttpConnection(asyncio.Protocol):
             server = self._server
             options = server.options | self._options
             self._aiohttp = AiohttpProtocol(server, server.heads, server.said, loop=self._loop, **options)
-            self._aiohttp.is_surplus = self.is_surplus
+            self._aiohttp.is_surplus, self._aiohttp.is_in_reserve = self.is_surplus, self.is_in_reserve
             self._aiohttp.connection_made(self._transport)
             if self._writable is not None:
                 self._aiohttp.pause_writing()
@@ -396,11 +422,14 @@ class HttpConnection(asyncio.Protocol):
     # Connection lifecycle
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Enforce the connection limit per client address."""
+        """Enforce the connection limits of the node and of the client's address."""
         self._transport = cast(asyncio.Transport, transport)
         self._scope = _LOOPBACK if is_loopback(self._transport) else b""
         server = self._server
         server.open.add(self)
+        if not server.budgets.connections.admit(self._transport):
+            self.is_in_reserve = True
+            server.budgets.connections.admit_to_reserve(self._transport)
         limit, peer = server.per_address_max, transport.get_extra_info("peername")
         if limit is None or not isinstance(peer, tuple):
             return
@@ -418,6 +447,7 @@ class HttpConnection(asyncio.Protocol):
     def connection_lost(self, exc: BaseException | None) -> None:
         self.is_closing = True
         self._server.open.discard(self)
+        self._server.budgets.connections.release(self._transport)
         if self._address is not None:
             counts = self._server.of_addresses
             counts[self._address] -= 1
@@ -454,6 +484,8 @@ class HttpConnection(asyncio.Protocol):
             self._active = now
         elif now - self._active > _KEEPALIVE_S:
             self._close()
+            if self._transport.get_write_buffer_size():  # Closing waits for a client that does not read.
+                self._transport.abort()
 
     def _fail(self, error: Exception) -> None:
         """Log an unexpected exception from the fast path, and close the connection."""

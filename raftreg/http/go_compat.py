@@ -17,7 +17,7 @@ _SUFFIX: Final = b"-Repeated"
 # Grace period after EOF. A closed connection looks the same as a half-closed one, so both get it.
 RESPONSE_S = 5.0
 BLOCKING_S = 2.0  # for blocking queries, which clients often abandon
-_ENDLESS: Final = ("/v1/agent/monitor", "/v1/raftreg/events", "/v3/")
+_ENDLESS: Final = ("/v1/agent/monitor", "/v1/raftreg/catalog", "/v1/raftreg/events", "/v3/")
 _POLL_S_MIN: Final = 0.001
 _POLL_S_MAX: Final = 0.25
 

@@ -19,9 +19,11 @@ from raftreg.errors import Refused
 from raftreg.http import aiohttp_server as web
 from raftreg.http.body_limits import EAGER_BODY_MAX, Admit, BodyReader, ResponseBudget, ResponseChunks
 from raftreg.http.body_limits import BodyLimit as BodyLimit
+from raftreg.http.budgets import ClientBudgets
 from raftreg.http.buffered_response import WHOLE_MAX, BufferedResponse, head
-from raftreg.http.connection import Answer, HttpConnections
+from raftreg.http.connection import FULL, Answer, HttpConnections
 from raftreg.http.eager_tasks import Pending, begin
+from raftreg.http.go_compat import is_blocking
 from raftreg.http.head_cache import HeadCache, RawRequest
 from raftreg.http.large_json import LargeBody
 from raftreg.http.message import (
@@ -107,6 +109,7 @@ class Listener:
         admit: Admit | None = None,
         error_response: Callable[[Request, Exception], Response] = _default_error_response,
         needs_all_headers: Callable[[], bool] = lambda: True,
+        budgets: ClientBudgets | None = None,
     ) -> None:
         """Configure the listener. `start` binds the address.
 
@@ -123,6 +126,7 @@ class Listener:
             admit: May reject a request before its body is read.
             error_response: Handles errors that are raised while a large body is encoded.
             needs_all_headers: If it returns False, a simple request has only the headers in `head_cache.RELEVANT`.
+            budgets: The resources that this listener shares with the node's others.
         """
         self._answer = answer
         self._eager = eager
@@ -134,6 +138,7 @@ class Listener:
         self._writes = writes
         self._needs_all_headers = needs_all_headers
         self._error_response = error_response
+        self._budgets = budgets or ClientBudgets()
         self._bodies = BodyReader(body_limit, admit)
         self.may_stream: Callable[[str], bool] = lambda target: False  # see `HttpConnections`
         self._address = host, port
@@ -166,6 +171,7 @@ class Listener:
             max_field_size=LINE_MAX,
         )
         self._web.may_stream = self.may_stream
+        self._web.budgets = self._budgets
         host, port = self._address
         if host is None:
             return
@@ -179,7 +185,7 @@ class Listener:
     def start_https(self) -> None:
         """Listen for HTTPS, if configured. Call it after `start`. Raises OSError if the address cannot be bound."""
         if self._https is not None:
-            self._https.start(self.connect)
+            self._https.start(self.connect, self._budgets.connections)
 
     def connect(self) -> asyncio.Protocol:
         """Return the protocol for a new connection."""
@@ -278,13 +284,17 @@ class Listener:
         finally:
             self._bodies.release(request)
         _add_server_headers(request, response, self._policy())
+        is_in_reserve = _is_in_reserve(incoming)
+        if is_in_reserve:
+            response.headers["Connection"] = "close"
+            incoming.protocol.close()
         if response.stream is not None:
             with self._cancelled_on_stop():
                 return await self._stream(incoming, response, response.stream)
         if response.pieces is not None:
             return await self._send_pieces(incoming, response, response.pieces)
         # This server never changes the protocol, but aiohttp's parser may have switched already.
-        return _outgoing(incoming, request, response, is_last="Upgrade" in incoming.headers)
+        return _outgoing(incoming, request, response, is_last=is_in_reserve or "Upgrade" in incoming.headers)
 
     @contextlib.contextmanager
     def _cancelled_on_stop(self) -> Iterator[None]:
@@ -297,14 +307,17 @@ class Listener:
             self._endless.discard(task)
 
     def _too_many(self, incoming: web.BaseRequest, request: Request) -> Response | None:
-        """Return a 429 if the connection is above the per-address limit, otherwise None."""
-        if not getattr(incoming.protocol, "is_surplus", False):
+        """Return the rejection if a connection limit does not allow the request, otherwise None."""
+        if getattr(incoming.protocol, "is_surplus", False):
+            text = (
+                f"more than {self._connections_max} connections from {request.peer}: use fewer and keep them open, or "
+                "raise the setting http-max-conns-per-client"
+            )
+            response = text_response(429, text)
+        elif _is_in_reserve(incoming) and request.is_read and is_blocking(incoming.raw_path):
+            response = text_response(503, FULL)
+        else:
             return None
-        text = (
-            f"more than {self._connections_max} connections from {request.peer}: use fewer and keep them open, or "
-            "raise the setting http-max-conns-per-client"
-        )
-        response = text_response(429, text)
         response.headers["Retry-After"] = "1"
         return response
 
@@ -380,6 +393,10 @@ def _should_log(record: logging.LogRecord) -> bool:
 
 
 _server_log.addFilter(_should_log)
+
+
+def _is_in_reserve(incoming: web.BaseRequest) -> bool:
+    return getattr(incoming.protocol, "is_in_reserve", False)
 
 
 def _no_step() -> bool:

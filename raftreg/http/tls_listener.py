@@ -1,11 +1,13 @@
-"""Accepts HTTPS connections, and starts TLS on each with the current certificate.
+"""Accepts HTTPS and gRPC connections, and starts TLS on each with the current certificate.
 
 asyncio's TLS servers cannot replace their context, do not report failed handshakes, and cannot respond to a client that
-sends plain HTTP. So this module accepts connections itself and peeks at their first byte.
+sends plain HTTP. So this module accepts connections itself and peeks at their first byte. While too many handshakes
+are pending it stops accepting, and new clients wait in the kernel's backlog.
 """
 
 import asyncio
 import logging
+import math
 import socket
 import ssl
 from collections.abc import Callable
@@ -14,6 +16,7 @@ from functools import partial
 from typing import Final
 
 from raftreg.formats.addresses import Address
+from raftreg.runtime.connection_budget import ConnectionBudget
 from raftreg.runtime.event_loop import LoopAdmission
 from raftreg.runtime.logs import LogDeduplicator
 from raftreg.runtime.startup import dual_stack
@@ -22,7 +25,13 @@ from raftreg.tls.server import alert_of
 log = logging.getLogger(__name__)
 
 HANDSHAKE_S: Final = 5.0  # for the first byte, and then for the rest of the handshake
-PENDING_TLS_MAX: Final = 512  # pending handshakes; beyond this, the oldest is dropped
+PENDING_TLS_MAX: Final = 512  # pending handshakes; fewer if file descriptors are scarce
+_PENDING_MIN: Final = 4  # so that `/livez` is served at the connection limit
+_DESCRIPTORS: Final = 2  # of a pending handshake
+BACKLOGGED_S = (
+    2.0  # After clients have waited in the backlog for this long, silent connections make room for them.
+)
+_SILENT_S: Final = 0.1
 # Per event loop iteration. Each takes 0.5 ms, or 1.6 ms with a client certificate.
 HANDSHAKES_AT_ONCE: Final = 4
 _SHUTDOWN_S: Final = 1.0  # timeout for the TLS shutdown
@@ -37,21 +46,29 @@ _ANSWER: Final = (
 
 
 class TlsListener:
-    """An HTTPS listener on one address."""
+    """A TLS listener on one address."""
 
-    def __init__(self, address: Address, context: Callable[[], ssl.SSLContext]) -> None:
-        """`context` is called for each new connection. Existing connections keep their TLS context."""
+    def __init__(self, address: Address, context: Callable[[], ssl.SSLContext], name: str = "HTTPS") -> None:
+        """`context` is called for each new connection, and existing ones keep theirs. `name` is for the log."""
+        self._name = name
+        self._budget = ConnectionBudget()
         self._address = address
         self._context = context
         self._connect: Callable[[], asyncio.Protocol] = asyncio.Protocol
         self._listening: list[socket.socket] = []
-        self._beginning: dict[asyncio.Task[None], None] = {}  # the oldest first
+        self._beginning: set[asyncio.Task[None]] = set()
+        self._silent: dict[socket.socket, tuple[asyncio.Task[None], float]] = {}  # with the time of arrival
+        self._backlogged_at = math.inf  # since when the backlog has not been empty
+        self._paused: asyncio.TimerHandle | None = None
         self._turns = LoopAdmission(HANDSHAKES_AT_ONCE)
         self._refused = LogDeduplicator()
 
-    def start(self, connect: Callable[[], asyncio.Protocol]) -> None:
-        """Listen, and serve connections with the protocols that `connect` returns. Raises OSError."""
-        self._connect = connect
+    def start(self, connect: Callable[[], asyncio.Protocol], budget: ConnectionBudget | None = None) -> None:
+        """Listen, and serve connections with the protocols that `connect` returns. Raises OSError.
+
+        Pending handshakes count against `budget`. The protocols are responsible for counting their connections.
+        """
+        self._connect, self._budget = connect, budget or self._budget
         hosts, port = dual_stack(*self._address)
         found = [
             one
@@ -84,33 +101,72 @@ class TlsListener:
             task.cancel()
 
     def _accept_more(self) -> None:
+        if self._paused is not None:
+            self._paused.cancel()
+            self._paused = None
         for listening in self._listening:
             asyncio.get_running_loop().add_reader(listening, self._accept, listening)
+
+    def _pause(self, seconds: float) -> None:
+        """Stop accepting until a handshake ends, or for `seconds`."""
+        loop = asyncio.get_running_loop()
+        for listening in self._listening:
+            loop.remove_reader(listening)
+        self._paused = loop.call_later(seconds, self._accept_more)
+
+    def _has_room(self) -> bool:
+        """Return whether another handshake may begin. Together they take at most half of the free descriptors."""
+        pending = len(self._beginning)
+        free = self._budget.limit - self._budget.used
+        return pending < PENDING_TLS_MAX and (pending < _PENDING_MIN or pending * _DESCRIPTORS < free)
 
     def _accept(self, listening: socket.socket) -> None:
         loop = asyncio.get_running_loop()
         for _ in range(_ACCEPTED_AT_ONCE):
+            if not self._has_room():
+                self._make_room(loop.time())
+                self._pause(_SILENT_S)
+                return
             try:
                 connection, peer = listening.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+                self._backlogged_at = math.inf
                 return
             except OSError as error:
-                log.error("pausing HTTPS accepts for %g s: %s", _NO_FILES_S, error.strerror)
-                loop.remove_reader(listening)
-                loop.call_later(_NO_FILES_S, self._accept_more)
+                log.error("pausing %s accepts for %g s: %s", self._name, _NO_FILES_S, error.strerror)
+                self._pause(_NO_FILES_S)
                 return
             connection.setblocking(False)
             task = loop.create_task(self._begin(connection, str(peer[0])))
-            self._beginning[task] = None
-            task.add_done_callback(self._beginning.pop)
-            if len(self._beginning) > PENDING_TLS_MAX:
-                next(iter(self._beginning)).cancel()
+            self._beginning.add(task)
+            self._silent[connection] = task, loop.time()
+            self._budget.borrowed += _DESCRIPTORS
+            task.add_done_callback(partial(self._ended, connection))
+
+    def _make_room(self, now: float) -> None:
+        """Drop the connections that have sent nothing, if others have been waiting for long."""
+        self._backlogged_at = min(self._backlogged_at, now)
+        if now - self._backlogged_at >= BACKLOGGED_S:
+            for task, since in self._silent.values():
+                if now - since >= _SILENT_S:
+                    task.cancel()
+
+    def _ended(self, connection: socket.socket, task: asyncio.Task[None]) -> None:
+        self._beginning.remove(task)
+        self._budget.borrowed -= _DESCRIPTORS
+        if self._silent.pop(connection, None) is not None:
+            connection.close()  # The task may have been cancelled before it began.
+        if not self._beginning and self._paused is None:
+            self._backlogged_at = math.inf
+        if self._paused is not None:
+            self._accept_more()
 
     async def _begin(self, connection: socket.socket, client: str) -> None:
         """Hand the connection to its protocol after the handshake, or close it."""
         try:
             async with asyncio.timeout(HANDSHAKE_S):
                 first = await _first_byte(connection)
+            self._silent.pop(connection, None)
             if first == _TLS:
                 await self._turn()
                 await self._handshake(connection, client)
@@ -161,7 +217,7 @@ class TlsListener:
     def _refuse(self, client: str, why: str) -> None:
         """Log a rejected connection, once per client and reason."""
         if self._refused.is_new((client, why)):
-            log.warning("HTTPS refused a client at %s: %s", client, why)
+            log.warning("%s refused a client at %s: %s", self._name, client, why)
 
 
 async def _first_byte(connection: socket.socket) -> bytes:

@@ -39,6 +39,7 @@ from raftreg.duties.metrics import ServiceMetrics, add_gauges
 from raftreg.errors import StartRefused
 from raftreg.eureka import CatalogMirror, create_protocol
 from raftreg.formats.addresses import Address
+from raftreg.http.budgets import ClientBudgets
 from raftreg.http.listener import Listener
 from raftreg.http.tls_listener import TlsListener
 from raftreg.registry import Registry
@@ -81,6 +82,8 @@ class Frontends:
         self._config, self._clock, self._access, self._duties = config, clock, access, duties
         self._metrics, self._reloads, self._audit, self._tracer = metrics, reloads, audit, tracer
         self._certificate = certificate
+        self._budgets = ClientBudgets()
+        self._budgets.add_metrics(metrics)
         self.http_port = self.https_port = self.dns_port = 0
         self.datacenters = Datacenters(access.registry)
 
@@ -96,7 +99,7 @@ class Frontends:
         registry = access.registry
         doors.enter_context(known_secrets(partial(is_token_secret, access)))
         datacenters = await self._start_links(doors)
-        forwarder = Forwarder(lambda: registry.stopping)
+        forwarder = Forwarder(lambda: registry.stopping, self._budgets.connections)
         doors.push_async_callback(forwarder.close)
         context = _make_context(config, access, self._clock, metrics, node_id, end)
         context = replace(
@@ -121,12 +124,14 @@ class Frontends:
         protocols = [create_protocol(mirror)]
         protocols += _nacos_login(config)
         calls = listener_calls(context, metrics, config.limits, self._audit, self._tracer, protocols)
-        listener = _make_listener(config, calls, access, https, protocols)
+        listener = _make_listener(config, calls, access, https, protocols, self._budgets)
         listener.may_stream = partial(may_stream, config.dc)
         doors.push_async_callback(listener.stop, DRAIN_S)
         doors.push_async_callback(_drain, registry, datacenters)
         await parts.start(prober.start, prober.stop)
-        dns = DnsService(config, access, self._clock, metrics, self._audit, datacenters)
+        dns = DnsService(
+            config, access, self._clock, metrics, self._audit, datacenters, self._budgets.connections
+        )
         await parts.start(dns.start, dns.stop)
         xds_tls = None if certificate is None else certificate.lasting_context()
         await parts.start(*start_and_stop(config, access, context.discovery, xds_tls))
@@ -218,6 +223,7 @@ def _make_listener(
     access: AclResolver,
     https: TlsListener | None,
     protocols: Sequence[HttpProtocol],
+    budgets: ClientBudgets,
 ) -> Listener:
     return Listener(
         calls.answer,
@@ -233,6 +239,7 @@ def _make_listener(
         admit=calls.admit,
         error_response=error_response,
         needs_all_headers=calls.needs_all_headers,
+        budgets=budgets,
     )
 
 

@@ -148,14 +148,26 @@ def test_tls_1_1_is_rejected(tmp_path, caplog):
     assert "it speaks an old version of TLS: 1.2 or 1.3 is needed" in caplog.text
 
 
-def test_oldest_idle_handshake_is_evicted_first(tmp_path, monkeypatch):
+def test_clients_beyond_the_pending_handshakes_wait_and_are_served(tmp_path, monkeypatch):
     monkeypatch.setattr(tls_listener, "PENDING_TLS_MAX", 3)
+
+    async def scenario(ports):
+        tls = ports.trust()
+        responses = await asyncio.gather(*(_ask(ports.https, tls) for _ in range(20)))
+        assert all(response.endswith(b"hello") for response in responses)
+
+    _run(scenario, tmp_path)
+
+
+def test_silent_connections_make_room_for_waiting_clients(tmp_path, monkeypatch):
+    monkeypatch.setattr(tls_listener, "PENDING_TLS_MAX", 3)
+    monkeypatch.setattr(tls_listener, "BACKLOGGED_S", 0.0)
+    monkeypatch.setattr(tls_listener, "HANDSHAKE_S", 60.0)
 
     async def scenario(ports):
         silent = [await asyncio.open_connection("127.0.0.1", ports.https) for _ in range(5)]
         assert (await _ask(ports.https, ports.trust())).endswith(b"hello")
         assert b"" == await asyncio.wait_for(silent[0][0].read(), 10)
-        assert not silent[-1][0].at_eof()
         for _, writer in silent:
             writer.close()
 
