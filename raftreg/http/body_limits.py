@@ -1,17 +1,19 @@
 """Limits on the size, the time and the total memory of request and response bodies."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final
-from weakref import WeakSet, WeakValueDictionary
+from typing import Final, cast
 
-from raftreg.errors import Refused
+from raftreg.errors import Overloaded, Refused
 from raftreg.http import aiohttp_server as web
 from raftreg.http.large_json import LargeBody
 from raftreg.http.message import ClientConnection, Request, Response, text_response
 from raftreg.runtime.event_loop import JobScheduler
-from raftreg.runtime.memory import LARGE_BYTES, FreedInSteps, memory_limit
+from raftreg.runtime.memory import LARGE_BYTES, FreedInSteps
+from raftreg.runtime.send_budget import SendBudget, Transfer
 
 # --- The memory budget for large responses, which are encoded completely before they are sent
 #
@@ -19,54 +21,128 @@ from raftreg.runtime.memory import LARGE_BYTES, FreedInSteps, memory_limit
 # budget. Clients that share a body count once.
 
 RESPONSE_UNCOUNTED = 1024 * 1024  # responses up to this size never wait for the budget
-SENDING_S = 30.0  # A client that takes longer to read is disconnected if other responses wait for its memory.
-_POLL_S: Final = 0.02
 
 
 class ResponseChunks(FreedInSteps):
-    """The chunks of one client's response. They count against the budget for as long as this list exists."""
+    """The chunks of one client's response. They count against the budget until `transfer` is removed from it."""
 
-    __slots__ = ("__weakref__", "body", "connection", "since")
+    __slots__ = ("transfer",)
 
-    def __init__(self, body: LargeBody, connection: ClientConnection | None) -> None:
-        super().__init__()
-        self.body, self.connection = body, connection
-        self.since = float("inf")  # when sending started
+    def __init__(self, pieces: Sequence[bytes], transfer: Transfer) -> None:
+        super().__init__(pieces)
+        self.transfer = transfer
+
+
+class _ResponseQueue:
+    """Lets one response at a time be built, once the budget has room.
+
+    The newest and the oldest take turns. So a new request does not wait for a backlog of clients that will not read
+    their responses, and no request waits forever.
+    """
+
+    def __init__(self, budget: SendBudget, length_max: int) -> None:
+        self._budget, self._length_max = budget, length_max
+        self._waiting: deque[asyncio.Future[None]] = deque()
+        self._is_taken = self._takes_newest = False
+
+    @asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        """Raises Overloaded if this request is the oldest in a full queue."""
+        if self._is_taken:
+            await self._wait()
+        self._is_taken = True
+        try:
+            await self._budget.wait_for_room()
+            yield
+        finally:
+            self._pass_on()
+
+    async def _wait(self) -> None:
+        if len(self._waiting) >= self._length_max and not (oldest := self._waiting.popleft()).done():
+            oldest.set_exception(Overloaded("Too many large responses are waiting to be sent. Retry later."))
+        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiting.append(turn)
+        try:
+            await turn
+        except asyncio.CancelledError:
+            if turn in self._waiting:
+                self._waiting.remove(turn)
+            elif not turn.cancelled() and turn.exception() is None:
+                self._pass_on()
+            raise
+
+    def _pass_on(self) -> None:
+        self._takes_newest = not self._takes_newest
+        while self._waiting:
+            turn = self._waiting.pop() if self._takes_newest else self._waiting.popleft()
+            if not turn.done():
+                turn.set_result(None)
+                return
+        self._is_taken = False
 
 
 class ResponseBudget:
-    """The memory budget for the large responses of one listener."""
+    """Builds the large responses of one listener within the node's budget for unread responses."""
 
-    def __init__(self, turns: JobScheduler) -> None:
-        memory = memory_limit()
-        self._turns = turns
-        self._in_flight_max, self._size_max = memory // 16, memory // 4
-        self._encoding = asyncio.Lock()
-        self._counted: WeakSet[LargeBody] = WeakSet()
-        self._held: WeakValueDictionary[int, ResponseChunks] = WeakValueDictionary()
+    def __init__(self, turns: JobScheduler, budget: SendBudget) -> None:
+        self._turns, self._budget = turns, budget
+        self._size_max = 4 * budget.limit
+        # Each body that begins or waits holds up to RESPONSE_UNCOUNTED.
+        at_once = max(16, 2 * budget.limit // RESPONSE_UNCOUNTED)
+        self._beginning = asyncio.Semaphore(at_once)
+        # Downloads take seconds to build, so they have a queue of their own.
+        self._encoding, self._downloads = _ResponseQueue(budget, at_once), _ResponseQueue(budget, at_once)
 
     async def complete(
         self, body: LargeBody, connection: ClientConnection | None, *, compressed: bool
     ) -> ResponseChunks:
         """Return the whole body, as gzip if `compressed`. Raises Refused (413) if it is too large for this node."""
-        held = ResponseChunks(body, connection)
-        self._held[id(held)] = held
-        held += await body.complete(self._turns, compressed=compressed, run=partial(self._encode, body))
-        held.since = asyncio.get_running_loop().time()
-        if body.size > RESPONSE_UNCOUNTED:  # It may come from a cache.
-            self._counted.add(body)
-        return held
+        transfer = Transfer(cast("asyncio.Transport", connection), 0, body=body)
+        try:
+            run = partial(self._encode, body, transfer)
+            pieces = await body.complete(self._turns, compressed=compressed, run=run)
+        except BaseException:
+            self._budget.remove(transfer)
+            raise
+        self._count(transfer, body.size)
+        return ResponseChunks(pieces, transfer)
 
-    async def _encode(self, body: LargeBody, step: Callable[[], bool]) -> None:
-        if await self._encode_up_to(RESPONSE_UNCOUNTED, body, step):
-            return
-        async with self._encoding:
-            while not self._has_room():  # noqa: ASYNC110  # Memory is returned by reference counting.
-                await asyncio.sleep(_POLL_S)
-            self._counted.add(body)
+    def hold(self, pieces: Sequence[bytes], connection: ClientConnection | None) -> ResponseChunks:
+        """Count a body that its handler has built."""
+        if isinstance(pieces, ResponseChunks):
+            return pieces
+        transfer = Transfer(cast("asyncio.Transport", connection), 0)
+        self._count(transfer, sum(map(len, pieces)))
+        return ResponseChunks(pieces, transfer)
+
+    async def download(self, answer: Callable[[Request], Awaitable[Response]], request: Request) -> Response:
+        """Run a handler that builds a large body in a thread, once the budget has room. Raises Overloaded."""
+        async with self._downloads.turn():
+            building = asyncio.ensure_future(answer(request))
+            try:
+                response = await asyncio.shield(building)
+            except asyncio.CancelledError:  # The thread cannot be stopped, so it keeps the turn.
+                await asyncio.wait([building])
+                raise
+            if response.pieces is not None:
+                response.pieces = self.hold(response.pieces, request.connection)
+            return response
+
+    def _count(self, transfer: Transfer, size: int) -> None:
+        self._budget.remove(transfer)
+        transfer.size = size
+        if transfer.transport is not None:  # None if the client has disconnected
+            self._budget.add(transfer)
+
+    async def _encode(self, body: LargeBody, transfer: Transfer, step: Callable[[], bool]) -> None:
+        async with self._beginning:
+            if await self._encode_up_to(RESPONSE_UNCOUNTED, body, step):
+                return
+        async with self._encoding.turn():
             if not await self._encode_up_to(self._size_max, body, step):
                 limit = f"limit: {self._size_max} bytes, a quarter of this node's memory"
                 raise Refused(413, f"Response too large ({limit}). Use a longer prefix or a filter.")
+            self._count(transfer, body.size)
 
     async def _encode_up_to(self, size: int, body: LargeBody, step: Callable[[], bool]) -> bool:
         """Encode until the body exceeds `size`. Return whether it is complete."""
@@ -79,17 +155,6 @@ class ResponseBudget:
 
         await self._turns.run(limited)
         return not has_more
-
-    def _has_room(self) -> bool:
-        """Return whether another body may be encoded. If not, disconnect the clients that read too slowly."""
-        holders = [held for held in self._held.values() if held.body in self._counted]
-        if sum(body.size for body in {held.body for held in holders}) <= self._in_flight_max:
-            return True
-        overdue = asyncio.get_running_loop().time() - SENDING_S
-        for held in holders:
-            if held.since < overdue and held.connection is not None:
-                held.connection.abort()
-        return False
 
 
 BODY_MAX = 4 * 1024 * 1024  # bytes, for routes without a limit of their own

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from raftreg.http.aiohttp_protocol import AiohttpProtocol
 from raftreg.http.aiohttp_server import Server
+from raftreg.http.body_limits import ResponseChunks
 from raftreg.http.budgets import ClientBudgets
 from raftreg.http.buffered_response import encode_response
 from raftreg.http.eager_tasks import Pending, later
@@ -31,6 +32,7 @@ from raftreg.http.shared_waits import SharedWait
 from raftreg.runtime.connection_budget import ADVICE
 from raftreg.runtime.event_loop import JobScheduler, LoopAdmission, spread
 from raftreg.runtime.logs import LogDeduplicator
+from raftreg.runtime.send_budget import Transfer
 
 log = logging.getLogger(__name__)
 
@@ -49,7 +51,7 @@ _NO_REQUEST = RawRequest("", "", {}, b"", b"", is_usual=False)
 FULL = f"This node has too many client connections for another blocking query or stream. {ADVICE}"
 _FULL_HEADERS = {"Content-Type": TEXT_TYPE, "Retry-After": "1"}
 
-Answer = bytes | Sequence[bytes]
+Answer = bytes | ResponseChunks
 Shortcut = Callable[[RawRequest, asyncio.Transport], Answer | Pending[Answer]]
 
 
@@ -117,8 +119,8 @@ class HttpConnection(asyncio.Protocol):
 
     __slots__ = (
         "_active", "_address", "_aiohttp", "_answering", "_asked", "_held", "_is_late", "_joined", "_loop",
-        "_options", "_owned", "_request", "_scope", "_server", "_transport", "_writable", "is_closing",
-        "is_in_reserve", "is_surplus",
+        "_options", "_owned", "_request", "_scope", "_server", "_transport", "_unread", "_writable",
+        "is_closing", "is_in_reserve", "is_surplus",
     )  # fmt: skip
     _transport: asyncio.Transport
 
@@ -136,6 +138,7 @@ class HttpConnection(asyncio.Protocol):
         # The arrival time of a request that waits for a freshness check or in a shared wait.
         self._asked: float | None = None
         self._writable: asyncio.Event | None = None  # exists while the transport's buffer is full
+        self._unread: Transfer | None = None  # that buffer in the node's budget
         self._address: str | None = None  # the client's address, if connections are limited
         self._scope = b""  # part of each cache key
         self.is_surplus = False  # above the per-address limit, so it only gets a 429
@@ -391,13 +394,18 @@ class HttpConnection(asyncio.Protocol):
         elif request.body:  # An idle connection must not hold it.
             self._request = _NO_REQUEST
 
-    async def _send_pieces(self, pieces: Sequence[bytes]) -> None:
+    async def _send_pieces(self, pieces: ResponseChunks) -> None:
         """Write a large response, respecting backpressure and yielding between chunks."""
-        turns = self._server.turns_for(pieces)
-        for number, piece in enumerate(pieces):
-            await turns.run(partial(self._write, piece if number else _addressed(piece, self._request)))
-            if self._writable is not None:
-                await self._writable.wait()
+        turns, transfer = self._server.turns_for(pieces), pieces.transfer
+        transfer.begin(sum(map(len, pieces)))
+        try:
+            for number, piece in enumerate(pieces):
+                await turns.run(partial(self._write, piece if number else _addressed(piece, self._request)))
+                transfer.waiting -= len(piece)
+                if self._writable is not None:
+                    await self._writable.wait()
+        finally:
+            self._server.budgets.responses.remove(transfer)
 
     def _write(self, piece: bytes) -> bool:
         if not self._transport.is_closing():
@@ -405,7 +413,10 @@ class HttpConnection(asyncio.Protocol):
         return False
 
     def pause_writing(self) -> None:
+        """Count the transport's buffer, which covers streams and all other responses that are not counted whole."""
         self._writable = asyncio.Event()
+        self._unread = Transfer(self._transport, self._transport.get_write_buffer_size())
+        self._server.budgets.responses.add(self._unread)
         if self._aiohttp is not None:
             self._aiohttp.pause_writing()
 
@@ -418,6 +429,9 @@ class HttpConnection(asyncio.Protocol):
         if self._writable is not None:
             self._writable.set()
             self._writable = None
+        if self._unread is not None:
+            self._server.budgets.responses.remove(self._unread)
+            self._unread = None
 
     # Connection lifecycle
 

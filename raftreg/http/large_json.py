@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from typing import Final, cast
 
 from raftreg.clock import stopwatch
+from raftreg.errors import Overloaded
 from raftreg.formats.json_text import json_bytes
 from raftreg.runtime.event_loop import JobScheduler
 from raftreg.runtime.memory import FreedInSteps
@@ -106,7 +107,7 @@ class LargeBody:
             return await asyncio.shield(self._compressing)
         finally:
             self._waiting -= 1
-            if not self._waiting and self._making is not None and not self._making.done():
+            if not self._waiting and self._making is not None and _is_unfinished(self._making):
                 self._making.cancel()
                 self._making, self.on_complete = None, None
 
@@ -181,6 +182,11 @@ class ConcatenatedBody(LargeBody):
         if not has_more and self.size <= _JOINED_BYTES:
             self.whole = b"".join(self._pieces)
         return has_more
+
+
+def _is_unfinished(making: asyncio.Future[None]) -> bool:
+    """Return whether a later request has to continue the encoding."""
+    return not making.done() or (not making.cancelled() and isinstance(making.exception(), Overloaded))
 
 
 def _compress(pieces: Sequence[bytes]) -> FreedInSteps:

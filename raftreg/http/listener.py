@@ -9,13 +9,13 @@ import asyncio
 import contextlib
 import gzip
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Any, Protocol
 
 from aiohttp.hdrs import ACCEPT_ENCODING
 
-from raftreg.errors import Refused
+from raftreg.errors import Overloaded, Refused
 from raftreg.http import aiohttp_server as web
 from raftreg.http.body_limits import EAGER_BODY_MAX, Admit, BodyReader, ResponseBudget, ResponseChunks
 from raftreg.http.body_limits import BodyLimit as BodyLimit
@@ -39,7 +39,7 @@ from raftreg.http.message import (
 from raftreg.http.response_cache import CachedResponse, ResponseCache
 from raftreg.http.tls_listener import TlsListener
 from raftreg.runtime.event_loop import JobScheduler
-from raftreg.runtime.memory import FreedInSteps, drop_tracebacks
+from raftreg.runtime.memory import drop_tracebacks
 from raftreg.runtime.startup import dual_stack
 
 log = logging.getLogger(__name__)
@@ -85,6 +85,8 @@ def _default_error_response(request: Request, error: Exception) -> Response:
     if isinstance(error, Refused):
         drop_tracebacks(error)  # Its frames hold the partial body, which counts against the response budget.
         return text_response(error.status, error.text)
+    if isinstance(error, Overloaded):
+        return text_response(503, str(error))
     log.error("a %s request failed unexpectedly", request.method, exc_info=error)
     return text_response(500, f"internal error: {type(error).__name__}")
 
@@ -110,6 +112,7 @@ class Listener:
         error_response: Callable[[Request, Exception], Response] = _default_error_response,
         needs_all_headers: Callable[[], bool] = lambda: True,
         budgets: ClientBudgets | None = None,
+        downloads: Collection[str] = (),
     ) -> None:
         """Configure the listener. `start` binds the address.
 
@@ -127,6 +130,7 @@ class Listener:
             error_response: Handles errors that are raised while a large body is encoded.
             needs_all_headers: If it returns False, a simple request has only the headers in `head_cache.RELEVANT`.
             budgets: The resources that this listener shares with the node's others.
+            downloads: Paths whose GET handlers build a large body by themselves. They wait for the response budget.
         """
         self._answer = answer
         self._eager = eager
@@ -139,6 +143,7 @@ class Listener:
         self._needs_all_headers = needs_all_headers
         self._error_response = error_response
         self._budgets = budgets or ClientBudgets()
+        self._downloads = downloads
         self._bodies = BodyReader(body_limit, admit)
         self.may_stream: Callable[[str], bool] = lambda target: False  # see `HttpConnections`
         self._address = host, port
@@ -146,7 +151,7 @@ class Listener:
         self._web: HttpConnections | None = None
         self._servers: list[asyncio.Server] = []
         self._turns, self._medium_turns = JobScheduler(), JobScheduler(_MEDIUM_BETWEEN_RESTS)
-        self._responses = ResponseBudget(self._turns)
+        self._responses = ResponseBudget(self._turns, self._budgets.responses)
         # Handlers that are reading a request body or streaming a response.
         self._endless: set[asyncio.Task[Any]] = set()
 
@@ -235,7 +240,7 @@ class Listener:
         lines = _LINES_BELOW_V1[self._policy()] if raw_path[:4] == "/v1/" else _LINES
         if (pieces := response.pieces) is not None:
             first = head(response.status, response.headers, sum(map(len, pieces)), lines=lines)
-            whole_pieces = pieces if isinstance(pieces, ResponseChunks) else FreedInSteps(pieces)
+            whole_pieces = self._responses.hold(pieces, connection)
             whole_pieces.insert(0, first)
             return whole_pieces
         body = response.body if len(response.body) < GZIP_MIN else _encode_body(request, response)
@@ -278,7 +283,10 @@ class Listener:
                     refusal = await self._bodies.read(incoming, request, BODY_PAUSE_S)
                 if refusal is not None:
                     return self._refuse(incoming, request, refusal)
-            response = await self._answer(request)
+            if request.path in self._downloads and request.is_read:
+                response = await self._download(request)
+            else:
+                response = await self._answer(request)
             if response.large is not None:
                 response = await self._completed(request, response, response.large)
         finally:
@@ -292,7 +300,9 @@ class Listener:
             with self._cancelled_on_stop():
                 return await self._stream(incoming, response, response.stream)
         if response.pieces is not None:
-            return await self._send_pieces(incoming, response, response.pieces)
+            return await self._send_pieces(
+                incoming, response, self._responses.hold(response.pieces, request.connection)
+            )
         # This server never changes the protocol, but aiohttp's parser may have switched already.
         return _outgoing(incoming, request, response, is_last=is_in_reserve or "Upgrade" in incoming.headers)
 
@@ -340,6 +350,12 @@ class Listener:
             return self._error_response(request, error)
         return response
 
+    async def _download(self, request: Request) -> Response:
+        try:
+            return await self._responses.download(self._answer, request)
+        except Overloaded as error:
+            return self._error_response(request, error)
+
     def _turns_for(self, pieces: Sequence[bytes]) -> JobScheduler:
         """Return the scheduler that paces a response.
 
@@ -348,20 +364,24 @@ class Listener:
         return self._medium_turns if sum(map(len, pieces)) <= _MEDIUM_MAX else self._turns
 
     async def _send_pieces(
-        self, incoming: web.BaseRequest, response: Response, pieces: Sequence[bytes]
+        self, incoming: web.BaseRequest, response: Response, pieces: ResponseChunks
     ) -> web.StreamResponse:
         """Send a complete body as fast as the client accepts it."""
         outgoing = web.StreamResponse(status=response.status, headers=response.headers)
-        outgoing.content_length = sum(map(len, pieces))
-        turns = self._turns_for(pieces)
+        size = outgoing.content_length = sum(map(len, pieces))
+        turns, transfer = self._turns_for(pieces), pieces.transfer
+        transfer.begin(size)
         try:
             await outgoing.prepare(incoming)
             for piece in pieces:
                 await turns.run(_no_step)  # Yield explicitly: with a fast client, `write` never does.
+                transfer.waiting -= len(piece)
                 await outgoing.write(piece)
             await outgoing.write_eof()
         except ConnectionError:
             log.debug(_GONE)
+        finally:
+            self._budgets.responses.remove(transfer)
         return outgoing
 
     async def _stream(

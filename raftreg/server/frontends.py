@@ -240,6 +240,7 @@ def _make_listener(
         error_response=error_response,
         needs_all_headers=calls.needs_all_headers,
         budgets=budgets,
+        downloads=("/v1/snapshot",),
     )
 
 
