@@ -1,17 +1,56 @@
 """The resources that all client listeners of a node share."""
 
+import asyncio
+from typing import Final, Protocol
+
+from raftreg.http import body_limits
 from raftreg.runtime.connection_budget import ConnectionBudget
 from raftreg.runtime.memory import memory_limit
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.send_budget import SendBudget
 
+_UNFINISHED_S: Final = 1.0  # A request that is older must make room for others.
+
+
+class _Rejectable(Protocol):
+    def reject(self, text: str) -> None: ...
+
+
+class GrpcRequestBudget:
+    """The memory of large gRPC requests.
+
+    It has the size of HTTP's budget but is separate from it, because a gRPC client's token is inside its message.
+    """
+
+    def __init__(self) -> None:
+        self.used = 0
+        self._unfinished: dict[
+            _Rejectable, float
+        ] = {}  # with the time when each became large, the oldest first
+
+    def make_room(self, size: int, call: _Rejectable) -> bool:
+        """Return whether `call` may grow by `size`. If necessary, reject the oldest unfinished requests."""
+        now = asyncio.get_running_loop().time()
+        self._unfinished.setdefault(call, now)
+        while self.used + size > body_limits.IN_FLIGHT_MAX:
+            oldest = next(iter(self._unfinished), None)
+            if oldest is None or now - self._unfinished[oldest] < _UNFINISHED_S:
+                return False
+            del self._unfinished[oldest]
+            oldest.reject("the request was sent too slowly while others needed its memory: retry later")
+        return True
+
+    def note_complete(self, call: _Rejectable) -> None:
+        self._unfinished.pop(call, None)
+
 
 class ClientBudgets:
-    """File descriptors, and the memory of unread responses."""
+    """File descriptors, and the memory of unread responses and of gRPC requests."""
 
     def __init__(self) -> None:
         self.connections = ConnectionBudget()
         self.responses = SendBudget(memory_limit() // 16)
+        self.grpc_requests = GrpcRequestBudget()
 
     def add_metrics(self, metrics: Metrics) -> None:
         connections, responses = self.connections, self.responses

@@ -62,7 +62,6 @@ class NacosConnection:
         self.probed_at: float | None = None  # when the unanswered ClientDetectionRequest was sent
         self.is_set_up = asyncio.Event()
         self.is_closed = False
-        self.pending_bytes = 0  # of requests that are being received or handled
         self.moving_until = now  # in the future if the node has told the client to move
         self.registrations: dict[str, NacosRegistration] = {}  # by name in the catalog
         self.writing = asyncio.Lock()  # orders the changes of `registrations`

@@ -4,15 +4,12 @@ import asyncio
 import logging
 import ssl
 from collections import Counter
-from collections.abc import Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any, Final, TypeVar, cast
 
-from grpclib.const import Cardinality, Handler, Status
-from grpclib.encoding.base import CodecBase
+from grpclib.const import Status
 from grpclib.exceptions import GRPCError, StreamTerminatedError
-from grpclib.protocol import H2Protocol
-from grpclib.server import Server, Stream
 from h2.exceptions import StreamClosedError
 
 from raftreg.access import AclResolver
@@ -20,11 +17,13 @@ from raftreg.api.context import ApiContext
 from raftreg.config.client_limits import ClientLimits
 from raftreg.errors import RaftregError, Refused, StartRefused
 from raftreg.formats.addresses import Address
+from raftreg.http.budgets import ClientBudgets
+from raftreg.http.grpc_listener import GrpcCall, GrpcListener, GrpcMethod
 from raftreg.nacos.connections import NacosConnection
 from raftreg.nacos.messages import NacosPayload, NacosSetupRequest, decode_payload, encode_payload
 from raftreg.nacos.requests import NacosRequests
 from raftreg.runtime.audit_log import AuditFile
-from raftreg.runtime.startup import check_free, dual_stack, refusal
+from raftreg.runtime.startup import check_free, refusal
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -37,10 +36,8 @@ TICK_S: Final = 0.25
 # A longer pause between ticks means that this node was frozen, and its clients may be registering elsewhere.
 _FROZEN_S: Final = 5.0
 _MOVE_S: Final = 30.0  # the time that a client may take to leave a node, and to register again at the next
-_STOP_S: Final = 1.0  # for clients to move, and again for their calls to end
+_STOP_S: Final = 1.0  # for clients to move
 _REQUEST_BYTES_MAX: Final = 4 << 20
-_PENDING_BYTES_MAX: Final = 16 << 20  # of one connection
-_CALL_BYTES: Final = 4096  # the approximate memory of a call without its message
 
 
 class NacosServer:
@@ -53,35 +50,36 @@ class NacosServer:
         tls: ssl.SSLContext | None,
         audit: AuditFile | None,
         limits: ClientLimits,
+        budgets: ClientBudgets | None = None,
     ) -> None:
         """The port is not opened until `start`."""
         self._listen, self._tls, self._connections_max = listen, tls, limits.connections
         access = cast("AclResolver", context.access)
         self._registry, self._clock = access.registry, context.clock
         self._requests = NacosRequests(context, access, audit, limits.rate)
-        self._server = _Server([self], codec=_Codec())
-        self._server.owner = self
+        methods = {
+            "/Request/request": GrpcMethod(self._call, streams=False),
+            "/BiRequestStream/requestBiStream": GrpcMethod(self._stream, streams=True),
+        }
+        self._listener = GrpcListener(
+            "Nacos",
+            methods,
+            _REQUEST_BYTES_MAX,
+            budgets or ClientBudgets(),
+            accepts=self._opened,
+            on_close=self._closed,
+        )
         self._connections: dict[asyncio.Transport, NacosConnection] = {}
         self._per_peer: Counter[str] = Counter()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._is_stopping = False
         self._ticked_at, self._thawed_at = self._clock.now(), -_FROZEN_S
 
-    def __mapping__(self) -> dict[str, Handler]:
-        """Return the method handlers, as grpclib requires."""
-        return {
-            "/Request/request": Handler(self._call, Cardinality.UNARY_UNARY, bytes, bytes),
-            "/BiRequestStream/requestBiStream": Handler(
-                self._stream, Cardinality.STREAM_STREAM, bytes, bytes
-            ),
-        }
-
     async def start(self) -> None:
         """Start listening. Raises StartRefused if the port is in use."""
         check_free(self._listen, PURPOSE)
         try:
-            # grpclib passes the hosts on to asyncio, which accepts a list.
-            await self._server.start(*dual_stack(*self._listen), ssl=self._tls)  # type: ignore[arg-type]
+            await self._listener.start(self._listen, self._tls)
         except OSError as error:
             raise StartRefused(f"{PURPOSE}: {refusal(self._listen, error)}") from None
         self._spawn(self._tick())
@@ -98,13 +96,9 @@ class NacosServer:
             _send_away(connection, self._clock.now())
         for _ in range(20):
             await asyncio.sleep(_STOP_S / 20 if self._connections else 0)
-        self._server.close()
-        for transport in tuple(self._connections):
-            transport.abort()
         for task in self._tasks:
             task.cancel()
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self._server.wait_closed(), _STOP_S)
+        await self._listener.stop()
 
     def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.create_task(work)
@@ -112,15 +106,14 @@ class NacosServer:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    def opened(self, transport: asyncio.Transport) -> None:
-        peer = str((transport.get_extra_info("peername") or ("",))[0])
+    def _opened(self, transport: asyncio.Transport, peer: str) -> bool:
         if self._is_stopping or self._per_peer[peer] == self._connections_max:
-            transport.abort()
-            return
+            return False
         self._per_peer[peer] += 1
         self._connections[transport] = NacosConnection(self._clock.token(8).hex(), peer, self._clock.now())
+        return True
 
-    def closed(self, transport: asyncio.Transport) -> None:
+    def _closed(self, transport: asyncio.Transport) -> None:
         connection = self._connections.pop(transport, None)
         if connection is None:
             return
@@ -178,34 +171,26 @@ class NacosServer:
         except RaftregError as error:
             log.debug("the instances of Nacos clients will be renewed later: %s", error)
 
-    def _connection_of(self, stream: Stream[bytes, bytes]) -> NacosConnection:
-        connection = self._connections.get(stream.peer._transport)
+    def _connection_of(self, stream: GrpcCall) -> NacosConnection:
+        connection = self._connections.get(stream.transport)
         if connection is None:
             raise GRPCError(Status.UNAVAILABLE, "the connection is closed")
         return connection
 
-    async def _receive(
-        self, stream: Stream[bytes, bytes], connection: NacosConnection
-    ) -> NacosPayload | None:
-        """Return the next message, or None at the end. Unlike `stream.recv_message`, this limits its size."""
-        head = await stream._stream.recv_data(5)
-        if not head:
+    async def _receive(self, stream: GrpcCall, connection: NacosConnection) -> NacosPayload | None:
+        """Return the next message, or None at the end."""
+        message = await stream.receive()
+        if message is None:
             return None
-        size = int.from_bytes(head[1:])
-        if head[0]:
-            raise GRPCError(Status.UNIMPLEMENTED, "compressed requests are not supported")
-        if size > _REQUEST_BYTES_MAX:
-            raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a request may have up to {_REQUEST_BYTES_MAX} bytes")
         try:
-            with _reserved(connection, size):
-                payload = decode_payload(await stream._stream.recv_data(size))
+            payload = decode_payload(message)
         except ValueError as error:
             raise GRPCError(Status.INVALID_ARGUMENT, f"the message is not a Nacos Payload: {error}") from None
         connection.heard_at, connection.probed_at = self._clock.now(), None
         connection.client_ip = payload.client_ip or connection.client_ip
         return payload
 
-    async def _call(self, stream: Stream[bytes, bytes]) -> None:
+    async def _call(self, stream: GrpcCall) -> None:
         connection = self._connection_of(stream)
         payload = await self._receive(stream, connection)
         if payload is None:
@@ -213,45 +198,33 @@ class NacosServer:
         if payload.type == "ServerCheckRequest" and self._is_unfit():
             raise GRPCError(Status.UNAVAILABLE, "this node has no contact with the cluster: use another node")
         # A write must end before the connection's instances are deregistered, even if the client is gone.
-        response = await asyncio.shield(self._spawn(self._respond(connection, payload)))
-        await stream.send_message(response)
+        responding = self._spawn(self._respond(connection, payload))
+        stream.hold_for(responding)
+        await stream.send(await asyncio.shield(responding))
 
     async def _respond(self, connection: NacosConnection, payload: NacosPayload) -> bytes:
-        with _reserved(connection, len(payload.body)):
-            return encode_payload(*await self._requests.respond(connection, payload))
+        return encode_payload(*await self._requests.respond(connection, payload))
 
-    async def _stream(self, stream: Stream[bytes, bytes]) -> None:
+    async def _stream(self, stream: GrpcCall) -> None:
         """Serve the stream for pushes. The connection ends with it."""
         connection = self._connection_of(stream)
-        first = await self._receive(stream, connection)
-        if first is None or first.type != "ConnectionSetupRequest" or connection.is_set_up.is_set():
-            raise GRPCError(
-                Status.INVALID_ARGUMENT, "a connection has one stream, which begins with its setup"
-            )
-        try:
-            setup = first.parse(NacosSetupRequest)
-        except Refused as error:
-            raise GRPCError(Status.INVALID_ARGUMENT, error.text) from None
-        connection.client_version = (setup.client_version or "")[:100]
-        connection.is_set_up.set()
-        if setup.ability_table is not None:
-            connection.send("SetupAckRequest", {"abilityTable": {"supportPersistentInstanceByGrpc": True}})
+        _set_up(connection, await self._receive(stream, connection))
         pushing = self._spawn(self._push(stream, connection))
         try:
             while await self._receive(stream, connection) is not None:  # noqa: ASYNC110
                 await asyncio.sleep(0)  # Buffered replies are returned without yielding.
         finally:
             pushing.cancel()
-            self.closed(stream.peer._transport)
-            asyncio.get_running_loop().call_later(TICK_S, stream.peer._transport.abort)
+            self._closed(stream.transport)
+            asyncio.get_running_loop().call_later(TICK_S, stream.transport.abort)
 
-    async def _push(self, stream: Stream[bytes, bytes], connection: NacosConnection) -> None:
+    async def _push(self, stream: GrpcCall, connection: NacosConnection) -> None:
         """Send the queued requests. Changes are coalesced while a slow client holds this up."""
         with suppress(StreamTerminatedError, StreamClosedError):
-            await stream.send_initial_metadata()
+            await stream.send_headers()
             while not connection.is_closed:
                 if connection.outbox:
-                    await stream.send_message(connection.outbox.popleft())
+                    await stream.send(connection.outbox.popleft())
                 elif connection.outdated:
                     await self._requests.subscriptions.refresh_one(connection)
                     await asyncio.sleep(0)
@@ -260,18 +233,18 @@ class NacosServer:
                     await connection.has_work.wait()
 
 
-@contextmanager
-def _reserved(connection: NacosConnection, size: int) -> Iterator[None]:
-    """Count a request against the connection's memory limit, which applies before the token is known."""
-    size += _CALL_BYTES
-    if connection.pending_bytes + size > _PENDING_BYTES_MAX:
-        text = f"the pending requests of a connection may have up to {_PENDING_BYTES_MAX} bytes: send fewer at once"
-        raise GRPCError(Status.RESOURCE_EXHAUSTED, text)
-    connection.pending_bytes += size
+def _set_up(connection: NacosConnection, first: NacosPayload | None) -> None:
+    """Handle the first message of a stream. Raises GRPCError."""
+    if first is None or first.type != "ConnectionSetupRequest" or connection.is_set_up.is_set():
+        raise GRPCError(Status.INVALID_ARGUMENT, "a connection has one stream, which begins with its setup")
     try:
-        yield
-    finally:
-        connection.pending_bytes -= size
+        setup = first.parse(NacosSetupRequest)
+    except Refused as error:
+        raise GRPCError(Status.INVALID_ARGUMENT, error.text) from None
+    connection.client_version = (setup.client_version or "")[:100]
+    connection.is_set_up.set()
+    if setup.ability_table is not None:
+        connection.send("SetupAckRequest", {"abilityTable": {"supportPersistentInstanceByGrpc": True}})
 
 
 def _send_away(connection: NacosConnection, now: float) -> None:
@@ -279,40 +252,3 @@ def _send_away(connection: NacosConnection, now: float) -> None:
     if now >= connection.moving_until:
         connection.send("ConnectResetRequest", {})
     connection.moving_until = now + _MOVE_S
-
-
-class _Codec(CodecBase):
-    """A pass-through codec: messages are already encoded."""
-
-    __content_subtype__ = "proto"
-
-    def encode(self, message: Any, message_type: Any) -> bytes:
-        return bytes(message)
-
-    def decode(self, data: bytes, message_type: Any) -> Any:
-        return data
-
-
-class _Protocol(H2Protocol):
-    """Reports the beginning and the end of a TCP connection."""
-
-    owner: NacosServer
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        super().connection_made(transport)
-        self._transport = cast("asyncio.Transport", transport)
-        self.owner.opened(self._transport)
-
-    def connection_lost(self, exc: BaseException | None) -> None:
-        self.owner.closed(self._transport)
-        super().connection_lost(exc)
-
-
-class _Server(Server):
-    owner: NacosServer
-
-    def _protocol_factory(self) -> H2Protocol:
-        plain = super()._protocol_factory()
-        protocol = _Protocol(plain.handler, plain.config, plain.h2_config)
-        protocol.owner = self.owner
-        return protocol

@@ -134,7 +134,7 @@ class Frontends:
         )
         await parts.start(dns.start, dns.stop)
         xds_tls = None if certificate is None else certificate.lasting_context()
-        await parts.start(*start_and_stop(config, access, context.discovery, xds_tls))
+        await parts.start(*start_and_stop(config, access, context.discovery, xds_tls, self._budgets))
         await self._start_nacos(parts, context)
         await _listen(config, listener)
         token_files = lambda config: (access.tokens.path, config.management_token_file)  # noqa: E731
@@ -175,7 +175,7 @@ class Frontends:
             text = f"Nacos (--nacos) needs more packages: run pip install '.[nacos]' in the clone ({error})"
             raise StartRefused(text) from None
         tls = None if self._certificate is None else self._certificate.lasting_context()
-        server = NacosServer(context, config.nacos, tls, self._audit, config.limits)
+        server = NacosServer(context, config.nacos, tls, self._audit, config.limits, self._budgets)
         await parts.start(server.start, server.stop)
 
 

@@ -9,23 +9,22 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
-from grpclib.const import Cardinality, Handler, Status
-from grpclib.encoding.base import CodecBase
+from grpclib.const import Status
 from grpclib.exceptions import GRPCError
-from grpclib.server import Server, Stream
 from msgspec import field
 
 from raftreg.access import AclResolver
 from raftreg.errors import NoLeader, Refused
 from raftreg.formats.addresses import Address
+from raftreg.http.budgets import ClientBudgets
+from raftreg.http.grpc_listener import GrpcCall, GrpcListener, GrpcMethod
 from raftreg.registry import Registry
-from raftreg.runtime.startup import dual_stack
 from raftreg.structs import MutableStruct
 from raftreg.xds import steps
 from raftreg.xds.cache import Discovery
 from raftreg.xds.caches import SizedCache, size_of
 from raftreg.xds.envoy import ROUTES, TYPE_URLS, WILDCARD, Kind
-from raftreg.xds.protobuf import PROXYLESS, WIRE, DiscoveryRequest, DiscoveryResponse, response
+from raftreg.xds.protobuf import PROXYLESS, WIRE, DiscoveryRequest, response
 from raftreg.xds.rejections import Rejections
 from raftreg.xds.resources import (
     LISTEN,
@@ -267,9 +266,7 @@ class Subscriptions(MutableStruct):
 
 _METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources"
 _KINDS: Final[dict[str, Kind]] = {url: kind for kind, url in TYPE_URLS.items()}
-_STOP_S: Final = 1.0
 _REQUEST_BYTES_MAX: Final = 1 << 20
-_SENT_AT_ONCE: Final = 1 << 18  # bytes
 _HANG_UP_S: Final = 0.2  # delay between sending a stream's error status and closing its connection
 _TURN_AWAY_S: Final = 3.0  # longer than a client's reconnect delay
 _HANG_UPS_MAX: Final = 3  # consecutive connections closed per host, if its clients keep reconnecting
@@ -278,18 +275,6 @@ _HOSTS_MAX: Final = 10_000
 _START_S: Final = 5.0  # On a partitioned node, the time that a new client has for each further request.
 _ASKED: Final[SizedCache[bytes, RequestedNames]] = SizedCache(8 << 20)
 _NO_TOKEN: Final = "a client without a token can read no service here: print its bootstrap again with a token"
-
-
-class _Codec(CodecBase):
-    """A pass-through codec: messages are already encoded."""
-
-    __content_subtype__ = "proto"
-
-    def encode(self, message: Any, message_type: Any) -> bytes:
-        return bytes(message)
-
-    def decode(self, data: bytes, message_type: Any) -> Any:
-        return data
 
 
 class _Gate:
@@ -329,30 +314,6 @@ class _Gate:
         return not hang_ups and asyncio.get_running_loop().time() >= self._until.get(host, 0.0)
 
 
-class _Greeter(asyncio.Protocol):
-    """Hands a new connection to the HTTP/2 protocol, or closes it so that the client tries its next address."""
-
-    def __init__(self, gate: _Gate, protocol: Callable[[], asyncio.Protocol]) -> None:
-        self._gate, self._protocol = gate, protocol
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        if not self._gate.accepts(_host_of(transport.get_extra_info("peername"))):
-            transport.close()
-            return
-        protocol = self._protocol()
-        transport.set_protocol(protocol)
-        protocol.connection_made(transport)
-
-
-class _Server(Server):
-    """A gRPC server that passes new connections through `gate`."""
-
-    gate: _Gate
-
-    def _protocol_factory(self) -> Any:
-        return _Greeter(self.gate, super()._protocol_factory)
-
-
 class _Client:
     """The state of one stream."""
 
@@ -363,9 +324,9 @@ class _Client:
         self._id, self._rejections = "", rejections
         self._has_rejected: set[Kind] = set()
 
-    async def read(self, stream: Stream[bytes, bytes]) -> None:
+    async def read(self, stream: GrpcCall) -> None:
         """Handle requests until the client ends its side of the stream."""
-        while (request := await _receive(stream)) is not None:
+        while (request := await stream.receive()) is not None:
             if self.note(request) or self.wanted.due != math.inf:
                 self.changed.set()
             await asyncio.sleep(0)  # Buffered requests are returned without yielding.
@@ -413,40 +374,37 @@ class AdsServer:
     """The gRPC server of one node. It runs on the node's own event loop."""
 
     def __init__(
-        self, access: AclResolver, discovery: Discovery, listen: Address, tls: ssl.SSLContext | None = None
+        self,
+        access: AclResolver,
+        discovery: Discovery,
+        listen: Address,
+        tls: ssl.SSLContext | None = None,
+        budgets: ClientBudgets | None = None,
     ) -> None:
         """`tls` enables TLS. The port is not opened until `start`."""
         self._access, self._discovery, self._listen, self._tls = access, discovery, listen, tls
-        self._server: _Server | None = None
         self._gate = _Gate(access)
-
-    def __mapping__(self) -> dict[str, Handler]:
-        """Return the method handlers, as grpclib requires."""
-        method = Handler(self._serve, Cardinality.STREAM_STREAM, DiscoveryRequest, DiscoveryResponse)
-        return {_METHOD: method}
+        self._listener = GrpcListener(
+            "xDS",
+            {_METHOD: GrpcMethod(self._serve, streams=True)},
+            _REQUEST_BYTES_MAX,
+            budgets or ClientBudgets(),
+            accepts=lambda _, host: self._gate.accepts(host),
+        )
 
     async def start(self) -> None:
         """Start listening. Raises OSError if the port is in use."""
-        self._server = _Server([self], codec=_Codec())
-        self._server.gate = self._gate
-        # grpclib passes the hosts on to asyncio, which accepts a list.
-        await self._server.start(*dual_stack(*self._listen), ssl=self._tls)  # type: ignore[arg-type]
+        await self._listener.start(self._listen, self._tls)
 
     async def stop(self) -> None:
         """Close all streams, so that clients fail over to other nodes."""
-        if self._server is None:
-            return
-        self._server.close()
-        try:
-            await asyncio.wait_for(self._server.wait_closed(), _STOP_S)
-        except TimeoutError:  # Clients may keep their connections open without a stream.
-            log.debug("some clients of xDS have not closed their connections")
+        await self._listener.stop()
 
-    async def _serve(self, stream: Stream[bytes, bytes]) -> None:
+    async def _serve(self, stream: GrpcCall) -> None:
         """Serve one ADS stream: send the requested resources and their updates until the client disconnects."""
         client = _Client(self._discovery.rejections)
         try:
-            first = await _receive(stream)
+            first = await stream.receive()
             if first is not None:
                 await self._follow(stream, client, await self._authenticate(stream, first), first)
         except DecodeError:
@@ -457,19 +415,19 @@ class AdsServer:
                 code = Status.INVALID_ARGUMENT if status == 400 else Status.PERMISSION_DENIED
                 raise GRPCError(code, str(error)) from None
             if not client.is_envoy:  # Envoy picks a node for each new stream by itself.
-                self._gate.send_away(_host_of(stream.peer.addr()), was_served=bool(client.wanted.responses))
-            asyncio.get_running_loop().call_later(_HANG_UP_S, stream.peer._transport.close)
+                self._gate.send_away(stream.peer, was_served=bool(client.wanted.responses))
+            asyncio.get_running_loop().call_later(_HANG_UP_S, stream.transport.close)
             raise GRPCError(Status.UNAVAILABLE, str(error)) from None
 
-    async def _authenticate(self, stream: Stream[bytes, bytes], first: bytes) -> Callable[[], Registry]:
+    async def _authenticate(self, stream: GrpcCall, first: bytes) -> Callable[[], Registry]:
         """Authenticate the client. Return a function that returns the registry under its current permissions."""
-        access, secret = self._access, _secret_of(stream.metadata or {}, first)
+        access, secret = self._access, _secret_of(stream.headers, first)
         await access.registry.check_complete()  # Until then, this node may not know the token.
         if not access.is_settled:
             await access.wait_settled()
         if access.mode != "off" and secret and secret not in access.acl.accessors:
             await access.find_token(secret)
-        client = "" if secret else _host_of(stream.peer.addr())
+        client = "" if secret else stream.peer
 
         def find() -> Registry:
             if access.mode == "off":
@@ -482,7 +440,7 @@ class AdsServer:
         return find
 
     async def _follow(
-        self, stream: Stream[bytes, bytes], client: _Client, find: Callable[[], Registry], first: bytes
+        self, stream: GrpcCall, client: _Client, find: Callable[[], Registry], first: bytes
     ) -> None:
         loop = asyncio.get_running_loop()
         wanted, changed = client.wanted, client.changed
@@ -514,7 +472,7 @@ class AdsServer:
             reading.result()
 
     async def _send_updates(
-        self, stream: Stream[bytes, bytes], client: _Client, registry: Registry, start_until: float
+        self, stream: GrpcCall, client: _Client, registry: Registry, start_until: float
     ) -> bool:
         """Send all pending updates. Return whether there were any."""
         form, wanted, responses = client.form, client.wanted, client.wanted.responses
@@ -525,38 +483,8 @@ class AdsServer:
                 break
             found = await steps.run(wanted.preparing(kind, resources, asyncio.get_running_loop().time()))
             if found is not None:
-                await _send(stream, response(kind, *found))
+                await stream.send(response(kind, *found))
         return wanted.responses > responses
-
-
-def _host_of(address: Any) -> str:
-    return str(address[0]) if address else ""
-
-
-async def _send(stream: Stream[bytes, bytes], message: bytes) -> None:
-    """Send a message in chunks. `stream.send_message` would frame any size without yielding."""
-    if len(message) <= _SENT_AT_ONCE:
-        await stream.send_message(message)
-        return
-    if not stream._send_initial_metadata_done:
-        await stream.send_initial_metadata()
-    await stream._stream.send_data(b"\0" + len(message).to_bytes(4))
-    for at in range(0, len(message), _SENT_AT_ONCE):
-        await stream._stream.send_data(message[at : at + _SENT_AT_ONCE])
-        await asyncio.sleep(0)
-
-
-async def _receive(stream: Stream[bytes, bytes]) -> bytes | None:
-    """Return the next message, or None at end of stream. Unlike `stream.recv_message`, this limits its size."""
-    head = await stream._stream.recv_data(5)
-    if not head:
-        return None
-    size = int.from_bytes(head[1:])
-    if head[0]:
-        raise GRPCError(Status.UNIMPLEMENTED, "compressed requests are not supported")
-    if size > _REQUEST_BYTES_MAX:
-        raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a request may have up to {_REQUEST_BYTES_MAX} bytes")
-    return await stream._stream.recv_data(size)
 
 
 def _secret_of(metadata: Mapping[str, Any], first: bytes) -> str:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from raftreg.access import AclResolver
 from raftreg.config import Config
 from raftreg.errors import StartRefused
+from raftreg.http.budgets import ClientBudgets
 from raftreg.runtime.startup import check_free, refusal
 from raftreg.xds.cache import Discovery
 
@@ -20,11 +21,16 @@ class XdsService:
     """A node's optional xDS gRPC server."""
 
     def __init__(
-        self, config: Config, access: AclResolver, discovery: Discovery, tls: ssl.SSLContext | None
+        self,
+        config: Config,
+        access: AclResolver,
+        discovery: Discovery,
+        tls: ssl.SSLContext | None,
+        budgets: ClientBudgets | None = None,
     ) -> None:
         """`tls` enables TLS. The port is not opened until `start`."""
         self._listen, self._access, self._discovery = config.xds, access, discovery
-        self._tls = tls
+        self._tls, self._budgets = tls, budgets
         self._server: AdsServer | None = None
 
     async def start(self) -> None:
@@ -37,7 +43,7 @@ class XdsService:
         except ImportError as error:
             text = f"{PURPOSE} needs more packages: run pip install '.[xds]' in the clone ({error})"
             raise StartRefused(text) from None
-        self._server = AdsServer(self._access, self._discovery, self._listen, self._tls)
+        self._server = AdsServer(self._access, self._discovery, self._listen, self._tls, self._budgets)
         try:
             await self._server.start()
         except OSError as error:
@@ -49,7 +55,11 @@ class XdsService:
 
 
 def start_and_stop(
-    config: Config, access: AclResolver, discovery: Discovery, tls: ssl.SSLContext | None
+    config: Config,
+    access: AclResolver,
+    discovery: Discovery,
+    tls: ssl.SSLContext | None,
+    budgets: ClientBudgets | None = None,
 ) -> tuple[Callable[[], Awaitable[None]], Callable[[], Awaitable[None]]]:
-    service = XdsService(config, access, discovery, tls)
+    service = XdsService(config, access, discovery, tls, budgets)
     return service.start, service.stop

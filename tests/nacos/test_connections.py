@@ -158,7 +158,7 @@ async def test_connections_of_one_address_are_limited():
 
 
 async def test_pending_requests_of_a_connection_are_limited(monkeypatch):
-    monkeypatch.setattr("raftreg.nacos.server._PENDING_BYTES_MAX", 100_000)
+    monkeypatch.setattr("raftreg.http.grpc_listener.PENDING_BYTES_MAX", 100_000)
     respond, began, may_end = NacosRequests.respond, asyncio.Event(), asyncio.Event()
 
     async def slow(*arguments):

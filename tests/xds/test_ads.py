@@ -13,6 +13,7 @@ from grpclib.exceptions import GRPCError
 
 from raftreg.access import AclResolver
 from raftreg.formats.addresses import Address
+from raftreg.http import grpc_listener
 from raftreg.state.features.acl import TokenDelete
 from raftreg.xds import ads
 from raftreg.xds.ads import AdsServer
@@ -252,7 +253,7 @@ def test_a_new_client_gets_the_last_state_of_a_node_that_has_lost_the_cluster(po
 
 def test_a_large_response_arrives_whole(port, monkeypatch):
     """It is sent in chunks."""
-    monkeypatch.setattr(ads, "_SENT_AT_ONCE", 100)
+    monkeypatch.setattr(grpc_listener, "_SENT_AT_ONCE", 100)
 
     async def scenario(node: Node) -> None:
         await node.put("/v1/agent/service/register", {"Name": "web", "Port": 80})
