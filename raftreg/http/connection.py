@@ -27,6 +27,7 @@ from raftreg.http.go_compat import Activity, close_when_answered, is_blocking
 from raftreg.http.head_cache import HeadCache, RawRequest
 from raftreg.http.message import TEXT_TYPE
 from raftreg.http.origins import is_loopback
+from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import ResponseCache
 from raftreg.http.shared_waits import SharedWait
 from raftreg.runtime.connection_budget import ADVICE
@@ -86,6 +87,7 @@ class HttpConnections(Server):
         self.budgets = ClientBudgets()
         # Decides whether a target with `dc=` may get a streamed response, which only aiohttp can send.
         self.may_stream: Callable[[str], bool] = lambda target: False
+        self.proxies = TrustedProxies()  # exempt from `per_address_max`, since they connect for many clients
         self.said = LogDeduplicator()  # deduplicates warnings by client address
         self._sweep: asyncio.TimerHandle | None = None
 
@@ -445,7 +447,7 @@ class HttpConnection(asyncio.Protocol):
             self.is_in_reserve = True
             server.budgets.connections.admit_to_reserve(self._transport)
         limit, peer = server.per_address_max, transport.get_extra_info("peername")
-        if limit is None or not isinstance(peer, tuple):
+        if limit is None or not isinstance(peer, tuple) or server.proxies.trusts(str(peer[0])):
             return
         self._address = address = str(peer[0])
         server.of_addresses[address] += 1

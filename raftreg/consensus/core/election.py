@@ -18,11 +18,12 @@ start campaigns as soon as it is connected to a majority.
 
 Votes and vote requests are sent only after they are durable. Until then the member takes part in no other election,
 because a newer term would void them; with an fsync slower than the election timeout, that would repeat forever. The
-timeout starts when they are sent, so that the receivers have all of it for their own fsync.
+timeout starts when they are sent, so that the receivers have all of it for their own fsync. A member whose
+disk hangs stays out of elections in the same way, since its vote would never arrive.
 """
 
 from raftreg.consensus import messages as m
-from raftreg.consensus.core.disk_health import DiskHealth
+from raftreg.consensus.core.disk_health import DiskComparison, DiskHealth
 from raftreg.consensus.core.member import Member, Message
 from raftreg.consensus.core.newer_formats import NewerFormats
 from raftreg.consensus.core.progress import Progress
@@ -42,6 +43,7 @@ class LeadershipTransfer(MutableStruct):
     transferee: str
     deadline: float
     sent: bool = False
+    for_disk: bool = False  # whether the reason is the leader's slow disk
 
 
 class Election:
@@ -49,6 +51,7 @@ class Election:
 
     def __init__(self, member: Member, progress: Progress, disk: DiskHealth, newer: NewerFormats) -> None:
         self.member, self.progress, self.disk, self.newer = member, progress, disk, newer
+        self.disks = DiskComparison(member, progress, disk)
         self.transfer: LeadershipTransfer | None = None
         self.cannot_lead = False  # the disk is full, so this member could not persist its own vote
         self.leader_contact = member.now()  # a restart forgets the leader's lease, so assume a new one
@@ -57,6 +60,7 @@ class Election:
         self.round = 0
         self.granted: set[str] | None = None
         self._timeout_now: int | None = None  # the term in which the leader told this member to take over
+        self._disk_transfers = (0, 0)  # the term of the last TimeoutNow, and its count (see `disk_health`)
         self._tries = 0
         self._vote_seq = 0  # WAL sequence number of a vote that is not durable yet; 0 if none
         self._rest_s = self.deadline = 0.0
@@ -134,6 +138,8 @@ class Election:
 
     def won(self) -> None:
         self.transfer, self.granted, self._heard_none = None, None, False
+        term, transfers = self._disk_transfers
+        self.disks.begin_term(transfers if self.member.term == term + 1 else 0)
         self.leader_contact = self.member.now()
 
     # -- this member's vote --
@@ -141,6 +147,11 @@ class Election:
     def vote_waits(self) -> bool:
         """Whether a vote of this member, for itself or another candidate, is not durable yet."""
         return self._vote_seq > self.member.log.wal.synced
+
+    @property
+    def abstains(self) -> bool:
+        """Whether this member neither campaigns nor grants pre-votes, because its disk has to catch up first."""
+        return self.vote_waits or self.disk.hangs
 
     def voted(self) -> None:
         """Record that a vote was appended to the WAL. The vote is sent once it is durable."""
@@ -158,8 +169,11 @@ class Election:
         member = self.member
         if member.leading:
             self._watch_transfer()
-            if self.cannot_lead or self.disk.hangs or self.newer.text:
+            self.disks.sample()
+            if self.cannot_lead or self.newer.text:
                 self.transfer_leadership()  # Keep trying: this member cannot commit anything.
+            else:
+                self._transfer_to_faster_disk()
             return
         self.transfer = None
         if self._take_over():
@@ -172,7 +186,7 @@ class Election:
             if member.now() < self.deadline:
                 return
         self._rest()
-        if self.vote_waits:
+        if self.abstains:
             return
         if self._tries < _RETRIES_QUICK:
             self._tries += 1
@@ -209,7 +223,7 @@ class Election:
         member.notice_outsider(peer)
         if term <= member.term:
             member.send(peer, [m.NEWER_TERM, member.term])
-        elif member.leading or self.sticky() or self.vote_waits:
+        elif member.leading or self.sticky() or self.abstains:
             return
         elif (last_term, last_index) >= (log.term_at(log.last), log.last):
             if self.granted is not None and peer > member.id:
@@ -235,6 +249,7 @@ class Election:
         may_lead = not self.cannot_lead and not self.newer.text
         if chosen and member.id in member.members.voters and may_lead:
             self._timeout_now = term
+            self._disk_transfers = term, message[2] if len(message) > 2 else 0
             member.want_tick()
 
     def _take_over(self) -> bool:
@@ -271,6 +286,12 @@ class Election:
         member.want_tick()
         return transferee
 
+    def _transfer_to_faster_disk(self) -> None:
+        for voter in self.disks.faster_voters():
+            if self.transfer_leadership(voter) and self.transfer is not None:
+                self.transfer.for_disk = True
+                return
+
     def _obstacle(self, voter: str) -> str | None:
         """Return why a voter cannot take over now, or None if it can."""
         commit = self.member.commit_index
@@ -301,4 +322,5 @@ class Election:
                 self.newer.resign()
         elif not transfer.sent and progress.has_acked(transferee, member.log.last):
             progress.lease_distrusted = True
-            transfer.sent = member.send(transferee, [m.TIMEOUT_NOW, member.term])
+            transfers = [self.disks.transfers + 1] if transfer.for_disk else []
+            transfer.sent = member.send(transferee, [m.TIMEOUT_NOW, member.term, *transfers])
