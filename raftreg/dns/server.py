@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, cast
 from raftreg.access import AclResolver
 from raftreg.access.dns_view import DnsLookup
 from raftreg.access.redaction import masked
-from raftreg.clock import Clock
+from raftreg.clock import Clock, stopwatch
 from raftreg.config import Config
 from raftreg.config.dns import ZoneSettings
 from raftreg.datacenters import Datacenters
@@ -98,6 +98,8 @@ WRITE_S: Final = 5.0  # write timeout per response
 CONNECTIONS_MAX: Final = 512
 FORWARDED_MAX: Final = 256  # UDP queries waiting for a recursor or a large answer
 _DATAGRAMS_PER_TURN: Final = 64  # so that a flood leaves time for other work
+_TURN_S: Final = 0.002
+_QUERY_MAX: Final = 4096  # bytes that are parsed, because a query of 64 KiB can take milliseconds
 _BACKLOG: Final = 256
 _PORT_TRIES: Final = 8
 
@@ -179,7 +181,10 @@ class DnsListener:
     # Datagrams.
 
     def _on_readable(self, udp: socket.socket) -> None:
-        for _ in range(_DATAGRAMS_PER_TURN):
+        end = stopwatch() + _TURN_S
+        for number in range(_DATAGRAMS_PER_TURN):
+            if number and stopwatch() > end:
+                return
             try:
                 query, path = receive(udp)
             except BlockingIOError:
@@ -270,7 +275,7 @@ class DnsListener:
 
     def _reply(self, query: bytes, *, udp: bool, goes_on: bool = False) -> DnsReply | None:
         try:
-            return self._answerer.reply(query, udp=udp, goes_on=goes_on)
+            return self._answerer.reply(query[:_QUERY_MAX], udp=udp, goes_on=goes_on)
         except Exception:  # A bug fails only this query.
             log.exception("DNS: a query failed unexpectedly: %r", query[:300])
             return DnsReply(wire.bare_reply(query, wire.SERVFAIL), wire.SERVFAIL)

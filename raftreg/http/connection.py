@@ -52,7 +52,7 @@ _NO_REQUEST = RawRequest("", "", {}, b"", b"", is_usual=False)
 FULL = f"This node has too many client connections for another blocking query or stream. {ADVICE}"
 _FULL_HEADERS = {"Content-Type": TEXT_TYPE, "Retry-After": "1"}
 
-Answer = bytes | ResponseChunks
+Answer = bytes | Sequence[bytes]
 Shortcut = Callable[[RawRequest, asyncio.Transport], Answer | Pending[Answer]]
 
 
@@ -354,7 +354,7 @@ class HttpConnection(asyncio.Protocol):
         try:
             answer = await pending.result()
             if not isinstance(answer, bytes):
-                await self._send_pieces(answer)
+                await self._send_pieces(cast("ResponseChunks", answer))
                 answer = b""
         except ConnectionError:
             return

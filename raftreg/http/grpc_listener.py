@@ -61,11 +61,11 @@ _H2_CONFIG: Final = H2Configuration(
 class GrpcMethod(NamedTuple):
     """A method's handler. Unless it `streams` in both directions, it receives one message and sends one."""
 
-    handle: Callable[["GrpcCall"], Awaitable[None]]
+    handle: Callable[["IncomingCall"], Awaitable[None]]
     streams: bool
 
 
-class GrpcCall:
+class IncomingCall:
     """One call. Its requests count against the budget from their first byte until the handler reads the next one."""
 
     _stream: Stream[bytes, bytes]
@@ -265,8 +265,8 @@ class GrpcListener:
             connection.transport.abort()
 
 
-async def _handle(handle: Callable[[GrpcCall], Awaitable[None]], stream: Stream[bytes, bytes]) -> None:
-    call = cast("GrpcCall", stream._stream.buffer)
+async def _handle(handle: Callable[[IncomingCall], Awaitable[None]], stream: Stream[bytes, bytes]) -> None:
+    call = cast("IncomingCall", stream._stream.buffer)
     call._stream = stream
     try:
         await handle(call)
@@ -275,7 +275,7 @@ async def _handle(handle: Callable[[GrpcCall], Awaitable[None]], stream: Stream[
 
 
 class _Codec(CodecBase):
-    """Names the content type. `GrpcCall` frames the messages itself, which are already encoded."""
+    """Names the content type. `IncomingCall` frames the messages itself, which are already encoded."""
 
     __content_subtype__ = "proto"
 
@@ -401,7 +401,7 @@ class _Connection(H2Protocol, AbstractHandler):
         wanted = {":method": "", ":path": ""} | {
             name: text for name, text in reversed(headers) if name in _HEADERS
         }
-        call = GrpcCall(self, stream.id, wanted)
+        call = IncomingCall(self, stream.id, wanted)
         stream.buffer = cast("Buffer", call)
         arguments = self.listener.handlers, stream, list(wanted.items()), _CODEC, None, _EVENTS
         # A task that is cancelled before it begins would not release its stream, so `_ended` does that.
@@ -411,7 +411,7 @@ class _Connection(H2Protocol, AbstractHandler):
             self._idle.cancel()
 
     def _ended(
-        self, stream: H2Stream, call: GrpcCall, release_stream: Callable[[], None], _: asyncio.Task[None]
+        self, stream: H2Stream, call: IncomingCall, release_stream: Callable[[], None], _: asyncio.Task[None]
     ) -> None:
         del self.tasks[stream]
         call._let_go()

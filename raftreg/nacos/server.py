@@ -18,7 +18,7 @@ from raftreg.config.client_limits import ClientLimits
 from raftreg.errors import RaftregError, Refused, StartRefused
 from raftreg.formats.addresses import Address
 from raftreg.http.budgets import ClientBudgets
-from raftreg.http.grpc_listener import GrpcCall, GrpcListener, GrpcMethod
+from raftreg.http.grpc_listener import GrpcListener, GrpcMethod, IncomingCall
 from raftreg.nacos.connections import NacosConnection
 from raftreg.nacos.messages import NacosPayload, NacosSetupRequest, decode_payload, encode_payload
 from raftreg.nacos.requests import NacosRequests
@@ -171,13 +171,13 @@ class NacosServer:
         except RaftregError as error:
             log.debug("the instances of Nacos clients will be renewed later: %s", error)
 
-    def _connection_of(self, stream: GrpcCall) -> NacosConnection:
+    def _connection_of(self, stream: IncomingCall) -> NacosConnection:
         connection = self._connections.get(stream.transport)
         if connection is None:
             raise GRPCError(Status.UNAVAILABLE, "the connection is closed")
         return connection
 
-    async def _receive(self, stream: GrpcCall, connection: NacosConnection) -> NacosPayload | None:
+    async def _receive(self, stream: IncomingCall, connection: NacosConnection) -> NacosPayload | None:
         """Return the next message, or None at the end."""
         message = await stream.receive()
         if message is None:
@@ -190,7 +190,7 @@ class NacosServer:
         connection.client_ip = payload.client_ip or connection.client_ip
         return payload
 
-    async def _call(self, stream: GrpcCall) -> None:
+    async def _call(self, stream: IncomingCall) -> None:
         connection = self._connection_of(stream)
         payload = await self._receive(stream, connection)
         if payload is None:
@@ -205,7 +205,7 @@ class NacosServer:
     async def _respond(self, connection: NacosConnection, payload: NacosPayload) -> bytes:
         return encode_payload(*await self._requests.respond(connection, payload))
 
-    async def _stream(self, stream: GrpcCall) -> None:
+    async def _stream(self, stream: IncomingCall) -> None:
         """Serve the stream for pushes. The connection ends with it."""
         connection = self._connection_of(stream)
         _set_up(connection, await self._receive(stream, connection))
@@ -218,7 +218,7 @@ class NacosServer:
             self._closed(stream.transport)
             asyncio.get_running_loop().call_later(TICK_S, stream.transport.abort)
 
-    async def _push(self, stream: GrpcCall, connection: NacosConnection) -> None:
+    async def _push(self, stream: IncomingCall, connection: NacosConnection) -> None:
         """Send the queued requests. Changes are coalesced while a slow client holds this up."""
         with suppress(StreamTerminatedError, StreamClosedError):
             await stream.send_headers()

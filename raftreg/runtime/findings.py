@@ -194,7 +194,18 @@ def _full_state(reports: Reports) -> Iterator[Finding]:
 def _few_files(reports: Reports) -> Iterator[Finding]:
     for name, facts in _answers(reports):
         limit = facts["OpenFilesMax"]
-        if 0 <= limit < _OPEN_FILES_MIN:
+        # Nodes of the previous release report no connections.
+        used, allowed = facts.get("ClientConnections", 0), facts.get("ClientConnectionsMax", 1)
+        if used >= 0.8 * allowed:
+            yield Finding(
+                "open-files",
+                "warning",
+                name,
+                f"it has {used} of at most {allowed} client connections",
+                "at this limit, it rejects new blocking queries, streams and gRPC clients",
+                "raise its limit of open files: prlimit --pid PID --nofile=65536, and LimitNOFILE in its unit",
+            )
+        elif 0 <= limit < _OPEN_FILES_MIN:
             yield Finding(
                 "open-files",
                 "warning",

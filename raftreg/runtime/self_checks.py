@@ -14,6 +14,7 @@ from msgspec import field
 
 from raftreg.clock import Clock
 from raftreg.config import ELECTION_TIMINGS, Config
+from raftreg.runtime.connection_budget import ConnectionBudget
 from raftreg.structs import FrozenStruct
 
 _TIMES: Final = 7
@@ -31,6 +32,7 @@ class NodeSetup(FrozenStruct, frozen=True):
     has_cluster_key: bool = False
     election_s: float = 0.0  # minimum election timeout
     settings: Mapping[str, str] = field(default_factory=dict)
+    connections: ConnectionBudget = field(default_factory=ConnectionBudget)
 
 
 def setup_of(config: Config) -> NodeSetup:

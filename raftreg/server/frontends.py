@@ -107,6 +107,7 @@ class Frontends:
             context,
             reload=self._reloads.run,
             certificate=certificate,
+            setup=replace(context.setup, connections=self._budgets.connections),
             cluster_view=self._duties.cluster.view,
             datacenters=datacenters,
             forwarder=forwarder,

@@ -17,7 +17,7 @@ from raftreg.access import AclResolver
 from raftreg.errors import NoLeader, Refused
 from raftreg.formats.addresses import Address
 from raftreg.http.budgets import ClientBudgets
-from raftreg.http.grpc_listener import GrpcCall, GrpcListener, GrpcMethod
+from raftreg.http.grpc_listener import GrpcListener, GrpcMethod, IncomingCall
 from raftreg.registry import Registry
 from raftreg.structs import MutableStruct
 from raftreg.xds import steps
@@ -324,7 +324,7 @@ class _Client:
         self._id, self._rejections = "", rejections
         self._has_rejected: set[Kind] = set()
 
-    async def read(self, stream: GrpcCall) -> None:
+    async def read(self, stream: IncomingCall) -> None:
         """Handle requests until the client ends its side of the stream."""
         while (request := await stream.receive()) is not None:
             if self.note(request) or self.wanted.due != math.inf:
@@ -400,7 +400,7 @@ class AdsServer:
         """Close all streams, so that clients fail over to other nodes."""
         await self._listener.stop()
 
-    async def _serve(self, stream: GrpcCall) -> None:
+    async def _serve(self, stream: IncomingCall) -> None:
         """Serve one ADS stream: send the requested resources and their updates until the client disconnects."""
         client = _Client(self._discovery.rejections)
         try:
@@ -419,7 +419,7 @@ class AdsServer:
             asyncio.get_running_loop().call_later(_HANG_UP_S, stream.transport.close)
             raise GRPCError(Status.UNAVAILABLE, str(error)) from None
 
-    async def _authenticate(self, stream: GrpcCall, first: bytes) -> Callable[[], Registry]:
+    async def _authenticate(self, stream: IncomingCall, first: bytes) -> Callable[[], Registry]:
         """Authenticate the client. Return a function that returns the registry under its current permissions."""
         access, secret = self._access, _secret_of(stream.headers, first)
         await access.registry.check_complete()  # Until then, this node may not know the token.
@@ -440,7 +440,7 @@ class AdsServer:
         return find
 
     async def _follow(
-        self, stream: GrpcCall, client: _Client, find: Callable[[], Registry], first: bytes
+        self, stream: IncomingCall, client: _Client, find: Callable[[], Registry], first: bytes
     ) -> None:
         loop = asyncio.get_running_loop()
         wanted, changed = client.wanted, client.changed
@@ -472,7 +472,7 @@ class AdsServer:
             reading.result()
 
     async def _send_updates(
-        self, stream: GrpcCall, client: _Client, registry: Registry, start_until: float
+        self, stream: IncomingCall, client: _Client, registry: Registry, start_until: float
     ) -> bool:
         """Send all pending updates. Return whether there were any."""
         form, wanted, responses = client.form, client.wanted, client.wanted.responses

@@ -1,11 +1,14 @@
 """A short run of `python -m bench.fuzz_limits`."""
 
 import json
+import random
 import re
 from pathlib import Path
 
-from bench.fuzz_limits import run
+from bench.fuzz_limits import TOKENS, run
+from bench.harness.extreme_clients import extreme_client
 from bench.harness.extreme_requests import ExtremeRequests, _bodies, _places
+from bench.harness.extreme_schemas import schema_requests
 
 
 def test_extreme_requests_do_not_harm_a_cluster(tmp_path: Path) -> None:
@@ -13,12 +16,17 @@ def test_extreme_requests_do_not_harm_a_cluster(tmp_path: Path) -> None:
     report = run(tmp_path, seed=1, seconds=6.0, timing="wan")
     assert [] == report.problems
     assert {200, 403} <= set(report.statuses)
+    assert report.clients.total() > 3
+    assert len(report.heartbeats_s) > 3
 
 
 def test_requests_follow_from_the_seed() -> None:
     """A finding can be repeated."""
     first, second = ExtremeRequests(7, "127.0.0.1:9"), ExtremeRequests(7, "127.0.0.1:9")
     assert all(first.one() == second.one() for _ in range(10))
+    for seed in range(5):
+        assert extreme_client(random.Random(seed), TOKENS) == extreme_client(random.Random(seed), TOKENS)
+        assert schema_requests(random.Random(seed)) == schema_requests(random.Random(seed))
 
 
 def test_health_checks_probe_only_the_given_address() -> None:

@@ -210,3 +210,12 @@ def test_dns_can_be_disabled() -> None:
     with DevNode(dns="off") as node:
         assert 0 == node.dns_port
         assert 200 == request(node.port, "GET", "/readyz").status
+
+
+def test_a_huge_query_is_rejected_without_parsing_all_of_it(node: DevNode) -> None:
+    """Its additional record has a name of 20,000 labels."""
+    query = make_query("web.service.consul")
+    record = b"\x01a" * 20_000 + b"\0" + bytes((0, 1, 0, 1)) + bytes(6)
+    with _connect(node.dns_port) as sock:
+        sock.sendall(_framed(query[:10] + b"\0\1" + query[12:] + record))
+        assert 1 == sock.recv(100)[5] & 0x0F

@@ -112,6 +112,7 @@ async def test_a_call_without_its_message_and_then_its_connection_time_out(monke
         client = await port.raw(unfinished(10))
         with suppress(ConnectionError):
             await asyncio.wait_for(client.reader.read(), 5)
+        assert 0 == port.pending()
 
 
 async def test_calls_that_are_reset_at_once_leave_nothing_behind():
@@ -122,7 +123,8 @@ async def test_calls_that_are_reset_at_once_leave_nothing_behind():
             lambda: any(one.connection.streams_failed == 200 for one in port.listener.connections)
         )
         [connection] = port.listener.connections
-        await eventually(lambda: not (connection.tasks or connection.processor.streams or port.pending()))
+        await eventually(lambda: not connection.tasks)
+        assert ({}, 0) == (connection.processor.streams, port.pending())
 
 
 @pytest.mark.parametrize(
@@ -135,8 +137,9 @@ async def test_calls_that_are_reset_at_once_leave_nothing_behind():
 )
 async def test_a_connection_that_makes_the_parser_store_data_is_closed(frames):
     async with listening() as port:
-        await asyncio.wait_for((await port.raw(frames)).reader.read(), 5)
-        await eventually(lambda: not port.listener.connections)
+        client = await port.raw(frames)
+        await asyncio.wait_for(client.reader.read(), 5)
+        assert client.reader.at_eof()
 
 
 async def test_malformed_calls_are_rejected_without_a_logged_error(caplog):
@@ -168,6 +171,7 @@ async def test_a_client_that_withholds_its_window_is_disconnected(monkeypatch):
         port.budgets.responses.limit = MIB
         await port.raw(b"".join(h2.call(n, "/repeat") + h2.data(n, h2.prefix(0)) for n in (1, 3, 5)))
         await eventually(lambda: port.budgets.responses.disconnected and not port.budgets.responses.used)
+        assert 1 == port.budgets.responses.disconnected
 
 
 async def test_tls_handshakes_count_against_the_connection_limit(tmp_path):

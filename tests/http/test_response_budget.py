@@ -184,6 +184,7 @@ async def test_streams_that_nobody_reads_are_disconnected(monkeypatch, clients):
         for _ in range(clients):
             await request("/")
         await eventually(lambda: ended and budget.used <= budget.limit + 8 * MIB)
+        assert budget.disconnected >= max(1, clients // 2)
 
 
 @pytest.mark.slow

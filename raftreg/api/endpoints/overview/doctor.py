@@ -67,6 +67,8 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "StateQuota": context.registry.quota.limit,
         "StateQuotaNode": context.registry.quota.limited_by,
         "OpenFilesMax": self_checks.open_files_max(),
+        "ClientConnections": setup.connections.used,
+        "ClientConnectionsMax": setup.connections.limit,
         "Names": await _names(context, view),
         "DNS": await _dns(context),
         "Critical": await _critical(context) if has_caught_up else [],
