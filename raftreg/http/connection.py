@@ -4,7 +4,8 @@ aiohttp's protocol, parser and task cost more than serving a read, so they are c
 The fast path applies only at a message boundary, while aiohttp is idle on the connection. Bytes that arrive before a
 response is sent are buffered.
 
-A connection above the limit per client address gets a 429 for its first request, and is closed.
+A connection above the limit per client address gets a 429 for its first request, and is closed. One above the
+node's limit (see `ConnectionBudget`) may send a single request that does not block.
 """
 
 import asyncio
@@ -18,15 +19,21 @@ from msgspec.structs import replace
 
 from raftreg.http.aiohttp_protocol import AiohttpProtocol
 from raftreg.http.aiohttp_server import Server
+from raftreg.http.body_limits import ResponseChunks
+from raftreg.http.budgets import ClientBudgets
+from raftreg.http.buffered_response import encode_response
 from raftreg.http.eager_tasks import Pending, later
-from raftreg.http.go_compat import Activity, close_when_answered
+from raftreg.http.go_compat import Activity, close_when_answered, is_blocking
 from raftreg.http.head_cache import HeadCache, RawRequest
+from raftreg.http.message import TEXT_TYPE
 from raftreg.http.origins import is_loopback
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import ResponseCache
 from raftreg.http.shared_waits import SharedWait
+from raftreg.runtime.connection_budget import ADVICE
 from raftreg.runtime.event_loop import JobScheduler, LoopAdmission, spread
 from raftreg.runtime.logs import LogDeduplicator
+from raftreg.runtime.send_budget import Transfer
 
 log = logging.getLogger(__name__)
 
@@ -42,6 +49,8 @@ _SLICE_BYTES = 4096  # at most 700 chunks of a body
 _LOOPBACK = b"loopback"
 _ID_FIELD = b"\r\nX-Request-Id: "
 _NO_REQUEST = RawRequest("", "", {}, b"", b"", is_usual=False)
+FULL = f"This node has too many client connections for another blocking query or stream. {ADVICE}"
+_FULL_HEADERS = {"Content-Type": TEXT_TYPE, "Retry-After": "1"}
 
 Answer = bytes | Sequence[bytes]
 Shortcut = Callable[[RawRequest, asyncio.Transport], Answer | Pending[Answer]]
@@ -75,6 +84,7 @@ class HttpConnections(Server):
         self.options = {key: value for key, value in options.items() if key != "handler_cancellation"}
         self.open: set[HttpConnection] = set()
         self.admission = LoopAdmission()
+        self.budgets = ClientBudgets()
         # Decides whether a target with `dc=` may get a streamed response, which only aiohttp can send.
         self.may_stream: Callable[[str], bool] = lambda target: False
         self.proxies = TrustedProxies()  # exempt from `per_address_max`, since they connect for many clients
@@ -111,7 +121,8 @@ class HttpConnection(asyncio.Protocol):
 
     __slots__ = (
         "_active", "_address", "_aiohttp", "_answering", "_asked", "_held", "_is_late", "_joined", "_loop",
-        "_options", "_owned", "_request", "_scope", "_server", "_transport", "_writable", "is_closing", "is_surplus",
+        "_options", "_owned", "_request", "_scope", "_server", "_transport", "_unread", "_writable",
+        "is_closing", "is_in_reserve", "is_surplus",
     )  # fmt: skip
     _transport: asyncio.Transport
 
@@ -129,9 +140,11 @@ class HttpConnection(asyncio.Protocol):
         # The arrival time of a request that waits for a freshness check or in a shared wait.
         self._asked: float | None = None
         self._writable: asyncio.Event | None = None  # exists while the transport's buffer is full
+        self._unread: Transfer | None = None  # that buffer in the node's budget
         self._address: str | None = None  # the client's address, if connections are limited
         self._scope = b""  # part of each cache key
         self.is_surplus = False  # above the per-address limit, so it only gets a 429
+        self.is_in_reserve = False  # above the node's limit, so it gets one short request
         self.is_closing = False  # no further request is accepted
 
     def data_received(self, data: bytes) -> None:
@@ -150,7 +163,11 @@ class HttpConnection(asyncio.Protocol):
 
     def _recognize(self, data: bytes) -> RawRequest | None:
         """Return the request in `data` if it can take the fast path."""
-        if self.is_surplus or (self._aiohttp is not None and not self._aiohttp.is_idle()):
+        if (
+            self.is_surplus
+            or self.is_in_reserve
+            or (self._aiohttp is not None and not self._aiohttp.is_idle())
+        ):
             return None
         request = self._server.heads.recognize(data, self._scope)
         if request is None or not request.target.startswith(self._server.prefixes):
@@ -160,11 +177,23 @@ class HttpConnection(asyncio.Protocol):
     def _admit(self, data: bytes) -> None:
         """Handle input in the first event loop iteration that has room. Cached reads have a queue of their own."""
         request, known = self._recognize(data), self._server.known
+        if request is None and self.is_in_reserve and self._aiohttp is None and self._turn_away(data):
+            return
         is_known = request is not None and (known.find(request.key) or request.key in known.waits.open)
         if (known if is_known else self._server).admission.admits(partial(self._go_on, data, request)):
             self._go_on(data, request)
         else:
             self._is_late = True
+
+    def _turn_away(self, data: bytes) -> bool:
+        """Reject a blocking query in the reserve at once, so that retrying watchers do not crowd out other requests."""
+        self._server.budgets.connections.note_request(self._transport)
+        method, _, rest = data.partition(b"\r\n")[0].decode("latin-1").partition(" ")
+        if method != "GET" or not is_blocking(rest):
+            return False
+        self._transport.write(encode_response(503, _FULL_HEADERS, FULL.encode(), keeps=False))
+        self._close()
+        return True
 
     def _admit_held(self) -> None:
         if self._held:
@@ -203,7 +232,7 @@ class HttpConnection(asyncio.Protocol):
             server = self._server
             options = server.options | self._options
             self._aiohttp = AiohttpProtocol(server, server.heads, server.said, loop=self._loop, **options)
-            self._aiohttp.is_surplus = self.is_surplus
+            self._aiohttp.is_surplus, self._aiohttp.is_in_reserve = self.is_surplus, self.is_in_reserve
             self._aiohttp.connection_made(self._transport)
             if self._writable is not None:
                 self._aiohttp.pause_writing()
@@ -325,7 +354,7 @@ class HttpConnection(asyncio.Protocol):
         try:
             answer = await pending.result()
             if not isinstance(answer, bytes):
-                await self._send_pieces(answer)
+                await self._send_pieces(cast("ResponseChunks", answer))
                 answer = b""
         except ConnectionError:
             return
@@ -367,13 +396,18 @@ class HttpConnection(asyncio.Protocol):
         elif request.body:  # An idle connection must not hold it.
             self._request = _NO_REQUEST
 
-    async def _send_pieces(self, pieces: Sequence[bytes]) -> None:
+    async def _send_pieces(self, pieces: ResponseChunks) -> None:
         """Write a large response, respecting backpressure and yielding between chunks."""
-        turns = self._server.turns_for(pieces)
-        for number, piece in enumerate(pieces):
-            await turns.run(partial(self._write, piece if number else _addressed(piece, self._request)))
-            if self._writable is not None:
-                await self._writable.wait()
+        turns, transfer = self._server.turns_for(pieces), pieces.transfer
+        transfer.begin(sum(map(len, pieces)))
+        try:
+            for number, piece in enumerate(pieces):
+                await turns.run(partial(self._write, piece if number else _addressed(piece, self._request)))
+                transfer.waiting -= len(piece)
+                if self._writable is not None:
+                    await self._writable.wait()
+        finally:
+            self._server.budgets.responses.remove(transfer)
 
     def _write(self, piece: bytes) -> bool:
         if not self._transport.is_closing():
@@ -381,7 +415,10 @@ class HttpConnection(asyncio.Protocol):
         return False
 
     def pause_writing(self) -> None:
+        """Count the transport's buffer, which covers streams and all other responses that are not counted whole."""
         self._writable = asyncio.Event()
+        self._unread = Transfer(self._transport, self._transport.get_write_buffer_size())
+        self._server.budgets.responses.add(self._unread)
         if self._aiohttp is not None:
             self._aiohttp.pause_writing()
 
@@ -394,15 +431,21 @@ class HttpConnection(asyncio.Protocol):
         if self._writable is not None:
             self._writable.set()
             self._writable = None
+        if self._unread is not None:
+            self._server.budgets.responses.remove(self._unread)
+            self._unread = None
 
     # Connection lifecycle
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Enforce the connection limit per client address."""
+        """Enforce the connection limits of the node and of the client's address."""
         self._transport = cast(asyncio.Transport, transport)
         self._scope = _LOOPBACK if is_loopback(self._transport) else b""
         server = self._server
         server.open.add(self)
+        if not server.budgets.connections.admit(self._transport):
+            self.is_in_reserve = True
+            server.budgets.connections.admit_to_reserve(self._transport)
         limit, peer = server.per_address_max, transport.get_extra_info("peername")
         if limit is None or not isinstance(peer, tuple) or server.proxies.trusts(str(peer[0])):
             return
@@ -420,6 +463,7 @@ class HttpConnection(asyncio.Protocol):
     def connection_lost(self, exc: BaseException | None) -> None:
         self.is_closing = True
         self._server.open.discard(self)
+        self._server.budgets.connections.release(self._transport)
         if self._address is not None:
             counts = self._server.of_addresses
             counts[self._address] -= 1
@@ -456,6 +500,8 @@ class HttpConnection(asyncio.Protocol):
             self._active = now
         elif now - self._active > _KEEPALIVE_S:
             self._close()
+            if self._transport.get_write_buffer_size():  # Closing waits for a client that does not read.
+                self._transport.abort()
 
     def _fail(self, error: Exception) -> None:
         """Log an unexpected exception from the fast path, and close the connection."""

@@ -9,19 +9,21 @@ import asyncio
 import contextlib
 import gzip
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Any, Protocol
 
 from aiohttp.hdrs import ACCEPT_ENCODING
 
-from raftreg.errors import Refused
+from raftreg.errors import Overloaded, Refused
 from raftreg.http import aiohttp_server as web
 from raftreg.http.body_limits import EAGER_BODY_MAX, Admit, BodyReader, ResponseBudget, ResponseChunks
 from raftreg.http.body_limits import BodyLimit as BodyLimit
+from raftreg.http.budgets import ClientBudgets
 from raftreg.http.buffered_response import WHOLE_MAX, BufferedResponse, head
-from raftreg.http.connection import Answer, HttpConnections
+from raftreg.http.connection import FULL, Answer, HttpConnections
 from raftreg.http.eager_tasks import Pending, begin
+from raftreg.http.go_compat import is_blocking
 from raftreg.http.head_cache import HeadCache, RawRequest
 from raftreg.http.large_json import LargeBody
 from raftreg.http.message import (
@@ -38,7 +40,7 @@ from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import CachedResponse, ResponseCache
 from raftreg.http.tls_listener import TlsListener
 from raftreg.runtime.event_loop import JobScheduler
-from raftreg.runtime.memory import FreedInSteps, drop_tracebacks
+from raftreg.runtime.memory import drop_tracebacks
 from raftreg.runtime.startup import dual_stack
 
 log = logging.getLogger(__name__)
@@ -84,6 +86,8 @@ def _default_error_response(request: Request, error: Exception) -> Response:
     if isinstance(error, Refused):
         drop_tracebacks(error)  # Its frames hold the partial body, which counts against the response budget.
         return text_response(error.status, error.text)
+    if isinstance(error, Overloaded):
+        return text_response(503, str(error))
     log.error("a %s request failed unexpectedly", request.method, exc_info=error)
     return text_response(500, f"internal error: {type(error).__name__}")
 
@@ -108,6 +112,8 @@ class Listener:
         admit: Admit | None = None,
         error_response: Callable[[Request, Exception], Response] = _default_error_response,
         needs_all_headers: Callable[[], bool] = lambda: True,
+        budgets: ClientBudgets | None = None,
+        downloads: Collection[str] = (),
     ) -> None:
         """Configure the listener. `start` binds the address.
 
@@ -124,6 +130,8 @@ class Listener:
             admit: May reject a request before its body is read.
             error_response: Handles errors that are raised while a large body is encoded.
             needs_all_headers: If it returns False, a simple request has only the headers in `head_cache.RELEVANT`.
+            budgets: The resources that this listener shares with the node's others.
+            downloads: Paths whose GET handlers build a large body by themselves. They wait for the response budget.
         """
         self._answer = answer
         self._eager = eager
@@ -135,6 +143,8 @@ class Listener:
         self._writes = writes
         self._needs_all_headers = needs_all_headers
         self._error_response = error_response
+        self._budgets = budgets or ClientBudgets()
+        self._downloads = downloads
         self._bodies = BodyReader(body_limit, admit)
         self.may_stream: Callable[[str], bool] = lambda target: False  # see `HttpConnections`
         self.proxies = TrustedProxies()  # see `HttpConnections`
@@ -143,7 +153,7 @@ class Listener:
         self._web: HttpConnections | None = None
         self._servers: list[asyncio.Server] = []
         self._turns, self._medium_turns = JobScheduler(), JobScheduler(_MEDIUM_BETWEEN_RESTS)
-        self._responses = ResponseBudget(self._turns)
+        self._responses = ResponseBudget(self._turns, self._budgets.responses)
         # Handlers that are reading a request body or streaming a response.
         self._endless: set[asyncio.Task[Any]] = set()
 
@@ -167,6 +177,7 @@ class Listener:
             max_line_size=LINE_MAX,
             max_field_size=LINE_MAX,
         )
+        self._web.budgets = self._budgets
         self._web.may_stream, self._web.proxies = self.may_stream, self.proxies
         host, port = self._address
         if host is None:
@@ -181,7 +192,7 @@ class Listener:
     def start_https(self) -> None:
         """Listen for HTTPS, if configured. Call it after `start`. Raises OSError if the address cannot be bound."""
         if self._https is not None:
-            self._https.start(self.connect)
+            self._https.start(self.connect, self._budgets.connections)
 
     def connect(self) -> asyncio.Protocol:
         """Return the protocol for a new connection."""
@@ -231,7 +242,7 @@ class Listener:
         lines = _LINES_BELOW_V1[self._policy()] if raw_path[:4] == "/v1/" else _LINES
         if (pieces := response.pieces) is not None:
             first = head(response.status, response.headers, sum(map(len, pieces)), lines=lines)
-            whole_pieces = pieces if isinstance(pieces, ResponseChunks) else FreedInSteps(pieces)
+            whole_pieces = self._responses.hold(pieces, connection)
             whole_pieces.insert(0, first)
             return whole_pieces
         body = response.body if len(response.body) < GZIP_MIN else _encode_body(request, response)
@@ -274,19 +285,28 @@ class Listener:
                     refusal = await self._bodies.read(incoming, request, BODY_PAUSE_S)
                 if refusal is not None:
                     return self._refuse(incoming, request, refusal)
-            response = await self._answer(request)
+            if request.path in self._downloads and request.is_read:
+                response = await self._download(request)
+            else:
+                response = await self._answer(request)
             if response.large is not None:
                 response = await self._completed(request, response, response.large)
         finally:
             self._bodies.release(request)
         _add_server_headers(request, response, self._policy())
+        is_in_reserve = _is_in_reserve(incoming)
+        if is_in_reserve:
+            response.headers["Connection"] = "close"
+            incoming.protocol.close()
         if response.stream is not None:
             with self._cancelled_on_stop():
                 return await self._stream(incoming, response, response.stream)
         if response.pieces is not None:
-            return await self._send_pieces(incoming, response, response.pieces)
+            return await self._send_pieces(
+                incoming, response, self._responses.hold(response.pieces, request.connection)
+            )
         # This server never changes the protocol, but aiohttp's parser may have switched already.
-        return _outgoing(incoming, request, response, is_last="Upgrade" in incoming.headers)
+        return _outgoing(incoming, request, response, is_last=is_in_reserve or "Upgrade" in incoming.headers)
 
     @contextlib.contextmanager
     def _cancelled_on_stop(self) -> Iterator[None]:
@@ -299,14 +319,17 @@ class Listener:
             self._endless.discard(task)
 
     def _too_many(self, incoming: web.BaseRequest, request: Request) -> Response | None:
-        """Return a 429 if the connection is above the per-address limit, otherwise None."""
-        if not getattr(incoming.protocol, "is_surplus", False):
+        """Return the rejection if a connection limit does not allow the request, otherwise None."""
+        if getattr(incoming.protocol, "is_surplus", False):
+            text = (
+                f"more than {self._connections_max} connections from {request.peer}: use fewer and keep them open, or "
+                "raise the setting http-max-conns-per-client"
+            )
+            response = text_response(429, text)
+        elif _is_in_reserve(incoming) and request.is_read and is_blocking(incoming.raw_path):
+            response = text_response(503, FULL)
+        else:
             return None
-        text = (
-            f"more than {self._connections_max} connections from {request.peer}: use fewer and keep them open, or "
-            "raise the setting http-max-conns-per-client"
-        )
-        response = text_response(429, text)
         response.headers["Retry-After"] = "1"
         return response
 
@@ -329,6 +352,12 @@ class Listener:
             return self._error_response(request, error)
         return response
 
+    async def _download(self, request: Request) -> Response:
+        try:
+            return await self._responses.download(self._answer, request)
+        except Overloaded as error:
+            return self._error_response(request, error)
+
     def _turns_for(self, pieces: Sequence[bytes]) -> JobScheduler:
         """Return the scheduler that paces a response.
 
@@ -337,20 +366,24 @@ class Listener:
         return self._medium_turns if sum(map(len, pieces)) <= _MEDIUM_MAX else self._turns
 
     async def _send_pieces(
-        self, incoming: web.BaseRequest, response: Response, pieces: Sequence[bytes]
+        self, incoming: web.BaseRequest, response: Response, pieces: ResponseChunks
     ) -> web.StreamResponse:
         """Send a complete body as fast as the client accepts it."""
         outgoing = web.StreamResponse(status=response.status, headers=response.headers)
-        outgoing.content_length = sum(map(len, pieces))
-        turns = self._turns_for(pieces)
+        size = outgoing.content_length = sum(map(len, pieces))
+        turns, transfer = self._turns_for(pieces), pieces.transfer
+        transfer.begin(size)
         try:
             await outgoing.prepare(incoming)
             for piece in pieces:
                 await turns.run(_no_step)  # Yield explicitly: with a fast client, `write` never does.
+                transfer.waiting -= len(piece)
                 await outgoing.write(piece)
             await outgoing.write_eof()
         except ConnectionError:
             log.debug(_GONE)
+        finally:
+            self._budgets.responses.remove(transfer)
         return outgoing
 
     async def _stream(
@@ -382,6 +415,10 @@ def _should_log(record: logging.LogRecord) -> bool:
 
 
 _server_log.addFilter(_should_log)
+
+
+def _is_in_reserve(incoming: web.BaseRequest) -> bool:
+    return getattr(incoming.protocol, "is_in_reserve", False)
 
 
 def _no_step() -> bool:

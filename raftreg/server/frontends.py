@@ -39,6 +39,7 @@ from raftreg.duties.metrics import ServiceMetrics, add_gauges
 from raftreg.errors import StartRefused
 from raftreg.eureka import CatalogMirror, create_protocol
 from raftreg.formats.addresses import Address
+from raftreg.http.budgets import ClientBudgets
 from raftreg.http.listener import Listener
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.tls_listener import TlsListener
@@ -84,6 +85,8 @@ class Frontends:
         self._config, self._clock, self._access, self._duties = config, clock, access, duties
         self._metrics, self._reloads, self._audit, self._tracer = metrics, reloads, audit, tracer
         self._certificate, self._compaction = certificate, compaction
+        self._budgets = ClientBudgets()
+        self._budgets.add_metrics(metrics)
         self.http_port = self.https_port = self.dns_port = 0
         self.datacenters = Datacenters(access.registry)
 
@@ -99,13 +102,14 @@ class Frontends:
         registry = access.registry
         doors.enter_context(known_secrets(partial(is_token_secret, access)))
         datacenters = await self._start_links(doors)
-        forwarder = Forwarder(lambda: registry.stopping)
+        forwarder = Forwarder(lambda: registry.stopping, self._budgets.connections)
         doors.push_async_callback(forwarder.close)
         context = _make_context(config, access, self._clock, metrics, node_id, end)
         context = replace(
             context,
             reload=self._reloads.run,
             certificate=certificate,
+            setup=replace(context.setup, connections=self._budgets.connections),
             cluster_view=self._duties.cluster.view,
             datacenters=datacenters,
             forwarder=forwarder,
@@ -128,15 +132,17 @@ class Frontends:
         protocols = [create_protocol(mirror)]
         protocols += _nacos_login(config)
         calls = listener_calls(context, metrics, config.limits, self._audit, self._tracer, protocols)
-        listener = _make_listener(config, calls, access, https, protocols)
+        listener = _make_listener(config, calls, access, https, protocols, self._budgets)
         listener.may_stream, listener.proxies = partial(may_stream, config.dc), context.proxies
         doors.push_async_callback(listener.stop, DRAIN_S)
         doors.push_async_callback(_drain, registry, datacenters)
         await parts.start(prober.start, prober.stop)
-        dns = DnsService(config, access, self._clock, metrics, self._audit, datacenters)
+        dns = DnsService(
+            config, access, self._clock, metrics, self._audit, datacenters, self._budgets.connections
+        )
         await parts.start(dns.start, dns.stop)
         xds_tls = None if certificate is None else certificate.lasting_context()
-        await parts.start(*start_and_stop(config, access, context.discovery, xds_tls))
+        await parts.start(*start_and_stop(config, access, context.discovery, xds_tls, self._budgets))
         await self._start_nacos(parts, context)
         await _listen(config, listener)
         token_files = lambda config: (access.tokens.path, config.management_token_file)  # noqa: E731
@@ -177,7 +183,7 @@ class Frontends:
             text = f"Nacos (--nacos) needs more packages: run pip install '.[nacos]' in the clone ({error})"
             raise StartRefused(text) from None
         tls = None if self._certificate is None else self._certificate.lasting_context()
-        server = NacosServer(context, config.nacos, tls, self._audit, config.limits)
+        server = NacosServer(context, config.nacos, tls, self._audit, config.limits, self._budgets)
         await parts.start(server.start, server.stop)
 
 
@@ -225,6 +231,7 @@ def _make_listener(
     access: AclResolver,
     https: TlsListener | None,
     protocols: Sequence[HttpProtocol],
+    budgets: ClientBudgets,
 ) -> Listener:
     return Listener(
         calls.answer,
@@ -240,6 +247,8 @@ def _make_listener(
         admit=calls.admit,
         error_response=error_response,
         needs_all_headers=calls.needs_all_headers,
+        budgets=budgets,
+        downloads=("/v1/snapshot",),
     )
 
 

@@ -74,6 +74,8 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
             for one in await largest_consumers(context.registry, _SCAN_S_MAX)
         ],
         "OpenFilesMax": self_checks.open_files_max(),
+        "ClientConnections": setup.connections.used,
+        "ClientConnectionsMax": setup.connections.limit,
         "Names": await _names(context, view),
         "DNS": await _dns(context),
         "Critical": await _critical(context) if has_caught_up else [],
