@@ -524,7 +524,8 @@ SETTINGS: tuple[Setting, ...] = (
     ),
     Setting(
         "member-grace",
-        "How long a member may be absent before its instances move and its sessions need a renewal to stay.",
+        "How long a member may be absent before its instances move and its sessions need a renewal to stay. At "
+        "least `read-timeout` plus 3 s.",
         parse_timeout,
         default="60s",
         metavar="DURATION",
