@@ -105,18 +105,18 @@ class Frontends:
         forwarder = Forwarder(lambda: registry.stopping, self._budgets.connections)
         doors.push_async_callback(forwarder.close)
         context = _make_context(config, access, self._clock, metrics, node_id, end)
+        setup = follow_reloads(registry, self._duties.holds, config, self._reloads)
         context = replace(
             context,
             reload=self._reloads.run,
             certificate=certificate,
-            setup=replace(context.setup, connections=self._budgets.connections),
             cluster_view=self._duties.cluster.view,
             datacenters=datacenters,
             forwarder=forwarder,
             compaction=self._compaction,
             level_hold=self._duties.level_hold,
             removal_holds=self._duties.holds,
-            setup=follow_reloads(registry, self._duties.holds, config, self._reloads),
+            setup=replace(setup, connections=self._budgets.connections),
             discovery=Discovery(
                 choose, tuple(filter(None, (DOMAIN, config.dns_options.domain))), datacenters
             ),
