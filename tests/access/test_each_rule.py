@@ -48,6 +48,7 @@ from raftreg.state.features.prepared_queries import (
 from raftreg.state.history_queries import InstanceValues, KeyTimelines
 from raftreg.state.queries import TransactionRead
 from raftreg.state.ruled_writes import KVRollback
+from raftreg.state.scale_down import SilenceAccept
 from tests.access.populated_node import furnish, grant, rule
 from tests.access.test_tables import ADMIN, NOBODY, UNKNOWN
 from tests.api.in_process import run
@@ -98,6 +99,7 @@ WRITTEN = {
     RuleSet: Case(('operator = "write"',)),
     RuleDelete: Case(('operator = "write"',)),
     HistoryPurge: Case(('operator = "write"',)),
+    SilenceAccept: Case(('operator = "write"',)),
     KVRollback: Case((KEY,), ((KeyChange("a/b", None),),)),
     RolloutStart: Case((KEY, WEB), (Rollout("x", "web", (KeyChange("a/b", None),)),)),
     RolloutEnd: Case((rule("key", "r/a"), WEB), ("rollout", True)),

@@ -15,6 +15,7 @@ from tests.e2e.test_disk_full import SmallDisk
 
 PAGE = Path(__file__).parents[2] / "docs" / "recovery.md"
 VALUE = os.urandom(100_000)
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small file system")
 
 
 def _blocks(heading):
@@ -67,11 +68,12 @@ def test_quota_reached(tmp_path, monkeypatch):
 @pytest.fixture
 def disk(tmp_path):
     small = SmallDisk(tmp_path / "disk")
-    assert small.is_mounted, "these tests need root, to mount a small file system"
+    assert small.is_mounted, "a small file system cannot be mounted"
     yield small
     small.close()
 
 
+@needs_root
 def test_disk_full(disk):
     (procedure,) = _blocks("Disk full")
     with Cluster(disk.folder, 1) as cluster:
@@ -83,6 +85,7 @@ def test_disk_full(disk):
         assert 200 == node.put("/v1/kv/new", VALUE).status
 
 
+@needs_root
 def test_a_low_disk_is_freed_of_overwritten_values(disk):
     """The state does not shrink, and the Raft log has only one segment."""
     with Cluster(disk.folder, 1) as cluster:
