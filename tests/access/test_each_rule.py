@@ -99,7 +99,7 @@ WRITTEN = {
     RuleSet: Case(('operator = "write"',)),
     RuleDelete: Case(('operator = "write"',)),
     HistoryPurge: Case(('operator = "write"',)),
-    SilenceAccept: Case(('operator = "write"',)),
+    SilenceAccept: Case(('operator = "write"',), ((), 0)),
     KVRollback: Case((KEY,), ((KeyChange("a/b", None),),)),
     RolloutStart: Case((KEY, WEB), (Rollout("x", "web", (KeyChange("a/b", None),)),)),
     RolloutEnd: Case((rule("key", "r/a"), WEB), ("rollout", True)),

@@ -47,6 +47,7 @@ NODE_FIELDS = {
 # Commands that contact no node, or have their own multi-node tests.
 ELSEWHERE = {"agent", "bench", "dev", "init", "keygen", "recover", "verify", "config", "completion", "help"}
 ELSEWHERE |= {"kv rollout"}  # tests/cli
+ELSEWHERE |= {"operator compact"}  # test_compaction.py
 ELSEWHERE |= {"run", "ready"}  # tests/deploy
 ELSEWHERE |= {"acl bootstrap", "acl missing", "acl policy", "acl role", "acl set-agent-token"}  # tests/cli
 ELSEWHERE |= {"acl auth-method", "acl binding-rule", "acl templated-policy", "acl token", "login", "logout"}
@@ -76,6 +77,7 @@ CHANGES = [
     ("acl mode", "off"),
     ("lock jobs -- true", ""),
     ("session destroy {session}", "destroyed"),
+    ("operator accept-scale-down", "no longer suspend deregistration: 0"),
     ("operator raft add {alive}", "is already a member"),
     ("operator raft replace {dead} n4 --standby", "replaces"),
     ("operator raft promote {alive}", "is already a voter"),

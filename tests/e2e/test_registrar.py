@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from raftreg.versions import LEVEL_MAX
 from tests.checks.application import application
 from tests.e2e.cluster import Cluster, Node, Reply, request, wait_until
 
@@ -24,9 +25,11 @@ def put(node: Node, path: str, document: object = None) -> Reply:
     return reply
 
 
-def register(node: Node, name: str, *, address: str = "", check: dict[str, Any]) -> None:
+def register(
+    node: Node, name: str, *, address: str = "", check: dict[str, Any], service_id: str = ""
+) -> None:
     """Register a service with a check at a node."""
-    document = {"Name": name, "Port": 80, "Address": address, "Check": check}
+    document = {"Name": name, "ID": service_id or name, "Port": 80, "Address": address, "Check": check}
     put(node, "/v1/agent/service/register", document)
 
 
@@ -75,6 +78,12 @@ def watched(nodes: list[Node], **instances: int) -> Iterator[list[Watcher]]:
             watcher.thread.join()
 
 
+def wait_for_level(cluster: Cluster) -> None:
+    wait_until(
+        "the level", lambda: {LEVEL_MAX} == {node.status()["FeatureLevel"] for node in cluster.running()}
+    )
+
+
 def seconds_until(what: str, since: float, probe: Callable[[], bool]) -> float:
     """The seconds from `since` until the condition holds."""
     wait_until(what, probe)
@@ -85,6 +94,7 @@ def seconds_until(what: str, since: float, probe: Callable[[], bool]) -> float:
 def test_services_with_their_own_address_survive_their_registration_node(
     cluster: Cluster, leads: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    wait_for_level(cluster)
     lost = cluster.leader() if leads else cluster.followers()[0]
     others = [node for node in cluster.running() if node is not lost]
     with application() as app:
@@ -93,8 +103,8 @@ def test_services_with_their_own_address_survive_their_registration_node(
         register(lost, "beating", address="10.0.0.8", check={"TTL": "60s", "Status": "passing"})
         register(lost, "here", check={"TTL": "60s", "Status": "passing"})
         for number, node in enumerate(cluster.running()):
-            address = f"10.0.1.{number}"
-            register(node, "many", address=address, check={"HTTP": f"{url}/many", "Interval": "1s"})
+            check = {"HTTP": f"{url}/many", "Interval": "1s"}
+            register(node, "many", address=f"10.0.1.{number}", check=check, service_id=f"many-{number}")
         wait_until("all pass", lambda: len(places(others[0], "many")) == 3)
         wait_until(
             "all pass", lambda: places(others[0], "probed") == places(others[1], "here") == [lost.name]
@@ -110,7 +120,6 @@ def test_services_with_their_own_address_survive_their_registration_node(
             ]
             wait_until("it is probed on", lambda: len(times) > asked)
             probed_s = times[asked] - killed
-            (home,) = places(others[0], "probed")
             lost.start()
             wait_until("it is back", lost.is_ready)
             wait_until("its host is well again", lambda: places(others[0], "here") == [lost.name])
@@ -123,15 +132,14 @@ def test_services_with_their_own_address_survive_their_registration_node(
         assert all(watcher.answers > 20 for watcher in watchers)
         assert max(critical_s) < 1.5 + PATIENCE
         assert probed_s < 2.0 + PATIENCE
-        assert home != lost.name
         for node in cluster.running():
-            assert [home] == places(node, "probed"), "nothing is stolen or doubled"
+            assert [lost.name] == places(node, "probed"), "nothing is stolen or doubled"
             assert 3 == len(places(node, "many"))
-        assert "probed" not in lost.get(f"/v1/catalog/node/{lost.name}").json()["Services"]
         assert interval_s > 0.6, "one node probes it, not two"
 
 
 def test_service_id_works_at_every_node(cluster: Cluster) -> None:
+    wait_for_level(cluster)
     first, second, third = cluster.running()
     register(first, "web", address="10.0.0.9", check={"TTL": "60s"})
     put(second, "/v1/agent/check/pass/service:web?note=well")
@@ -146,13 +154,6 @@ def test_service_id_works_at_every_node(cluster: Cluster) -> None:
     (row,) = third.get("/v1/health/checks/web").json()
     assert ("warning", "hm") == (row["Status"], row["Output"])
     register(third, "web", address="10.0.0.7", check={"TTL": "60s"})
-    assert [second.name, third.name] == sorted(places(first, "web", "")), (
-        "another address is another instance"
-    )
-    # on one host, the node that received the request does not identify the instance
-    for node in cluster.running():
-        reply = node.put("/v1/agent/service/deregister/web")
-        assert (409, True) == (reply.status, "web~10.0.0.7" in reply.text)
-    put(second, "/v1/agent/service/deregister/web~10.0.0.7")
+    assert [third.name] == places(first, "web", ""), "the host has replaced its instance"
     put(first, "/v1/agent/service/deregister/web")
     assert [] == places(third, "web", "")

@@ -143,7 +143,7 @@ def test_command_numbers_are_stable() -> None:
     assert _LAST_COMMAND == numbers[LevelRaise]
     assert _LAST_COMMAND + 8 == numbers[AclBootstrap]
     assert _LAST_COMMAND + 13 == numbers[Login]
-    assert list(range(50)) == sorted(numbers.values())
+    assert list(range(52)) == sorted(numbers.values())
 
 
 @pytest.mark.parametrize(
