@@ -44,7 +44,7 @@ class _Descriptor(io.RawIOBase):
 
 @contextmanager
 def checked_output() -> Iterator[None]:
-    """Replace `sys.stdout` for the rest of the process, and flush it when the block exits with code 0.
+    """Replace `sys.stdout` within the block, and flush it when the block exits with code 0.
 
     The replacement always has a buffer. Without one, as with PYTHONUNBUFFERED, Python ignores a partial write.
     """
@@ -71,3 +71,4 @@ def checked_output() -> Iterator[None]:
     finally:
         # Otherwise the interpreter would try the unwritten bytes again, and print a traceback.
         raw.discards = True
+        sys.stdout = original

@@ -49,3 +49,16 @@ def test_edit_reports_that_its_temporary_file_cannot_be_written(cli, node, tmp_p
     cli.output("kv", "put", "edited", "-", given=b"x" * 100_000)
     ended = _shell("ulimit -f 8; TMPDIR=$DIR EDITOR=true raftreg kv edit edited", node, tmp_path)
     assert (1, 1, []) == (ended.returncode, len(ended.stderr.splitlines()), list(tmp_path.iterdir()))
+
+
+def test_program_that_calls_the_command_line_can_print_afterwards():
+    program = """
+import sys, raftreg.cli
+sys.argv = ["raftreg", "--version"]
+try:
+    raftreg.cli.main()
+except SystemExit:
+    print("afterwards")
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert "afterwards" == done.stdout.splitlines()[-1]
