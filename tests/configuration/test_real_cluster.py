@@ -52,9 +52,7 @@ def test_histories_and_rollouts_survive_kills():
         killed = cluster.kill("leader")
         other = next(address for name, address in nodes.items() if name != killed)
         assert 200 == eventually(lambda: call(other, "GET", f"/v1/health/node/{killed}")[0], 200)
-        assert b"[]" == eventually(
-            lambda: call(other, "GET", f"/v1/catalog/service/web?filter=Node=={killed}")[1].strip(), b"[]"
-        )
+        assert eventually(lambda: killed.encode() in call(other, "GET", "/v1/health/state/critical")[1], True)
         assert [b"99", b"14"] == [
             call(other, "GET", f"value/app/a?raw&instance={one}")[1] for one in ("w1", "w2")
         ]
