@@ -224,7 +224,7 @@ class LivenessDuty:
             if remaining:
                 log.info("moving %d instances back to node %s", len(remaining), name)
         for move in moves.next_moves(remaining, (host,)):
-            await self._write(move)
+            await self._write(replace(move, returns=True))
         self._returning[name] = remaining
 
 

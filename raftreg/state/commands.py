@@ -291,6 +291,7 @@ class AbsenceSet(Command, frozen=True):
 class Move(Command, frozen=True):
     """Like Rehome, for the named services and sessions of `node`. Those that cannot move are skipped.
 
+    With `returns`, a service moves only if it was registered through `to`, and if that ends no session.
     Result: how many services and sessions moved.
     """
 
@@ -298,6 +299,7 @@ class Move(Command, frozen=True):
     to: str
     services: tuple[str, ...] = ()
     sessions: tuple[str, ...] = ()
+    returns: bool = False
 
 
 class KVOperand(FrozenStruct, frozen=True, array_like=True):

@@ -122,19 +122,20 @@ def rehome(core: Core, changes: Changes, command: Rehome, *, marks: bool = False
 def move(core: Core, changes: Changes, command: Move) -> int:
     """Move the named services and sessions. Return how many moved.
 
-    A service that returns to the node through which it was registered stays if the move would end a session. A session
-    moves by itself only if it depends on nothing but the health of its node.
+    A session moves by itself only if it depends on nothing but the health of its node.
     """
     source, target = core.catalog.host(command.node), core.catalog.host(command.to)
     if source is None or target is None or source is target:
         return 0
     named = (one for one in command.services if one in source.services and source.services[one].address)
-    services = [
-        service
-        for service in _with_companions(core, source, named)
-        if registration_node(source, service.id) != fold(command.to) or not _is_bound(core, service, target)
-    ]
-    count = _move_services(core, changes, services, target, marks=True)
+    if command.returns:
+        named = (
+            one
+            for one in named
+            if registration_node(source, one) == fold(command.to)
+            and not _is_bound(core, source.services[one], target)
+        )
+    count = _move_services(core, changes, _with_companions(core, source, named), target, marks=True)
     health = target.checks.get(SERF_HEALTH)
     is_alive = health is not None and health.status != "critical"
     sessions = [

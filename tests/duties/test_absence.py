@@ -162,6 +162,48 @@ async def test_instance_does_not_return_if_that_would_end_a_session(scene):
 
 
 @async_test(run)
+async def test_instance_that_shares_a_session_with_a_returning_one_stays_too(scene):
+    await scene.add("n2", "a")
+    scene.silent["n2"] = 0
+    await scene.at(GRACE_S, steps=2)
+    await scene.add("n1", "b")
+    await scene.lock("s", 0, ("c-a", "c-b"), "n1")
+    await scene.start("n2")
+    await scene.at(GRACE_S + 1, steps=2)
+    assert ({"n1": 2}, {"s": "n1"}) == (scene.passing(), scene.holders())
+
+
+@async_test(run)
+async def test_instance_that_could_not_return_leaves_a_lost_member(scene):
+    await scene.add("n1", "l1", "local", address="")
+    await scene.add("n2", "a")
+    scene.silent["n2"] = 0
+    await scene.at(GRACE_S, steps=2)
+    await scene.add("n3", "l3", "local", address="")
+    await scene.lock("s", 0, ("c-a", "c-l3"), "n3")
+    await scene.start("n2")
+    await scene.at(GRACE_S + 1, steps=2)
+    scene.silent["n3"] = GRACE_S + 1
+    await scene.at(2 * GRACE_S + 1, steps=2)
+    assert ({"n2": 1}, {}) == (scene.passing(), scene.holders())
+    assert "critical" == scene.check("n3", SERF_HEALTH).status
+
+
+@async_test(run)
+async def test_instance_that_registers_elsewhere_during_the_return_stays_there(scene):
+    for number in range(MOVED_MAX + 1):
+        await scene.add("n2", f"w{number}")
+    scene.silent["n2"] = 0
+    await scene.at(GRACE_S, steps=3)
+    await scene.start("n2")
+    await scene.at(GRACE_S + 1)
+    (last,) = (service for node, service, _ in scene.lookup().value if node.name != "n2")
+    await scene.add(last.node, last.id)
+    await scene.at(GRACE_S + 2, steps=2)
+    assert {"n2": MOVED_MAX, last.node: 1} == scene.passing()
+
+
+@async_test(run)
 async def test_after_the_grace_period_only_sessions_renewed_meanwhile_stay(scene):
     for name, ttl_s in (("renewed", 600), ("renewed before", 600), ("idle", 0), ("renewed, no TTL", 0)):
         await scene.lock(name, ttl_s)

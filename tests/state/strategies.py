@@ -177,7 +177,7 @@ catalog_commands: st.SearchStrategy[Command] = st.one_of(
         CheckUpdate, nodes, check_ids, statuses, st.sampled_from(("", "o")), st.none() | st.integers(1, 30)
     ),
     st.builds(Rehome, nodes, nodes),
-    st.builds(Move, nodes, nodes, st.lists(ids, max_size=3).map(tuple)),
+    st.builds(Move, nodes, nodes, st.lists(ids, max_size=3).map(tuple), returns=st.booleans()),
     st.builds(AbsenceSet, nodes, st.booleans()),
     st.just(LevelRaise(INSTANCES)),
 )

@@ -156,7 +156,7 @@ REQUESTS |= {name: c.WriteRequest(b"7.%d" % at, 1, LEVEL_7[name]) for at, name i
 UP_TO_LEVEL_7 = tuple(REQUESTS)
 LEVEL_8 = {
     "absence": c.AbsenceSet("n1", True),
-    "move": c.Move("from", "to", ("web1",), ("s1",)),
+    "move": c.Move("from", "to", ("web1",), ("s1",), True),
 }
 REQUESTS |= {name: c.WriteRequest(b"8.%d" % at, 1, LEVEL_8[name]) for at, name in enumerate(LEVEL_8)}
 
