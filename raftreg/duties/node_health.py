@@ -35,7 +35,7 @@ _SESSIONS_MAX: Final = 256  # that one command moves
 
 
 class LivenessDuty:
-    """Tracks the members while this node is the leader. An election or a pause restarts its timers.
+    """Tracks the members while this node is the leader. An election, a pause or a restore restarts its timers.
 
     present   It has the instances that were registered through it. After a loss they move back.
     absent    After `lost_after_s` of silence. Only what runs on its machine turns critical (`state.absence`).
@@ -68,9 +68,9 @@ class LivenessDuty:
         ] = {}  # the index of each lost member's records when nothing was left to do
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
+        # A restore discards the renewals that were seen, so clients need a full grace period to renew again.
         if EVERYTHING in topics:
-            self._leaving.clear()
-            self._returning.clear()
+            self._epoch = None
 
     async def step(self) -> float:
         """Update the catalog from each member's last contact, and move one batch of instances."""

@@ -19,6 +19,7 @@ from raftreg.state.queries import ServiceHealth, ServiceTags, StateChecks
 from raftreg.versions import KEY_RULES, MEMBER_GRACE
 from tests.asynchronous import async_test
 from tests.duties.in_memory import Stage
+from tests.state.restores import restore_commands
 
 NAMES = ("n1", "n2", "n3")
 GRACE_S = 60
@@ -219,6 +220,22 @@ async def test_after_the_grace_period_only_sessions_renewed_meanwhile_stay(scene
     await scene.at(GRACE_S + 2, steps=2)
     assert {"renewed": "n1", "renewed, no TTL": "n1", "no checks": "n2"} == scene.holders()
     assert "renewed" == scene.registry.state.kv.get("renewed").session
+
+
+@async_test(run)
+async def test_restore_restarts_the_grace_period(scene):
+    await scene.lock("s", 600)
+    backup = b"".join(scene.registry.state.freeze_archive()())
+    scene.silent["n2"] = 0
+    await scene.at(GRACE_S - 2)
+    await scene.sessions.on_renewal("n3", "s")
+    for command in restore_commands(backup):
+        await scene.registry.write(command)
+    await scene.at(GRACE_S - 1)
+    await scene.at(2 * GRACE_S - 2, steps=2)
+    assert {"s": "n2"} == scene.holders()
+    await scene.at(2 * GRACE_S, steps=2)
+    assert {} == scene.holders()
 
 
 @async_test(run)
