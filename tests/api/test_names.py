@@ -117,6 +117,10 @@ async def test_reserved_ids_are_rejected(node: Node) -> None:
     assert (400, True) == (reply.status, "choose another" in reply.text)
     reply = await node.put("/v1/agent/check/register", {"Name": "serfHealth", "TTL": "10s"})
     assert (400, True) == (reply.status, "choose another" in reply.text)
+    # The node would remove this check, and the instance would pass without it.
+    check = {"CheckID": "_member_absent:web", "TTL": "10s"}
+    reply = await node.put("/v1/agent/service/register", {"Name": "web", "Check": check})
+    assert (400, True) == (reply.status, "choose another" in reply.text)
     assert before == await node.rows("/v1/health/service/consul")
 
 

@@ -22,7 +22,7 @@ from raftreg.api.schema.catalog import Body, main_port
 from raftreg.duties.messages import AGAIN_CALL
 from raftreg.errors import NoLeader, NotApplied, OutcomeUnknown, Refused
 from raftreg.http.message import Request, Response
-from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Service
+from raftreg.model import MEMBER_ABSENT, SERF_HEALTH, SERVER_SERVICE, Check, Service
 from raftreg.model.acl import ANONYMOUS
 from raftreg.model.instances import protocol_of
 from raftreg.registry import ReadOptions
@@ -140,7 +140,8 @@ async def write_here(context: ApiContext, request: Request, command: Register) -
     """
     command = scope_aliases(context, command)
     ids = {check.id for check in command.checks} | {command.service.id if command.service else ""}
-    for taken in ids & {SERVER_SERVICE, SERF_HEALTH}:
+    absence_ids = {check.id for check in command.checks if check.id.startswith(MEMBER_ABSENT)}
+    for taken in sorted(ids & {SERVER_SERVICE, SERF_HEALTH} | absence_ids):
         raise Refused(400, f'"{taken}" is reserved for the records of cluster nodes: choose another ID')
     if command.node_name == context.node_name:
         await wait_for_own_node(context)
