@@ -1,13 +1,11 @@
 // A list of recent changes: loaded from the node's buffer, then extended from the event stream.
 
 import * as api from "./api.js";
-import { BUILT_IN_CHECK, BUILT_IN_SERVICE, age, badge, clock, dateTime, emptyList, link, name, viewUrl } from "./components.js";
+import { BUILT_IN_CHECK, BUILT_IN_SERVICE, MEMBER_CHECK, age, badge, clock, dateTime, emptyList, link, name, viewUrl } from "./components.js";
 import { icon } from "./icons.js";
 import { html } from "./render.js";
 
 const ICONS = { service: "services", check: "activity", node: "nodes", key: "keys", session: "locks", election: "cluster" };
-// This check exists while a member is absent.
-const MEMBER_CHECK = `_member_absent:${BUILT_IN_SERVICE}`;
 
 /** Registrations of checks are implied by their instance's, and built-in records only matter when they fail. */
 function isNotable(event) {

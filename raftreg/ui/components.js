@@ -9,6 +9,11 @@ export const RANK = { critical: 0, warning: 1, passing: 2 };
 /** The service and the check that every raftreg node registers for itself. */
 export const BUILT_IN_SERVICE = "consul";
 export const BUILT_IN_CHECK = "serfHealth";
+/** This check exists while a member is absent. */
+export const MEMBER_CHECK = `_member_absent:${BUILT_IN_SERVICE}`;
+
+/** Whether a check counts towards the status of its node. */
+export const isNodeCheck = (check) => !check.ServiceID || check.CheckID === MEMBER_CHECK;
 
 /** The worst status in a service summary. */
 export const statusOf = ({ Critical, Warning }) => (Critical ? "critical" : Warning ? "warning" : "passing");

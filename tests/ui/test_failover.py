@@ -105,3 +105,16 @@ def test_ui_shows_a_new_leader_and_links_to_live_nodes_when_its_own_dies(browser
     gone.get_by_role("link", name=f"Open on {follower.name}").click()
     expect(gone.locator("[data-live=yes]")).to_be_visible()
     expect(gone.locator("textarea[name=value]")).to_have_value("kept")
+
+
+def test_node_views_show_an_absent_member_as_critical(browser: Browser, cluster: Cluster):
+    leader, absent = cluster.leader(), cluster.followers()[0]
+    wait_until("the feature level", lambda: leader.status()["FeatureLevel"] == LEVEL_MAX)
+    wait_until("all members", lambda: len(leader.get("/v1/health/service/consul?passing").json()) == 3)
+    absent.kill()
+    with browser.new_page(locale="en-GB") as page:
+        page.goto(f"http://127.0.0.1:{leader.http}/ui/nodes")
+        row = page.locator(f"tr[data-node={absent.name}]")
+        expect(row).to_have_attribute("data-state", "critical")
+        row.get_by_role("link").click()
+        expect(page.locator(".checks")).to_contain_text(f"Node {absent.name} is not reachable")

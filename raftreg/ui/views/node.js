@@ -1,7 +1,7 @@
 // One node: its checks, its metadata, and the instances registered on it.
 
 import * as api from "../api.js";
-import { BUILT_IN_SERVICE, RANK, badge, card, checkItem, chip, emptyList, hostPort, metadata, name, pageHeader, viewUrl, worstStatus } from "../components.js";
+import { BUILT_IN_SERVICE, RANK, badge, card, checkItem, chip, emptyList, hostPort, isNodeCheck, metadata, name, pageHeader, viewUrl, worstStatus } from "../components.js";
 import { html, keyed } from "../render.js";
 import { table, tableHeader } from "../tables.js";
 
@@ -40,7 +40,7 @@ export function node(app) {
     load,
     change: load,
     draw() {
-      const own = checks.filter((one) => !one.ServiceID);
+      const own = checks.filter(isNodeCheck);
       const header = tableHeader([t.service, t.status, t.instance, t.address, t.tags]);
       const meta = metadata(Object.fromEntries(Object.entries(record?.Node.Meta ?? {}).filter(([, value]) => value)));
       return html`

@@ -1,7 +1,7 @@
 // The table of all nodes in the catalog, by default with the failing ones first.
 
 import * as api from "../api.js";
-import { RANK, badge, empty, emptyList, name, pageHeader, searchField, viewUrl, worstStatus } from "../components.js";
+import { RANK, badge, empty, emptyList, isNodeCheck, name, pageHeader, searchField, viewUrl, worstStatus } from "../components.js";
 import { html } from "../render.js";
 import { sortedRows, virtualTable } from "../tables.js";
 
@@ -15,7 +15,7 @@ export function nodes(app) {
   let failing = new Map();
   const checksOf = (node) => failing.get(node.Node) ?? [];
   // As in the node's own view, the checks of its services do not count towards its status.
-  const statusOf = (node) => worstStatus(checksOf(node).filter((check) => !check.ServiceID));
+  const statusOf = (node) => worstStatus(checksOf(node).filter(isNodeCheck));
   const severity = (node) => RANK[statusOf(node)] * 3 + RANK[worstStatus(checksOf(node))];
   const columns = [
     { id: "name", label: t.node, class: "col-name", by: keyOf },
