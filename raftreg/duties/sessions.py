@@ -59,6 +59,7 @@ class SessionDuty:
         self._sessions: dict[str, Session] = {}  # the sessions with a TTL
         self._delays: dict[str, int] = {}  # by key, the index of the command that started the lock delay
         self._expiring: set[str] = set()
+        self._abandoned: set[str] = set()  # sessions that end before their TTL, because their member is lost
         self._renewals: dict[
             str, tuple[float, str]
         ] = {}  # when each session was last renewed, and through whom
@@ -137,6 +138,7 @@ class SessionDuty:
                 is_expiring = True
                 if self._keeps() and session.id in self._sessions and session.id not in self._expiring:
                     self._deadlines.set((_TTL, session.id), now)
+                    self._abandoned.add(session.id)
                     self._wake()
         return moving, is_expiring
 
@@ -172,6 +174,7 @@ class SessionDuty:
         self._keeper = None
         self._deadlines.clear()
         self._renewals.clear()
+        self._abandoned.clear()
         for known in (self._sessions, self._delays, self._expiring, self._dirty, self._dirty_delays):
             known.clear()
 
@@ -202,6 +205,7 @@ class SessionDuty:
                 self._sessions.pop(session_id, None)
                 self._deadlines.drop((_TTL, session_id))
                 self._expiring.discard(session_id)
+                self._abandoned.discard(session_id)
             elif session_id not in self._sessions:
                 self._watch(session, self._clock.now())
             else:
@@ -226,6 +230,7 @@ class SessionDuty:
     def _watch(self, session: Session, now: float) -> None:
         """Give the session a full TTL from now on."""
         self._sessions[session.id] = session
+        self._abandoned.discard(session.id)
         slack_s = min(session.ttl_s * SLACK_SHARE, SLACK_S_MAX)
         self._deadlines.set((_TTL, session.id), now + session.ttl_s + slack_s)
 
@@ -269,6 +274,9 @@ class SessionDuty:
     async def _expire(self, session: Session) -> None:
         """Expire a session, and schedule a retry if the write fails."""
         assert self._keeper is not None, "deadlines are set by the keeper only"
+        reason = f"expired after {session.ttl}"
+        if session.id in self._abandoned:
+            reason = "ended: the node is lost, and no renewal has arrived since"
         try:
             written = await self._registry.write(SessionExpire(session.id, self._keeper))
         except RaftregError as error:
@@ -278,9 +286,7 @@ class SessionDuty:
             if written.value is True:
                 self.expired += 1
                 name = f'"{session.name}" ' if session.name else ""
-                log.info(
-                    "session %s%s of node %s expired after %s", name, session.id, session.node, session.ttl
-                )
+                log.info("session %s%s of node %s %s", name, session.id, session.node, reason)
 
     async def _end_delays(self, delays: list[tuple[str, int]]) -> None:
         try:

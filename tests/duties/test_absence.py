@@ -222,6 +222,18 @@ async def test_after_the_grace_period_only_sessions_renewed_meanwhile_stay(scene
     assert "renewed" == scene.registry.state.kv.get("renewed").session
 
 
+def test_log_says_that_a_session_ended_with_its_member_and_not_by_its_ttl(caplog):
+    async def scenario(scene):
+        await scene.lock("s", 600)
+        scene.silent["n2"] = 0
+        await scene.at(GRACE_S - 1)
+        await scene.at(GRACE_S)
+
+    with caplog.at_level("INFO"):
+        run(scenario)
+    assert "session s of node n2 ended: the node is lost, and no renewal has arrived since" in caplog.messages
+
+
 @async_test(run)
 async def test_restore_restarts_the_grace_period(scene):
     await scene.lock("s", 600)
