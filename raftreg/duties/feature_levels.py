@@ -25,9 +25,8 @@ class LevelHold:
     def __init__(self, registry: Registry, limit: int | None) -> None:
         self._registry, self.limit = registry, limit
         self.wake: Callable[[], None] = lambda: None  # runs the duty's next step
-        self._reports: dict[
-            str, tuple[int | None, float]
-        ] = {}  # by member: its limit, and when it was reported
+        # By member: its limit, and when it was reported.
+        self._reports: dict[str, tuple[int | None, float]] = {}
         self._holders: dict[str, int] = {}  # as the leader last replied
         registry.on_leader_call(LEVEL_CALL, self._on_report)
 

@@ -63,9 +63,8 @@ class LivenessDuty:
         # By member, the instances that still have to move away from it, and back to it.
         self._leaving: dict[str, moves.Plan] = {}
         self._returning: dict[str, moves.Plan] = {}
-        self._evacuated: dict[
-            str, int
-        ] = {}  # the index of each lost member's records when nothing was left to do
+        # The index of each lost member's records when nothing was left to do.
+        self._evacuated: dict[str, int] = {}
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         # A restore discards the renewals that were seen, so clients need a full grace period to renew again.

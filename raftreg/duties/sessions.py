@@ -24,7 +24,7 @@ from raftreg.model import Session
 from raftreg.registry import EVERYTHING, Registry
 from raftreg.registry.member_advice import Epoch
 from raftreg.state import Topic
-from raftreg.state.changes import MANY_DELAYS, fold
+from raftreg.state.changes import MANY_DELAYS
 from raftreg.state.commands import LockDelaysEnd, SessionExpire, SessionsKeep
 from raftreg.state.placement import is_movable
 from raftreg.state.queries import LockDelayOf, SessionById, Sessions
@@ -60,9 +60,7 @@ class SessionDuty:
         self._delays: dict[str, int] = {}  # by key, the index of the command that started the lock delay
         self._expiring: set[str] = set()
         self._abandoned: set[str] = set()  # sessions that end before their TTL, because their member is lost
-        self._renewals: dict[
-            str, tuple[float, str]
-        ] = {}  # when each session was last renewed, and through whom
+        self._renewals: dict[str, float] = {}  # when each session was last renewed
         self._leading = False
         self._epoch: Epoch | None = None
         self._began = 0.0  # of the epoch
@@ -101,7 +99,7 @@ class SessionDuty:
         if session is None or session.id in self._expiring:
             return False
         if self._leading:
-            self._renewals[session.id] = self._clock.now(), fold(caller)
+            self._renewals[session.id] = self._clock.now()
         if not session.ttl_s:
             return True
         if not self._keeps():
@@ -131,7 +129,7 @@ class SessionDuty:
         for session in self._registry.state.sessions.on_node(node):
             if not is_movable(session) or (renewed_since is not None and not session.check_ids()):
                 continue
-            renewed_at, _ = self._renewals.get(session.id, (-math.inf, ""))
+            renewed_at = self._renewals.get(session.id, -math.inf)
             if session.ttl_s if renewed_since is None else renewed_at >= renewed_since:
                 moving.append(session.id)
             elif session.ttl_s:
@@ -234,39 +232,27 @@ class SessionDuty:
         slack_s = min(session.ttl_s * SLACK_SHARE, SLACK_S_MAX)
         self._deadlines.set((_TTL, session.id), now + session.ttl_s + slack_s)
 
-    def _warned_at(self, now: float) -> dict[str, float]:
-        """Return the time by which each silent member has warned its lock holders, if that is still to come."""
-        times = {}
+    def _warned_at(self, now: float) -> float:
+        """Return the time by which every silent member has warned the lock holders that wait on it."""
+        warned_at = now
         for peer in self._registry.consensus.status().peers:
-            silent_s = peer.last_contact_s
-            if silent_s is None or peer.connected:
+            silent_s = math.inf if peer.last_contact_s is None else peer.last_contact_s
+            if peer.last_contact_s is None or peer.connected:
                 # Followers send each other only keepalives, so the time before the election says little.
-                silent_s = min(math.inf if silent_s is None else silent_s, now - self._began)
-            if (
-                _CUT_OFF_S <= silent_s < self._registry.standing.notice_s
-                and peer.name != self._registry.node_name
-            ):
-                times[fold(peer.name)] = now - silent_s + self._registry.standing.notice_s
-        return times
-
-    def _postpones(self, session_id: str, warned_at: dict[str, float]) -> bool:
-        """Postpone the expiration of a lock holder that may be waiting on a silent member. Return whether it did."""
-        if not warned_at or session_id not in self._registry.state.kv.held:
-            return False
-        _, node = self._renewals.get(session_id, (0.0, ""))
-        until = warned_at.get(node) if node else max(warned_at.values())
-        if until is not None:
-            self._deadlines.set((_TTL, session_id), until)
-        return until is not None
+                silent_s = min(silent_s, now - self._began)
+            if silent_s >= _CUT_OFF_S and peer.name != self._registry.node_name:
+                warned_at = max(warned_at, now + (self._registry.standing.notice_s - silent_s))
+        return warned_at
 
     async def _end_what_is_due(self, now: float) -> None:
         due = self._deadlines.take_due(now, AT_ONCE_MAX)
-        warned_at = self._warned_at(now) if due else {}
-        sessions = [
-            self._sessions[name]
-            for kind, name in due
-            if kind == _TTL and not self._postpones(name, warned_at)
-        ]
+        warned_at, sessions = self._warned_at(now) if due else now, []
+        for name in (name for kind, name in due if kind == _TTL):
+            # A holder may wait on any member, whichever it renews through.
+            if warned_at > now and name in self._registry.state.kv.held:
+                self._deadlines.set((_TTL, name), warned_at)
+            else:
+                sessions.append(self._sessions[name])
         delays = [(name, self._delays[name]) for kind, name in due if kind == _DELAY]
         self._expiring.update(session.id for session in sessions)
         await asyncio.gather(*map(self._expire, sessions), *([self._end_delays(delays)] if delays else []))

@@ -75,9 +75,8 @@ class Fleet:
         self.probed_at: dict[str, float] = {}  # by target
         self._joined: dict[str, Registry] = {}  # by host, for its current process
         self._ready: dict[str, float] = {}  # when each member had all its records
-        self._holding: dict[
-            str, Registry
-        ] = {}  # the processes on which a holder believes that it has its lock
+        # The processes on which a holder believes that it has its lock.
+        self._holding: dict[str, Registry] = {}
         self._whole_at = dict.fromkeys(cluster.names, 0.0)  # when each host last ran with all its links
         self._reachable_at = dict.fromkeys(cluster.names, 0.0)  # when it last ran with any link
         self._lost: set[str] = set()  # hosts that may have been absent for the grace period

@@ -280,15 +280,17 @@ async def test_member_whose_server_record_was_deleted_is_lost_at_once(scene):
     assert {"n1": 1} == scene.passing()
 
 
-@pytest.mark.parametrize(("through", "ends_at"), [("n2", 18), ("n3", 10.3)])
+@pytest.mark.parametrize(
+    ("through", "silent", "ends_at"), [("n2", "n2", 18), ("n3", "n2", 18), ("n2", "", 10.3)]
+)
 @async_test(run)
 async def test_holder_behind_a_silent_member_keeps_its_lock_until_its_query_has_failed(
-    scene, *, through, ends_at
+    scene, *, through, silent, ends_at
 ):
     await scene.lock("s", 10)
     await scene.at(0)
     await scene.sessions.on_renewal(through, "s")
-    scene.silent["n2"] = 5
+    scene.silent[silent] = 5
     await scene.at(ends_at - 0.2)
     assert "s" in scene.holders()
     await scene.at(ends_at)

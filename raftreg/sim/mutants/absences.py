@@ -63,7 +63,7 @@ def _renewed_sessions_end(patches: Patches) -> None:
 @mutant("holder-not-warned", "losses")
 def _holder_not_warned(patches: Patches) -> None:
     """A session expires before its holder's node has noticed that it is cut off."""
-    patches.put(SessionDuty, "_warned_at", lambda duty, now: {})
+    patches.put(SessionDuty, "_warned_at", lambda duty, now: now)
 
 
 @mutant("pauses-count", "losses")
