@@ -275,7 +275,7 @@ async def test_leader_under_load_transfers_leadership_promptly(
     trio: Trio, *, caplog: pytest.LogCaptureFixture
 ) -> None:
     await trio.start()
-    for _ in range(3):
+    for rounds in range(1, 4):
         leader = await trio.leader()
         await leader.propose(b"settled")
         term = leader.status().term
@@ -283,8 +283,13 @@ async def test_leader_under_load_transfers_leadership_promptly(
         await asyncio.sleep(0)
         name = leader.settings.name
         await trio.stop(name)
-        assert all(isinstance(outcome, tuple) for outcome in await asyncio.gather(*writes))
-        assert term + 1 == (await trio.leader()).status().term
+        # If the successor's disk is faster, it takes over before this leader has seen the commit.
+        outcomes = await asyncio.gather(*writes, return_exceptions=True)
+        assert all(isinstance(outcome, tuple | OutcomeUnknown) for outcome in outcomes)
+        successor = await trio.leader()
+        assert term + 1 == successor.status().term
+        await successor.propose(b"taken over")
+        assert 50 * rounds == sum(data[:1] == b"x" for data in trio.machines[successor.settings.name].applied)
         await trio.start(name)
     assert [] == [line for line in caplog.messages if "transfer timed out" in line]
 

@@ -38,7 +38,7 @@ def test_node_may_stop_while_a_majority_of_healthy_voters_is_left(cluster):
     assert (0, "n1 may stop: 2 of 3 voters are left\n") == (result.exit_code, result.stdout)
     second.kill()
     third.kill()
-    assert "not ready: " in cli.run("ready").stderr
+    wait_until("the leader's lease has expired", lambda: "not ready: " in cli.run("ready").stderr)
     assert "No cluster leader" in cli.run("ready", "--to-stop").stderr
 
 
