@@ -69,9 +69,8 @@ class DiskComparison:
         self.transfers = 0  # consecutive transfers for a slow disk that led to this member's leadership
         # The end of the log at each tick while it is not durable here, with a time before that entry was appended.
         self._samples: deque[tuple[int, float]] = deque()
-        self._acks: dict[
-            str, tuple[int, float]
-        ] = {}  # by voter: its newest acknowledged sample, and the latency
+        # By voter: its newest acknowledged sample, and the latency.
+        self._acks: dict[str, tuple[int, float]] = {}
         self._led_since = self._hung_at = self._sampled_at = member.now()
 
     def begin_term(self, transfers: int) -> None:
