@@ -7,6 +7,7 @@ import math
 import resource
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
@@ -116,7 +117,7 @@ CheckKey = tuple[str, str]  # the folded name of a node, and a check ID
 class _Result(NamedTuple):
     probe: Probe
     outcome: CheckOutcome
-    began: float  # -inf if this node had no leader then
+    began: float  # -inf if this node was absent or had no leader then
 
 
 class Reports:
@@ -193,7 +194,7 @@ class Reports:
         was_cut_off = False
         while True:
             try:
-                await self._registry.consensus.read_index(confirm=True)
+                index = await self._registry.consensus.read_index(confirm=True)
                 break
             except NoLeader as error:
                 log.debug("results of probes wait for a leader: %s", error)
@@ -201,6 +202,10 @@ class Reports:
                 await asyncio.sleep(RETRY_S)
         if was_cut_off:
             self.note_cut_off()
+        # The missed entries may show that this node was absent. One that cannot apply them still has to report.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RETRY_S):
+                await self._registry.consensus.wait_applied(index)
 
     def _is_trusted(self, result: _Result) -> bool:
         return result.began > max(self._cut_off_at, self._registry.standing.pauses.resumed_at())
@@ -654,7 +659,8 @@ class Prober:
     async def _probe(self, watched: ProbedCheck) -> None:
         """Probe once, and report the result if it crosses the check's thresholds."""
         began, watched.repeats = self._clock.now(), False
-        had_leader = self._registry.consensus.has_leader()
+        is_absent = self._assignment.node in self._assignment.absent
+        had_contact = self._registry.consensus.has_leader() and not is_absent
         outcome = await self._outcome(watched)
         if outcome is None:
             return
@@ -671,7 +677,7 @@ class Prober:
             if not watched.thresholds.warns or watched.check.status == "critical":
                 return
             outcome = replace(outcome, status="warning")
-        since = began if had_leader else -math.inf
+        since = began if had_contact else -math.inf
         self._reports.report(watched.check.id, probe, outcome, watched.check.node, since)
 
     async def _outcome(self, watched: ProbedCheck) -> CheckOutcome | None:

@@ -95,6 +95,7 @@ async def test_failure_during_a_disturbance_is_probed_again_first(
         await scene.registry.standing.pauses.start()
     elif disturbance == "absence":
         await scene.registry.write(AbsenceSet("n1", True))
+        await scene.registry.write(AbsenceSet("n1", False))
     else:
         errors, read_index = [NoLeader("cut off")], scene.consensus.read_index
 
@@ -112,3 +113,13 @@ async def test_failure_during_a_disturbance_is_probed_again_first(
         del scene.answers["web"]
     assert ["web"] == await scene.at(403.5)
     assert ("critical" if is_down else "passing") == scene.check("n1", "web").status
+
+
+@async_test(run)
+async def test_probe_that_began_during_the_own_absence_changes_no_status(scene):
+    await form_cluster(scene, "n1", "n2")
+    await scene.web(http_check("web", status="passing"))
+    await scene.registry.write(AbsenceSet("n1", True))
+    scene.answers["web"] = DOWN
+    assert ["web"] == await scene.at(1) + await scene.at(7)
+    assert "passing" == scene.check("n1", "web").status
