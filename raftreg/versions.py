@@ -20,7 +20,7 @@ PROTOCOL_MIN = 1
 PROTOCOL_MAX = 1
 
 LEVEL_MIN = 1  # the lowest cluster feature level that this release supports
-LEVEL_MAX = 8
+LEVEL_MAX = 9
 
 STANDBYS = 2  # permanent learners in the Raft configuration
 # An instance is identified by ID and address, and its record moves between nodes with the sessions that depend on its
