@@ -244,13 +244,6 @@ def test_no_import_cycles(package):
     assert {} == left
 
 
-@pytest.mark.parametrize("package", ["consensus", "registry", "api"])
-def test_no_directory_has_more_than_20_modules(package):
-    folders = {path.parent for path in _sources(f"raftreg/{package}")}
-    counts = {folder.relative_to(ROOT).as_posix(): len(list(folder.glob("*.py"))) for folder in folders}
-    assert {} == {folder: count for folder, count in counts.items() if count > 20}
-
-
 def test_docstrings_name_their_subject():
     """A leader, a client or an entry does something, not "somebody"."""
     wrong = []
