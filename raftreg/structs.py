@@ -14,7 +14,7 @@ from msgspec import Struct
 # Markers in the annotations of replicated records, from which `raftreg.state.codec` derives their layout.
 SIGNED: Final = "signed"
 Signed = Annotated[int, SIGNED]  # A plain `int` must not be negative.
-LATER: Final = "later"  # marks a last field that a later release added; omitted while None
+LATER: Final = "later"  # marks a trailing field that a later release added; its default is None
 
 
 @cache

@@ -73,26 +73,35 @@ PLANS: Final[dict[Any, Plan]] = {}  # by the check of a field
 class Shape(Generic[T]):
     """The layout of one class of records: names and types of its fields, as its constructor has them. See `shape_of`.
 
-    `later` is a field that a later release added, with its type. While it is None, older releases can read the row.
-    Otherwise it comes before all others, because the last field of a record in a snapshot must be its modify_index.
+    `later` has the fields that later releases added, oldest first. They precede the others in a row, newest first, and
+    leading ones that are None are omitted. So a release can read every row in which the fields that it lacks are None.
     """
 
-    def __init__(self, kind: type[T], /, *, later: tuple[str, Field] | None = None, **fields: Field) -> None:
+    def __init__(
+        self,
+        kind: type[T],
+        /,
+        *,
+        later: tuple[str, Field] | list[tuple[str, Field]] | None = None,
+        **fields: Field,
+    ) -> None:
         self.kind = kind
         self.row: Callable[[T], tuple[object, ...]] = _fields_getter(tuple(fields))
-        self._later = later
-        if later is not None:
-            self.row = _with_later(later[0], self.row)
-        self._names = tuple(fields)
+        self._later = [later] if isinstance(later, tuple) else later or []
+        for at, (name, _) in enumerate(self._later):
+            self.row = _with_later(name, self.row, len(fields) + at)
+        self.names = tuple(fields)
         self._checks = tuple(fields.values())
         self._size = len(fields)
         SHAPES[kind] = self
-        self.plan = plan_record(kind, self.row, self._checks, self.record, later is None)
+        # The fast path writes later fields unconverted.
+        is_plain = all(check in PLANS and PLANS[check].write is None for _, check in self._later)
+        self.plan = plan_record(kind, self.row, self._checks, self.record, not later) if is_plain else None
 
     def record(self, row: object) -> T:
         """Convert an unpacked array to a record, or raise ValueError."""
-        if type(row) is list and self._later is not None and len(row) == self._size + 1:
-            return self._record_with_later(self._later, row)
+        if type(row) is list and 0 < len(row) - self._size <= len(self._later):
+            return self._record_with_later(self._later[len(row) - self._size - 1], row)
         if type(row) is not list or len(row) != self._size:
             raise ValueError(f"{self.kind.__name__} is not an array of {self._size} fields")
         try:
@@ -112,7 +121,7 @@ class Shape(Generic[T]):
 
     def _blame(self, row: list[object]) -> str:
         """Name the first malformed field. This runs only on errors, so it may be slow."""
-        for name, check, value in zip(self._names, self._checks, row, strict=True):
+        for name, check, value in zip(self.names, self._checks, row, strict=True):
             try:
                 check(value)
             except ValueError:
@@ -129,9 +138,11 @@ def shape_of(kind: type[T]) -> Shape[T]:
         return SHAPES[kind]
     hints = inspect.get_annotations(kind)
     fields = {name: _field_of(hint) for name, hint in hints.items()}
-    last = next(reversed(hints), "")
-    is_later = LATER in getattr(hints.get(last), "__metadata__", ())
-    later = (last, fields.pop(last)) if is_later else None
+    later = [
+        (name, fields.pop(name)) for name, hint in hints.items() if LATER in getattr(hint, "__metadata__", ())
+    ]
+    if list(fields) != list(hints)[: len(fields)]:
+        raise TypeError(f"{kind.__name__}: every field after a LATER field must be LATER too")
     return Shape(kind, later=later, **fields)
 
 
@@ -166,13 +177,14 @@ def _fields_getter(names: tuple[str, ...]) -> Callable[[Any], tuple[object, ...]
     return getter if len(names) > 1 else lambda record: (getter(record),)
 
 
-def _with_later(name: str, row: Callable[[Any], tuple[object, ...]]) -> Callable[[Any], tuple[object, ...]]:
-    """Return a function that puts the field `name` before the others, unless it is None."""
+def _with_later(name: str, row: Convert, size: int) -> Callable[[Any], tuple[object, ...]]:
+    """Return a function that puts the field `name` before the `size` older ones, unless it is None."""
     later = attrgetter(name)
 
     def whole(record: Any) -> tuple[object, ...]:
         value = later(record)
-        return row(record) if value is None else (value, *row(record))
+        older: tuple[object, ...] = row(record)
+        return older if value is None else (value, *[None] * (size - len(older)), *older)
 
     return whole
 
@@ -403,7 +415,7 @@ def plan_many(field: Any, check: Any) -> None:
 def plan_mapping(field: Any, check: Any) -> None:
     """Register the fast path of `mapping(field)`."""
     if plan := PLANS.get(field):
-        PLANS[check] = Plan(dict[str, plan.type], _each_value(plan.read))  # type: ignore[name-defined]
+        PLANS[check] = Plan(dict[str, plan.type], _each_value(plan.read), _each_value(plan.write))  # type: ignore[name-defined]
 
 
 def plan_words(words: Sequence[str], check: Any) -> None:

@@ -93,7 +93,8 @@ def command_type(number: int, level: int = 1) -> Callable[[AnyCommand], AnyComma
 
     def declare(kind: AnyCommand) -> AnyCommand:
         if number in COMMAND_TYPES or not 0 <= number <= _NUMBER_MAX:
-            raise ValueError(f"{kind.__name__}: command number {number} is taken or out of range")
+            free_number = max(COMMAND_TYPES) + 1
+            raise ValueError(f"command number {number} is taken or out of range; use {free_number}")
         COMMAND_TYPES[number], _COMMAND_NUMBER[kind] = shape_of(kind), number
         if level > 1:
             LEVEL_OF[kind] = level

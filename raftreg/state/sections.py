@@ -76,10 +76,14 @@ class SnapshotLayout:
         """Raises ValueError for a number that is taken."""
         for section in sections:
             if self.sections.setdefault(section.number, section) is not section:
-                raise ValueError(f"snapshot section {section.number} is declared twice")
+                raise ValueError(
+                    f"snapshot section {section.number} is declared twice; use {max(self.sections) + 1}"
+                )
         for counter in counters:
             if self.counters.setdefault(counter.number, counter) is not counter:
-                raise ValueError(f"header counter {counter.number} is declared twice")
+                raise ValueError(
+                    f"header counter {counter.number} is declared twice; use {max(self.counters) + 1}"
+                )
         self._sizes = None
 
     def size_of(self, tables: object) -> int:
@@ -108,27 +112,28 @@ def record_section(
 
 
 def parse_records(kind: type) -> Parse:
-    """Return the parser for records of a class. A restore raises their `modify_index`, which is last in each row."""
+    """Return the parser for records of a class. A restore raises their `modify_index`, and changes no other field."""
     shape: Shape[Any] = shape_of(kind)
-    has_index = hasattr(kind, "modify_index")
+    # Counted from the end, because later fields precede the others.
+    at = shape.names.index("modify_index") - len(shape.names) if "modify_index" in shape.names else 0
 
     def parse(rows: Rows, restore_index: int | None) -> Iterator[Any]:
         for row in rows:
-            if restore_index is not None and has_index and type(row) is list and row:
-                row[-1] = restore_index
+            if restore_index is not None and at and type(row) is list and len(row) >= -at:
+                row[at] = restore_index
             yield shape.record(row)
 
     return parse
 
 
-def parse_tuples(*fields: Field) -> Parse:
-    """Return the parser for rows with these fields. A restore raises the last one, which must then be an index."""
+def parse_tuples(*fields: Field, ends_with_index: bool = False) -> Parse:
+    """Return the parser for rows with these fields. With `ends_with_index`, a restore raises the last one."""
 
     def parse(rows: Rows, restore_index: int | None) -> Iterator[tuple[Any, ...]]:
         for row in rows:
             if type(row) is not list or len(row) != len(fields):
                 raise ValueError(f"not an array of {len(fields)} fields")
-            if restore_index is not None:
+            if restore_index is not None and ends_with_index:
                 row[-1] = restore_index
             yield tuple(map(call, fields, row))
 

@@ -169,7 +169,7 @@ def _indexes(number: int, path: str) -> SnapshotSection:
     return SnapshotSection(
         number,
         copy=lambda source: sorted_pairs_of(table(source)),
-        parse=parse_tuples(text, unsigned),
+        parse=parse_tuples(text, unsigned, ends_with_index=True),
         load=lambda tables, rows: table(tables).update(rows),
     )
 
@@ -278,7 +278,7 @@ _SECTIONS: Final = (
         copy=lambda source: (
             (key, one.delay_ns, one.index) for key, one in sorted_pairs_of(source.sessions.delays)
         ),
-        parse=parse_tuples(raw, unsigned, unsigned),
+        parse=parse_tuples(raw, unsigned, unsigned, ends_with_index=True),
         load=lambda tables, rows: tables.sessions.restore_delays(
             (row[0], LockDelay(*row[1:])) for row in rows
         ),

@@ -19,8 +19,8 @@ SEQUENCES = ("sequences", "")
 
 class NamedSequence(FrozenStruct, frozen=True):
     name: str
-    value: int
     modify_index: int
+    value: int
 
 
 @command_type(COMMAND, level=LEVEL)
@@ -41,7 +41,7 @@ class Sequences:
     def next(self, changes: Changes, command: SequenceNext) -> int:
         old = self.records.get(command.name)
         value = 1 if old is None else old.value + 1
-        self.records[command.name] = NamedSequence(command.name, value, changes.index)
+        self.records[command.name] = NamedSequence(command.name, changes.index, value)
         self.changed = changes.index
         changes.touch(SEQUENCES)
         changes.records.append(("sequence", SET, command.name, value))

@@ -26,7 +26,7 @@ async def check_replication(leader: Registry, follower: Registry) -> None:
     await asyncio.sleep(0)
     expected_size = size_of(leader.state) + growth_of(leader.state, SequenceNext("orders"))
     assert 1 == (await follower.write(SequenceNext("orders"))).value
-    assert NamedSequence("orders", 1, before.index + 1) == (await waiting).value
+    assert NamedSequence("orders", before.index + 1, 1) == (await waiting).value
     assert size_of(State()) < size_of(leader.state) == expected_size
     assert leader.state.digest() == follower.state.digest()
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from raftreg.model import Autopilot, Event
 from raftreg.state import State
 from raftreg.state.codec import shape_of
-from raftreg.state.commands import Command, WriteRequest, command_type
+from raftreg.state.commands import COMMAND_TYPES, Command, WriteRequest, command_type
 from raftreg.state.feature import FEATURES, add_feature
 from raftreg.state.features import autopilot, config_entries, events
 from raftreg.state.sections import LAYOUT
@@ -24,9 +24,9 @@ def test_feature_in_one_file_is_replicated_snapshotted_and_restored():
     assert "replicated, snapshotted and restored\n" == done.stdout, done.stderr
 
 
-def test_section_and_counter_numbers_have_no_gaps():
+def test_command_section_and_counter_numbers_have_no_gaps():
     """The header is an array, so a counter's number is its position."""
-    for numbers in (LAYOUT.sections, LAYOUT.counters):
+    for numbers in (COMMAND_TYPES, LAYOUT.sections, LAYOUT.counters):
         assert list(range(len(numbers))) == sorted(numbers)
 
 
@@ -44,7 +44,7 @@ def test_sections_outside_the_quota_stay_within_their_limit():
     ("changes", "message"),
     [
         ({"name": "config"}, "feature config is declared twice"),
-        ({}, "section 11 is declared twice"),
+        ({}, f"section 11 is declared twice; use {len(LAYOUT.sections)}"),
         ({"sections": ()}, "counter 11 is declared twice"),
         ({"sections": (replace(config_entries.FEATURE.sections[0], size=""),)}, "could grow without limit"),
     ],

@@ -1,10 +1,11 @@
 """Pins the bytes of every command and of full snapshots, because Raft logs and backups contain them.
 
 The layout of a record follows from its annotations, so reordering its fields changes the format and fails here. After
-adding a command, extend HISTORY and run `python -m tests.state.test_formats`. Lines of commands must never change.
+adding a command, append an example to REQUESTS and run `python -m tests.state.test_formats`. Pins must never change.
 """
 
 import json
+from io import BytesIO
 from pathlib import Path
 
 import msgpack
@@ -35,6 +36,7 @@ from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleSet
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.ruled_writes import KVRollback, RuledWrite
 from raftreg.state.scale_down import SilenceAccept
+from raftreg.state.sections import LAYOUT
 from tests.state.restores import restore_commands
 
 PINNED = Path(__file__).with_name("pinned_formats.json")
@@ -202,7 +204,7 @@ def _pinned(kind):
 
 
 def test_every_command_type_is_pinned():
-    """A new command needs an example in HISTORY."""
+    """A new command needs an example in REQUESTS."""
     assert {shape.kind for shape in c.COMMAND_TYPES.values()} == {
         type(one.command) for one in REQUESTS.values()
     }
@@ -228,12 +230,27 @@ def test_pinned_snapshots_load_without_loss():
         assert data == state.dump()
 
 
-def test_full_snapshot_has_rows_in_every_section():
-    """Otherwise the layout of a section would not be pinned."""
-    unpacker = msgpack.Unpacker(unicode_errors="surrogateescape")
-    unpacker.feed(_pinned("snapshots")["level 7"][1:])
-    header, *chunks, _ = unpacker
-    assert (27, set(range(31))) == (len(header), {number for number, _ in chunks})
+def _records(dump, section):
+    """Return the records of a section, without the index that a restore raises."""
+    _, *chunks, _ = msgpack.Unpacker(BytesIO(dump[1:]), unicode_errors="surrogateescape")
+    rows = [row for number, rows in chunks if number == section.number for row in rows]
+    if section.number in (5, 7, 16):
+        return [row[:-1] for row in rows]
+    return [
+        replace(one, modify_index=0) if "modify_index" in getattr(one, "__struct_fields__", ()) else one
+        for one in section.parse(rows, None)
+    ]
+
+
+@pytest.mark.parametrize("section", LAYOUT.sections.values(), ids=lambda one: f"{one.number} {one.feature}")
+def test_every_section_survives_a_snapshot_and_a_restore(section):
+    state, loaded = _state(*REQUESTS, time_ms=1000), State()
+    records = _records(state.dump(), section)
+    assert records, "add a command to REQUESTS that leaves a row in this section"
+    loaded.load(state.dump())
+    assert records == _records(loaded.dump(), section)
+    if section.in_backup and section.is_restored:
+        assert records == _records(_restored(b"".join(state.freeze_archive()())).dump(), section)
 
 
 if __name__ == "__main__":
