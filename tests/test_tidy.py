@@ -26,7 +26,7 @@ LAYERS: tuple[frozenset[str], ...] = (
     frozenset({"client", "server"}),
     frozenset({"eureka", "nacos"}),
     frozenset({"api", "dns"}),
-    frozenset({"xds"}),
+    frozenset({"agent", "xds"}),
     frozenset({"http"}),
     frozenset({"access"}),
     frozenset({"datacenters"}),
@@ -40,6 +40,9 @@ LOWEST = len(LAYERS) - 1
 CLOCKS = frozenset({"time", "random", "uuid", "secrets"})
 PICKLES = frozenset({"pickle", "_pickle", "cPickle", "cloudpickle", "dill", "marshal", "shelve"})
 SERVER_PARTS = ("server", "api", "http", "registry", "duties", "checks", "state", "consensus")
+OTHER_ADAPTERS = frozenset(
+    f"raftreg.{part}" for part in ("api.endpoints", "api.schema", "api.filter", "dns", "xds")
+)
 # What a package must not import beside what its layer forbids, and why.
 FORBIDDEN: dict[str, frozenset[str]] = {
     # The state is pure: the same commands give the same bytes on every node, with or without google-re2.
@@ -58,10 +61,12 @@ FORBIDDEN: dict[str, frozenset[str]] = {
     "consensus": frozenset({"raftreg.state", "raftreg.model", "aiohttp"}),
     # Protocols go through the registry.
     "api": frozenset({"raftreg.consensus"}),
-    "dns": frozenset({"raftreg.consensus"}),
+    "dns": frozenset({"raftreg.consensus", "raftreg.xds"}),
     "xds": frozenset({"raftreg.consensus"}),
-    "eureka": frozenset({"raftreg.consensus"}),
-    "nacos": frozenset({"raftreg.consensus"}),
+    # No adapter imports another. These two share `agent` and the HTTP server with Consul's API, and nothing else.
+    "eureka": OTHER_ADAPTERS | {"raftreg.consensus"},
+    "nacos": OTHER_ADAPTERS | {"raftreg.consensus"},
+    "agent": frozenset({"raftreg.consensus", "raftreg.http"}),
     # Programs import the client, and get nothing of the server.
     "client": frozenset(f"raftreg.{part}" for part in SERVER_PARTS),
     # The verifier sees what a client sees.

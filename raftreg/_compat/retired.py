@@ -7,6 +7,8 @@ from typing import Any, TypeVar
 
 from msgspec import field
 
+from raftreg.agent import registration
+from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.records import local_checks, local_services
 from raftreg.api.endpoints.near import distance, known_coordinates
@@ -17,6 +19,7 @@ from raftreg.cli.environment import client_for
 from raftreg.client.environment import DEFAULT_PORT, THIS_MACHINE
 from raftreg.dns.zone import reverse_digits
 from raftreg.formats.addresses import Address
+from raftreg.http.message import Request
 from raftreg.model import Check, KVEntry, Node, Service, Session
 from raftreg.model.acl import AclToken
 from raftreg.model.instances import Instance
@@ -24,7 +27,7 @@ from raftreg.registry.writes import BATCH_BYTES_MAX
 from raftreg.state import snapshot
 from raftreg.state.catalog import Catalog, destinations
 from raftreg.state.codec import shape_of
-from raftreg.state.commands import COMMAND_TYPES
+from raftreg.state.commands import COMMAND_TYPES, Register
 from raftreg.state.features import acl, autopilot, config_entries, coordinates, events, prepared_queries
 from raftreg.state.index_times import Times
 from raftreg.state.kv import KVTable
@@ -65,6 +68,20 @@ def local_check(context: ApiContext, check_id: str) -> Check | None:
 def local_service(context: ApiContext, service_id: str) -> Service | None:
     """The service of that id that was registered through this node."""
     return next((service for service in local_services(context) if service.id == service_id), None)
+
+
+async def write_here(context: ApiContext, request: Request, command: Register) -> None:
+    await registration.register(HttpCaller(context, request), command)
+
+
+async def write_at_service(
+    context: ApiContext, request: Request, service_id: str, check_of: Callable[[Service], Check]
+) -> Check | None:
+    return await registration.register_check(HttpCaller(context, request), service_id, check_of)
+
+
+async def remove_check(context: ApiContext, request: Request, check: Check, name: str) -> None:
+    await registration.remove_check(HttpCaller(context, request), check, name)
 
 
 def reverse_address(labels: list[bytes]) -> bytes | None:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from raftreg.access.authorizer import Authorizer, RequiredPermission
 from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, Service
-from raftreg.model.instances import SOURCE, fold_address, service_source
+from raftreg.model.instances import SERVICE_MAINTENANCE, SOURCE, fold_address, service_source
 from raftreg.state import State
 from raftreg.state.aliases import HIDES_NODE, allowed_services, option
 from raftreg.state.catalog import Catalog, destinations
@@ -29,7 +29,6 @@ Registered = dict[tuple[str, str], Service]
 
 _NODE_CHECKS: Final = (SERF_HEALTH, "_node_maintenance")
 _SERVICE_CHECK: Final = "service:"
-_SERVICE_MAINTENANCE: Final = "_service_maintenance:"
 _SUFFIXES_MAX: Final = 3  # lookups by ID strip at most this many suffixes
 
 
@@ -257,9 +256,9 @@ def _is_stored(host: Host | None, service: Service) -> bool:
 
 def _is_reserved(check: Check) -> bool:
     """Return whether a service check has an ID that would block the maintenance mode or health of something else."""
-    if check.id.startswith(_SERVICE_MAINTENANCE):
+    if check.id.startswith(SERVICE_MAINTENANCE):
         # The ID has the address as a suffix if another check has taken the plain one.
-        own = _SERVICE_MAINTENANCE + check.service_id
+        own = SERVICE_MAINTENANCE + check.service_id
         return check.id != own and check.id.rpartition(MARK)[0] != own
     return check.id in _NODE_CHECKS
 

@@ -19,7 +19,6 @@ from raftreg.api.forwarding import destination, forward, may_be_forwarded
 from raftreg.api.lookups import is_remote_lookup, look_up
 from raftreg.api.request_options import check_scope
 from raftreg.api.routes import BODY_SETTING, NAMED, OPEN, ROUTES, Route
-from raftreg.api.schema.catalog import NAME_MAX
 from raftreg.api.space_usage import with_consumers
 from raftreg.errors import Denied, RaftregError, Refused
 from raftreg.formats import json_text
@@ -36,6 +35,7 @@ from raftreg.http.message import (
 )
 from raftreg.http.origins import create_origin_check
 from raftreg.http.router import Router, clean_path
+from raftreg.model.limits import NAME_MAX
 from raftreg.registry.quota import FULL
 
 HttpHandler = Callable[[Request], Awaitable[Response]]

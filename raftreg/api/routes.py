@@ -40,6 +40,7 @@ from raftreg.api.endpoints.overview import activity, doctor, prometheus_targets,
 from raftreg.api.endpoints.overview import events as event_stream
 from raftreg.api.endpoints.overview import explain as reasons
 from raftreg.http.body_limits import BODY_MAX, SMALL_BODY_MAX
+from raftreg.model.limits import VALUE_MAX
 from raftreg.structs import FrozenStruct
 
 _DISCOVERY_BODY_MAX = 1024 * 1024
@@ -241,7 +242,7 @@ ROUTES: tuple[Route, ...] = (
         "/v1/kv/{key...}",
         REGISTRY,
         {"GET": kv.get_key, "PUT": kv.put_key, "DELETE": kv.delete_key},
-        body_max=kv.VALUE_MAX,
+        body_max=VALUE_MAX,
         body_setting=_CONSUL_OPTIONS + "kv_max_value_size",
     ),
     Route(
@@ -258,7 +259,7 @@ ROUTES: tuple[Route, ...] = (
         "/v1/coordinate/node/{node...}", REGISTRY, {"GET": coordinate.get_node}, failed_reads_carry_index=True
     ),
     Route("/v1/coordinate/update", REGISTRY, {"PUT": coordinate.put_update}, body_max=SMALL_BODY_MAX),
-    Route("/v1/config", REGISTRY, {"PUT": config_entries.put}, body_max=kv.VALUE_MAX),
+    Route("/v1/config", REGISTRY, {"PUT": config_entries.put}, body_max=VALUE_MAX),
     Route(
         "/v1/config/{kind...}",
         REGISTRY,

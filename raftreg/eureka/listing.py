@@ -4,7 +4,6 @@ from collections.abc import Iterable
 from html import escape
 from typing import Final
 
-from raftreg.api.endpoints.agent.health import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from raftreg.eureka.registration import (
     OVERRIDE_NOTE,
     OWN_DATA_CENTER,
@@ -16,6 +15,7 @@ from raftreg.eureka.registration import (
 from raftreg.formats.json_text import json_bytes
 from raftreg.formats.lazy_regex import lazy_pattern
 from raftreg.model import Check, Service
+from raftreg.model.instances import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 
 _OVERRIDES: Final = {OVERRIDE_NOTE + status: status for status in STATUSES}
 _NOT_XML: Final = lazy_pattern("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\ud800-\udfff\ufffe\uffff]")

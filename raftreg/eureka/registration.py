@@ -5,12 +5,11 @@ from codecs import BOM_UTF8
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 
-from raftreg.api.endpoints.agent.health import SERVICE_MAINTENANCE
-from raftreg.api.schema.catalog import check_length
 from raftreg.errors import Refused
 from raftreg.formats.json_text import Number, parse_json
 from raftreg.model import PROTOCOL, SERVER_SERVICE, Check, Probe, Service
-from raftreg.model.instances import protocol_of
+from raftreg.model.instances import SERVICE_MAINTENANCE, protocol_of
+from raftreg.model.limits import check_length
 
 if TYPE_CHECKING:
     from xml.etree.ElementTree import Element

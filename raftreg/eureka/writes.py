@@ -5,24 +5,19 @@ from urllib.parse import parse_qsl
 
 from msgspec.structs import replace
 
+from raftreg.agent import registration as agent
+from raftreg.agent.heartbeats import ttl_message
+from raftreg.agent.registration import read_barrier, remove_check, remove_service, reset_check_timers
+from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.agent.health import SERVICE_MAINTENANCE
-from raftreg.api.endpoints.agent.records import (
-    read_barrier,
-    remove_check,
-    remove_service,
-    reset_check_timers,
-    write_as_host,
-    write_here,
-)
-from raftreg.duties.messages import TTL_CALL, Heartbeat
+from raftreg.duties.messages import TTL_CALL
 from raftreg.errors import Overloaded, Refused
 from raftreg.eureka import registration
 from raftreg.eureka.listing import app_name, override_of
 from raftreg.eureka.registration import LEASE_CHECK, STATUSES, Fields, dirty_timestamp, service_id_of
 from raftreg.http.message import QueryString, Request
 from raftreg.model import Check, Service
-from raftreg.model.instances import fold_address
+from raftreg.model.instances import SERVICE_MAINTENANCE, fold_address
 from raftreg.state.changes import fold
 from raftreg.state.commands import Deregister, Register, Transaction, TxnOperation, decode_outcome
 from raftreg.state.instance_lookup import services_called
@@ -91,14 +86,16 @@ async def register(context: ApiContext, request: Request, target: InstancePath) 
     checks: tuple[Check, ...] = registration.checks_for(service, fields)
     if override:
         checks += (registration.override_check(service, override),)
-    await write_here(context, request, Register(service.node, service=service, checks=checks, moves=True))
+    await agent.register(
+        HttpCaller(context, request), Register(service.node, service=service, checks=checks, moves=True)
+    )
     if known:
         await reset_check_timers(context, place, checks)
     # Another node may have registered the same ID at another address.
     for attempt, other in enumerate(_records(context, target.app, fields["instanceId"])[:-1], 1):
         expected = other.service.modify_index if context.registry.state.level >= HOSTS else None
         command = Deregister(other.service.node, other.service.id, expected_modify_index=expected)
-        await write_as_host(context, request, command, attempt)
+        await HttpCaller(context, request).write(command, attempt)
 
 
 def _require_vips(context: ApiContext, fields: Fields) -> None:
@@ -124,16 +121,12 @@ async def _renew(context: ApiContext, found: list[_Registered], dirty: int) -> N
     leases = found[-1].checks_like(LEASE_CHECK) if found else []
     if not leases or dirty > (dirty_timestamp(found[-1].fields) or context.clock.wall() * 1000):
         raise Refused(404, "the registration is outdated: register again")
-    lease = leases[0]
-    created = lease.create_index if context.registry.state.level >= HOSTS else 0
-    await context.registry.tell_leader(
-        TTL_CALL, Heartbeat(lease.node, lease.id, "passing", "", created).payload()
-    )
+    await context.registry.tell_leader(TTL_CALL, ttl_message(context.registry, leases[0], "passing", ""))
 
 
 async def cancel(context: ApiContext, request: Request, target: InstancePath) -> None:
     for one in await _find(context, target):
-        await remove_service(context, request, one.service, service_id_of(target.app, target.id))
+        await remove_service(HttpCaller(context, request), one.service, service_id_of(target.app, target.id))
 
 
 async def set_override(context: ApiContext, request: Request, target: InstancePath) -> None:
@@ -146,12 +139,12 @@ async def set_override(context: ApiContext, request: Request, target: InstancePa
         return
     check = registration.override_check(current.service, status)
     check = replace(check, id=next((one.id for one in current.checks_like(SERVICE_MAINTENANCE)), check.id))
-    await write_here(context, request, Register(check.node, checks=(check,), moves=True))
+    await agent.register(HttpCaller(context, request), Register(check.node, checks=(check,), moves=True))
 
 
 async def end_override(context: ApiContext, request: Request, target: InstancePath) -> None:
     for check in (await _find(context, target))[-1].checks_like(SERVICE_MAINTENANCE):
-        await remove_check(context, request, check, check.id)
+        await remove_check(HttpCaller(context, request), check, check.id)
 
 
 async def merge_metadata(context: ApiContext, request: Request, target: InstancePath) -> None:
@@ -162,7 +155,7 @@ async def merge_metadata(context: ApiContext, request: Request, target: Instance
         service = (await _find(context, target))[-1].service
         service = replace(service, meta=registration.checked_metadata({**(service.meta or {}), **pairs}))
         command = Transaction((TxnOperation("cas", service=service),))
-        outcome = (await write_as_host(context, request, command, attempt)).value
+        outcome = (await HttpCaller(context, request).write(command, attempt)).value
         assert isinstance(outcome, bytes)
         if not decode_outcome(outcome).errors:
             return

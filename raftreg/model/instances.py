@@ -32,6 +32,8 @@ SOURCE = "Source"
 LOOPBACK = "127.0.0.1"  # the source of local clients in a cluster whose nodes advertise loopback addresses
 UNKNOWN_HOST = "proxy"  # the source of all clients behind trusted proxies that do not name them
 NOMAD_PREFIX = "_nomad-"  # Nomad removes every record with this ID prefix that it sees and does not know.
+NODE_MAINTENANCE = "_node_maintenance"  # a check ID
+SERVICE_MAINTENANCE = "_service_maintenance:"  # followed by the service ID
 
 
 def fold_address(address: str) -> str:

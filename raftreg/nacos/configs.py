@@ -5,10 +5,10 @@ from collections.abc import Collection
 from typing import Final
 
 from raftreg.access.authorizer import VERDICT, RequiredPermission
-from raftreg.api.endpoints.kv import VALUE_MAX
 from raftreg.errors import Overloaded, Refused
 from raftreg.model import KVEntry
 from raftreg.model.instances import fold_address
+from raftreg.model.limits import VALUE_MAX
 from raftreg.nacos.connections import NacosCall, NacosConnection, NacosSubscription, NacosSubscriptions
 from raftreg.nacos.messages import Json, NacosConfigRequest, NacosListenRequest
 from raftreg.nacos.names import config_key

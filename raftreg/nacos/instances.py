@@ -7,11 +7,17 @@ instance the connection that registered it last.
 from collections.abc import Mapping
 from typing import Any, Final, cast
 
-from raftreg.api.endpoints.agent.health import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from raftreg.errors import Refused
 from raftreg.formats.addresses import Address
 from raftreg.model import PROTOCOL, Check, Probe, Service, Weights
-from raftreg.model.instances import WEIGHT_MAX, Instance, fair_weights, state_of
+from raftreg.model.instances import (
+    NODE_MAINTENANCE,
+    SERVICE_MAINTENANCE,
+    WEIGHT_MAX,
+    Instance,
+    fair_weights,
+    state_of,
+)
 from raftreg.nacos.connections import NacosConnection
 from raftreg.nacos.messages import Json, NacosInstance
 from raftreg.nacos.names import NacosName, checked

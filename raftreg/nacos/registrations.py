@@ -8,8 +8,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.access import AclResolver
+from raftreg.agent.registration import wait_for_own_node
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.agent.records import wait_for_own_node
 from raftreg.duties.messages import AGAIN_CALL
 from raftreg.errors import Overloaded, RaftregError, Refused
 from raftreg.model import SERVER_SERVICE, Check, Service

@@ -208,7 +208,7 @@ class SharedRun:
         self.lives[node] = self.lives.get(node, 1) + 1
 
 
-class Caller:
+class RecordingClient:
     """One client. After a write with an unknown outcome it takes a new client number, as in Jepsen."""
 
     def __init__(self, world: SharedRun, workload: str, chance: Stream, period_s: float = 0.0) -> None:

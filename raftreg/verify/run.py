@@ -13,7 +13,7 @@ from raftreg.checkers import monotonic
 from raftreg.checkers.history import ObservedRead, Operation
 from raftreg.checkers.randomness import RandomStreams, Stream
 from raftreg.clock import Clock, SystemClock
-from raftreg.verify.client import REFUSED, Caller, NodeConnection, NoResponse, NotSent, SharedRun
+from raftreg.verify.client import REFUSED, NodeConnection, NoResponse, NotSent, RecordingClient, SharedRun
 from raftreg.verify.history import RunRecord, Verdict, empty, failed, passed
 from raftreg.verify.local_cluster import LocalCluster
 from raftreg.verify.nemesis import FaultStage, Monitor, Nemesis
@@ -29,7 +29,7 @@ CHECK = "cluster: all nodes hold the same"
 POLL_S = 0.2
 
 
-async def compare(world: SharedRun, caller: Caller, copies: Sequence[str], timeout_s: float) -> None:
+async def compare(world: SharedRun, caller: RecordingClient, copies: Sequence[str], timeout_s: float) -> None:
     """Poll each node's local state until all agree or the timeout expires, and record the result.
 
     `copies` are API paths to compare in addition to the run's keys.
@@ -48,7 +48,9 @@ async def compare(world: SharedRun, caller: Caller, copies: Sequence[str], timeo
         await asyncio.sleep(POLL_S)
 
 
-async def _dumps(world: SharedRun, caller: Caller, paths: Sequence[str]) -> dict[str, dict[str, str]]:
+async def _dumps(
+    world: SharedRun, caller: RecordingClient, paths: Sequence[str]
+) -> dict[str, dict[str, str]]:
     """Return the local state of each node that responded to every request."""
     dumps: dict[str, dict[str, str]] = {}
     for node in world.nodes:
@@ -357,7 +359,7 @@ class _Driver:
     async def _client(self, number: int, workload: Workload) -> None:
         chance = self._chance.stream("client", number)
         period_s = max(1, self._options.clients) / self._options.rate if self._options.rate else 0.0
-        caller = Caller(self._world, workload.name, chance, period_s)
+        caller = RecordingClient(self._world, workload.name, chance, period_s)
         try:
             while not self._is_over:
                 await workload.step(caller)
@@ -367,7 +369,7 @@ class _Driver:
     async def _stale_reader(self, registers: Registers, node: str) -> None:
         """Keep reading from one node. The other clients stall on a partitioned node, and would miss how it lags."""
         chance, period_s = self._chance.stream("stale", node), 1 / self._options.stale_rate
-        with closing(Caller(self._world, registers.name, chance, period_s)) as caller:
+        with closing(RecordingClient(self._world, registers.name, chance, period_s)) as caller:
             while not self._is_over:
                 await registers.read_stale(caller, node)
 
@@ -394,7 +396,7 @@ class _Driver:
         finally:
             connection.close()
 
-    async def _clean(self, caller: Caller) -> None:
+    async def _clean(self, caller: RecordingClient) -> None:
         """Delete what the run wrote to an existing cluster."""
         self._tell(RunProgress("cleaning up", calls=len(self._record.calls)))
         for workload in self._ready():
@@ -418,7 +420,7 @@ class _SetupClient:
 
     def __init__(self, world: SharedRun, chance: Stream) -> None:
         patient = replace(world, record=RunRecord(), timeout_s=PATIENT_S)
-        self.caller = Caller(patient, "last reads", chance)
+        self.caller = RecordingClient(patient, "last reads", chance)
 
     async def aclose(self) -> None:
         self.caller.close()

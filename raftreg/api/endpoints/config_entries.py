@@ -9,7 +9,6 @@ from raftreg.api.endpoints import catalog
 from raftreg.api.filter import BOOL, INT, STRING, Kind, ListField, MapField, Struct
 from raftreg.api.request_options import parse_options, parse_unsigned, read, write_in_body_datacenter
 from raftreg.api.responses import answer_response, index_headers, json_response, rows_response
-from raftreg.api.schema.catalog import check_length
 from raftreg.api.schema.config_entry import (
     KINDS,
     Fields,
@@ -27,6 +26,7 @@ from raftreg.errors import Refused
 from raftreg.formats.json_text import DecodeError, parse_json
 from raftreg.http.message import Request, Response, text_response
 from raftreg.model import ConfigEntry
+from raftreg.model.limits import check_length
 from raftreg.state.features.config_entries import ConfigDelete, ConfigGet, ConfigList, ConfigSet
 from raftreg.xds import conflicts, steps
 from raftreg.xds.diagnosis import shown

@@ -12,15 +12,14 @@ from raftreg.api.request_options import (
     write,
 )
 from raftreg.api.responses import answer_response, index_headers, rows_response, written_response
-from raftreg.api.schema.catalog import check_length
 from raftreg.errors import Refused
 from raftreg.http.message import Request, Response
 from raftreg.model import KVEntry
+from raftreg.model.limits import check_length
 from raftreg.state.commands import KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock
 from raftreg.state.locks import lookup_error
 from raftreg.state.queries import KVGet, KVKeys, KVList
 
-VALUE_MAX = 512 * 1024  # bytes
 _SHORT = 4096  # keys up to this many characters skip the length check
 # A value may contain HTML with scripts, which a browser must not run in the API's origin.
 RAW_HEADERS = {

@@ -2,8 +2,9 @@
 
 from typing import Final, cast
 
+from raftreg.agent.registration import catch_up
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.agent.records import catch_up, find_check
+from raftreg.api.endpoints.agent.records import find_check
 from raftreg.api.endpoints.catalog import required
 from raftreg.api.request_options import check_datacenter, parse_options, read, write
 from raftreg.api.responses import answer_response, json_response, rows_response, written_response

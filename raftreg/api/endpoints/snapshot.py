@@ -13,8 +13,8 @@ from collections.abc import Iterable, Iterator
 from typing import Final, cast
 from weakref import WeakValueDictionary
 
+from raftreg.agent.registration import OWN_NODE_WAIT_S
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.agent.records import OWN_NODE_WAIT_S
 from raftreg.api.member_ids import node_ids
 from raftreg.api.request_options import check_datacenter, parse_options
 from raftreg.api.responses import empty_response, index_headers

@@ -25,7 +25,6 @@ from raftreg.api.schema.catalog import (
     NODE_SERVICE,
     Body,
     FindForeign,
-    check_length,
     check_node_size,
     check_record,
     check_uuid,
@@ -52,6 +51,7 @@ from raftreg.http.large_json import ROWS_MAX, Frame
 from raftreg.http.message import Request, Response
 from raftreg.http.response_cache import contact_headers
 from raftreg.model import Check, KVEntry, Node, Service
+from raftreg.model.limits import check_length
 from raftreg.registry import ReadResult
 from raftreg.registry.validation import InvalidValues
 from raftreg.state.commands import (

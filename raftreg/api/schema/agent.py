@@ -8,7 +8,6 @@ from raftreg.api.schema.catalog import (
     SERVICE_FIELDS,
     Body,
     check_copies,
-    check_length,
     check_tags,
     is_any_address,
     main_port,
@@ -34,6 +33,7 @@ from raftreg.api.schema.decode import (
 )
 from raftreg.errors import Refused
 from raftreg.model import Check, Probe, Service
+from raftreg.model.limits import check_length
 
 STATUSES: Final = frozenset({"passing", "warning", "critical"})
 _INTERVAL_S_MIN: Final = 1.0

@@ -3,7 +3,6 @@
 import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
-from urllib.parse import quote
 
 from raftreg.api.schema.decode import (
     ANY,
@@ -28,6 +27,7 @@ from raftreg.errors import Refused
 from raftreg.formats.durations import format_duration
 from raftreg.model import BESIDE_DEFINITION, PROTOCOL, Check, Node, Service, Weights
 from raftreg.model.instances import protocol_of
+from raftreg.model.limits import check_length
 from raftreg.state.commands import Deregister, Register
 
 # --- Fields of catalog requests, some of which other bodies share
@@ -167,8 +167,6 @@ DEREGISTER = Object(
 _UUID_LENGTH: Final = 36
 _UUID_HYPHENS: Final = (8, 13, 18, 23)
 _HEX: Final = frozenset("0123456789abcdefABCDEF")
-NAME_MAX: Final = 65_000  # bytes of a percent-encoded name, so that it fits a 64 KiB request line
-_ESCAPED_MAX: Final = 12  # bytes of one escaped character
 # Responses and snapshots repeat a node for each of its services, and a service's name and tags for each of its checks.
 TAGS_SIZE_MAX: Final = 64 * 1024  # characters of all tags of a service
 NODE_SIZE_MAX: Final = 64 * 1024  # characters of the addresses and metadata of a node
@@ -219,14 +217,6 @@ def deregister_command(body: Body) -> Deregister:
     if not body.get("Node"):
         raise Refused(500, "Must provide node")
     return Deregister(body["Node"], body.get("ServiceID") or None, body.get("CheckID") or None)
-
-
-def check_length(name: str) -> None:
-    """Raise Refused (400) for a name or ID that is too long to be used in a URL path."""
-    if len(name) * _ESCAPED_MAX > NAME_MAX and (
-        len(name) > NAME_MAX or len(quote(name, errors="replace")) > NAME_MAX
-    ):
-        raise Refused(400, f"A name, ID or key is too long for a path (limit: {NAME_MAX} bytes when escaped)")
 
 
 def check_tags(tags: Iterable[str] | None) -> None:

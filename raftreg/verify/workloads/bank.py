@@ -5,7 +5,7 @@ import json
 from typing import Any
 
 from raftreg.checkers.transactions import AccountsRead, AccountsTransfer, SnapshotFault, check
-from raftreg.verify.client import Caller, CallOutcome, SharedRun
+from raftreg.verify.client import CallOutcome, RecordingClient, SharedRun
 from raftreg.verify.history import Verdict, empty, failed, passed
 from raftreg.verify.workloads.base import Workload, parameters
 
@@ -31,7 +31,7 @@ class Bank(Workload):
         self.transfers: list[AccountsTransfer] = []
         self.snapshots: list[AccountsRead] = []
 
-    async def prepare(self, caller: Caller) -> None:
+    async def prepare(self, caller: RecordingClient) -> None:
         """Open the accounts."""
         operations = [
             _operation("set", self._folder + account, text) for account, text in self._opening.items()
@@ -40,19 +40,19 @@ class Bank(Workload):
         if reply.answer is None or reply.answer.status != 200:
             self.missing = f"the server does not support transactions ({_describe(reply)})"
 
-    async def step(self, caller: Caller) -> None:
+    async def step(self, caller: RecordingClient) -> None:
         """Read all accounts, then sometimes move money between two of them."""
         mode = caller.chance.choices(MODES, WEIGHTS)[0]
         rows = await self._read(caller, mode)
         if rows and caller.chance.random() < 0.6:
             await self._move(caller, rows)
 
-    async def finish(self, caller: Caller) -> None:
+    async def finish(self, caller: RecordingClient) -> None:
         """Read all accounts a few times in the default and consistent modes."""
         for mode in ("default", "consistent") * len(self.world.nodes):
             await self._read(caller, mode)
 
-    async def _read(self, caller: Caller, mode: str) -> dict[str, Any]:
+    async def _read(self, caller: RecordingClient, mode: str) -> dict[str, Any]:
         """Return the rows by account, or {} if the read failed."""
         reply = await caller.ask("PUT", f"/v1/txn{parameters(mode)}", self._get_all.encode())
         if reply.answer is None or reply.answer.status != 200:
@@ -65,7 +65,7 @@ class Bank(Workload):
         self.snapshots.append(AccountsRead(call, versions, amounts, mode == "stale"))
         return rows
 
-    async def _move(self, caller: Caller, rows: dict[str, Any]) -> None:
+    async def _move(self, caller: RecordingClient, rows: dict[str, Any]) -> None:
         giver, taker = caller.chance.sample(sorted(rows), 2)
         amount, mark = caller.chance.randint(1, 9), caller.value()
         replaced = {account: base64.b64decode(rows[account]["Value"]).decode() for account in (giver, taker)}

@@ -7,7 +7,7 @@ from dataclasses import replace
 from raftreg.checkers import linearizability, sets
 from raftreg.checkers.history import Operation
 from raftreg.checkers.shrinking import shrink, value_of
-from raftreg.verify.client import Caller, SharedRun
+from raftreg.verify.client import RecordingClient, SharedRun
 from raftreg.verify.history import Verdict, empty, failed, passed
 
 FRESH_MODES = ("default", "consistent")
@@ -23,19 +23,19 @@ class Workload(ABC):
         self.world = world
         self.missing = ""  # why this cluster does not support the workload
 
-    async def prepare(self, caller: Caller) -> None:
+    async def prepare(self, caller: RecordingClient) -> None:
         """Prepare the first step. Set `missing` if the cluster does not support the workload."""
         del caller
 
     @abstractmethod
-    async def step(self, caller: Caller) -> None:
+    async def step(self, caller: RecordingClient) -> None:
         """Send one or a few requests as one client."""
 
-    async def finish(self, caller: Caller) -> None:
+    async def finish(self, caller: RecordingClient) -> None:
         """Read the final state, when the cluster is healthy again."""
         del caller
 
-    async def clean(self, caller: Caller) -> None:
+    async def clean(self, caller: RecordingClient) -> None:
         """Delete anything that the workload created outside the run's key prefix."""
         del caller
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from raftreg.checkers.history import Operation
 from raftreg.checkers.locks import Guarded, Hold, check
-from raftreg.verify.client import Caller, CallOutcome, SharedRun
+from raftreg.verify.client import CallOutcome, RecordingClient, SharedRun
 from raftreg.verify.history import Verdict, empty, failed, passed
 from raftreg.verify.workloads.base import Workload
 
@@ -45,7 +45,7 @@ class Locks(Workload):
         self.guarded: list[Guarded] = []
         self.refusals = 0
 
-    async def prepare(self, caller: Caller) -> None:
+    async def prepare(self, caller: RecordingClient) -> None:
         """Check that the cluster supports sessions."""
         node = json.dumps({"Node": self._node, "Address": "192.0.2.2"}).encode()
         await caller.write("PUT", "/v1/catalog/register", node)
@@ -56,7 +56,7 @@ class Locks(Workload):
         else:
             await caller.write("PUT", f"/v1/session/destroy/{json.loads(reply.answer.body)['ID']}")
 
-    async def step(self, caller: Caller) -> None:
+    async def step(self, caller: RecordingClient) -> None:
         """Try to acquire one of the locks, hold it for a moment, and release it."""
         if self._left:
             await self._end(caller, self._left.pop(0))
@@ -78,17 +78,17 @@ class Locks(Workload):
     def _path(self, lock: str) -> str:
         return f"/v1/kv/{self.world.prefix}/{lock}"
 
-    async def finish(self, caller: Caller) -> None:
+    async def finish(self, caller: RecordingClient) -> None:
         """Destroy the remaining sessions."""
         for session in [*self._left, *(session.id for session in self._sessions.values())]:
             await caller.write("PUT", f"/v1/session/destroy/{session}")
         self._sessions.clear()
 
-    async def clean(self, caller: Caller) -> None:
+    async def clean(self, caller: RecordingClient) -> None:
         """Deregister the node of the sessions."""
         await caller.write("PUT", "/v1/catalog/deregister", json.dumps({"Node": self._node}).encode())
 
-    async def _session(self, caller: Caller) -> _Session | None:
+    async def _session(self, caller: RecordingClient) -> _Session | None:
         """Return the client's session, created or renewed as needed."""
         session, now = self._sessions.get(caller.number), self.world.clock.now()
         if session is not None and session.sure_until_s - now > TTL_S - RENEW_S:
@@ -106,18 +106,18 @@ class Locks(Workload):
         self._sessions[caller.number] = session
         return session
 
-    async def _leave(self, caller: Caller, client: int, session: _Session) -> None:
+    async def _leave(self, caller: RecordingClient, client: int, session: _Session) -> None:
         """Abandon a session after an unknown outcome: the client no longer knows which locks it holds."""
         self._sessions.pop(client, None)
         await self._end(caller, session.id)
 
-    async def _end(self, caller: Caller, session: str) -> None:
+    async def _end(self, caller: RecordingClient, session: str) -> None:
         """Destroy a session, retrying later on failure. Its lock would otherwise block everyone until the TTL."""
         reply = await caller.write("PUT", f"/v1/session/destroy/{session}")
         if reply.ok is not True:
             self._left.append(session)
 
-    async def _hold(self, caller: Caller, lock: str, session: _Session, acquired: Operation) -> None:
+    async def _hold(self, caller: RecordingClient, lock: str, session: _Session, acquired: Operation) -> None:
         """Write under the lock, then release it explicitly or by destroying the session."""
         client, fence = caller.number, await self._fence(caller, lock, session)
         if fence is not None:
@@ -138,7 +138,7 @@ class Locks(Workload):
         taken = refused and reply.returned_s < session.sure_until_s
         self.holds.append(Hold(lock, session.id, acquired, until, fence, released, taken))
 
-    async def _fence(self, caller: Caller, lock: str, session: _Session) -> int | None:
+    async def _fence(self, caller: RecordingClient, lock: str, session: _Session) -> int | None:
         """Return the fencing token: LockIndex, which increases with each new holder."""
         reply = await caller.read(f"{self._path(lock)}?consistent")
         if reply.answer is None or reply.answer.status != 200:
@@ -146,7 +146,7 @@ class Locks(Workload):
         (entry,) = json.loads(reply.answer.body)
         return int(entry["LockIndex"]) if entry.get("Session") == session.id else None
 
-    async def _write(self, caller: Caller, lock: str, session: _Session, fence: int) -> None:
+    async def _write(self, caller: RecordingClient, lock: str, session: _Session, fence: int) -> None:
         """Write in a transaction that succeeds only while the session holds the lock."""
         key = f"{self.world.prefix}/{lock}"
         value = base64.b64encode(f"{fence}:{caller.value()}".encode()).decode()

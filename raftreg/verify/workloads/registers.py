@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Hashable
 
 from raftreg.checkers.history import ObservedRead, Operation
-from raftreg.verify.client import Caller, CallOutcome, SharedRun
+from raftreg.verify.client import CallOutcome, RecordingClient, SharedRun
 from raftreg.verify.history import Verdict, empty, failed, passed
 from raftreg.verify.staleness import Staleness, measure
 from raftreg.verify.workloads.base import FRESH_MODES, Workload, linear_verdict, parameters
@@ -44,14 +44,14 @@ class Registers(Workload):
         # Reads with min-index, and the index of the client's own write.
         self.own: list[tuple[Operation, int]] = []
 
-    def _key(self, caller: Caller) -> str:
+    def _key(self, caller: RecordingClient) -> str:
         generation = next(self._calls) // (ACTIVE_KEYS * CALLS_PER_KEY)
         return f"register/{generation}-{caller.chance.randrange(ACTIVE_KEYS)}"
 
     def _path(self, key: str) -> str:
         return f"/v1/kv/{self.world.prefix}/{key}"
 
-    async def step(self, caller: Caller) -> None:
+    async def step(self, caller: RecordingClient) -> None:
         key = self._key(caller)
         kind = caller.chance.choices(KINDS, WEIGHTS)[0]
         if kind == "write":
@@ -68,25 +68,25 @@ class Registers(Workload):
         else:
             await self._read(caller, key, kind)
 
-    async def read_stale(self, caller: Caller, node: str) -> None:
+    async def read_stale(self, caller: RecordingClient, node: str) -> None:
         """Read one of the keys from this node's local state."""
         await self._read(caller, self._key(caller), "stale", node)
 
-    async def finish(self, caller: Caller) -> None:
+    async def finish(self, caller: RecordingClient) -> None:
         """Read the latest keys on every node, in the default and consistent modes."""
         generation = next(self._calls) // (ACTIVE_KEYS * CALLS_PER_KEY)
         for number, node, mode in itertools.product(range(ACTIVE_KEYS), self.world.nodes, FRESH_MODES):
             key = f"register/{generation}-{number}"
             await self._read(caller, key, mode, node)
 
-    async def _write(self, caller: Caller, key: str) -> int | None:
+    async def _write(self, caller: RecordingClient, key: str) -> int | None:
         value = caller.value()
         reply = await caller.write("PUT", self._path(key), value.encode())
         index = self._write_index(reply)
         self.changes.append(reply.operation("write", key, value, index))
         return index
 
-    async def _cas(self, caller: Caller, key: str) -> None:
+    async def _cas(self, caller: RecordingClient, key: str) -> None:
         expected, value = self._seen[caller.number, key], caller.value()
         reply = await caller.write("PUT", f"{self._path(key)}?cas={expected}", value.encode())
         done = reply.answer is not None and reply.answer.text == "true"
@@ -97,7 +97,7 @@ class Registers(Workload):
         """Return the index of a write, which only raftreg includes in its response."""
         return reply.answer.index if reply.answer is not None and self.world.is_raftreg else None
 
-    async def _read(self, caller: Caller, key: str, mode: str, node: str | None = None) -> None:
+    async def _read(self, caller: RecordingClient, key: str, mode: str, node: str | None = None) -> None:
         client = caller.number
         reply = await caller.read(f"{self._path(key)}{parameters(mode)}", node)
         if reply.answer is None:
@@ -115,11 +115,11 @@ class Registers(Workload):
         index = reply.answer.index or 0
         self.sightings.append(ObservedRead(place, key, index, value, reply.invoked_s, reply.returned_s))
 
-    def _some_node(self, caller: Caller) -> str:
+    def _some_node(self, caller: RecordingClient) -> str:
         """Return a random node, so that stale reads also reach followers."""
         return caller.chance.choice(list(self.world.nodes))
 
-    async def _read_own(self, caller: Caller, key: str) -> None:
+    async def _read_own(self, caller: RecordingClient, key: str) -> None:
         """Write, then read the value back from a random node with min-index."""
         index = await self._write(caller, key)
         if index is None:

@@ -6,7 +6,7 @@ from collections import defaultdict
 from typing import Any
 
 from raftreg.checkers.history import Operation
-from raftreg.verify.client import Caller, SharedRun
+from raftreg.verify.client import RecordingClient, SharedRun
 from raftreg.verify.history import Verdict
 from raftreg.verify.workloads.base import FRESH_MODES, Workload, linear_verdict, parameters, set_verdict
 
@@ -36,13 +36,13 @@ class Services(Workload):
         self.instances: list[Operation] = []
         self.checks: list[Operation] = []
 
-    async def prepare(self, caller: Caller) -> None:
+    async def prepare(self, caller: RecordingClient) -> None:
         """Register the node for the checks that change."""
         reply = await caller.write("PUT", "/v1/catalog/register", _body(self._checks_node, {}))
         if reply.answer is None or reply.answer.status != 200:
             self.missing = "the server does not accept registrations"
 
-    async def step(self, caller: Caller) -> None:
+    async def step(self, caller: RecordingClient) -> None:
         kind = caller.chance.choices(KINDS, WEIGHTS)[0]
         if kind == "deregister" and self._own[caller.number]:
             await self._deregister(caller)
@@ -55,7 +55,7 @@ class Services(Workload):
         else:
             await self._register(caller)
 
-    async def finish(self, caller: Caller) -> None:
+    async def finish(self, caller: RecordingClient) -> None:
         """List every service, and read every check of the last generation at every node."""
         services = sorted({each.key for each in self.instances})
         for service, node in zip(services, itertools.cycle(self.world.nodes), strict=False):
@@ -64,7 +64,7 @@ class Services(Workload):
         for check, node in itertools.product(checks[-LASTING:], self.world.nodes):
             await self._look(caller, check, "default", node)
 
-    async def clean(self, caller: Caller) -> None:
+    async def clean(self, caller: RecordingClient) -> None:
         """Deregister the nodes with all of their services and checks."""
         for node in self._nodes():
             await caller.write("PUT", "/v1/catalog/deregister", json.dumps({"Node": node}).encode())
@@ -81,11 +81,11 @@ class Services(Workload):
         """Return the service that currently receives new instances. Its node has the same name."""
         return f"{self._name}-{next(self._counts) // (INSTANCES_PER_SERVICE * 3):04}"
 
-    def _check(self, caller: Caller) -> str:
+    def _check(self, caller: RecordingClient) -> str:
         generation = next(self._changes) // (LASTING * CALLS_PER_CHECK)
         return f"check-{generation:04}-{caller.chance.randrange(LASTING)}"
 
-    async def _register(self, caller: Caller) -> None:
+    async def _register(self, caller: RecordingClient) -> None:
         service, client, instance = self._service(), caller.number, caller.value()
         check = {"CheckID": f"alive-{instance}", "Name": "alive", "Status": "passing", "ServiceID": instance}
         body = _body(
@@ -96,13 +96,13 @@ class Services(Workload):
         if reply.ok:
             self._own[client].append((service, instance))
 
-    async def _deregister(self, caller: Caller) -> None:
+    async def _deregister(self, caller: RecordingClient) -> None:
         service, instance = self._own[caller.number].pop(0)
         body = json.dumps({"Node": service, "ServiceID": instance}).encode()
         reply = await caller.write("PUT", "/v1/catalog/deregister", body)
         self.instances.append(reply.operation("remove", service, instance))
 
-    async def _list(self, caller: Caller, service: str, mode: str, node: str | None = None) -> None:
+    async def _list(self, caller: RecordingClient, service: str, mode: str, node: str | None = None) -> None:
         reply = await caller.read(f"/v1/health/service/{service}{parameters(mode)}", node)
         if reply.answer is not None and reply.answer.status == 200:
             rows = json.loads(reply.answer.body)
@@ -114,7 +114,7 @@ class Services(Workload):
             ]
             self.instances.append(reply.operation("read", service, mode, tuple(whole)))
 
-    async def _change(self, caller: Caller, check: str) -> None:
+    async def _change(self, caller: RecordingClient, check: str) -> None:
         """Set a random status on a check, with a unique output."""
         status, output = caller.chance.choice(STATES), caller.value()
         document = {"CheckID": check, "Name": check, "Status": status, "Output": output}
@@ -123,7 +123,7 @@ class Services(Workload):
         )
         self.checks.append(reply.operation("write", check, f"{status} {output}"))
 
-    async def _look(self, caller: Caller, check: str, mode: str, node: str | None = None) -> None:
+    async def _look(self, caller: RecordingClient, check: str, mode: str, node: str | None = None) -> None:
         reply = await caller.read(f"/v1/health/node/{self._checks_node}{parameters(mode)}", node)
         if reply.answer is None or reply.answer.status != 200:
             return

@@ -4,7 +4,7 @@ import json
 from dataclasses import replace
 
 from raftreg.checkers.history import Operation
-from raftreg.verify.client import Caller, CallOutcome, SharedRun
+from raftreg.verify.client import CallOutcome, RecordingClient, SharedRun
 from raftreg.verify.history import Verdict, empty, failed, passed
 from raftreg.verify.workloads.base import FRESH_MODES, Workload, parameters
 
@@ -32,7 +32,7 @@ class Tokens(Workload):
         self._worked = self._rejected = 0
         self._violations: list[tuple[Operation, Operation]] = []
 
-    async def prepare(self, caller: Caller) -> None:
+    async def prepare(self, caller: RecordingClient) -> None:
         """Enable ACLs if the run started the cluster, and create a policy for this workload's keys."""
         if self.world.is_own:
             self._admin = _field(await caller.write("PUT", "/v1/acl/bootstrap?mode=allow"), "SecretID")
@@ -42,7 +42,7 @@ class Tokens(Workload):
         if not self._policy:
             self.missing = "cannot create a policy: this workload needs ACLs and a token with acl write"
 
-    async def step(self, caller: Caller) -> None:
+    async def step(self, caller: RecordingClient) -> None:
         """Create, use or delete a token, or try a deleted one."""
         choice = caller.chance.random()
         if not self._live or (choice < 0.1 and len(self._live) < LIVE_MAX):
@@ -55,26 +55,28 @@ class Tokens(Workload):
         else:
             await self._try_deleted(caller, *caller.chance.choice(self._deleted[-RECENT:]))
 
-    async def clean(self, caller: Caller) -> None:
+    async def clean(self, caller: RecordingClient) -> None:
         """Delete the remaining tokens and the policy."""
         for accessor in sorted(self._leftovers):
             await self._manage(caller, "DELETE", f"token/{accessor}")
         await self._manage(caller, "DELETE", f"policy/{self._policy}")
 
-    async def _manage(self, caller: Caller, method: str, path: str, body: object = None) -> CallOutcome:
+    async def _manage(
+        self, caller: RecordingClient, method: str, path: str, body: object = None
+    ) -> CallOutcome:
         query = f"?token={self._admin}" if self._admin else ""
         return await caller.write(
             method, f"/v1/acl/{path}{query}", json.dumps(body).encode() if body else b""
         )
 
-    async def _create(self, caller: Caller) -> None:
+    async def _create(self, caller: RecordingClient) -> None:
         accessor = self.world.clock.uuid()
         self._leftovers.add(accessor)
         token = {"AccessorID": accessor, "Description": self.world.prefix, "Policies": [{"ID": self._policy}]}
         if secret := _field(await self._manage(caller, "PUT", "token", token), "SecretID"):
             self._live.append((accessor, secret))
 
-    async def _delete(self, caller: Caller) -> None:
+    async def _delete(self, caller: RecordingClient) -> None:
         accessor, secret = self._live.pop(0)
         reply = await self._manage(caller, "DELETE", f"token/{accessor}")
         if reply.answer is not None and reply.answer.status == 200:
@@ -83,14 +85,14 @@ class Tokens(Workload):
             self._deleted = [*self._deleted[-RECENT:], (secret, deletion)]
             await self._try_deleted(caller, secret, deletion)
 
-    async def _try_deleted(self, caller: Caller, secret: str, deletion: Operation) -> None:
+    async def _try_deleted(self, caller: RecordingClient, secret: str, deletion: Operation) -> None:
         kind, reply = await self._use(caller, secret)
         if reply.ok:
             use = reply.operation(f"{kind} at {reply.node}", deletion.key)
             self._violations.append((deletion, replace(use, result="accepted")))
         self._rejected += reply.ok is False
 
-    async def _use(self, caller: Caller, secret: str) -> tuple[str, CallOutcome]:
+    async def _use(self, caller: RecordingClient, secret: str) -> tuple[str, CallOutcome]:
         """Read or write with a token at any node, also one that is paused or partitioned."""
         path, node = f"/v1/kv/{self.world.prefix}/tokens/key", caller.chance.choice(list(self.world.nodes))
         mode = caller.chance.choice(("write", *FRESH_MODES))

@@ -6,7 +6,7 @@ import sys
 from collections import defaultdict
 
 from raftreg.checkers.history import Operation
-from raftreg.verify.client import Caller, SharedRun
+from raftreg.verify.client import RecordingClient, SharedRun
 from raftreg.verify.history import Verdict, empty, failed, passed
 from raftreg.verify.workloads.base import FRESH_MODES, Workload, parameters, set_verdict
 
@@ -29,7 +29,7 @@ class UniqueKeys(Workload):
         self.operations: list[Operation] = []
         self.refused: list[Operation] = []  # creations that found their unique key already present
 
-    async def step(self, caller: Caller) -> None:
+    async def step(self, caller: RecordingClient) -> None:
         """Add a key, remove one, or list a group."""
         kind = caller.chance.choices(KINDS, WEIGHTS)[0]
         if kind == "remove" and self._own[caller.number]:
@@ -41,7 +41,7 @@ class UniqueKeys(Workload):
         else:
             await self._add(caller)
 
-    async def finish(self, caller: Caller) -> None:
+    async def finish(self, caller: RecordingClient) -> None:
         """List every group, on the nodes in round-robin order."""
         nodes = itertools.cycle(self.world.nodes)
         for group in range(self._group + 1):
@@ -53,7 +53,7 @@ class UniqueKeys(Workload):
     def _path(self, key: str) -> str:
         return f"/v1/kv/{self.world.prefix}/{key}"
 
-    async def _add(self, caller: Caller) -> None:
+    async def _add(self, caller: RecordingClient) -> None:
         self._group = next(self._added) // KEYS_PER_GROUP
         group, key, client = self._prefix(self._group), caller.value(), caller.number
         reply = await caller.write("PUT", f"{self._path(group + key)}?cas=0", key.encode())
@@ -65,12 +65,12 @@ class UniqueKeys(Workload):
             self._own[client].append((group, key))
         self.operations.append(operation)
 
-    async def _remove(self, caller: Caller) -> None:
+    async def _remove(self, caller: RecordingClient) -> None:
         group, key = self._own[caller.number].pop(0)
         reply = await caller.write("DELETE", self._path(group + key))
         self.operations.append(reply.operation("remove", group, key))
 
-    async def _list(self, caller: Caller, group: int, mode: str, node: str | None = None) -> None:
+    async def _list(self, caller: RecordingClient, group: int, mode: str, node: str | None = None) -> None:
         prefix = self._prefix(group)
         reply = await caller.read(f"{self._path(prefix)}{parameters(mode, 'keys')}", node)
         if reply.answer is not None:

@@ -1,26 +1,18 @@
 """/v1/agent/check: check registration and TTL heartbeats."""
 
 from functools import partial
-from typing import Final
 
 from msgspec.structs import replace
 
+from raftreg.agent import registration as agent
+from raftreg.agent.heartbeats import heartbeat, truncate_output
+from raftreg.agent.lookup import unknown_check, vet_check
+from raftreg.agent.registration import catch_up, read_barrier, remove_check
+from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.check_restrictions import refuse_unprobed
 from raftreg.api.endpoints.agent.host_view import visible_checks
-from raftreg.api.endpoints.agent.records import (
-    catch_up,
-    find_check,
-    mark_filtered,
-    read_barrier,
-    readable,
-    remove_check,
-    unknown_check,
-    vet_check,
-    write_as_host,
-    write_at_service,
-    write_here,
-)
+from raftreg.api.endpoints.agent.records import find_check, mark_filtered, readable
 from raftreg.api.endpoints.agent.remote_registrations import (
     adapt_to_client,
     expects_local_agent,
@@ -36,19 +28,14 @@ from raftreg.api.responses import empty_response, local_rows_response
 from raftreg.api.schema.agent import CHECK_DEFINITION, CHECK_UPDATE, STATUSES, check_of
 from raftreg.api.schema.decode import decode_body
 from raftreg.api.schema.encode import agent_check_json
-from raftreg.duties.messages import TTL_CALL, Heartbeat, no_ttl
 from raftreg.errors import Refused
 from raftreg.http.large_json import OBJECT
 from raftreg.http.message import Request, Response
-from raftreg.model import SERF_HEALTH, Check, Service
+from raftreg.model import Check, Service
 from raftreg.model.instances import check_source, service_source
 from raftreg.state.catalog_indexes import MARK
-from raftreg.state.commands import CheckUpdate, Register
+from raftreg.state.commands import Register
 from raftreg.state.host import Host
-from raftreg.state.queries import CheckById
-from raftreg.versions import HOSTS
-
-OUTPUT_MAX: Final = 4096  # bytes; longer check output is truncated
 
 
 async def get_checks(context: ApiContext, request: Request) -> Response:
@@ -84,8 +71,8 @@ async def register(context: ApiContext, request: Request) -> Response:
     check = check_of(body, context.node_name)
     refuse_unprobed(context, request, (check,))
     if check.service_id:
-        written = await write_at_service(
-            context, request, check.service_id, partial(_of, context, request, check)
+        written = await agent.register_check(
+            HttpCaller(context, request), check.service_id, partial(_of, context, request, check)
         )
         if written is None:
             raise Refused(404, f'ServiceID "{check.service_id}" does not exist')
@@ -93,7 +80,7 @@ async def register(context: ApiContext, request: Request) -> Response:
     else:
         await catch_up(context)
         check = _of_node(context, with_source(context, request, check, None))
-        await write_here(context, request, Register(context.node_name, checks=(check,)))
+        await agent.register(HttpCaller(context, request), Register(context.node_name, checks=(check,)))
     response = empty_response()
     if not check.service_id and expects_local_agent(context, request):
         hint_at_node_check(context, request, response)
@@ -131,7 +118,7 @@ async def deregister(context: ApiContext, request: Request) -> Response:
     vet_check(context, check, request.rest)
     if check is None:
         raise unknown_check(request.rest)
-    await remove_check(context, request, check, request.rest)
+    await remove_check(HttpCaller(context, request), check, request.rest)
     return empty_response()
 
 
@@ -160,61 +147,8 @@ async def put_update(context: ApiContext, request: Request) -> Response:
 
 
 async def _heartbeat(context: ApiContext, request: Request, status: str, output: str) -> Response:
-    """Handle a TTL heartbeat. Only status changes enter the Raft log; the rest go to the leader's TTL timers."""
-    try:
-        check = _ttl_check(context, request)
-        if check.status != status:
-            # On a stale node, the ID may still resolve to the sender's previous instance.
-            index = context.registry.state.index
-            await read_barrier(context)
-            if context.registry.state.index != index:
-                check = _ttl_check(context, request)
-        return await _beat(context, request, check, status, output, attempt=0)
-    except Refused:  # The local state is stale, or the check just moved.
-        await read_barrier(context)
-        return await _beat(context, request, _ttl_check(context, request), status, output, attempt=1)
-
-
-def _ttl_check(context: ApiContext, request: Request) -> Check:
-    """Resolve a heartbeat's check. Raises Refused unless it exists, is a TTL check and the token may write it."""
-    check = find_check(context, request, request.rest, "write")
-    vet_check(context, check, request.rest)
-    if check is None and request.rest != SERF_HEALTH:
-        raise unknown_check(request.rest)
-    if check is None or check.probe is None or check.probe.kind != "ttl":
-        raise no_ttl(request.rest)
-    return check
-
-
-async def _beat(
-    context: ApiContext, request: Request, check: Check, status: str, output: str, *, attempt: int
-) -> Response:
-    created = check.create_index if context.registry.state.level >= HOSTS else 0
-    heartbeat = Heartbeat(check.node, check.id, status, _bounded(output), created)
-    if check.status != status and await _write_status(context, request, heartbeat, attempt):
-        return empty_response()
-    await context.registry.tell_leader(TTL_CALL, heartbeat.payload())
-    context.check_outputs.note(check, heartbeat.output)
+    output = truncate_output(output)
+    unchanged = await heartbeat(HttpCaller(context, request), request.rest, status, output)
+    if unchanged is not None:
+        context.check_outputs.note(unchanged, output)
     return empty_response()
-
-
-async def _write_status(context: ApiContext, request: Request, beat: Heartbeat, attempt: int) -> bool:
-    """Write the new status. Return False if it was already set, because a no-op write does not reset the TTL."""
-    update = CheckUpdate(beat.node, beat.check_id, beat.status, beat.output)
-    written = await write_as_host(context, request, update)
-    if written.value is False and attempt:
-        # With an Idempotency-Key, that was the first attempt's cached result.
-        written = await write_as_host(context, request, update, attempt)
-    if written.value is False:  # concurrently removed or moved to another node
-        raise unknown_check(request.rest)
-    now = context.registry.whole.local(CheckById(beat.node, beat.check_id)).value
-    return now is None or now.modify_index >= written.index
-
-
-def _bounded(output: str) -> str:
-    """Truncate check output to OUTPUT_MAX bytes."""
-    data = output.encode("utf-8", "surrogateescape")
-    if len(data) <= OUTPUT_MAX:
-        return output
-    kept = data[:OUTPUT_MAX].decode("utf-8", "ignore")
-    return f"{kept} ... (captured {OUTPUT_MAX} of {len(data)} bytes)"

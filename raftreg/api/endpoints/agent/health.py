@@ -3,22 +3,27 @@
 from collections.abc import Iterable
 from typing import Final
 
+from raftreg.agent.registration import catch_up
+from raftreg.api.callers import source_address
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.host_view import own_instances, with_given_ids
-from raftreg.api.endpoints.agent.lookup import source_address
-from raftreg.api.endpoints.agent.records import as_called, catch_up, find_service
+from raftreg.api.endpoints.agent.records import as_called, find_service
 from raftreg.api.responses import json_response, local_rows_response
 from raftreg.api.schema.encode import Json, agent_health_check_json, agent_service_json
 from raftreg.errors import Refused
 from raftreg.http.message import Request, Response, encode_path
 from raftreg.model import SERF_HEALTH, Check
-from raftreg.model.instances import NOMAD_PREFIX, Instance, service_source
+from raftreg.model.instances import (
+    NODE_MAINTENANCE,
+    NOMAD_PREFIX,
+    SERVICE_MAINTENANCE,
+    Instance,
+    service_source,
+)
 from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog_indexes import MARK
 from raftreg.state.queries import InstanceById, ServiceHealth
 
-NODE_MAINTENANCE = "_node_maintenance"
-SERVICE_MAINTENANCE = "_service_maintenance:"
 _STATUS_CODES = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
 _SEVERITY = ("passing", "warning", "critical", "maintenance")
 _JUDGED_MAX: Final = 500  # instances per event loop iteration

@@ -13,8 +13,9 @@ from typing import Final, Generic, cast
 
 from msgspec.structs import replace
 
+from raftreg.agent.lookup import Record
+from raftreg.api.callers import is_remote, source_address, source_of_connection
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.agent.lookup import Record, is_remote, source_address, source_of_connection
 from raftreg.http.message import Request
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, Service
 from raftreg.model.instances import NOMAD_PREFIX, Instance, check_source, service_source

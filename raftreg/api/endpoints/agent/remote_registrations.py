@@ -10,14 +10,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from raftreg.agent.lookup import is_loopback_alias
+from raftreg.api.callers import client_address, is_remote, source_address, source_of_connection
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.agent.lookup import (
-    client_address,
-    is_loopback_alias,
-    is_remote,
-    source_address,
-    source_of_connection,
-)
 from raftreg.api.hints import quoted
 from raftreg.api.schema.catalog import Body
 from raftreg.checks.localhost import aimed_at, targets_localhost

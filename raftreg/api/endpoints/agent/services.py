@@ -3,22 +3,19 @@
 import hashlib
 from functools import partial
 
+from raftreg.agent import registration as agent
+from raftreg.agent.lookup import unknown_service, vet_service
+from raftreg.agent.registration import catch_up, read_barrier, remove_service, reset_check_timers
+from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.check_restrictions import refuse_unprobed
 from raftreg.api.endpoints.agent.host_view import visible_services
 from raftreg.api.endpoints.agent.records import (
     as_called,
-    catch_up,
     find_service,
     foreign_instance,
     mark_filtered,
-    read_barrier,
     readable,
-    remove_service,
-    reset_check_timers,
-    unknown_service,
-    vet_service,
-    write_here,
 )
 from raftreg.api.endpoints.agent.remote_registrations import (
     default_address,
@@ -131,7 +128,7 @@ async def register(context: ApiContext, request: Request) -> Response:
     )
     place = fold_address(service.address or context.advertise_address)
     before = dict(services_called(context.registry.state.catalog, service.id))
-    await write_here(context, request, command)
+    await agent.register(HttpCaller(context, request), command)
     if service.address and service_source(service) == UNKNOWN_HOST:
         await _remove_from_proxies(context, request, service)
     after = (
@@ -164,7 +161,7 @@ async def _remove_from_proxies(context: ApiContext, request: Request, service: S
     for place, old in services_called(context.registry.state.catalog, service.id):
         is_previous = place != fold_address(service.address) and is_same_service(old, service)
         if is_previous and old.address and context.proxies.trusts(service_source(old)):
-            await remove_service(context, request, old, service.id)
+            await remove_service(HttpCaller(context, request), old, service.id)
 
 
 def _replaces_checks(request: Request) -> bool:
@@ -181,5 +178,5 @@ async def deregister(context: ApiContext, request: Request) -> Response:
     vet_service(context, service, request.rest)
     if service is None:
         raise unknown_service(request.rest)
-    await remove_service(context, request, service, request.rest)
+    await remove_service(HttpCaller(context, request), service, request.rest)
     return empty_response()

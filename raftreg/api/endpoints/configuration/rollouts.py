@@ -4,11 +4,9 @@ from base64 import b64encode
 from typing import Any, Final
 
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.kv import VALUE_MAX
 from raftreg.api.endpoints.txn import OPERATIONS_MAX
 from raftreg.api.request_options import parse_author, parse_options, read, write
 from raftreg.api.responses import answer_response, json_response, rows_response
-from raftreg.api.schema.catalog import check_length
 from raftreg.api.schema.decode import (
     BASE64,
     BOOL,
@@ -23,6 +21,7 @@ from raftreg.api.schema.decode import (
 from raftreg.errors import Refused
 from raftreg.formats.durations import format_duration
 from raftreg.http.message import Request, Response
+from raftreg.model.limits import VALUE_MAX, check_length
 from raftreg.state.changes import fold
 from raftreg.state.features.kv_rollouts import (
     KeyChange,

@@ -6,11 +6,11 @@ from typing import Any, Final
 from raftreg.api.context import ApiContext
 from raftreg.api.request_options import parse_author, parse_options, read, write
 from raftreg.api.responses import json_response, rows_response, written_response
-from raftreg.api.schema.catalog import check_length
 from raftreg.api.schema.decode import ANY, INT, STRING, Object, decode_body
 from raftreg.errors import Refused
 from raftreg.formats.documents import FORMATS
 from raftreg.http.message import Request, Response
+from raftreg.model.limits import check_length
 from raftreg.registry import Registry
 from raftreg.registry.validation import Candidate, check_rule
 from raftreg.runtime.event_loop import paced

@@ -6,7 +6,6 @@ from collections import Counter
 from typing import Final
 
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.agent.health import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from raftreg.api.endpoints.catalog import required
 from raftreg.api.request_options import parse_options, read
 from raftreg.api.responses import json_response, rows_response
@@ -15,7 +14,7 @@ from raftreg.formats.durations import format_duration
 from raftreg.http.large_json import Frame
 from raftreg.http.message import Request, Response
 from raftreg.model import FAULTS, MEMBER_ABSENT, SERF_HEALTH, Check
-from raftreg.model.instances import protocol_of, state_of, weight
+from raftreg.model.instances import NODE_MAINTENANCE, SERVICE_MAINTENANCE, protocol_of, state_of, weight
 from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog import Catalog
 from raftreg.state.outages import TTL_EXPIRED, Outage, outages_of, registration_node
