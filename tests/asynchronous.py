@@ -10,6 +10,7 @@ The test's positional parameters come from the runner. Its keyword-only paramete
 and so are the parameters that the runner has before `scenario`.
 """
 
+import asyncio
 import functools
 import inspect
 
@@ -35,3 +36,15 @@ def async_test(runner, *arguments, **options):
         return run
 
     return decorate
+
+
+async def until(probe):
+    """Poll a function, which may be asynchronous, and return its first true result. Raises TimeoutError."""
+    pause_s = 0.001
+    async with asyncio.timeout(60):
+        while True:
+            found = probe()
+            if found := await found if inspect.isawaitable(found) else found:
+                return found
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, 0.01)

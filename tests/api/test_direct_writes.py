@@ -19,8 +19,7 @@ from raftreg.runtime.metrics import Metrics
 from raftreg.state.commands import KVSet, LevelRaise
 from raftreg.state.features.acl import AclModeSet, PolicyPut, TokenDelete, TokenPut
 from raftreg.versions import LEVEL_MAX
-from tests.api.local_api import until
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.fake_cluster import FakeCluster
 from tests.http.test_bypass import Wire, said, turns
 

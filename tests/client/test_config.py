@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from raftreg.client import Client
-from tests.client.test_discovery import wait_until
+from tests.e2e.cluster import wait_until
 
 pytestmark = pytest.mark.quick
 
@@ -52,20 +52,20 @@ def test_invalid_value_is_ignored_and_logged_by_key(node, caplog):
         registry.kv.put("bad/requests", "hunter2")
         registry.kv.put("bad/other", "hunter2")
         registry.kv.put("bad/rate", "7")
-        wait_until(lambda: settings.value.rate == 7)
+        wait_until("the settings", lambda: settings.value.rate == 7, 10)
         assert 30 == settings.value.requests
         assert "bad/requests does not fit Limits: expected int" in caplog.text
         assert "bad/other does not fit Limits: there is no such field" in caplog.text
         assert "hunter2" not in caplog.text
         registry.kv.delete("bad/requests")
-        wait_until(lambda: settings.value.requests == 10)
+        wait_until("the settings", lambda: settings.value.requests == 10, 10)
 
 
 def test_offline_start_uses_the_disk_cache_then_defaults(node, tmp_path):
     with Client(node.address, cache_dir=tmp_path) as registry:
         registry.kv.put("kept/requests", "40")
         registry.config("kept/", Limits)
-        wait_until(lambda: list(tmp_path.glob("config-kept*.json")))
+        wait_until("the cache file", lambda: bool(list(tmp_path.glob("config-kept*.json"))), 10)
         (kept,) = tmp_path.glob("config-kept*.json")
         assert 0o600 == kept.stat().st_mode & 0o777, "settings may be secrets"
     with Client("127.0.0.1:1", cache_dir=tmp_path, timeout=0.1) as registry:

@@ -11,15 +11,7 @@ from raftreg.client import AsyncClient, Client, NoInstance, Refused, Unavailable
 from raftreg.client.failover import RegistryRequest
 from tests.client.nodes import answering, nodes, silent
 from tests.dev_node import DevNode
-
-
-def wait_until(probe, timeout_s=10.0):
-    """Return the first truthy result."""
-    end = time.monotonic() + timeout_s
-    while not (answer := probe()):
-        assert time.monotonic() < end
-        time.sleep(0.01)
-    return answer
+from tests.e2e.cluster import wait_until
 
 
 def test_lookup_is_kept_current_by_a_watch(node):
@@ -31,7 +23,7 @@ def test_lookup_is_kept_current_by_a_watch(node):
         assert ("127.0.0.1:1", ("v2",), {"zone": "a"}) == (str(found[0]), found[0].tags, found[0].meta)
         assert "found-2 127.0.0.1:2 the port is critical" in str(found)
         node.register("found", 3)
-        wait_until(lambda: len(registry.lookup("found")) == 2)
+        wait_until("the registration", lambda: len(registry.lookup("found")) == 2, 10)
         assert ["found-1"] == [one.id for one in registry.lookup("found", tag="v2").all]
         sent = registry.stats.requests
         for _ in range(100):
@@ -56,7 +48,7 @@ def test_cached_result_survives_an_outage(tmp_path):
         address = node.address
         registry = Client(address, timeout=0.5, cache_dir=tmp_path)
         assert 1 == len(registry.lookup("consul"))
-        wait_until(lambda: list(tmp_path.glob("service-consul-*.json")))
+        wait_until("the cache file", lambda: bool(list(tmp_path.glob("service-consul-*.json"))), 10)
     with registry:
         time.sleep(0.05)
         assert registry.lookup("consul").age > 0.04

@@ -14,9 +14,9 @@ import pytest
 
 from raftreg.client import AsyncClient, Client
 from tests.client.samples import PAGE
-from tests.client.test_discovery import wait_until
 from tests.client.test_registration import free_port
 from tests.docs.pages import blocks
+from tests.e2e.cluster import wait_until
 
 AIOHTTP = """
 from aiohttp import web
@@ -150,22 +150,26 @@ def test_no_call_fails_while_servers_shut_down(node, tmp_path):
         with Client(node.address) as registry:
             servers += [Started(name, tmp_path, node.address) for name in SERVERS]
             for server in servers:
-                wait_until(lambda server=server: server.is_in(registry), 60)
+                wait_until("the servers", lambda server=server: bool(server.is_in(registry)), 60)
             assert len(servers) == len(registry.lookup("order").all)
             *others, last = servers
             with Callers(node.address) as callers:
-                wait_until(lambda: min(callers.counts) > 50, 60)
+                wait_until("more calls", lambda: min(callers.counts) > 50, 60)
                 for server in others:
                     server.process.send_signal(signal.SIGTERM)
                 for server in others:
                     server.process.wait(30)
-                    wait_until(lambda server=server: not server.is_in(registry), 5)
+                    wait_until("the deregistration", lambda server=server: not server.is_in(registry), 5)
                 counts = list(callers.counts)
-                wait_until(lambda: all(new > old for new, old in zip(callers.counts, counts, strict=True)))
+                wait_until(
+                    "more calls",
+                    lambda: all(new > old for new, old in zip(callers.counts, counts, strict=True)),
+                    10,
+                )
             assert [] == callers.failures
             last.process.send_signal(signal.SIGTERM)
             last.process.wait(30)
-            wait_until(lambda: not registry.lookup("order").all, 5)
+            wait_until("the deregistration", lambda: not registry.lookup("order").all, 5)
     finally:
         for server in servers:
             server.process.terminate()
@@ -182,7 +186,7 @@ def test_a_uvicorn_worker_that_is_replaced_leaves_no_gap(node, tmp_path, monkeyp
     server = Started("limited", tmp_path, node.address)
     try:
         with Client(node.address) as registry:
-            wait_until(lambda: server.is_in(registry), 60)
+            wait_until("the servers", lambda: bool(server.is_in(registry)), 60)
             counts, end = set(), time.monotonic() + 60
             while (tmp_path / "limited_.log").read_text().count("Started server process") < 4:
                 assert time.monotonic() < end

@@ -8,8 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from raftreg.client import AsyncClient, Client, Conflict, Refused, RolledBack, StaleRollback
-from tests.client.test_discovery import wait_until
-from tests.e2e.cluster import request
+from tests.e2e.cluster import request, wait_until
 
 pytestmark = pytest.mark.quick
 
@@ -98,7 +97,7 @@ def test_settings_follow_a_rollout_only_at_its_instances(kv, node, tmp_path):
         return post("rollouts", {"Service": "staged", "Changes": changes, "Instances": ["staged-1"]})["ID"]
 
     def expect(*values):
-        wait_until(lambda: values == tuple(one.value.requests for one in settings))
+        wait_until("the settings", lambda: values == tuple(one.value.requests for one in settings), 10)
 
     node.register("staged", 1)
     node.register("staged", 2)
@@ -110,7 +109,7 @@ def test_settings_follow_a_rollout_only_at_its_instances(kv, node, tmp_path):
         ]
         rollout = start("30")
         expect(30, 20, 20)
-        wait_until(lambda: len(list(tmp_path.glob("*.json"))) == 3)
+        wait_until("the cache file", lambda: len(list(tmp_path.glob("*.json"))) == 3, 10)
         post(f"rollouts/{rollout}/abort", {})
         expect(20, 20, 20)
         post(f"rollouts/{start('40')}/promote", {})

@@ -9,7 +9,7 @@ import pytest
 from raftreg.client import AsyncClient, Busy, Client, LockLost
 from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG
 from raftreg.errors import Refused
-from tests.client.test_discovery import wait_until
+from tests.e2e.cluster import wait_until
 
 
 def end_session(node, key):
@@ -101,7 +101,7 @@ def test_takeover_loses_the_lock_but_a_plain_write_does_not(node):
             assert first.held
             registry.kv.delete("lock/taken")
             with registry.lock("lock/taken") as second:
-                wait_until(lambda: not first.held)
+                wait_until("the lock", lambda: not first.held, 10)
                 assert second.held
 
     with Client(node.address) as registry, pytest.raises(LockLost):
@@ -199,7 +199,7 @@ def test_leadership_passes_on_when_the_function_returns(node):
         threads = [threading.Thread(target=work, args=(name,)) for name in "ab"]
         for thread in threads:
             thread.start()
-        wait_until(lambda: order)
+        wait_until("the lock", lambda: bool(order), 10)
         assert 1 == len(order)
         release.set()
         for thread in threads:

@@ -18,7 +18,7 @@ from raftreg.client import AsyncClient, Client, plugins
 from raftreg.client.plugins import workers
 from raftreg.client.plugins.workers import Worker
 from raftreg.client.registration import AfterWorkerExit, GracefulShutdown
-from tests.client.test_discovery import wait_until
+from tests.e2e.cluster import wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -54,7 +54,7 @@ def test_aiohttp_application_is_registered_while_it_serves(registry, port):
         await runner.cleanup()
 
     asyncio.run(run())
-    wait_until(lambda: not registry.lookup("aiohttp").all)
+    wait_until("the deregistration", lambda: not registry.lookup("aiohttp").all, 10)
     assert not registry.lookup("aiohttp")
 
 
@@ -77,7 +77,7 @@ def test_starlette_lifespan_wraps_the_applications_own(registry, port):
 
     assert {"state": 1} == asyncio.run(run())
     assert ["app begins", "ends"] == order
-    wait_until(lambda: not registry.lookup("starlette").all)
+    wait_until("the deregistration", lambda: not registry.lookup("starlette").all, 10)
 
 
 def test_only_the_last_worker_deregisters():
@@ -169,7 +169,7 @@ def test_four_workers_of_gunicorn_are_one_instance(registry, port, tmp_path, pre
     with (tmp_path / "log").open("wb") as log:
         server = subprocess.Popen(command, env=environ, cwd=tmp_path, stdout=log, stderr=log)
     try:
-        wait_until(lambda: registry.lookup("gunicorn"), 30)
+        wait_until("the registration", lambda: bool(registry.lookup("gunicorn")), 30)
         counts = set()
         for _ in range(260):
             with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=20) as answer:
@@ -180,7 +180,9 @@ def test_four_workers_of_gunicorn_are_one_instance(registry, port, tmp_path, pre
     finally:
         server.send_signal(signal.SIGTERM)
         server.wait(30)
-    wait_until(lambda: not registry.lookup("gunicorn").all, 5)  # by deregistration, not by TTL expiry
+    wait_until(
+        "the deregistration", lambda: not registry.lookup("gunicorn").all, 5
+    )  # by deregistration, not by TTL expiry
 
 
 @pytest.mark.parametrize(
@@ -201,11 +203,11 @@ if __name__ == "__main__":
     environ = os.environ | {"PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path]), "HOME": str(tmp_path)}
     server = subprocess.Popen([sys.executable, *command.format(port=port).split()], env=environ, cwd=tmp_path)
     try:
-        wait_until(lambda: registry.lookup("gunicorn"), 30)
+        wait_until("the registration", lambda: bool(registry.lookup("gunicorn")), 30)
     finally:
         server.send_signal(signal.SIGTERM)
     assert code == server.wait(30)
-    wait_until(lambda: not registry.lookup("gunicorn").all, 5)
+    wait_until("the deregistration", lambda: not registry.lookup("gunicorn").all, 5)
 
 
 def _greeter(name):
@@ -315,4 +317,4 @@ async def _value(call):
 def wait_until_count(node, count):
     """Wait until the registry has that many instances."""
     with Client(node.address) as registry:
-        wait_until(lambda: len(registry.lookup("greeter")) == count)
+        wait_until("the registration", lambda: len(registry.lookup("greeter")) == count, 10)

@@ -11,7 +11,7 @@ import pytest
 
 from raftreg.client import AsyncClient, Client, Unavailable, registration
 from tests.client.listening import Program
-from tests.client.test_discovery import wait_until
+from tests.e2e.cluster import wait_until
 
 
 @pytest.fixture
@@ -33,13 +33,13 @@ def test_instance_is_registered_on_listen_and_deregistered_on_exit(registry):
             "order", port=program.port, tags=["v2"], meta={"zone": "a"}, weight=3, drain=0.3
         )
         with context as me:
-            wait_until(lambda: registry.lookup("order"))
+            wait_until("the registration", lambda: bool(registry.lookup("order")), 10)
             one = registry.pick("order")
             assert (f"order-127.0.0.1-{program.port}", program.port, 3) == (one.id, one.port, one.weight)
             assert (me.id, ("v2",), {"zone": "a"}) == (one.id, one.tags, one.meta)
             began = time.monotonic()
         assert time.monotonic() - began > 0.25
-        wait_until(lambda: not registry.lookup("order").all)
+        wait_until("the deregistration", lambda: not registry.lookup("order").all, 10)
 
 
 def test_registration_waits_until_the_port_listens(node, monkeypatch, caplog):
@@ -64,10 +64,10 @@ def test_registration_waits_until_the_port_listens(node, monkeypatch, caplog):
 def test_a_forgotten_instance_is_registered_again(registry, node):
     """At the next heartbeat."""
     with Program() as program, registry.registered("forgotten", port=program.port, ttl=0.6, drain=0) as me:
-        wait_until(lambda: registry.lookup("forgotten"))
+        wait_until("the registration", lambda: bool(registry.lookup("forgotten")), 10)
         node.put(f"/v1/agent/service/deregister/{me.id}")
-        wait_until(lambda: not registry.lookup("forgotten"))
-        assert wait_until(lambda: registry.lookup("forgotten"))
+        wait_until("the deregistration", lambda: not registry.lookup("forgotten"), 10)
+        wait_until("the registration", lambda: bool(registry.lookup("forgotten")), 10)
 
 
 def test_hung_program_fails_its_ttl_check(registry, node):
@@ -109,10 +109,10 @@ asyncio.run(main())
 def test_sigterm_deregisters_before_draining(registry, node):
     program = subprocess.Popen([sys.executable, "-c", PROGRAM.format(address=node.address, drain=0.5)])
     try:
-        wait_until(lambda: registry.lookup("told"), 20)
+        wait_until("the registration", lambda: bool(registry.lookup("told")), 20)
         port = registry.pick("told").port
         program.send_signal(signal.SIGTERM)
-        wait_until(lambda: not registry.lookup("told").all)
+        wait_until("the deregistration", lambda: not registry.lookup("told").all, 10)
         with socket.create_connection(("127.0.0.1", port), 5) as connection:
             assert b"here" == connection.recv(10)
         assert -signal.SIGTERM == program.wait(10)
@@ -124,9 +124,9 @@ def test_repeated_signal_exits_immediately(registry, node):
     """A different signal does not: after Ctrl-C, parents send SIGTERM to their workers."""
     program = subprocess.Popen([sys.executable, "-c", PROGRAM.format(address=node.address, drain=30)])
     try:
-        wait_until(lambda: registry.lookup("told"), 20)
+        wait_until("the registration", lambda: bool(registry.lookup("told")), 20)
         program.send_signal(signal.SIGINT)
-        wait_until(lambda: not registry.lookup("told").all)
+        wait_until("the deregistration", lambda: not registry.lookup("told").all, 10)
         program.send_signal(signal.SIGTERM)
         with pytest.raises(subprocess.TimeoutExpired):
             program.wait(0.2)

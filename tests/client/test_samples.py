@@ -11,7 +11,7 @@ import pytest
 from raftreg.client import AsyncClient, Client
 from tests.client.listening import Program
 from tests.client.samples import module, samples, without_await
-from tests.client.test_discovery import wait_until
+from tests.e2e.cluster import wait_until
 
 ROOT = Path(__file__).parents[2]
 SAMPLES = samples()
@@ -110,7 +110,7 @@ def test_registration_sample_is_registered_while_serving(run, trio):
 
     def serve():
         with Client(trio.address) as registry:
-            wait_until(lambda: registry.lookup("order", tag="v2"))
+            wait_until("the registration", lambda: bool(registry.lookup("order", tag="v2")), 10)
             seen.append(registry.pick("order", prefer={"zone": "a"}).port)
 
     seen = []

@@ -9,8 +9,7 @@ import pytest
 from raftreg.state import State
 from raftreg.state.commands import KVSet, LevelRaise, WriteRequest
 from raftreg.state.tables import size_of
-from tests.api.local_api import until
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.configuration.center import run
 from tests.state.restores import restore_commands
 

@@ -2,12 +2,12 @@
 
 import http.client
 import json
-import time
 
 import pytest
 
 from raftreg.testing import ThrowAwayCluster
 from tests.configuration.center import BASE
+from tests.e2e.cluster import wait_until
 
 
 def call(address, method, target, body=b""):
@@ -21,18 +21,11 @@ def call(address, method, target, body=b""):
         connection.close()
 
 
-def eventually(probe, expected):
-    deadline = time.monotonic() + 30
-    while (found := probe()) != expected and time.monotonic() < deadline:
-        time.sleep(0.1)
-    return found
-
-
 @pytest.mark.slow
 def test_histories_and_rollouts_survive_kills():
     with ThrowAwayCluster(3) as cluster:
         nodes = dict(zip(("n1", "n2", "n3"), cluster.addresses.split(","), strict=True))
-        assert 200 == eventually(lambda: call(nodes["n1"], "PUT", "rules/app/", {"Format": "json"})[0], 200)
+        wait_until("the rule", lambda: 200 == call(nodes["n1"], "PUT", "rules/app/", {"Format": "json"})[0])
         for number, address in enumerate([*nodes.values()] * 5):
             assert [400, 200] == [
                 call(address, "PUT", "/v1/kv/app/a", body)[0] for body in (b"{", b"%d" % number)
@@ -51,13 +44,15 @@ def test_histories_and_rollouts_survive_kills():
 
         killed = cluster.kill("leader")
         other = next(address for name, address in nodes.items() if name != killed)
-        assert 200 == eventually(lambda: call(other, "GET", f"/v1/health/node/{killed}")[0], 200)
-        assert eventually(lambda: killed.encode() in call(other, "GET", "/v1/health/state/critical")[1], True)
+        wait_until("the node", lambda: 200 == call(other, "GET", f"/v1/health/node/{killed}")[0])
+        wait_until(
+            "the absence", lambda: killed.encode() in call(other, "GET", "/v1/health/state/critical")[1]
+        )
         assert [b"99", b"14"] == [
             call(other, "GET", f"value/app/a?raw&instance={one}")[1] for one in ("w1", "w2")
         ]
         assert 200 == call(other, "PUT", "/v1/agent/check/fail/w1")[0]
-        assert b"14" == eventually(lambda: call(other, "GET", "value/app/a?raw&instance=w1")[1], b"14")
+        wait_until("the rollback", lambda: b"14" == call(other, "GET", "value/app/a?raw&instance=w1")[1])
 
         history = call(other, "GET", "history/app/a")
         assert 11 == len(json.loads(history[1]))

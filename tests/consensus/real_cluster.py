@@ -6,6 +6,7 @@ from pathlib import Path
 
 from raftreg.clock import SystemClock
 from raftreg.consensus.node import RaftNode, RaftSettings
+from tests.asynchronous import until
 from tests.consensus.fake_engines import ListMachine
 from tests.e2e.cluster import free_ports
 
@@ -28,7 +29,6 @@ class Trio:
         self.nodes: dict[str, RaftNode] = {}
         self.machines: dict[str, ListMachine] = {}
         self.ended: dict[str, BaseException] = {}
-        self.moved = asyncio.Event()
 
     async def start(self, *names: str, directory: str | None = None) -> None:
         """Start nodes, each in the directory of its name unless told otherwise."""
@@ -44,30 +44,17 @@ class Trio:
             )
             machine = self.machines[name] = ListMachine()
             node = self.nodes[name] = RaftNode(settings, machine, SystemClock(), self._ender(name))
-            node.on_change(self.moved.set)
             await node.start()
 
     def _ender(self, name: str) -> Callable[[BaseException], None]:
         def end(error: BaseException) -> None:
             self.ended.setdefault(name, error)
-            self.moved.set()
 
         return end
 
-    async def until(self, true: Callable[[], bool]) -> None:
-        """Wait for a condition, checking it on every node change and periodically."""
-        async with asyncio.timeout(PATIENCE_S):
-            while not true():
-                self.moved.clear()
-                try:
-                    async with asyncio.timeout(0.02):
-                        await self.moved.wait()
-                except TimeoutError:
-                    continue
-
     async def leader(self) -> RaftNode:
         """The node that leads, once all that run agree on it and can reach it."""
-        await self.until(lambda: self._agreed() is not None)
+        await until(lambda: self._agreed() is not None)
         leader = self._agreed()
         assert leader is not None
         return leader

@@ -13,7 +13,7 @@ from raftreg.consensus import MemberChange, PeerStatus, Status
 from raftreg.consensus.node import RaftNode, RaftSettings
 from raftreg.errors import NotLeader, OutcomeUnknown, Refused, StartRefused
 from raftreg.formats.addresses import Address
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.consensus.fake_engines import ListMachine
 from tests.consensus.real_cluster import NAMES, PATIENCE_S, Trio
 from tests.e2e.cluster import free_ports
@@ -50,20 +50,17 @@ class Growth(Trio):
         )
         machine = self.machines[name] = ListMachine()
         node = self.nodes[name] = RaftNode(settings, machine, SystemClock(), self._ender(name))
-        node.on_change(self.moved.set)
         await node.start()
         return node
 
     async def take_in(self, node: RaftNode, old: str = "") -> None:
         """Add a pending node or replace a member with it, wait until it has caught up, and promote it."""
         member = node.status().id
-        await self.until(lambda: member in {each.id for each in self._leaders_view().strangers})
+        await until(lambda: member in {each.id for each in self._leaders_view().strangers})
         await self.change(MemberChange("replace" if old else "add", member, old))
-        await self.until(
-            lambda: any(each.id == member and each.caught_up for each in self._leaders_view().peers)
-        )
+        await until(lambda: any(each.id == member and each.caught_up for each in self._leaders_view().peers))
         await self.change(MemberChange("promote", member))
-        await self.until(lambda: any(each.id == member and each.voter for each in node.status().peers))
+        await until(lambda: any(each.id == member and each.voter for each in node.status().peers))
 
     async def change(self, change: MemberChange) -> None:
         """Change the membership through the current leader, which may change on a busy machine."""
@@ -85,7 +82,7 @@ class Growth(Trio):
         def leading() -> RaftNode | None:
             return next((node for node in self.nodes.values() if node.status().role == "leader"), None)
 
-        await self.until(lambda: leading() is not None)
+        await until(lambda: leading() is not None)
         leader = leading()
         assert leader is not None
         return leader
@@ -138,7 +135,7 @@ def all_connected(*nodes: RaftNode) -> bool:
 @async_test(with_growth)
 async def test_one_node_grows_to_three_with_one_join_address(growth: Growth) -> None:
     nodes = await three(growth)
-    await growth.until(lambda: all_connected(*nodes))
+    await until(lambda: all_connected(*nodes))
     leader = await growth.leader_of()
     index, _ = await leader.propose(b"x")
     for node in nodes:
@@ -150,9 +147,9 @@ async def test_one_node_grows_to_three_with_one_join_address(growth: Growth) -> 
         assert addresses == [peer.address for peer in node.status().peers]
     await growth.stop()
     again = [await growth.begin(name) for name in NAMES]
-    await growth.until(lambda: all_connected(*again))
+    await until(lambda: all_connected(*again))
     # Their logs differ. The one with the longest may still campaign when another has won, until it follows that.
-    await growth.until(lambda: {node.status().leader_id for node in again} in [{one} for one in members])
+    await until(lambda: {node.status().leader_id for node in again} in [{one} for one in members])
     index, _ = await (await growth.leader_of()).propose(b"y")
     await again[2].wait_applied(index)
     assert [b"x", b"y"] == growth.machines["n3"].applied
@@ -166,12 +163,12 @@ async def test_removed_node_does_not_campaign_and_can_be_readded(growth: Growth)
     gone = next(node for node in nodes if node is not leader)
     member = gone.status().id
     await growth.change(MemberChange("remove", member))
-    await growth.until(lambda: gone.status().removed)
+    await until(lambda: gone.status().removed)
     assert member not in {peer.id for peer in gone.status().peers}
     await growth.stop(gone.settings.name)
     gone = await growth.begin(gone.settings.name)
-    await growth.until(lambda: gone.status().removed)
-    await growth.until(lambda: [member] == [each.id for each in leader.status().strangers])
+    await until(lambda: gone.status().removed)
+    await until(lambda: [member] == [each.id for each in leader.status().strangers])
     assert gone.runner is not None
     election = gone.runner.raft.election
     campaigns = election.round  # None, unless the removal notice took longer than an election timeout.
@@ -211,7 +208,7 @@ async def test_member_with_a_fully_outdated_member_set_rejoins(growth: Growth) -
     index, _ = await (await growth.leader_of()).propose(b"x")
     n1 = await growth.begin("n1", "n2", "n4")
     await n1.wait_applied(index)
-    await growth.until(lambda: all_connected(n1))
+    await until(lambda: all_connected(n1))
     assert ["n1", "n4", "n5"] == [peer.name for peer in n1.status().peers]
 
 
@@ -221,9 +218,7 @@ async def test_pending_node_recognizes_members_missing_from_its_log(growth: Grow
     n2 = await growth.begin("n2", "n1")
     await growth.take_in(n2)
     n3 = await growth.begin("n3", "n1", "n2")
-    await growth.until(
-        lambda: ["n1", "n2"] == [peer.name for peer in n3.status().peers] and all_connected(n3)
-    )
+    await until(lambda: ["n1", "n2"] == [peer.name for peer in n3.status().peers] and all_connected(n3))
     assert () == n3.status().strangers
 
 
@@ -235,7 +230,7 @@ async def test_member_keeps_its_identity_at_a_new_address(growth: Growth) -> Non
     del growth.addresses["n3"]
     moved = await growth.begin("n3")
     address = str(Address(*growth.addresses["n3"]))
-    await growth.until(lambda: all_connected(n1, n2, moved))
+    await until(lambda: all_connected(n1, n2, moved))
     assert [address] * 3 == [peer_of(node, member).address for node in (n1, n2, moved)]
 
 
@@ -251,7 +246,7 @@ async def test_copy_from_the_single_node_era_is_detected(growth: Growth, *, tmp_
     await growth.stop("n1")
     leader = await growth.leader_of()
     copy = await growth.begin("n1", directory="copy")
-    await growth.until(lambda: "n1" in growth.ended)
+    await until(lambda: "n1" in growth.ended)
     assert "is an old copy" in str(growth.ended["n1"])
     assert copy.status().role == "follower"
     await leader.propose(b"x")
@@ -268,7 +263,7 @@ async def test_member_name_is_free_only_after_its_process_exits(growth: Growth) 
     assert ("starting", ()) == (fresh.status().role, n1.status().strangers)
     await (await growth.leader_of()).propose(b"x")
     await growth.stop("first")
-    await growth.until(lambda: [fresh.status().id] == [each.id for each in n1.status().strangers])
+    await until(lambda: [fresh.status().id] == [each.id for each in n1.status().strangers])
     assert {} == growth.ended
 
 
@@ -278,7 +273,7 @@ async def test_name_of_a_live_member_cannot_be_taken_in_another_case(
 ) -> None:
     n1 = await growth.found("n1")
     second = await growth.begin("N1", "n1")
-    await growth.until(lambda: "another process calls itself n1 too" in caplog.text)
+    await until(lambda: "another process calls itself n1 too" in caplog.text)
     assert ("starting", ()) == (second.status().role, n1.status().strangers)
     assert {} == growth.ended
 
@@ -294,12 +289,10 @@ def test_pending_node_is_dropped_when_the_feature_level_exceeds_its_own(
         await (await growth.leader_of()).propose(b"a")  # It was noticed that the level is 1.
         old = await growth.begin("n2", "n1")
         growth.machines["n2"].feature_level = 1
-        await growth.until(lambda: [old.status().id] == [each.id for each in n1.status().strangers])
+        await until(lambda: [old.status().id] == [each.id for each in n1.status().strangers])
         growth.machines["n1"].feature_level = 2
         await (await growth.leader_of()).propose(b"x")
-        await growth.until(
-            lambda: () == n1.status().strangers and "upgrade raftreg on n2" in old.status().too_old
-        )
+        await until(lambda: () == n1.status().strangers and "upgrade raftreg on n2" in old.status().too_old)
         assert {} == growth.ended
 
     with_growth(tmp_path, scenario)

@@ -23,7 +23,7 @@ from raftreg.consensus.network.frames import MESSAGE_LIMIT_BYTES
 from raftreg.consensus.node import RaftNode, RaftSettings
 from raftreg.errors import NotLeader, OutcomeUnknown, Overloaded, StartRefused
 from raftreg.formats.addresses import Address
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.consensus.fake_engines import ListMachine
 from tests.consensus.real_cluster import NAMES, Trio, with_trio
 from tests.e2e.cluster import free_ports
@@ -48,9 +48,7 @@ async def test_the_order_of_the_first_start_does_not_matter(trio: Trio, *, order
     for name in order:
         await trio.start(name)
         await asyncio.sleep(0)
-    await trio.until(
-        lambda: all(peer.connected for node in trio.nodes.values() for peer in node.status().peers)
-    )
+    await until(lambda: all(peer.connected for node in trio.nodes.values() for peer in node.status().peers))
     assert await trio.leader() in trio.nodes.values()
 
 
@@ -203,8 +201,8 @@ async def test_wiped_member_becomes_pending_and_the_cluster_continues(
     await trio.stop(wiped)
     await trio.start(wiped, directory="empty")
     node, leader = trio.nodes.pop(wiped), await trio.leader()
-    await trio.until(lambda: f"To add it: raftreg operator raft replace {wiped}" in caplog.text)
-    await trio.until(lambda: [wiped] == [each.name for each in leader.status().strangers])
+    await until(lambda: f"To add it: raftreg operator raft replace {wiped}" in caplog.text)
+    await until(lambda: [wiped] == [each.name for each in leader.status().strangers])
     stranger = leader.status().strangers[0]
     assert (node.status().id, str(Address(*trio.addresses[wiped]))) == (stranger.id, stranger.address)
     assert stranger.id not in {peer.id for peer in node.status().peers}
@@ -227,7 +225,7 @@ async def test_member_of_another_cluster_is_rejected(trio: Trio, *, tmp_path: Pa
     await other.leader()
     await other.stop()
     await trio.start("n3", directory="other/n3")
-    await trio.until(lambda: "n3" in trio.ended)
+    await until(lambda: "n3" in trio.ended)
     assert "is in cluster" in str(trio.ended["n3"])
     assert foreign is not trio.nodes["n3"]
 
@@ -317,7 +315,7 @@ async def test_leader_without_file_descriptors_transfers_leadership(
     leader.runner._disk_filled(OSError(errno.EMFILE, "Too many open files"))
     with pytest.raises((Overloaded, NotLeader)):
         await leader.propose(b"x")
-    await trio.until(lambda: leader.status().leader_name not in (None, leader.settings.name))
+    await until(lambda: leader.status().leader_name not in (None, leader.settings.name))
     (told,) = [line for line in caplog.messages if "out of file descriptors" in line]
     assert "(Too many open files); raise the limit (ulimit -n, LimitNOFILE= of systemd" in told
     leader.runner._disk_filled(None)

@@ -1,7 +1,7 @@
 """Nodes with nothing but a transport, on loopback sockets."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -10,6 +10,7 @@ from raftreg.consensus.network.cluster_keys import ClusterKeys
 from raftreg.consensus.network.connection import DialTarget
 from raftreg.consensus.network.handshake import Hello
 from raftreg.consensus.network.transport import TcpTransport
+from tests.asynchronous import until
 from tests.e2e.cluster import free_ports
 
 Addresses = dict[str, tuple[str, int]]
@@ -57,7 +58,6 @@ class Wire:
         self.messages: list[tuple[str, list[Any]]] = []
         self.told: list[tuple[str, str]] = []
         self.turns = 0
-        self._changed = asyncio.Event()
         listen = listen or known.get(name) or free_address()
         self.transport = TcpTransport(self, self.clock, name=name, listen=listen, key=key)
         self.transport.aim(DialTarget(peer, address) for peer, address in known.items())
@@ -74,42 +74,27 @@ class Wire:
 
     def connected(self, hello: Hello) -> None:
         self.events.append(("connected", hello.member_id))
-        self._changed.set()
 
     def disconnected(self, member_id: str, refused_by_kernel: bool) -> None:
         self.events.append(("closed" if refused_by_kernel else "dropped", member_id))
-        self._changed.set()
 
     def received(self, member_id: str, message: list[Any]) -> None:
         self.messages.append((member_id, message))
-        self._changed.set()
 
     def turn_done(self) -> None:
         self.turns += 1
 
     def told_refused(self, name: str, text: str, address: tuple[str, int] | None = None) -> None:
         self.told.append((name, text))
-        self._changed.set()
-
-    async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait until the condition is true."""
-        async with asyncio.timeout(10):
-            while not condition():
-                self._changed.clear()
-                try:
-                    async with asyncio.timeout(0.02):
-                        await self._changed.wait()
-                except TimeoutError:
-                    continue
 
     async def until_connected(self, *others: "Wire") -> None:
         """Wait for live connections with all of them."""
-        await self.until(lambda: {other.id for other in others} <= self.transport.connected())
+        await until(lambda: {other.id for other in others} <= self.transport.connected())
 
     async def until_silence_breaks(self, member_id: str) -> None:
         """Wait until more data has arrived from that member."""
         before = self.transport.last_heard(member_id)
-        await self.until(lambda: self.transport.last_heard(member_id) != before)
+        await until(lambda: self.transport.last_heard(member_id) != before)
 
 
 @asynccontextmanager

@@ -1,7 +1,6 @@
 """Linked datacenters in the test's own process, each with one in-memory node, and a TCP proxy between them."""
 
 import asyncio
-import inspect
 import json
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
@@ -12,6 +11,7 @@ import pytest
 from raftreg.clock import SystemClock
 from raftreg.config import load
 from raftreg.server.node import Server
+from tests.asynchronous import until
 
 ROOT = "00000000-0000-4000-8000-00000000aaaa"
 PATIENCE_S = 30
@@ -23,16 +23,6 @@ def quick_links(monkeypatch):
     monkeypatch.setattr("raftreg.datacenters.link.SILENCE_S", 0.5)
     monkeypatch.setattr("raftreg.datacenters.link.DOWN_S", 1.0)
     monkeypatch.setattr("raftreg.datacenters.link.RETRY_S", 0.1)
-
-
-async def until(condition):
-    """Wait until the function, which may be asynchronous, returns something true, and return that."""
-    async with asyncio.timeout(PATIENCE_S):
-        while True:
-            found = condition()
-            if found := await found if inspect.isawaitable(found) else found:
-                return found
-            await asyncio.sleep(0.01)
 
 
 @dataclass

@@ -2,8 +2,9 @@
 
 import asyncio
 
+from tests.asynchronous import until
 from tests.conformance import dns_client
-from tests.datacenters.sites import ROOT, Sites, quick_links, until
+from tests.datacenters.sites import ROOT, Sites, quick_links
 from tests.e2e.cluster import free_ports
 
 EVERY = 'node_prefix "" { policy = "read" } query_prefix "" { policy = "read" } '

@@ -10,8 +10,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
+from tests.asynchronous import until
 from tests.certificates import Authority
-from tests.datacenters.sites import ROOT, Sites, quick_links, until
+from tests.datacenters.sites import ROOT, Sites, quick_links
 
 NO_PATH = (500, "No path to datacenter")
 SECRET = "00000000-0000-4000-8000-00000000bbbb"

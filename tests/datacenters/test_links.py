@@ -8,8 +8,9 @@ import pytest
 from raftreg.config import load
 from raftreg.datacenters.frames import CatalogFrame, encode_frame
 from raftreg.errors import ConfigError
+from tests.asynchronous import until
 from tests.certificates import Authority
-from tests.datacenters.sites import Sites, quick_links, until
+from tests.datacenters.sites import Sites, quick_links
 
 pytestmark = pytest.mark.real_time
 

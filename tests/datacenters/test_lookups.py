@@ -5,7 +5,8 @@ import sys
 
 import pytest
 
-from tests.datacenters.sites import ROOT, Sites, quick_links, until
+from tests.asynchronous import until
+from tests.datacenters.sites import ROOT, Sites, quick_links
 
 pytestmark = pytest.mark.real_time
 

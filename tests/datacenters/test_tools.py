@@ -9,7 +9,8 @@ from click.testing import CliRunner
 from raftreg.cli.root import raftreg
 from raftreg.client import AsyncClient, NoInstance, Unavailable
 from raftreg.errors import Refused
-from tests.datacenters.sites import ROOT, Sites, quick_links, until
+from tests.asynchronous import until
+from tests.datacenters.sites import ROOT, Sites, quick_links
 from tests.e2e.cluster import free_ports
 
 

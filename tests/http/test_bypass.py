@@ -19,8 +19,8 @@ from raftreg.http.body_limits import EAGER_BODY_MAX
 from raftreg.http.buffered_response import encode_response
 from raftreg.http.listener import Listener
 from raftreg.http.message import Request, Response, text_response
-from tests.api.local_api import start_api, until
-from tests.asynchronous import async_test
+from tests.api.local_api import start_api
+from tests.asynchronous import async_test, until
 from tests.http.test_listener import Client, get, put, serve
 
 pytestmark = pytest.mark.real_time

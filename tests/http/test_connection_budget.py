@@ -9,8 +9,9 @@ from raftreg.datacenters.forwarder import Forwarder
 from raftreg.errors import Overloaded
 from raftreg.runtime import connection_budget
 from raftreg.runtime.connection_budget import ConnectionBudget, shares
+from tests.asynchronous import until
 from tests.http.test_listener import Client, get, put
-from tests.nacos.client import nacos_node, until
+from tests.nacos.client import nacos_node
 
 pytestmark = pytest.mark.real_time
 

@@ -12,8 +12,8 @@ from raftreg.http import listener as listener_module
 from raftreg.http.aiohttp_protocol import AiohttpProtocol
 from raftreg.http.listener import Listener
 from raftreg.http.message import Response
-from tests.api.local_api import start_api, until
-from tests.asynchronous import async_test
+from tests.api.local_api import start_api
+from tests.asynchronous import async_test, until
 from tests.http.test_listener import Client, get, put, serve
 
 pytestmark = pytest.mark.real_time

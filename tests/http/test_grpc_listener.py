@@ -18,10 +18,11 @@ from raftreg.http import body_limits, grpc_listener
 from raftreg.http.budgets import ClientBudgets
 from raftreg.http.grpc_listener import GrpcListener, GrpcMethod
 from raftreg.runtime import connection_budget, send_budget
+from tests.asynchronous import until
 from tests.e2e.cluster import free_ports
 from tests.http.test_connection_budget import LIMIT, RESERVE, full_node, is_closed
 from tests.http.test_listener import Client
-from tests.http.test_response_budget import MIB, eventually
+from tests.http.test_response_budget import MIB
 from tests.http.test_tls_listener import Ports
 
 pytestmark = pytest.mark.real_time
@@ -77,10 +78,10 @@ async def test_an_unfinished_request_costs_its_size_until_its_connection_closes(
         tracemalloc.start()
         try:
             client = await port.raw(frames)
-            await eventually(lambda: port.pending() > size + 4096)
+            await until(lambda: port.pending() > size + 4096)
             assert tracemalloc.get_traced_memory()[0] < 1.5 * size + 300_000
             client.writer.transport.abort()
-            await eventually(lambda: not port.listener.connections and not port.budgets.grpc_requests.used)
+            await until(lambda: not port.listener.connections and not port.budgets.grpc_requests.used)
             await asyncio.sleep(0.01)
             assert tracemalloc.get_traced_memory()[0] < 300_000
         finally:
@@ -93,21 +94,21 @@ async def test_connections_share_a_budget_and_stalled_requests_make_room(monkeyp
     monkeypatch.setattr("raftreg.http.budgets._UNFINISHED_S", 60.0)
     async with listening() as port:
         await port.raw(unfinished(MIB))
-        await eventually(lambda: port.pending() > MIB)
+        await until(lambda: port.pending() > MIB)
         assert b"small" == await port.ask(b"small")
         with pytest.raises(GRPCError, match="too many large requests"):
             await port.ask(bytes(MIB // 2))
         monkeypatch.setattr("raftreg.http.budgets._UNFINISHED_S", 0.0)
         assert MIB // 2 == len(await port.ask(bytes(MIB // 2)))
-        await eventually(lambda: port.pending() == 0 == port.budgets.grpc_requests.used)
+        await until(lambda: port.pending() == 0 == port.budgets.grpc_requests.used)
 
 
 async def test_a_call_without_its_message_and_then_its_connection_time_out(monkeypatch):
     monkeypatch.setattr(body_limits, "BODY_S", 0.05)
     async with listening() as port:
         client = await port.raw(h2.call(1, "/repeat"))
-        await eventually(port.pending)
-        await eventually(lambda: not port.pending())
+        await until(port.pending)
+        await until(lambda: not port.pending())
         monkeypatch.setattr(grpc_listener, "IDLE_S", 0.05)
         client = await port.raw(unfinished(10))
         with suppress(ConnectionError):
@@ -119,11 +120,9 @@ async def test_calls_that_are_reset_at_once_leave_nothing_behind():
     resets = b"".join(h2.call(n, "/repeat") + h2.frame(h2.RST_STREAM, n, bytes(4)) for n in range(1, 400, 2))
     async with listening() as port:
         await port.raw(resets)
-        await eventually(
-            lambda: any(one.connection.streams_failed == 200 for one in port.listener.connections)
-        )
+        await until(lambda: any(one.connection.streams_failed == 200 for one in port.listener.connections))
         [connection] = port.listener.connections
-        await eventually(lambda: not connection.tasks)
+        await until(lambda: not connection.tasks)
         assert ({}, 0) == (connection.processor.streams, port.pending())
 
 
@@ -148,10 +147,8 @@ async def test_malformed_calls_are_rejected_without_a_logged_error(caplog):
     frames += h2.frame(h2.DATA, 3) + h2.frame(h2.DATA, 3, h2.prefix(9), h2.END_STREAM)
     async with listening() as port:
         await port.raw(frames)
-        await eventually(
-            lambda: any(one.connection.streams_started == 2 for one in port.listener.connections)
-        )
-        await eventually(lambda: not port.pending())
+        await until(lambda: any(one.connection.streams_started == 2 for one in port.listener.connections))
+        await until(lambda: not port.pending())
     assert [] == [record for record in caplog.records if record.levelno >= logging.WARNING]
 
 
@@ -170,7 +167,7 @@ async def test_a_client_that_withholds_its_window_is_disconnected(monkeypatch):
     async with listening() as port:
         port.budgets.responses.limit = MIB
         await port.raw(b"".join(h2.call(n, "/repeat") + h2.data(n, h2.prefix(0)) for n in (1, 3, 5)))
-        await eventually(lambda: port.budgets.responses.disconnected and not port.budgets.responses.used)
+        await until(lambda: port.budgets.responses.disconnected and not port.budgets.responses.used)
         assert 1 == port.budgets.responses.disconnected
 
 
@@ -180,9 +177,9 @@ async def test_tls_handshakes_count_against_the_connection_limit(tmp_path):
     async with listening(certificates.context) as port:
         tls: ssl.SSLContext = certificates.trust()
         assert b"secret" == await port.ask(b"secret", tls)
-        await eventually(lambda: not port.budgets.connections.used)
+        await until(lambda: not port.budgets.connections.used)
         _, writer = await asyncio.open_connection("127.0.0.1", port.port)
-        await eventually(lambda: port.budgets.connections.used)
+        await until(lambda: port.budgets.connections.used)
         writer.close()
 
 

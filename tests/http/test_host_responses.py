@@ -6,8 +6,7 @@ from raftreg.model import Check, Node, Service
 from raftreg.model.instances import SOURCE
 from raftreg.state.commands import CheckUpdate, LevelRaise, Register
 from raftreg.versions import LEVEL_MAX
-from tests.api.local_api import until
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.http.test_bypass import Wire, turns
 from tests.http.test_listener import get
 from tests.http.test_response_cache import run

@@ -19,8 +19,7 @@ from raftreg.http.listener import Listener
 from raftreg.runtime.metrics import Metrics
 from raftreg.state.commands import KVSet
 from tests.api import local_api
-from tests.api.local_api import until
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.http.test_bypass import Wire, turns
 from tests.http.test_listener import get
 from tests.http.test_response_cache import run

@@ -13,9 +13,9 @@ from raftreg.http import budgets
 from raftreg.http.listener import Listener
 from raftreg.http.message import Request, Response
 from raftreg.runtime import send_budget
+from tests.asynchronous import until
 from tests.http.test_body_limits import another
 from tests.http.test_listener import Client, get, serve
-from tests.nacos.client import until
 
 pytestmark = pytest.mark.real_time
 
@@ -112,20 +112,13 @@ async def listening(answer, monkeypatch, **options):
         yield shared.responses, request
 
 
-def eventually(condition):
-    async def probe():
-        return condition()
-
-    return until(probe)
-
-
 @pytest.mark.slow
 async def test_a_new_request_does_not_wait_for_a_backlog_of_frozen_clients(monkeypatch):
     rows = Rows()
     async with listening(rows, monkeypatch) as (_, request):
         for mib in range(12, 22):
             await request(f"/{mib}")
-        await eventually(lambda: len(rows.encoded) == 10 and max(rows.encoded.values()) >= 12)
+        await until(lambda: len(rows.encoded) == 10 and max(rows.encoded.values()) >= 12)
         assert 200 == (await (await request("/3")).answer())[0]
         assert sum(mib == encoded for mib, encoded in rows.encoded.items()) <= 6
 
@@ -138,7 +131,7 @@ async def test_a_client_that_trickles_is_disconnected_only_when_its_memory_is_ne
 
     async with listening(Rows(), monkeypatch) as (budget, request):
         reading = asyncio.create_task(trickle(await request("/30")))
-        await eventually(lambda: budget.used > budget.limit)
+        await until(lambda: budget.used > budget.limit)
         await asyncio.sleep(0.6)
         assert 0 == budget.disconnected
         assert 200 == (await asyncio.wait_for((await request("/3")).answer(), 10))[0]
@@ -158,7 +151,7 @@ async def test_downloads_wait_for_room_and_count(monkeypatch):
     async with listening(download, monkeypatch, downloads=("/snapshot",)) as (budget, request):
         for _ in range(3):
             await request("/snapshot")
-        await eventually(lambda: len(in_use) == 3 and budget.used >= 20 * MIB)
+        await until(lambda: len(in_use) == 3 and budget.used >= 20 * MIB)
         assert (True, 2) == (max(in_use) <= budget.limit, budget.disconnected)
 
 
@@ -183,7 +176,7 @@ async def test_streams_that_nobody_reads_are_disconnected(monkeypatch, clients):
     async with listening(stream, monkeypatch) as (budget, request):
         for _ in range(clients):
             await request("/")
-        await eventually(lambda: ended and budget.used <= budget.limit + 8 * MIB)
+        await until(lambda: ended and budget.used <= budget.limit + 8 * MIB)
         assert budget.disconnected >= max(1, clients // 2)
 
 
@@ -192,7 +185,7 @@ async def test_the_oldest_request_in_a_full_queue_is_rejected(monkeypatch):
     async with listening(Rows(), monkeypatch) as (budget, request):
         monkeypatch.setattr(send_budget, "MEASURED_S", 60.0)
         await request("/20")
-        await eventually(lambda: budget.used > budget.limit)
+        await until(lambda: budget.used > budget.limit)
         responses = [asyncio.create_task((await request("/2")).answer()) for _ in range(18)]
         [first], _ = await asyncio.wait(responses, timeout=10, return_when=asyncio.FIRST_COMPLETED)
         assert 503 == first.result()[0]

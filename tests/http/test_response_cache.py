@@ -23,8 +23,7 @@ from raftreg.runtime.metrics import Metrics
 from raftreg.state.commands import CheckUpdate, KVDelete, KVSet, LevelRaise, Register
 from raftreg.state.features.acl import AclModeSet, PolicyPut, TokenPut
 from raftreg.versions import LEVEL_MAX
-from tests.api.local_api import until
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.fake_cluster import FakeCluster
 from tests.http.test_bypass import DATE, Wire, turns
 from tests.http.test_listener import get

@@ -12,8 +12,7 @@ from raftreg.state.commands import KVSet, LevelRaise
 from raftreg.state.features.acl import AclModeSet, PolicyPut, TokenPut
 from raftreg.tls.server import ServedCertificate
 from raftreg.versions import LEVEL_MAX
-from tests.api.local_api import until
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.http.test_bypass import DATE, Wire, turns
 from tests.http.test_listener import get
 from tests.http.test_response_cache import ADMIN, run

@@ -30,15 +30,6 @@ _POOL.Add(text_format.Parse(_SCHEMA, descriptor_pb2.FileDescriptorProto()))
 Payload = message_factory.GetMessageClass(_POOL.FindMessageTypeByName("Payload"))
 
 
-async def until(probe):
-    """Wait until an async function returns a true value, and return that."""
-    async with asyncio.timeout(PATIENCE_S):
-        while True:
-            if found := await probe():
-                return found
-            await asyncio.sleep(0.01)
-
-
 class Client:
     """One connection. `token` is sent with each request."""
 

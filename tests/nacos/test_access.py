@@ -6,7 +6,8 @@ import pytest
 
 from raftreg.config import load
 from raftreg.nacos.connections import NacosSubscriptions
-from tests.nacos.client import MANAGEMENT, nacos_node, until
+from tests.asynchronous import until
+from tests.nacos.client import MANAGEMENT, nacos_node
 
 pytestmark = pytest.mark.real_time
 

@@ -13,7 +13,8 @@ from grpclib.exceptions import GRPCError
 from raftreg.duties.ttl import TTLChecks
 from raftreg.nacos.messages import decode_payload
 from raftreg.nacos.requests import NacosRequests
-from tests.nacos.client import MANAGEMENT, PATIENCE_S, Payload, nacos_node, until
+from tests.asynchronous import until
+from tests.nacos.client import MANAGEMENT, PATIENCE_S, Payload, nacos_node
 
 pytestmark = pytest.mark.real_time
 

@@ -7,7 +7,8 @@ import pytest
 
 from raftreg.errors import Refused
 from raftreg.nacos.names import NacosName
-from tests.nacos.client import nacos_node, until
+from tests.asynchronous import until
+from tests.nacos.client import nacos_node
 
 pytestmark = pytest.mark.real_time
 

@@ -18,13 +18,13 @@ from raftreg.state import State
 from raftreg.state.commands import KVSet, Ok
 from raftreg.state.features.autopilot import AutopilotSet
 from raftreg.state.queries import KVGet, Nodes
+from tests.asynchronous import until
 from tests.consensus.real_cluster import CALM
 from tests.e2e.cluster import free_ports
 
 pytestmark = pytest.mark.real_time
 
 NAMES = ("n1", "n2", "n3", "n4")
-PATIENCE_S = 60.0
 
 
 class Host:
@@ -97,10 +97,7 @@ class Hosts:
         return leading[0] if leading else ""
 
     async def until(self, true: Callable[[], bool]) -> None:
-        """Wait until it holds."""
-        async with asyncio.timeout(PATIENCE_S):
-            while not true():  # noqa: ASYNC110 - several nodes are looked at, of which none tells of all of it
-                await asyncio.sleep(0.05)
+        await until(true)
         assert [] == self.fatal
 
 

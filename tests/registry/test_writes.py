@@ -1,7 +1,7 @@
 """The write path: batching, forwarding, retries and errors."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 
 import pytest
 
@@ -21,7 +21,7 @@ from raftreg.state.commands import (
     decode_batch,
 )
 from raftreg.state.queries import KVGet, KVKeys
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.fake_cluster import FakeCluster, run
 
 SHORT_S = 0.2
@@ -188,7 +188,7 @@ async def test_follower_responds_only_after_applying_the_write(cluster: FakeClus
     registry = cluster.registry("b")
     cluster.nodes["b"].lags = True
     writing = put(registry, "k")
-    await _until(lambda: len(cluster.log) == 1)
+    await until(lambda: len(cluster.log) == 1)
     await asyncio.sleep(0)
     assert not writing.done()
     cluster.nodes["b"].catch_up()
@@ -261,7 +261,7 @@ async def test_timeout_after_a_possible_append_reports_unknown_outcome(
     registry = cluster.registry("a", timeout_s=SHORT_S)
     cluster.faults = [fault]
     writing = put(registry, "k")
-    await _until(lambda: not cluster.faults)
+    await until(lambda: not cluster.faults)
     if fault == "lost":
         cluster.elect(None)
     with pytest.raises(OutcomeUnknown):
@@ -288,7 +288,7 @@ async def test_in_flight_writes_are_bounded(cluster: FakeCluster) -> None:
     registry = cluster.registry("a")
     cluster.faults = ["hang"] * (IN_FLIGHT_COMMANDS_MAX // BATCH_COMMANDS_MAX)
     writing = [put(registry, str(n)) for n in range(IN_FLIGHT_COMMANDS_MAX)]
-    await _until(lambda: not cluster.faults)
+    await until(lambda: not cluster.faults)
     with pytest.raises(Overloaded):
         await registry.write(KVSet("more", b"v"))
     cluster.released.set()
@@ -312,7 +312,7 @@ async def test_cancelled_client_does_not_affect_its_batch(cluster: FakeCluster) 
     registry = cluster.registry("a")
     cluster.faults = ["hang"]
     first, second = put(registry, "first"), put(registry, "second")
-    await _until(lambda: not cluster.faults)
+    await until(lambda: not cluster.faults)
     first.cancel()
     await asyncio.wait([first])
     cluster.released.set()
@@ -355,15 +355,6 @@ async def test_same_request_id_is_applied_once(cluster: FakeCluster) -> None:
     assert leader.local(KVGet("k")).value is None
 
 
-async def _until(condition: Callable[[], bool]) -> None:
-    """Run the event loop until the condition holds."""
-    for _ in range(10_000):
-        if condition():
-            return
-        await asyncio.sleep(0)
-    raise AssertionError("it never came true")
-
-
 @async_test(run)
 async def test_command_too_large_for_a_frame_is_rejected(cluster: FakeCluster) -> None:
     for name in ("a", "b"):
@@ -394,7 +385,7 @@ def test_stop_logs_the_number_of_writes_with_unknown_outcome(caplog: pytest.LogC
         registry = cluster.registry("a")
         cluster.faults = ["hang"]
         write = put(registry, "k")
-        await _until(lambda: not cluster.faults)
+        await until(lambda: not cluster.faults)
         cluster.leader = None
         await registry.stop()
         with pytest.raises(OutcomeUnknown, match="stopping"):

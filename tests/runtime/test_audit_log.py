@@ -13,7 +13,7 @@ from raftreg.config import load
 from raftreg.config.client_limits import AuditOptions
 from raftreg.runtime import audit_log
 from raftreg.runtime.audit_log import AuditEvent, AuditFile
-from tests.api.local_api import until
+from tests.asynchronous import until
 
 
 def event(number: int = 0) -> AuditEvent:

@@ -17,8 +17,7 @@ from tests.access.test_tables import close, guarded
 from tests.api.endpoints.test_snapshots import save
 from tests.api.event_reader import EventReader
 from tests.api.in_process import Node, run
-from tests.api.local_api import until
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 
 SESSION = "aaaaaaaa-2222-3333-4444-555555555555"
 TOKEN = "ddddbbbb-2222-3333-4444-555555555555"

@@ -8,7 +8,8 @@ import pytest
 
 from raftreg.api.dispatch import body_limit
 from raftreg.http.listener import Listener
-from tests.api.local_api import start_api, until
+from tests.api.local_api import start_api
+from tests.asynchronous import until
 from tests.http.test_listener import get
 
 pytestmark = pytest.mark.real_time

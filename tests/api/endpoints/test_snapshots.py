@@ -14,8 +14,7 @@ from raftreg.state.queries import NodeServices
 from raftreg.versions import LEVEL_MAX
 from tests.access.test_tables import close, guarded
 from tests.api.in_process import NODE, Node, run
-from tests.api.local_api import until
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.state.restores import index_of, restore_commands
 from tests.state.test_restore import apply_all
 

@@ -11,7 +11,7 @@ from raftreg.consensus.network.handshake import Hello
 from raftreg.consensus.node import RaftNode
 from raftreg.consensus.settings import RaftSettings
 from raftreg.errors import NoLeader, Refused
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.consensus.test_joining import Growth, with_growth
 
 HERE, THERE = ("10.0.0.1", 8300), ("10.0.0.2", 8300)
@@ -28,7 +28,7 @@ async def _until(growth: Growth, node: RaftNode, text: str) -> str:
     """Wait until the node's reason contains the text, and return the reason."""
     peers = node._peers
     assert peers is not None
-    await growth.until(lambda: text in str(peers.waiting))
+    await until(lambda: text in str(peers.waiting))
     return await _why(node)
 
 
@@ -47,7 +47,7 @@ async def test_two_clusterless_nodes_joining_each_other_keep_waiting(growth: Gro
         with pytest.raises(Refused, match="neither has a cluster yet"):
             node.join(growth.address(other))
     await growth.begin("n3", peers={each: growth.address(each) for each in ("n1", "n3")})
-    await growth.until(lambda: n2.status().cluster_id != "")
+    await until(lambda: n2.status().cluster_id != "")
     assert n1.status().cluster_id == n2.status().cluster_id
     assert {} == growth.ended
 

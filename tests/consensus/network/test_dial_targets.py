@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from raftreg.consensus.network.connection import DialTarget
+from tests.asynchronous import until
 from tests.consensus.loops import on_loop
 from tests.consensus.transport_nodes import Wire, addresses, free_address, running
 
@@ -25,7 +26,7 @@ async def test_transport_dials_only_its_current_targets() -> None:
             await n1.until_connected(n2)
             n1.transport.aim([])
             assert {n2.id} == n1.transport.connected()
-        await n1.until(lambda: not n1.transport.connected())
+        await until(lambda: not n1.transport.connected())
         again = Wire("n2", {}, listen=known["n2"])
         async with running(again):
             await asyncio.sleep(0.2)
@@ -42,7 +43,7 @@ async def test_unnamed_address_is_dialed_and_any_peer_accepted() -> None:
         n2.transport.aim([])
         await n1.until_connected(n2)
         assert n2.transport.send(n1.id, ["still there"])
-        await n1.until(lambda: bool(n1.messages))
+        await until(lambda: bool(n1.messages))
 
 
 @on_loop

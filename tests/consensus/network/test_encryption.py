@@ -14,6 +14,7 @@ from raftreg.consensus.network.connections import HandshakeLimit
 from raftreg.consensus.network.frames import FrameDecoder, ProtocolError, encode_frame
 from raftreg.consensus.network.handshake import ACCEPTOR, DIALER, Handshake
 from raftreg.consensus.network.secure_channel import SecureChannel
+from tests.asynchronous import until
 from tests.consensus.loops import on_loop
 from tests.consensus.transport_nodes import Addresses, Stranger, Wire, addresses, running
 
@@ -67,7 +68,7 @@ async def test_messages_names_and_key_never_appear_in_plaintext(plain_served: bo
         async with running(omega):
             await omega.until_connected(alpha)
             assert omega.transport.send(alpha.id, ["a secret"])
-            await alpha.until(lambda: bool(alpha.messages))
+            await until(lambda: bool(alpha.messages))
     assert len(seen) > 1000
     assert [] == [word for word in (b"secret", b"alpha", b"omega", KEY[:8]) if word in seen]
 
@@ -228,11 +229,11 @@ async def test_key_is_rotated_in_three_steps() -> None:
                 n1.transport._exchange.sweep()
                 assert first is n1.transport._exchange.live[n2.id]
         keys1.replace([OTHER])
-        await n1.until(lambda: n1.transport._exchange.live.get(n2.id) not in (first, None))
+        await until(lambda: n1.transport._exchange.live.get(n2.id) not in (first, None))
         assert OTHER == n1.transport._exchange.live[n2.id].key
         late, _ = encrypted("n3", {"n1": known["n1"]}, KEY)
         async with running(late):
-            await late.until(lambda: bool(late.told))
+            await until(lambda: bool(late.told))
         assert ("n1", "unproved: the cluster keys of the two nodes differ") == late.told[0]
 
 
@@ -304,7 +305,7 @@ async def test_node_without_the_key_reports_why_it_cannot_join(
     n1.transport.aim([])
     with caplog.at_level(logging.WARNING):
         async with running(n1, n2):
-            await n2.until(lambda: bool(n2.told))
+            await until(lambda: bool(n2.told))
     host, port = known["n1"]
     why = "no response; the cluster key may be missing or wrong"
     assert f"n1 ({host}:{port}) refused this node: {why}" in caplog.messages

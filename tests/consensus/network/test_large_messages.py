@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from raftreg.consensus.network import connection, connections
+from tests.asynchronous import until
 from tests.consensus.loops import on_loop
 from tests.consensus.transport_nodes import Wire, addresses, running
 
@@ -33,7 +34,7 @@ async def test_sending_large_messages_yields_to_the_event_loop(monkeypatch: pyte
             assert n1.transport.send(n2.id, message)
             assert n1.transport.send(n3.id, message)
         for peer in (n2, n3):
-            await peer.until(lambda peer=peer: len(peer.messages) == len(sent))
+            await until(lambda peer=peer: len(peer.messages) == len(sent))
             assert [(n1.id, message) for message in sent] == peer.messages
         counting.cancel()
     assert turns > 20

@@ -12,6 +12,7 @@ from raftreg.consensus.network import connection, connections, dialer
 from raftreg.consensus.network.connection import DialTarget
 from raftreg.consensus.network.frames import encode_frame
 from raftreg.errors import StartRefused
+from tests.asynchronous import until
 from tests.consensus.loops import on_loop
 from tests.consensus.transport_nodes import Stranger, Wire, addresses, free_address, running
 
@@ -28,8 +29,8 @@ async def test_messages_go_both_ways_in_order() -> None:
         for number in range(100):
             assert n1.transport.send(n2.id, ["number", number, b"\x00" * number])
         assert n2.transport.send(n1.id, ["large", b"x" * (1 << 20)])
-        await n2.until(lambda: len(n2.messages) == 100)
-        await n1.until(lambda: bool(n1.messages))
+        await until(lambda: len(n2.messages) == 100)
+        await until(lambda: bool(n1.messages))
         assert [(n1.id, ["number", number, b"\x00" * number]) for number in range(100)] == n2.messages
         assert [(n2.id, ["large", b"x" * (1 << 20)])] == n1.messages
         # Frames of one loop iteration are coalesced into one write.
@@ -119,11 +120,11 @@ async def test_restarted_peer_is_a_new_connection() -> None:
     async with running(n1):
         async with running(n2):
             await n1.until_connected(n2)
-        await n1.until(lambda: not n1.transport.connected())
+        await until(lambda: not n1.transport.connected())
         again = Wire("n2", known)
         async with running(again):
             await n1.until_connected(again)
-        await n1.until(lambda: not n1.transport.connected())
+        await until(lambda: not n1.transport.connected())
     assert [("connected", n2.id), ("closed", n2.id)] * 2 == n1.events
 
 
@@ -135,13 +136,13 @@ async def test_second_process_with_the_same_member_id_is_rejected() -> None:
     async with running(n1, n2):
         await n1.until_connected(n2)
         async with running(copy):
-            await copy.until(lambda: bool(copy.told))
+            await until(lambda: bool(copy.told))
         name, text = copy.told[0]
         assert "n1" == name
         assert f"{n2.id} is connected already" in text
         assert "copies of one data directory" in text
         assert n1.transport.send(n2.id, ["still there"])
-        await n2.until(lambda: bool(n2.messages))
+        await until(lambda: bool(n2.messages))
     assert [("connected", n2.id)] == n1.events
 
 
@@ -156,7 +157,7 @@ async def test_duplicate_process_is_told_to_exit_if_the_original_stays(
     async with running(n1, n2):
         await n1.until_connected(n2)
         async with running(copy):
-            await copy.until(lambda: any(text.startswith(FORGETFUL) for _, text in copy.told))
+            await until(lambda: any(text.startswith(FORGETFUL) for _, text in copy.told))
     assert not copy.told[0][1].startswith(FORGETFUL)
     assert [("connected", n2.id)] == n1.events
 
@@ -183,7 +184,7 @@ async def test_rejection_is_logged_once_on_both_sides(
     wires[refuser].refusals[refused] = "not in my cluster"
     with caplog.at_level(logging.WARNING):
         async with running(*wires.values()):
-            await wires[refused].until(lambda: len(wires[refused].told) >= 3)
+            await until(lambda: len(wires[refused].told) >= 3)
     assert {(refuser, "not in my cluster")} == set(wires[refused].told)
     assert 1 == sum(
         f"refused {refused} (" in line and line.endswith(": not in my cluster") for line in caplog.messages
@@ -209,7 +210,7 @@ async def test_nodes_with_different_keys_do_not_connect(
     known = addresses("n1", "n2")
     n1, n2 = Wire("n1", known, key=acceptor_key), Wire("n2", known, key=dialer_key)
     async with running(n1, n2):
-        await n2.until(lambda: bool(n2.told))
+        await until(lambda: bool(n2.told))
         assert ("n1", f"unproved: {text}") == n2.told[0]
         assert not n1.transport.connected() | n2.transport.connected()
 
@@ -220,7 +221,7 @@ async def test_peer_with_an_unexpected_name_is_rejected(caplog: pytest.LogCaptur
     crossed = {**known, "n3": known["n1"]}
     n1, n4 = Wire("n1", known), Wire("n4", crossed)
     async with running(n1, n4):
-        await n1.until(lambda: any("was dialed as n3, but n1 responded" in text for _, text in n1.told))
+        await until(lambda: any("was dialed as n3, but n1 responded" in text for _, text in n1.told))
     host, port = known["n1"]
     assert any(
         f"{host}:{port} was dialed as n3, but n1 responded: check --peers" in line for line in caplog.messages
@@ -232,7 +233,7 @@ async def test_node_reports_dialing_itself(caplog: pytest.LogCaptureFixture) -> 
     known = addresses("n1")
     n1 = Wire("n1", {**known, "n0": known["n1"]})
     async with running(n1):
-        await n1.until(lambda: bool(n1.told))
+        await until(lambda: bool(n1.told))
     assert any("leads back to n1 itself" in line for line in caplog.messages)
 
 
@@ -245,7 +246,7 @@ async def test_node_names_are_case_insensitive(caplog: pytest.LogCaptureFixture)
     other.transport.aim([DialTarget("", known["n1"])])
     async with running(n1, n2, other):
         await n1.until_connected(n2)
-        await other.until(lambda: bool(other.told))
+        await until(lambda: bool(other.told))
         assert {n2.id} == n1.transport.connected()
     assert "another process calls itself n1 too: names must differ, and not only in case" in other.told[0][1]
 
@@ -276,7 +277,7 @@ async def test_garbage_only_closes_its_connection(garbage: bytes, caplog: pytest
             assert b"" == await stranger.rest()
             await stranger.close()
         assert n2.transport.send(n1.id, ["hello"])
-        await n1.until(lambda: bool(n1.messages))
+        await until(lambda: bool(n1.messages))
     assert [("connected", n2.id)] == n1.events
     assert [] == n1.told
     assert 1 == sum("which is not a raftreg node" in line for line in caplog.messages)
@@ -290,7 +291,7 @@ async def test_garbage_on_a_live_connection_causes_a_reconnect() -> None:
         await n1.until_connected(n2)
         await n2.until_connected(n1)
         n2.transport._exchange.live[n1.id]._write_now(struct.pack(">I", 1 << 30))
-        await n1.until(lambda: len(n1.events) >= 3)
+        await until(lambda: len(n1.events) >= 3)
     assert [("connected", n2.id), ("dropped", n2.id), ("connected", n2.id)] == n1.events[:3]
 
 
@@ -382,8 +383,8 @@ async def test_send_buffer_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
             sent += 1
         assert 10 == sent
         assert not n1.transport.has_room(n2.id)
-        await n1.until(lambda: n1.transport.has_room(n2.id))
-        await n2.until(lambda: len(n2.messages) == sent)
+        await until(lambda: n1.transport.has_room(n2.id))
+        await until(lambda: len(n2.messages) == sent)
 
 
 @on_loop
@@ -395,7 +396,7 @@ async def test_stop_flushes_pending_messages() -> None:
             await n1.until_connected(n2)
             await n2.until_connected(n1)
             n1.transport.send(n2.id, ["take over"])
-        await n2.until(lambda: bool(n2.messages))
+        await until(lambda: bool(n2.messages))
     assert [(n1.id, ["take over"])] == n2.messages
 
 
@@ -422,7 +423,7 @@ async def test_dead_address_is_logged_once(caplog: pytest.LogCaptureFixture) -> 
 
     n3.transport.dial_failed = counted  # type: ignore[method-assign]
     async with running(n3):
-        await n3.until(lambda: attempts >= 6)
+        await until(lambda: attempts >= 6)
     assert 2 == len(caplog.messages)
     host, port = known["n1"]
     assert f"cannot reach n1 at {host}:{port}: Connection refused; retrying" in caplog.messages
@@ -438,7 +439,7 @@ async def test_truncated_hello_is_harmless(monkeypatch: pytest.MonkeyPatch) -> N
             stranger = await Stranger.to(known["n1"])
             stranger.writer.write(hello[:cut])
             await stranger.close()
-        await n1.until(lambda: not n1.transport._exchange.connections)
+        await until(lambda: not n1.transport._exchange.connections)
         await asyncio.sleep(0)
     assert [] == n1.events
 
@@ -458,7 +459,7 @@ async def test_unresolvable_address_is_retried(caplog: pytest.LogCaptureFixture)
 
     n2.transport.dial_failed = counted  # type: ignore[method-assign]
     async with running(n2):
-        await n2.until(lambda: attempts >= 2)
+        await until(lambda: attempts >= 2)
     assert 1 == len(
         [line for line in caplog.messages if "cannot reach n1 at a..b:1: invalid host name" in line]
     )
@@ -476,6 +477,6 @@ async def test_memory_for_past_incarnations_is_bounded(
             n2 = Wire("n2", known, incarnation=f"{number}")
             async with running(n2):
                 await n1.until_connected(n2)
-            await n1.until(lambda: not n1.transport.connected())
+            await until(lambda: not n1.transport.connected())
         heard = [n1.transport.last_heard(f"n2.{number}") is not None for number in range(4)]
         assert [False, False, True, True] == heard

@@ -7,7 +7,7 @@ import pytest
 from raftreg.consensus import MemberChange
 from raftreg.consensus.node import RaftNode
 from raftreg.errors import HandingOver, NotLeader, OutcomeUnknown, Refused
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.consensus.real_cluster import Trio, with_trio
 
 pytestmark = pytest.mark.real_time
@@ -30,9 +30,9 @@ async def test_leadership_is_transferred_to_the_named_voter(trio: Trio) -> None:
     leader, follower = await trio.leader(), await trio.follower()
     assert leader.status().id == await leader.transfer_leadership(leader.status().id)
     await leader.propose(b"x")
-    await trio.until(lambda: all(peer.caught_up for peer in leader.status().peers))
+    await until(lambda: all(peer.caught_up for peer in leader.status().peers))
     assert follower.status().id == await leader.transfer_leadership(follower.status().id)
-    await trio.until(lambda: follower.status().role == "leader")
+    await until(lambda: follower.status().role == "leader")
     with pytest.raises(NotLeader):
         await leader.transfer_leadership()
 
@@ -43,7 +43,7 @@ async def test_transfer_to_an_absent_voter_or_non_voter_is_rejected(trio: Trio) 
     leader, follower = await trio.leader(), await trio.follower()
     away = follower.status().id
     await trio.stop(follower.settings.name)
-    await trio.until(lambda: not all(peer.connected for peer in leader.status().peers))
+    await until(lambda: not all(peer.connected for peer in leader.status().peers))
     for to, why in ((away, "is not connected"), ("n9.nobody", "n9.nobody is not a voter")):
         with pytest.raises(Refused, match=why) as caught:
             await leader.transfer_leadership(to)
@@ -58,8 +58,8 @@ async def test_removal_returns_its_index_and_reaches_every_node(trio: Trio) -> N
     gone = follower.status().id
     index = await _taken(leader, MemberChange("remove", gone))
     stays = [node for node in trio.nodes.values() if node is not follower]
-    await trio.until(lambda: all(node.status().members_index == index for node in stays))
-    await trio.until(lambda: all(node.status().members_committed for node in stays))
+    await until(lambda: all(node.status().members_index == index for node in stays))
+    await until(lambda: all(node.status().members_committed for node in stays))
     assert not any(peer.id == gone for node in stays for peer in node.status().peers)
     with pytest.raises(Refused, match="is not a member"):
         await leader.change_members(MemberChange("remove", gone))
@@ -71,12 +71,12 @@ async def test_removal_returns_its_index_and_reaches_every_node(trio: Trio) -> N
 async def test_removing_the_leader_redirects_to_the_next_leader(trio: Trio) -> None:
     await trio.start()
     first = await trio.leader()
-    await trio.until(lambda: all(peer.caught_up for peer in first.status().peers))
+    await until(lambda: all(peer.caught_up for peer in first.status().peers))
     gone = MemberChange("remove", first.status().id)
     with pytest.raises(HandingOver):
         await first.change_members(gone)
     others = [node for node in trio.nodes.values() if node is not first]
-    await trio.until(lambda: any(node.status().role == "leader" for node in others))
+    await until(lambda: any(node.status().role == "leader" for node in others))
     (second,) = (node for node in others if node.status().role == "leader")
     await _taken(second, gone)
     assert 2 == len(second.status().peers)
@@ -88,7 +88,7 @@ async def test_change_on_a_deposed_leader_has_an_unknown_outcome(
 ) -> None:
     await trio.start()
     leader, follower = await trio.leader(), await trio.follower()
-    await trio.until(lambda: all(peer.caught_up for peer in leader.status().peers))
+    await until(lambda: all(peer.caught_up for peer in leader.status().peers))
     monkeypatch.setattr(leader._wires, "send", lambda member, message: True)  # Nothing arrives any more.
     with pytest.raises(OutcomeUnknown, match="check the member list"):
         await leader.change_members(MemberChange("remove", follower.status().id))

@@ -2,19 +2,17 @@
 
 import asyncio
 import errno
-from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
 from raftreg.consensus.storage.disk import RealDisk, SyncFailed
 from raftreg.consensus.storage.segments import Segments, segment_name
 from raftreg.consensus.storage.wal import BATCH_BYTES, Wal
+from tests.asynchronous import until
 from tests.consensus.disks import FaultyDisk
 from tests.consensus.loops import on_loop
 
-T = TypeVar("T")
 LARGE = b"x" * (5 << 20)  # More than is allocated ahead.
 
 
@@ -29,38 +27,21 @@ class Journal:
         self.synced: list[int] = []
         self.failures: list[BaseException] = []
         self.full: list[bool] = []
-        self._changed = asyncio.Event()
         loop = asyncio.get_running_loop()
-        self.disk.listener = lambda: loop.call_soon_threadsafe(self._changed.set)
-        note_full = self._note(self.full)
         self.wal.start(
             loop,
-            self._note(self.synced),
+            self.synced.append,
             lambda: [b"preamble"],
-            self._note(self.failures),
-            lambda error: note_full(error is not None),
+            self.failures.append,
+            lambda error: self.full.append(error is not None),
         )
-
-    def _note(self, target: list[T]) -> Callable[[T], None]:
-        def note(value: T) -> None:
-            target.append(value)
-            self._changed.set()
-
-        return note
-
-    async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait for a callback or a disk operation."""
-        async with asyncio.timeout(10):
-            while not condition():
-                self._changed.clear()
-                await self._changed.wait()
 
     async def write(self, *records: bytes, index: int | None = None) -> None:
         """Append, kick, and wait until it is durable."""
         for record in records:
             self.wal.append(record, index)
         self.wal.kick()
-        await self.until(lambda: self.wal.synced == self.wal.seq)
+        await until(lambda: self.wal.synced == self.wal.seq)
 
 
 @on_loop
@@ -71,7 +52,7 @@ async def test_durable_count_advances_only_after_sync(tmp_path: Path) -> None:
     assert (2, 0) == (journal.wal.seq, journal.wal.synced)
     assert journal.wal.backlog_bytes > 0
     journal.wal.kick()
-    await journal.until(lambda: bool(journal.synced))
+    await until(lambda: bool(journal.synced))
     assert ([2], 2, 0) == (journal.synced, journal.wal.synced, journal.wal.backlog_bytes)
     await journal.write(b"c")
     await journal.wal.close()
@@ -98,7 +79,7 @@ async def test_appends_during_a_sync_form_the_next_batch(tmp_path: Path) -> None
     journal.wal.kick()
     journal.wal.append(b"b")
     journal.wal.append(b"c")
-    await journal.until(lambda: journal.wal.synced == 3)
+    await until(lambda: journal.wal.synced == 3)
     assert [1, 3] == journal.synced
     await journal.wal.close()
 
@@ -109,7 +90,7 @@ async def test_batches_are_bounded(tmp_path: Path) -> None:
     for size in (BATCH_BYTES // 2, BATCH_BYTES // 2 - 100, 1, BATCH_BYTES + 1, 1):
         journal.wal.append(b"x" * size)
     journal.wal.kick()
-    await journal.until(lambda: journal.wal.synced == 5)
+    await until(lambda: journal.wal.synced == 5)
     assert [3, 4, 5] == journal.synced
     await journal.wal.close()
 
@@ -184,12 +165,12 @@ async def test_writes_resume_when_a_full_disk_has_space(tmp_path: Path) -> None:
     journal.disk.room = 10
     journal.wal.append(LARGE)
     journal.wal.kick()
-    await journal.until(lambda: bool(journal.full))
+    await until(lambda: bool(journal.full))
     journal.wal.append(b"waits too")
     journal.wal.kick()
     assert ([True], [], 1) == (journal.full, journal.failures, journal.wal.synced)
     journal.disk.room = None
-    await journal.until(lambda: journal.wal.synced == 3)
+    await until(lambda: journal.wal.synced == 3)
     assert [True, False] == journal.full
     await journal.wal.close()
     later = Journal(tmp_path)
@@ -204,11 +185,11 @@ async def test_segment_rollover_waits_for_disk_space(tmp_path: Path) -> None:
     journal.disk.room = 10
     journal.wal.append(b"b" * 200)
     journal.wal.kick()
-    await journal.until(lambda: bool(journal.full))
+    await until(lambda: bool(journal.full))
     journal.disk.room = 100  # Enough for the header of a segment, not for the batch.
-    await journal.until(lambda: f"rename {segment_name(2)}" in journal.disk.done)
+    await until(lambda: f"rename {segment_name(2)}" in journal.disk.done)
     journal.disk.room = None
-    await journal.until(lambda: journal.wal.synced == 2)
+    await until(lambda: journal.wal.synced == 2)
     await journal.wal.close()
     later = Journal(tmp_path)
     assert [b"a" * 200, b"preamble", b"b" * 200] == later.recovered
@@ -232,12 +213,12 @@ async def test_segment_rollover_waits_for_file_descriptors(tmp_path: Path, numbe
         journal.disk.open_error = number
     journal.wal.append(b"b" * 200)
     journal.wal.kick()
-    await journal.until(lambda: bool(journal.full))
+    await until(lambda: bool(journal.full))
     assert ([True], [], 1) == (journal.full, journal.failures, journal.wal.synced)
     if late:
         journal.disk.listener = listener
     journal.disk.open_error = None
-    await journal.until(lambda: journal.wal.synced == 2)
+    await until(lambda: journal.wal.synced == 2)
     assert ([True, False], []) == (journal.full, journal.failures)
     await journal.wal.close()
     later = Journal(tmp_path)
@@ -252,7 +233,7 @@ async def test_close_does_not_hang_on_a_full_disk(tmp_path: Path) -> None:
     journal.disk.room = 10
     journal.wal.append(LARGE)
     journal.wal.kick()
-    await journal.until(lambda: bool(journal.full))
+    await until(lambda: bool(journal.full))
     await journal.wal.close()
     assert 1 == journal.wal.synced
     later = Journal(tmp_path)
@@ -271,7 +252,7 @@ async def test_failed_write_or_sync_is_fatal_and_never_retried(tmp_path: Path, f
         journal.disk.write_error = errno.EIO
     journal.wal.append(b"lost")
     journal.wal.kick()
-    await journal.until(lambda: bool(journal.failures))
+    await until(lambda: bool(journal.failures))
     journal.disk.sync_error, journal.disk.write_error = False, None
     syncs = journal.disk.done.count("sync")
     journal.wal.append(b"too late")
@@ -292,7 +273,7 @@ async def test_bug_in_the_writer_is_reported(tmp_path: Path, monkeypatch: pytest
     monkeypatch.setattr(journal.wal._segments, "write", broken)
     journal.wal.append(b"a")
     journal.wal.kick()
-    await journal.until(lambda: bool(journal.failures))
+    await until(lambda: bool(journal.failures))
     assert "a bug" == str(journal.failures[0])
     await journal.wal.close()
 
