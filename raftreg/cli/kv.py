@@ -119,11 +119,11 @@ def import_keys(
         if dry_run:
             for change in changes:
                 verb = "update" if change["Key"] in stored else "create"
-                say(f"{'delete' if change['Verb'] == 'delete' else verb} {change['Key']}")
+                say(f"{verb if change['Verb'] == 'set' else 'delete'} {change['Key']}")
             say(f"dry run: {count_keys(len(changes))} would change")
             return
     _apply(client, changes, author(why))
-    deleted = sum(change["Verb"] == "delete" for change in changes)
+    deleted = sum(change["Verb"] != "set" for change in changes)
     say(f"stored {count_keys(len(wanted))}{f', deleted {count_keys(deleted)}' if prune else ''}")
 
 
@@ -150,7 +150,13 @@ def _changes(
         )
 
     extra = stored.keys() - {operation["Key"] for operation in wanted}
-    deletions = [{"Verb": "delete", "Key": key} for key in sorted(extra) if prune and key.startswith(prune)]
+    deletions = []
+    for key in sorted(key for key in extra if prune and key.startswith(prune)):
+        if stored[key].get("Session"):
+            table.warn(f'"{key}" is not deleted, because a session holds its lock')
+        else:
+            # The index protects a lock that is acquired in the meantime.
+            deletions.append({"Verb": "delete-cas", "Key": key, "Index": stored[key]["ModifyIndex"]})
     return [operation for operation in wanted if not is_stored(operation)] + deletions
 
 

@@ -183,6 +183,15 @@ def test_import_prunes_in_one_transaction_that_can_be_undone(cli):
     assert before == kept(cli, "sync")
 
 
+def test_import_does_not_prune_a_held_lock(cli, node):
+    session = json.loads(request(node.port, "PUT", "/v1/session/create", b"").body)["ID"]
+    request(node.port, "PUT", f"/v1/kv/pruned/leader?acquire={session}", b"me")
+    cli.output("kv", "put", "pruned/old", "1")
+    result = cli.run("kv", "import", "-", "--prune", "pruned/", given=exported({"pruned/a": b"1"}))
+    assert (0, True) == (result.exit_code, '"pruned/leader" is not deleted' in result.stderr)
+    assert {"pruned/a", "pruned/leader"} == kept(cli, "pruned/").keys()
+
+
 def test_import_stores_nothing_if_a_rule_rejects_one_value(cli):
     cli.output("kv", "rule", "set", "strict/", "--format", "json")
     result = cli.run("kv", "import", "-", given=exported({"strict/a": b"1", "strict/b": b"{"}))
