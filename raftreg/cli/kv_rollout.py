@@ -1,6 +1,7 @@
 """`raftreg kv rollout`: tries new values on some instances of a service before all of them get the values."""
 
 import base64
+import threading
 from typing import Any, Final
 
 import click
@@ -18,12 +19,14 @@ from raftreg.cli.options import (
     why_option,
     wide,
 )
-from raftreg.cli.transport import Client, CommandResponse
+from raftreg.cli.transport import Client, CommandFailed, CommandResponse, Forbidden
 from raftreg.cli.typos import warn_about_keys
+from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError
 
 _ROLLOUTS: Final = "/v1/raftreg/kv/rollouts"
 _FIELDS: Final = ("ID", "Service", "Status", "Reason", "Instances", "Percent", "Steps", "Keys", "Who", "Why")
+_POLL_S: Final = 0.5
 
 
 @click.group(cls=CommandGroup)
@@ -152,6 +155,72 @@ def _rollout_in(response: CommandResponse, client: Client, rollout_id: str) -> d
     if response.status == 404:
         raise client.not_found(f'no such rollout "{rollout_id}"', "raftreg kv rollout status lists them")
     return response.table(*_FIELDS)
+
+
+def _timeout(context: click.Context, parameter: click.Parameter, text: str | None) -> float | None:
+    return None if text is None else seconds(context, parameter, text)
+
+
+@rollout.command()
+@click.argument("rollout_id", metavar="ID")
+@click.option(
+    "--timeout", metavar="DURATION", callback=_timeout, help="Exit with 1 if it still runs after this long."
+)
+@output
+@datacenter
+@http_address
+def wait(rollout_id: str, timeout: float | None, as_json: bool, http_addr: str | None) -> None:
+    """Wait until a rollout ends, and print its progress. Exits with 1 if it was aborted.
+
+    The rollout continues if this command is interrupted or times out.
+    """
+    ended = wait_for_rollout(client_for(http_addr), rollout_id, timeout, quiet=as_json)
+    if as_json:
+        table.show_json(ended)
+    if ended["Status"] != "promoted":
+        raise CommandFailed(f"rollout {rollout_id} was aborted: {ended['Reason']}")
+    if not as_json:
+        table.say(f"promoted rollout {rollout_id} of {', '.join(ended['Keys'])}: {ended['Reason']}")
+
+
+def wait_for_rollout(
+    client: Client, rollout_id: str, timeout_s: float | None = None, *, quiet: bool = False
+) -> dict[str, Any]:
+    """Return a rollout once it is promoted or aborted. Errors after the first response are retried."""
+    clock, path = SystemClock(), f"{_ROLLOUTS}/{rollout_id}"
+    deadline = float("inf") if timeout_s is None else clock.now() + timeout_s
+    last_line = ""
+    while True:
+        try:
+            response = client.call("GET", path, accept=(200, 404))
+        except CommandFailed as failed:
+            if not last_line or isinstance(failed, Forbidden):
+                raise
+            line = f"{failed}; retrying"
+            if line != last_line:
+                table.warn(line)
+        else:
+            found = _rollout_in(response, client, rollout_id)
+            if found["Status"] != "running":
+                return found
+            line = _progress_line(found)
+            if line != last_line and not quiet:
+                table.say(line)
+        last_line = line
+        if clock.now() >= deadline:
+            raise CommandFailed(
+                f"rollout {rollout_id} has not ended after {timeout_s:g}s. "
+                f"To end it, run `raftreg kv rollout abort {rollout_id}`."
+            )
+        threading.Event().wait(max(0.0, min(_POLL_S, deadline - clock.now())))
+
+
+def _progress_line(found: dict[str, Any]) -> str:
+    steps, percent, count = found["Steps"], found["Percent"], len(found["Instances"])
+    line = f"{count} instance{'' if count == 1 else 's'}"
+    if percent in steps:
+        line = f"step {steps.index(percent) + 1} of {len(steps)} ({percent}%), {line}"
+    return f"{line}: {found['Waiting']}" if found.get("Waiting") else line
 
 
 @rollout.command()

@@ -1,0 +1,37 @@
+"""`raftreg kv rollout wait` and `status`."""
+
+import json
+
+import pytest
+
+from tests.cli.test_kv_history import register, write
+
+pytestmark = pytest.mark.quick
+
+
+def start(cli, node, service, *options):
+    register(node, service)
+    write(cli, f"{service}/a", b"old")
+    return json.loads(cli.output("kv", "rollout", "start", service, f"{service}/a=new", *options, "--json"))[
+        "ID"
+    ]
+
+
+@pytest.mark.real_time
+def test_wait_returns_after_the_promotion(cli, node):
+    rollout = start(cli, node, "cart", "--steps", "50", "--wait", "10ms")
+    assert "new\n" == cli.output("kv", "get", "cart/a", "--instance", "cart-1")
+    lines = cli.output("kv", "rollout", "wait", rollout, "--timeout", "30s").splitlines()
+    assert f"promoted rollout {rollout} of cart/a: all steps passed" == lines[-1]
+
+
+def test_wait_fails_after_a_timeout_and_after_an_abort(cli, node):
+    rollout = start(cli, node, "mail", "--steps", "50,100", "--wait", "1h")
+    result = cli.run("kv", "rollout", "wait", rollout, "--timeout", "10ms")
+    assert (1, True) == (result.exit_code, "has not ended after 0.01s" in result.stderr)
+    assert result.stdout.startswith("step 1 of 2 (50%), 1 instance")
+    cli.output("kv", "rollout", "abort", rollout, "--why", "too slow")
+    result = cli.run("kv", "rollout", "wait", rollout, "--json")
+    assert (1, "aborted") == (result.exit_code, json.loads(result.stdout)["Status"])
+    assert "too slow" in result.stderr
+    assert cli.failure("kv", "rollout", "wait", "0" * 8).startswith("no such rollout")
