@@ -44,6 +44,8 @@ MEMBER_GRACE = 8
 LEVEL_HOLDS = 8  # Releases that support this level report their `max-feature-level` to the leader.
 SCALE_DOWN = 8  # `raftreg operator accept-scale-down`
 COMPACTION = 8  # `raftreg operator compact`
+# Rollouts choose instances by ID and address, record their fetches, and survive writes that change nothing.
+ROLLOUT_EVIDENCE = 9
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9

@@ -84,6 +84,7 @@ from raftreg.state.features.kv_rollouts import (
     Rollout,
     RolloutAdvance,
     RolloutEnd,
+    RolloutFetch,
     RolloutGet,
     RolloutList,
     RolloutStart,
@@ -217,6 +218,8 @@ def _update_coordinates(judge: Authorizer, state: State, command: CoordinatesUpd
 def _roll_back(judge: Authorizer, state: State, command: KVRollback) -> None:
     for change in command.changes:
         judge.require_found("key", "write", change.key)
+    for key in command.overruled or ():
+        judge.require_found("key", "write", key)
 
 
 def _change_rollout(judge: Authorizer, state: State, command: RolloutStart | RolloutEnd) -> None:
@@ -305,6 +308,7 @@ COMMANDS: Final[Mapping[type, Rule]] = {
     AbsenceSet: _inside,
     RuledWrite: _inside,
     RolloutAdvance: _inside,
+    RolloutFetch: _inside,
     SessionsKeep: _inside,
     SessionExpire: _inside,
     LockDelaysEnd: _inside,

@@ -390,6 +390,7 @@ def get(
         "consistent": consistent,
         "at": at,
         "instance": instance,
+        "peek": instance is not None,
     }
     path = "/v1/kv/" if at is None and instance is None else "/v1/raftreg/kv/value/"
     client = client_for(http_addr)

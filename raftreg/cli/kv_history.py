@@ -328,6 +328,8 @@ def rollback(
         table.say(f"rolled back {count_keys(len(result['Keys']))} at index {result['Index']}")
         for key in result["Keys"]:
             table.say(f"  {key}")
+    for rollout_id in () if as_json else result.get("AbortedRollouts", ()):
+        table.say(f"aborted rollout {rollout_id}")
 
 
 def _describe_stale(keys: list[str], undo: int | None) -> str:

@@ -26,6 +26,7 @@ from raftreg.errors import ConfigError
 
 _ROLLOUTS: Final = "/v1/raftreg/kv/rollouts"
 _FIELDS: Final = ("ID", "Service", "Status", "Reason", "Instances", "Percent", "Steps", "Keys", "Who", "Why")
+_TARGET_FIELDS: Final = ("Instance", "Address", "Health", "Version", "FetchedAt", "Waiting")
 _POLL_S: Final = 0.5
 
 
@@ -33,7 +34,8 @@ _POLL_S: Final = 0.5
 def rollout() -> None:
     """Try new values on some instances of a service first.
 
-    A rollout is aborted automatically when one of its instances turns critical or disappears.
+    A step passes when each chosen instance has fetched the new values, and has then been healthy for the whole wait.
+    A rollout is aborted automatically when one of its instances stays critical or disappears.
     """
 
 
@@ -53,7 +55,11 @@ def _duration(context: click.Context, parameter: click.Parameter, text: str | No
 @click.argument("pairs", metavar="KEY=VALUE...", nargs=-1)
 @click.option("--delete", "deleted", metavar="KEY", multiple=True, help="Also delete this key. Repeatable.")
 @click.option(
-    "--instance", "instances", metavar="ID", multiple=True, help="Choose this instance. Repeatable."
+    "--instance",
+    "instances",
+    metavar="ID",
+    multiple=True,
+    help="Choose this instance, as ID~ADDRESS if several have the ID. Repeatable.",
 )
 @click.option(
     "--percent", type=click.IntRange(1, 100), metavar="N", help="Choose this share of the healthy instances."
@@ -64,12 +70,17 @@ def _duration(context: click.Context, parameter: click.Parameter, text: str | No
     callback=_steps,
     help="Advance through these percentages, then promote automatically.",
 )
-@click.option("--wait", metavar="DURATION", callback=_duration, help="Duration of each step.  [5m]")
+@click.option(
+    "--wait",
+    metavar="DURATION",
+    callback=_duration,
+    help="How long the instances must be healthy in each step.  [5m]",
+)
 @click.option(
     "--grace",
     metavar="DURATION",
     callback=_duration,
-    help="Abort when a chosen instance is critical or gone for this long.  [3s]",
+    help="Abort when a chosen instance was critical or gone for this long in total.  [3s]",
 )
 @why_option
 @output
@@ -127,7 +138,7 @@ def _change(pair: str) -> dict[str, object]:
 @datacenter
 @http_address
 def status(rollout_id: str | None, wide: bool, as_json: bool, http_addr: str | None) -> None:
-    """List the rollouts, newest first, or show the one with this ID."""
+    """List the rollouts, newest first, or show one with the version that each instance has fetched."""
     client = client_for(http_addr)
     if rollout_id:
         response = client.call("GET", f"{_ROLLOUTS}/{rollout_id}", accept=(200, 404))
@@ -137,12 +148,18 @@ def status(rollout_id: str | None, wide: bool, as_json: bool, http_addr: str | N
             return
         for name in _FIELDS:
             table.say(f"{name:11}{_cell(found[name]) or '-'}")
+        if found.get("Waiting"):
+            table.say(f"{'Waiting':11}{found['Waiting']}")
+        if found.get("Targets"):
+            table.say("")
+            table.show_records(_TARGET_FIELDS, found["Targets"], as_json=False)
         return
     rollouts = client.get(_ROLLOUTS).rows()
     if as_json:
         table.show_json(rollouts)
         return
     columns = ("ID", "Service", "Status", "Instances", "Keys", "Who", "Reason")
+    rollouts = [one | {"Reason": one["Reason"] or one.get("Waiting")} for one in rollouts]
     rows = [[_cell(one[column]) for column in columns] for one in rollouts]
     table.show(columns, rows, long=("Instances", "Who", "Reason"), wide=wide)
 

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import dataclasses
+import inspect
 import json
 import logging
 import types
@@ -20,6 +21,7 @@ log = logging.getLogger("raftreg.client")
 T = TypeVar("T")
 
 _DISK_S: Final = 0.5  # wait for a node this long before using the disk cache
+_ABSENT: Final = object()
 _TRUTH: Final = {
     "true": True,
     "1": True,
@@ -41,6 +43,7 @@ class FollowedSettings(Generic[T]):
         self._requests, self._kept, self._prefix, self._model = requests, kept, prefix, model
         self._instance = instance
         self._good: dict[str, Any] = {}
+        self._unknown: set[str] = set()  # keys without a field, about which there was a warning
         self.value: T = model()
         self._answered = asyncio.Event()
         self._task = asyncio.create_task(self._follow(), name=f"raftreg: {prefix}")
@@ -95,21 +98,80 @@ class FollowedSettings(Generic[T]):
 
     def _take(self, rows: list[dict[str, Any]]) -> None:
         """Rebuild the model. An invalid key keeps its last valid value; a deleted key reverts to its default."""
-        good: dict[str, Any] = {}
+        values: dict[str, Any] = {}
+        keys: dict[str, str] = {}
+        unknown: set[str] = set()
         for entry in map(entry_of, rows):
             name = entry.key.removeprefix(self._prefix).strip("/").replace("-", "_")
             if not name:
                 continue
+            if not _accepts(self._model, name):
+                unknown.add(entry.key)
+                continue
+            keys[name] = entry.key
             try:
-                value = _read(self._model, name, entry.value)
-                self._model(**good, **{name: value})
+                values[name] = _read(self._model, name, entry.value)
             except (TypeError, ValueError) as error:
-                log.warning("%s does not fit %s: %s", entry.key, self._model.__name__, _reason(error))
+                self._warn(entry.key, _reason(error))
                 if name in self._good:
-                    good[name] = self._good[name]
-            else:
-                good[name] = value
-        self._good, self.value = good, self._model(**good)
+                    values[name] = self._good[name]
+        for key in sorted(unknown - self._unknown):
+            self._warn(key, "there is no such field")
+        self._unknown = unknown
+        self._apply(values, keys)
+
+    def _apply(self, values: dict[str, Any], keys: dict[str, str]) -> None:
+        """Use the values if they are valid as a whole. Otherwise use as many of the changes as can be validated."""
+        error = self._try(values)
+        if error is None:
+            return
+        names = [*values, *(name for name in self._good if name not in values)]
+        changed = [name for name in names if values.get(name, _ABSENT) != self._good.get(name, _ABSENT)]
+        # Fields may depend on each other, so first look for a single culprit, then apply one change after another.
+        for culprit in changed:
+            if self._try(_with_field(values, self._good, culprit)) is None:
+                self._warn(keys.get(culprit, self._prefix + culprit), error)
+                return
+        while True:
+            errors = {name: self._try(_with_field(self._good, values, name)) for name in changed}
+            if all(errors.values()):
+                break
+            changed = [name for name in changed if errors[name]]
+        for name, reason in errors.items():
+            self._warn(keys.get(name, self._prefix + name), reason or error)
+
+    def _try(self, values: dict[str, Any]) -> str | None:
+        """Make these the current values, or return why the model rejects them."""
+        try:
+            self.value, self._good = self._model(**values), values
+        except (TypeError, ValueError) as error:
+            return _reason(error) or type(error).__name__
+        return None
+
+    def _warn(self, key: str, reason: str) -> None:
+        log.warning("%s does not fit %s: %s", key, self._model.__name__, reason)
+
+
+def _with_field(values: dict[str, Any], source: dict[str, Any], name: str) -> dict[str, Any]:
+    """Return the values with one field as it is in `source`, where it may be absent."""
+    others = {other: value for other, value in values.items() if other != name}
+    return others | {name: source[name]} if name in source else others
+
+
+def _accepts(model: type[Any], name: str) -> bool:
+    """Return whether the model has a field with this name or alias, or takes any name."""
+    if dataclasses.is_dataclass(model):
+        return any(field.name == name and field.init for field in dataclasses.fields(model))
+    fields = getattr(model, "model_fields", None)
+    if fields is not None:
+        # pydantic ignores unknown names silently. Paths and choices of aliases are left to it.
+        aliases = [field.validation_alias for field in fields.values() if field.validation_alias is not None]
+        is_open = model.model_config.get("extra") == "allow" or not all(
+            isinstance(one, str) for one in aliases
+        )
+        return is_open or name in fields or name in aliases
+    parameters = inspect.signature(model).parameters
+    return name in parameters or any(one.kind is one.VAR_KEYWORD for one in parameters.values())
 
 
 def _read(model: type[Any], name: str, value: bytes) -> Any:
@@ -119,8 +181,6 @@ def _read(model: type[Any], name: str, value: bytes) -> Any:
         # pydantic converts strings itself, except to lists and dicts.
         return json.loads(text) if text.lstrip()[:1] in ("[", "{") else text
     hints = get_type_hints(model)
-    if name not in {field.name for field in dataclasses.fields(model)}:
-        raise ValueError("there is no such field")
     return value if hints[name] is bytes else _fitted(value.decode(), hints[name])
 
 

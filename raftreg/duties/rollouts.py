@@ -1,29 +1,39 @@
-"""The leader's duty for staged rollouts: aborts those with an unhealthy instance, and advances the others."""
+"""The leader's duty for staged rollouts: aborts those with a failing instance, and advances those with evidence.
+
+A step passes when every chosen instance has fetched the new values, and all have then been healthy for the whole wait.
+"""
 
 import logging
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from msgspec import field
+
 from raftreg.errors import Refused
-from raftreg.model import SERF_HEALTH, SERVER_SERVICE, SILENT_SINCE, Check, Service
 from raftreg.registry import Registry
 from raftreg.registry.member_advice import Epoch
 from raftreg.registry.validation import InvalidValues, without_values
 from raftreg.runtime.event_loop import paced
 from raftreg.state import EVERYTHING, Topic
-from raftreg.state.catalog import Catalog, Host
-from raftreg.state.changes import fold
 from raftreg.state.features.kv_rollouts import ROLLOUTS, Rollout, RolloutAdvance, RolloutEnd
-from raftreg.state.instance_lookup import services_called
-from raftreg.state.outages import outage_of, registration_node
-from raftreg.state.silence import mark_of
+from raftreg.state.rollout_progress import TARGETS_AT_ONCE, TargetProgress, progress_of
+from raftreg.structs import MutableStruct
 
 log = logging.getLogger(__name__)
 
 ALL_STEPS_PASSED: Final = "all steps passed"
 _POLL_S: Final = 0.2
 _IDLE_S: Final = 3600.0  # A new rollout or leader wakes the duty.
-_INSTANCES_AT_ONCE: Final = 200
+
+
+class _Timers(MutableStruct):
+    """What this leader has observed of one rollout. The dictionaries are by instance."""
+
+    polled_at: float
+    step: int = 0  # the modify_index of the rollout
+    healthy_since: float | None = None
+    previous: dict[str, TargetProgress] = field(default_factory=dict)
+    failed_s: dict[str, float] = field(default_factory=dict)
 
 
 class RolloutDuty:
@@ -34,8 +44,7 @@ class RolloutDuty:
     def __init__(self, registry: Registry, wake: Callable[[], None]) -> None:
         self._registry, self._wake = registry, wake
         self._epoch: Epoch | None = None
-        self._step_began: dict[tuple[str, int], float] = {}  # by rollout ID and modify_index
-        self._unhealthy_since: dict[str, dict[str, float]] = {}  # by rollout ID and instance
+        self._timers: dict[str, _Timers] = {}  # by rollout ID
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         if ROLLOUTS in topics or (EVERYTHING in topics and self._registry.state.kv_rollouts.staged):
@@ -44,17 +53,15 @@ class RolloutDuty:
     async def step(self) -> float:
         registry = self._registry
         if not registry.state.kv_rollouts.staged or not self._leads():
-            self._step_began, self._unhealthy_since = {}, {}
+            self._timers = {}
             return _IDLE_S
         running, now = registry.state.kv_rollouts.running(), registry.clock.now()
-        steps = [(rollout.id, rollout.modify_index) for rollout in running]
-        self._step_began = {step: self._step_began.get(step, now) for step in steps}
-        self._unhealthy_since = {one.id: self._unhealthy_since.get(one.id, {}) for one in running}
+        self._timers = {one.id: self._timers.get(one.id) or _Timers(now) for one in running}
         for rollout in running:
-            command = await self._due(rollout, now)
-            if command is not None and self._leads() and self._step_began:
+            command = await self._due(rollout, self._timers[rollout.id])
+            if command is not None and self._leads() and self._timers:
                 await self._write(rollout, command)
-            if not self._step_began:
+            if not self._timers:
                 break
         return _POLL_S
 
@@ -62,18 +69,30 @@ class RolloutDuty:
         """Return whether this node is the leader. Drops the timers of an earlier epoch."""
         epoch = self._registry.standing.epoch()
         if epoch != self._epoch:
-            self._epoch, self._step_began, self._unhealthy_since = epoch, {}, {}
+            self._epoch, self._timers = epoch, {}
         return self._registry.consensus.status().role == "leader"
 
-    async def _due(self, rollout: Rollout, now: float) -> RolloutAdvance | RolloutEnd | None:
-        before, state, cas = self._unhealthy_since[rollout.id], self._registry.state, rollout.modify_index
-        unhealthy = self._unhealthy_since[rollout.id] = {}
-        async for instance in paced(rollout.instances, _INSTANCES_AT_ONCE):
-            if problem := _problem(state.catalog, rollout.service, instance):
-                unhealthy[instance] = before.get(instance, now)
-                if now - unhealthy[instance] >= rollout.grace_s:
-                    return RolloutEnd(rollout.id, False, f'the instance "{instance}" {problem}', cas)
-        if unhealthy or not rollout.steps or now - self._step_began[rollout.id, cas] < rollout.wait_s:
+    async def _due(self, rollout: Rollout, timers: _Timers) -> RolloutAdvance | RolloutEnd | None:
+        state, now, cas = self._registry.state, self._registry.clock.now(), rollout.modify_index
+        elapsed_s, timers.polled_at = now - timers.polled_at, now
+        is_ready, is_unchanged = bool(rollout.instances), timers.step == cas
+        async for name in paced(rollout.instances, TARGETS_AT_ONCE):
+            current = progress_of(state, rollout, name)
+            previous, timers.previous[name] = timers.previous.get(name), current
+            if previous is not None and _has_failed(previous):
+                timers.failed_s[name] = timers.failed_s.get(name, 0.0) + elapsed_s
+            if _has_failed(current) and timers.failed_s.get(name, 0.0) >= rollout.grace_s:
+                return RolloutEnd(rollout.id, False, current.text, cas)
+            is_ready = is_ready and not current.problem
+            # This also notices a failure that began and ended between two polls.
+            is_unchanged = is_unchanged and previous is not None and previous.changes == current.changes
+        timers.step = cas
+        if not is_ready:
+            timers.healthy_since = None
+            return None
+        if timers.healthy_since is None or not is_unchanged:
+            timers.healthy_since = now
+        if not rollout.steps or now - timers.healthy_since < rollout.wait_s:
             return None
         if rollout.next_percent() is not None:
             return RolloutAdvance(rollout.id, cas)
@@ -82,37 +101,17 @@ class RolloutDuty:
     async def _write(self, rollout: Rollout, command: RolloutAdvance | RolloutEnd) -> None:
         try:
             written = await self._registry.write(command, as_leader=True)
-        except InvalidValues as invalid:  # The rule has changed since the start.
-            await self._write(rollout, RolloutEnd(rollout.id, False, invalid.text, rollout.modify_index))
+        except InvalidValues as invalid:
+            # The rule has changed since the start. The reason outlives the values, so it must not quote them.
+            reason = without_values(invalid.text)
+            await self._write(rollout, RolloutEnd(rollout.id, False, reason, rollout.modify_index))
         except Refused as refused:
             log.info("rollout %s was left unchanged: %s", rollout.id, refused.text)
         else:
             if written.value and isinstance(command, RolloutEnd):
-                log.info(
-                    "rollout %s %s: %s",
-                    rollout.id,
-                    "promoted" if command.promote else "aborted",
-                    without_values(command.reason),
-                )
+                outcome = "promoted" if command.promote else "aborted"
+                log.info("rollout %s %s: %s", rollout.id, outcome, command.reason)
 
 
-def _problem(catalog: Catalog, name: str, instance: str) -> str:
-    """Return why an instance of the service is unhealthy, or ""."""
-    records = [one for _, one in services_called(catalog, instance) if fold(one.name) == fold(name)]
-    for service in records:
-        host = catalog.hosts[fold(service.node)]
-        for check in host.instance(service.id)[2]:
-            if check.status == "critical" and not _is_from_outage(catalog, host, service, check):
-                return f'is critical (check "{check.id}")'
-    return "" if records else "is gone"
-
-
-def _is_from_outage(catalog: Catalog, host: Host, service: Service, check: Check) -> bool:
-    """Return whether a check fails only because the instance has lost its raftreg node."""
-    if check.id == SERF_HEALTH:
-        return bool(service.address) and SERVER_SERVICE in host.services
-    # Its heartbeats may still go to the failed node.
-    if check.probe is None or check.probe.kind != "ttl" or not mark_of(check, SILENT_SINCE):
-        return False
-    outage = outage_of(catalog, registration_node(host, service.id))
-    return outage is not None and outage.explains(check, host.since.get(check.id, 0))
+def _has_failed(progress: TargetProgress) -> bool:
+    return progress.health in ("critical", "gone")

@@ -1,7 +1,6 @@
 """Configurations, which are keys below `nacos/`. A key's flags hold the type, so a rollback restores that too."""
 
 import hashlib
-from collections.abc import Collection
 from typing import Final
 
 from raftreg.access.authorizer import VERDICT, RequiredPermission
@@ -20,8 +19,8 @@ from raftreg.state.commands import KVDelete, KVSet
 from raftreg.state.features.kv_rollouts import ROLLOUTS, Rollout
 from raftreg.state.features.kv_rules import Author
 from raftreg.state.history_queries import InstanceValues
-from raftreg.state.instance_lookup import services_called
 from raftreg.state.queries import KVGet, ServiceNodes
+from raftreg.state.rollout_targets import RolloutTarget
 from raftreg.state.tombstones import as_name
 
 MISSING: Final = 300  # With any other error code, clients fall back to their copy on disk.
@@ -42,12 +41,13 @@ class NacosConfigs:
     def __init__(self, registry: Registry, subscriptions: NacosSubscriptions) -> None:
         self._registry, self._subscriptions = registry, subscriptions
         self._md5s: dict[tuple[str, int], str] = {}  # by key and modify_index
-        self._chosen: dict[str, tuple[int, dict[str, str]]] = {}  # see `_chosen_addresses`
+        self._chosen: dict[str, tuple[int, dict[str, list[str]]]] = {}  # see `_chosen_addresses`
 
     async def query(self, call: NacosCall, request: NacosConfigRequest) -> Json:
         """ConfigQueryRequest."""
         key = _permitted_key(call, request, "read")
         entry = self._entry(call.connection, key)
+        await self._report_fetch(call.connection, key)
         if entry is None:
             raise Refused(MISSING, "config data not exist")
         # Other programs set no type. Some listeners need one, so it is taken from the file extension.
@@ -120,6 +120,8 @@ class NacosConfigs:
             self._subscriptions.add((key, one.tenant or ""), _Listener(self, call, key, names, md5))
             if md5 != known:
                 changed.append(names)
+            elif key in readable:
+                await self._report_fetch(call.connection, key)
         return {"changedConfigs": changed}
 
     def md5_for(self, connection: NacosConnection, key: str) -> str:
@@ -141,37 +143,70 @@ class NacosConfigs:
     def _entry(self, connection: NacosConnection, key: str) -> KVEntry | None:
         """Return a key's entry, with the new value if the client is in a staged rollout."""
         rollout = self._rollout_of(key)
-        instance = None if rollout is None else self._chosen_instance(connection, rollout)
-        if instance is None:
+        targets = [] if rollout is None else self._targets_of(connection, rollout)
+        if not targets:
             return self._registry.local(KVGet(key)).value
-        return next(iter(InstanceValues(key, False, instance).run(self._registry.state).value), None)
+        query = InstanceValues(key, False, targets[0].long_name, targets[0].place)
+        return next(iter(query.run(self._registry.state).value), None)
+
+    async def _report_fetch(self, connection: NacosConnection, key: str) -> None:
+        """Record that the client has the staged value of a key, if it is in a rollout.
+
+        A connection that is recognized only by its address stands for one of the instances there.
+        """
+        rollout, state = self._rollout_of(key), self._registry.state
+        if rollout is None:
+            return
+        index, stands_for_all = state.index, bool(_own_ids(connection, rollout))
+        targets = self._targets_of(connection, rollout)
+        # Clients that have reconnected continue with the instance of another connection.
+        for target in sorted(targets, key=lambda one: (one.client != connection.id, bool(one.fetched))):
+            await self._registry.fetches.report(target.long_name, connection.id, index, key.__eq__)
+            reader = state.kv_rollouts.target(rollout, target.name).client
+            if not stands_for_all and (target.fetched or reader in ("", connection.id)):
+                return
 
     def _rollout_of(self, key: str) -> Rollout | None:
         table = self._registry.state.kv_rollouts
         return table.rollouts.get(table.staged.get(as_name(key), ""))
 
-    def _chosen_instance(self, connection: NacosConnection, rollout: Rollout) -> str | None:
-        """Return the client's instance in a rollout. Java has a second connection, so the address counts too."""
-        registration = connection.registrations.get(rollout.service)
-        own: Collection[str] = () if registration is None else registration.wanted
-        if own:
-            return next(filter(rollout.includes, own), None)
+    def _targets_of(self, connection: NacosConnection, rollout: Rollout) -> list[RolloutTarget]:
+        """Return the client's instances in a rollout. Java has a second connection, so the address counts too."""
+        state = self._registry.state
+        table = state.kv_rollouts
+        if own := _own_ids(connection, rollout):
+            found = (table.find_reader(state.catalog, rollout, one, address) for one, address in own)
+            return [target for target in found if target is not None]
         chosen = self._chosen_addresses(rollout)
-        return chosen.get(fold_address(connection.client_ip)) or chosen.get(fold_address(connection.peer))
+        names = chosen.get(fold_address(connection.client_ip)) or chosen.get(
+            fold_address(connection.peer), []
+        )
+        return [table.target(rollout, name) for name in names]
 
-    def _chosen_addresses(self, rollout: Rollout) -> dict[str, str]:
+    def _chosen_addresses(self, rollout: Rollout) -> dict[str, list[str]]:
         """Return the instances of a rollout by address, cached until the rollout or its service changes."""
-        catalog = self._registry.state.catalog
+        catalog, table = self._registry.state.catalog, self._registry.state.kv_rollouts
         index = max(rollout.modify_index, catalog.service_index(rollout.service))
         if self._chosen.get(rollout.id, (0,))[0] != index:
-            chosen = {
-                address: one
-                for one in rollout.instances
-                for address, service in services_called(catalog, one)
-                if service.name.lower() == rollout.service.lower()
-            }
+            chosen: dict[str, list[str]] = {}
+            for name in rollout.instances:
+                target = table.target(rollout, name)
+                identities = () if target.place else table.shared_ids.find(catalog, target.id).records
+                places = [place for service, place in identities if service == rollout.service.lower()]
+                for address in [target.place] if target.place else places:
+                    chosen.setdefault(address, []).append(name)
             put_bounded(self._chosen, rollout.id, (index, chosen), _CACHED_MAX // 16)
         return self._chosen[rollout.id][1]
+
+
+def _own_ids(connection: NacosConnection, rollout: Rollout) -> list[tuple[str, str]]:
+    """Return the ID and address of each instance of the rollout's service that the connection has registered."""
+    registration = connection.registrations.get(rollout.service)
+    commands = {} if registration is None else registration.wanted
+    return [
+        (one, fold_address(command.service.address if command.service else ""))
+        for one, command in commands.items()
+    ]
 
 
 class _Listener(NacosSubscription):

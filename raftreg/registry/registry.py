@@ -16,6 +16,7 @@ from raftreg.registry.quota import Quota
 from raftreg.registry.read_cache import Freshness, ReadOptions, ReadResult
 from raftreg.registry.reads import Reader
 from raftreg.registry.replica import Replica
+from raftreg.registry.rollout_fetches import FetchReporter
 from raftreg.registry.validation import InvalidValues, ValueValidator, needs_rules, with_author, with_rules
 from raftreg.registry.write_timing import WriteTiming
 from raftreg.registry.writes import FORWARDED_WRITES, PendingWrite, WriteListener, Writer, check_feature_level
@@ -82,6 +83,8 @@ class Registry:
         self.recent = replica.recent
         self.quota = Quota(self.state, consensus, node_name, clock.now)
         self.validator = ValueValidator()
+        # Views for a token share this object, so it writes without their permissions.
+        self.fetches = FetchReporter(self.state, self.write)
         replica.now = clock.now
         self._replica = replica
         self._changes = LeaderChanges(consensus)
@@ -391,6 +394,7 @@ class Registry:
     async def stop(self) -> None:
         """End all blocking queries, and drain the writes in flight, or abandon them if there is no leader."""
         self._reader.stop_waiting()
+        self.fetches.stop()
         try:
             await self._writer.drain()
         except asyncio.CancelledError:

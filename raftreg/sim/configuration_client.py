@@ -16,7 +16,7 @@ from raftreg.state.features.kv_history import KeyVersion
 from raftreg.state.features.kv_rollouts import ROLLOUTS, KeyChange, Rollout, RolloutEnd, RolloutStart
 from raftreg.state.features.kv_rules import Author, KeyRule, RuleSet
 from raftreg.state.ruled_writes import KVRollback
-from raftreg.versions import KEY_RULES
+from raftreg.versions import ROLLOUT_EVIDENCE
 
 if TYPE_CHECKING:
     from raftreg.sim.cluster import Cluster
@@ -25,6 +25,7 @@ _PAUSE_S = 0.06
 _PREFIX = "config/"
 _KEYS = ("config/a", "config/b")
 _STAGED = "config/staged"  # Few plain writes go here, so that rollouts can reach their last step.
+_INSTANCES = ("web1", "web2")
 _HISTORY = 100
 _WAIT_S = 1.0
 _DRIFT = 0.9  # A host's clock may run fast.
@@ -64,6 +65,9 @@ class ConfigurationClient:
             registry.consensus.on_change(worker.wake)
             self.loop.spawn(worker.run(duty))
         self.check_histories(host.name, registry.state)
+        if registry.state.kv_rollouts.staged:
+            instance = self.chance.choice(_INSTANCES)
+            self.loop.spawn(registry.fetches.report(instance, "", registry.state.index, _STAGED.__eq__))
         step = self.chance.choices(
             (self._set_rule, self._set, self._roll_back, self._roll_out), (2, 5, 1, 2)
         )[0]
@@ -85,11 +89,11 @@ class ConfigurationClient:
         return None
 
     async def _prepare(self, registry: Registry) -> None:
-        for name in ("web1", "web2"):
+        for name in _INSTANCES:
             await self._write(
                 registry, Register("app", Node("app", "", "192.0.2.1"), Service("app", name, "web"))
             )
-        await self._write(registry, LevelRaise(KEY_RULES))
+        await self._write(registry, LevelRaise(ROLLOUT_EVIDENCE))
         await self._set_rule(registry)
 
     async def _set_rule(self, registry: Registry) -> None:

@@ -28,6 +28,7 @@ class CoreTables(Protocol):
     kv: KVTable
     catalog: Catalog
     sessions: SessionTable
+    level: int
 
 
 class CommandHandler(FrozenStruct, Generic[Table], frozen=True):

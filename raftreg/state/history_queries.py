@@ -146,24 +146,36 @@ def has_lost_keys(state: State, prefix: str, index: int) -> bool:
 
 
 class InstanceValues(_KeyQuery, frozen=True):
-    """The entry of a key or those under a prefix, with the changes of the rollouts that include the instance."""
+    """The entry of a key or those under a prefix, with the changes of the rollouts that include the instance.
+
+    `client` is the address of the reader, which tells instances with the same ID apart.
+    """
 
     instance: str
+    client: str = ""
 
     def topics(self) -> tuple[Topic, ...]:
         return self._key_topic(), ROLLOUTS
 
+    def covers(self, key: str) -> bool:
+        return as_name(key).startswith(as_name(self.key)) if self.recurse else key == self.key
+
     def run(self, state: State) -> QueryResult[Iterable[KVEntry]]:
-        name, table, current = as_name(self.key), state.kv_rollouts, self._current(state)
+        table, current = state.kv_rollouts, self._current(state)
         index = max(current.index, table.floor)
         staged: dict[bytes, KVEntry | None] = {}
         for rollout in table.rollouts.values():
-            for change in rollout.changes if rollout.includes(self.instance) else ():
+            if not rollout.may_include(self.instance):
+                continue
+            is_chosen = rollout.status == "running" and table.find_reader(
+                state.catalog, rollout, self.instance, self.client
+            )
+            for change in rollout.changes:
                 key = as_name(change.key)
-                if not (key.startswith(name) if self.recurse else key == name):
+                if not self.covers(change.key):
                     continue
                 index = max(index, rollout.modify_index)
-                if rollout.status != "running":
+                if not is_chosen:
                     continue
                 old, began = state.kv.entries.get(key), rollout.create_index
                 flags, created = (old.flags, old.create_index) if old else (0, began)

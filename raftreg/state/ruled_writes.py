@@ -5,7 +5,7 @@ The node that receives a write validates it (`raftreg.registry.validation`) and 
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 from msgspec.structs import replace
 
@@ -36,7 +36,8 @@ from raftreg.state.ordered_table import Range, end_of
 from raftreg.state.tables import StateTables
 from raftreg.state.tombstones import as_name, as_text
 from raftreg.state.transactions import KV_WRITES
-from raftreg.versions import KEY_RULES
+from raftreg.structs import LATER
+from raftreg.versions import KEY_RULES, ROLLOUT_EVIDENCE
 
 RULES_CHANGED: Final = (
     "the rules for keys changed before this request was applied: nothing was changed, send it again"
@@ -86,13 +87,15 @@ class RuledWrite(Command, frozen=True):
 class KVRollback(Command, frozen=True):
     """Change several keys at once. Result: bool, False if the `cas` of one does not match.
 
-    `force` skips validation. For `rules_index` see `RuledWrite`.
+    `force` skips validation. For `rules_index` see `RuledWrite`. `overruled` has further keys whose rollouts it aborts,
+    from ROLLOUT_EVIDENCE on.
     """
 
     changes: tuple[KeyChange, ...]
     force: bool = False
     rules_index: int = 0
     author: Author = NOBODY
+    overruled: Annotated[tuple[str, ...] | None, LATER] = None
 
 
 def unwrapped(command: Command) -> Command:
@@ -216,13 +219,25 @@ def write(
     inner = command.command
     names, prefixes = targets_of(inner)
     recorder = _Recorder(state, names, prefixes)
+    staged = {name: _content(state, name) for name in _staged(state, names, tuple(prefixes))}
     result = apply(inner)
     if changes.records:
         recorder.finish(changes, command.author)
-    # Writing the current value again changes nothing, but still overrules a rollout.
-    if state.kv_rollouts.staged and result and not (type(result) is bytes and decode_outcome(result).errors):
-        _abort_rollouts(state, changes, _staged(state, names, tuple(prefixes)), "was written")
+    if staged and state.level >= ROLLOUT_EVIDENCE:
+        # Deleting a tree also overrules the keys that a rollout would create in it.
+        trees = tuple(as_name(record[2]) for record in changes.records if record[0] == "tree")
+        changed = [
+            name for name, old in staged.items() if old != _content(state, name) or name.startswith(trees)
+        ]
+        _abort_rollouts(state, changes, changed, "was written")
+    elif staged and result and not (type(result) is bytes and decode_outcome(result).errors):
+        _abort_rollouts(state, changes, staged, "was written")
     return result
+
+
+def _content(state: StateTables, name: bytes) -> tuple[bytes, int] | None:
+    entry = state.kv.entries.get(name)
+    return None if entry is None else (entry.value, entry.flags)
 
 
 def _staged(state: StateTables, names: Iterable[bytes], prefixes: tuple[bytes, ...] = ()) -> Iterator[bytes]:
@@ -262,7 +277,7 @@ def roll_back(state: StateTables, changes: Changes, command: KVRollback) -> bool
     if stale_keys(state, command.changes):
         return False
     _change_all(state, changes, command.changes, command.author, "rollback")
-    names = [as_name(change.key) for change in command.changes]
+    names = [*(as_name(change.key) for change in command.changes), *map(as_name, command.overruled or ())]
     _abort_rollouts(state, changes, _staged(state, names), "was rolled back")
     return True
 
@@ -274,7 +289,7 @@ def start_rollout(state: StateTables, changes: Changes, command: RolloutStart) -
             raise Refused(
                 400, f'The key "{change.key}" has no rule. Create one with: raftreg kv rule set PREFIX'
             )
-    return state.kv_rollouts.start(changes, replace(command.rollout, author=command.author), state.catalog)
+    return state.kv_rollouts.start(changes, replace(command.rollout, author=command.author), state)
 
 
 def end_rollout(state: StateTables, changes: Changes, command: RolloutEnd) -> bool:

@@ -197,8 +197,8 @@ export async function transact(operations) {
 export const rules = () => request("/v1/raftreg/kv/rules");
 export const saveRule = (prefix, rule) => put(path("raftreg/kv/rules", prefix), rule);
 export const history = (name) => request(path("raftreg/kv/history", name));
-/** Read a key as an instance sees it, with the values of a running rollout. */
-export const stagedKey = (name, instance) => request(path("raftreg/kv/value", name, { instance })).then(({ value }) => ({ value: value?.[0] }));
+/** Read a key as an instance sees it, with the values of a running rollout. It does not count as a fetch. */
+export const stagedKey = (name, instance) => request(path("raftreg/kv/value", name, { instance, peek: "" })).then(({ value }) => ({ value: value?.[0] }));
 export const rollback = (Key, To, Why) => post("/v1/raftreg/kv/rollback", { Key, To, Why });
 export const rollouts = (filter) => request(`/v1/raftreg/kv/rollouts${query(filter)}`);
 /** `action` is "promote" or "abort". */

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from tests.cli.test_kv_history import register, write
+from tests.e2e.cluster import request
 
 pytestmark = pytest.mark.quick
 
@@ -21,6 +22,10 @@ def start(cli, node, service, *options):
 def test_wait_returns_after_the_promotion(cli, node):
     rollout = start(cli, node, "cart", "--steps", "50", "--wait", "10ms")
     assert "new\n" == cli.output("kv", "get", "cart/a", "--instance", "cart-1")
+    assert "has not fetched" in cli.output("kv", "rollout", "status", rollout)
+    request(node.port, "GET", "/v1/raftreg/kv/value/cart/a?instance=cart-1")
+    row = cli.output("kv", "rollout", "status", rollout).splitlines()[-1].split()
+    assert (["cart-1", "127.0.0.1"], True) == (row[:2], row[3].isdigit())
     lines = cli.output("kv", "rollout", "wait", rollout, "--timeout", "30s").splitlines()
     assert f"promoted rollout {rollout} of cart/a: all steps passed" == lines[-1]
 
@@ -29,9 +34,18 @@ def test_wait_fails_after_a_timeout_and_after_an_abort(cli, node):
     rollout = start(cli, node, "mail", "--steps", "50,100", "--wait", "1h")
     result = cli.run("kv", "rollout", "wait", rollout, "--timeout", "10ms")
     assert (1, True) == (result.exit_code, "has not ended after 0.01s" in result.stderr)
-    assert result.stdout.startswith("step 1 of 2 (50%), 1 instance")
+    assert result.stdout.startswith('step 1 of 2 (50%), 1 instance: the instance "mail-1" has not fetched')
     cli.output("kv", "rollout", "abort", rollout, "--why", "too slow")
     result = cli.run("kv", "rollout", "wait", rollout, "--json")
     assert (1, "aborted") == (result.exit_code, json.loads(result.stdout)["Status"])
     assert "too slow" in result.stderr
     assert cli.failure("kv", "rollout", "wait", "0" * 8).startswith("no such rollout")
+
+
+def test_rollback_names_the_rollouts_that_it_aborts(cli, node):
+    rollout = start(cli, node, "bill", "--percent", "50")
+    index, _ = write(cli, "bill/b", b"1", b"2")
+    assert (
+        f"aborted rollout {rollout}"
+        == cli.output("kv", "rollback", "bill/", "--to", str(index)).splitlines()[-1]
+    )

@@ -96,3 +96,32 @@ def test_model_without_defaults_is_rejected_up_front(node):
 
     with Client(node.address) as registry, pytest.raises(TypeError):
         registry.config("needy/", Needy)
+
+
+@dataclass
+class Timeouts:
+    connect: int = 1
+    read: int = 10
+    retries: int = 0
+
+    def __post_init__(self):
+        if self.connect > self.read or self.retries < 0:
+            raise ValueError("out of range")
+
+
+def test_values_are_validated_as_a_whole(node, caplog):
+    with Client(node.address) as registry, caplog.at_level(logging.WARNING, "raftreg.client"):
+        for name, value in {"connect": "20", "read": "60", "retries": "-1", "typo": "1"}.items():
+            registry.kv.put(f"whole/{name}", value)
+        settings = registry.config("whole/", Timeouts)
+        assert Timeouts(20, 60, 0) == settings.value
+        # Neither the new value nor the default fits the other field.
+        for retries, change in enumerate((lambda key: registry.kv.put(key, "5"), registry.kv.delete), 1):
+            change("whole/read")
+            registry.kv.put("whole/retries", str(retries))
+            wait_until(lambda retries=retries: settings.value.retries == retries)
+            assert Timeouts(20, 60, retries) == settings.value
+        registry.kv.put("whole/connect", "2")
+        wait_until(lambda: settings.value == Timeouts(2, 10, 2))
+        assert "whole/read does not fit Timeouts: out of range" in caplog.text
+        assert 1 == caplog.text.count("whole/typo")

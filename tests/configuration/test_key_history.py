@@ -155,7 +155,9 @@ async def test_a_key_goes_back_to_its_previous_version_and_wakes_a_watcher(cente
         await center.ok("POST", "rollback", {"Key": "app/a", "Why": "typo"}, Idempotency_Key="k")
         for _ in range(2)
     ]
-    assert [{"Index": index + 1, "Keys": ["app/a"]}] * 2 == [reply.json for reply in replies]
+    assert [{"Index": index + 1, "Keys": ["app/a"], "AbortedRollouts": []}] * 2 == [
+        reply.json for reply in replies
+    ]
     assert "first" == (await watcher).text
     newest, *earlier = await center.history("app/a")
     assert ("rollback", "typo", 3, 2) == (newest["Kind"], newest["Why"], newest["Flags"], len(earlier))

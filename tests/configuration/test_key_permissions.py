@@ -88,3 +88,18 @@ async def test_events_carry_authors_rules_and_rollouts(node):
         ("key", "bob", "", None),
         ("rollout", None, None, "aborted"),
     ] == [tuple(map(change.get, ("Kind", "Who", "Why", "Status"))) for change in changes]
+
+
+@async_test(run)
+async def test_a_fetch_needs_only_the_permission_to_read_the_key(node):
+    await prepare(node)
+    changes = [{"Key": key, "Value": "3"} for key in ("x/hidden", "x/open")]
+    await call(node, ADMIN, "POST", "rollouts", {"Service": "web", "Percent": 100, "Changes": changes})
+
+    async def waiting_after_a_read_of(key):
+        await grant(node, rule("key", key, "read"))
+        assert 200 == (await call(node, SECRET, "GET", "value/x/?recurse&instance=web")).status
+        return (await call(node, ADMIN, "GET", "rollouts?key=x/open")).json[0]["Waiting"]
+
+    assert 'has not fetched the key "x/hidden"' in await waiting_after_a_read_of("x/open")
+    assert "all instances have the new values" in await waiting_after_a_read_of("x/hidden")

@@ -38,6 +38,11 @@ async def start(center, **fields):
     return (await center.ok("POST", "rollouts", {"Service": "web", "Changes": CHANGES, **fields})).json
 
 
+async def fetch(center, *instances):
+    for instance in instances:
+        assert NEW == await center.values(f"instance={instance}")
+
+
 async def state_of(center, rollout):
     found = (await center.ok("GET", f"rollouts/{rollout['ID']}")).json
     return found["Status"], found["Instances"]
@@ -99,7 +104,17 @@ async def test_start_and_abort_wake_the_chosen_instances_only(center, *, target)
 @pytest.mark.parametrize(
     ("method", "target", "body", "status"),
     [
-        ("PUT", "/v1/kv/app/a", b"1", "aborted"),
+        ("PUT", "/v1/kv/app/a", b"5", "aborted"),
+        ("PUT", "/v1/kv/app/a?flags=1", b"1", "aborted"),
+        ("PUT", "/v1/kv/app/a", b"1", "running"),
+        ("DELETE", "/v1/kv/app/c", None, "running"),
+        ("DELETE", "/v1/kv/app/c?recurse", None, "running"),
+        (
+            "PUT",
+            "/v1/txn",
+            [{"KV": {"Verb": "set", "Key": key, "Value": "MQ=="}} for key in ("app/a", "app/x")],
+            "running",
+        ),
         ("PUT", "/v1/kv/app/a?cas=1", b"5", "running"),
         ("PUT", "/v1/kv/app/other", b"5", "running"),
         ("PUT", "/v1/txn", [{"KV": {"Verb": "delete-cas", "Key": "app/a", "Index": 1}}], "running"),
@@ -109,7 +124,7 @@ async def test_start_and_abort_wake_the_chosen_instances_only(center, *, target)
     ],
 )
 @async_test(run)
-async def test_a_successful_write_to_a_staged_key_aborts(center, *, method, target, body, status):
+async def test_a_write_that_changes_a_staged_key_aborts(center, *, method, target, body, status):
     await prepare(center)
     rollout = await start(center, Instances=["w2"])
     await center.call(method, target, body)
@@ -152,10 +167,12 @@ async def test_the_last_100_and_all_running_rollouts_are_kept(center):
 async def test_steps_keep_their_instances_and_a_new_leader_restarts_the_timer(center, *, monkeypatch):
     await prepare(center)
     rollout, old = await start(center, Steps=[10, 75], Wait="60s"), Leader(center, "a", monkeypatch)
+    await fetch(center, "w2")
     await old.after(59)
     assert ("running", ["w2"]) == await state_of(center, rollout)
     await write(center, CheckUpdate("c", "w1", "passing", ""))
     await old.after(1)
+    await fetch(center, "w1", "w3", "w4")
     await old.after(59)
     center.cluster.elect("b")
     new = Leader(center, "b", monkeypatch)
@@ -194,7 +211,9 @@ async def test_an_instance_whose_raftreg_node_failed_is_not_unhealthy(center, *,
 async def test_values_that_a_newer_rule_rejects_are_not_promoted(center, *, monkeypatch):
     await prepare(center)
     rollout = await start(center, Steps=[10], Wait="1s")
+    await fetch(center, "w2")
     await center.rule(Schema={"maximum": 1})
     assert 400 == (await center.call("POST", f"rollouts/{rollout['ID']}/promote")).status
     await Leader(center, "a", monkeypatch).after(1)
     assert ("aborted", OLD) == ((await state_of(center, rollout))[0], await center.values())
+    assert 'invalid value for key "app/a"' == center.state.kv_rollouts.rollouts[rollout["ID"]].reason

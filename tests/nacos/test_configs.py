@@ -91,3 +91,27 @@ async def test_instance_in_a_rollout_is_known_by_its_connection_or_address():
         await node.api("POST", f"raftreg/kv/rollouts/{rollout['ID']}/abort")
         await by_address.push("ConfigChangeNotifyRequest")
         assert ["old"] * 4 == [await content(client) for client in clients]
+
+
+async def test_each_connection_is_evidence_for_one_instance_of_a_rollout():
+    async with nacos_node() as node:
+        await node.api("PUT", "raftreg/kv/rules/nacos/", {})
+        await node.api("PUT", f"kv/{KEY}", b"old")
+        clients = [await node.connect() for _ in range(5)]
+        for port, client in enumerate(clients[:3], 1):
+            await client.register("web", port)
+        body = {"Service": "web", "Percent": 100, "Changes": [{"Key": KEY, "Value": "new"}]}
+        rollout = await node.api("POST", "raftreg/kv/rollouts", body)
+
+        async def fetched():
+            targets = (await node.api("GET", f"raftreg/kv/rollouts/{rollout['ID']}"))["Targets"]
+            return [one["Version"] is not None for one in targets]
+
+        await clients[2].listen("app.yml", md5(b"old").hexdigest())
+        assert [False, False, False] == await fetched()
+        await clients[2].listen("app.yml", md5(b"new").hexdigest())
+        assert [False, False, True] == await fetched()
+        assert ["new", "new"] == [await content(clients[3]) for _ in range(2)]
+        assert [True, False, True] == await fetched()
+        await content(clients[4])
+        assert [True, True, True] == await fetched()

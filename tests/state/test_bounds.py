@@ -29,16 +29,19 @@ from raftreg.state.features.coordinates import CoordinatesUpdate
 from raftreg.state.features.events import FireEvent
 from raftreg.state.features.kv_history import HistoryPurge
 from raftreg.state.features.kv_rollouts import (
+    FETCHES_MAX,
     KeyChange,
     Rollout,
     RolloutAdvance,
     RolloutEnd,
+    RolloutFetch,
     RolloutStart,
 )
 from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleSet
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.placement import MOVED_MAX
 from raftreg.state.queries import TransactionRead
+from raftreg.state.rollout_targets import TargetFetch
 from raftreg.state.ruled_writes import KVRollback, RuledWrite
 from raftreg.state.scale_down import SilenceAccept
 from raftreg.state.snapshot import objects
@@ -189,6 +192,11 @@ BOUNDS: dict[str, Bound] = {
     "roll back keys": Bound(KVRollback(_CHANGES), OPERATIONS, before=_RULES),
     "start a rollout": Bound(_ROLLOUT, OPERATIONS, before=_RULES),
     "advance a rollout": Bound(RolloutAdvance("r", 0), OPERATIONS, before=(*_RULES, _ROLLOUT)),
+    "record fetches": Bound(
+        RolloutFetch((TargetFetch("r", "s1", b"\1", "s1", "", 2**40, True),) * FETCHES_MAX),
+        FETCHES_MAX,
+        before=(*_RULES, _ROLLOUT),
+    ),
     # Each key changes two records: its entry and its history.
     "promote a rollout": Bound(RolloutEnd("r", True), 2 * OPERATIONS, before=(*_RULES, _ROLLOUT)),
     "fire event": Bound(FireEvent(m.Event("e", "e", b""))),

@@ -30,10 +30,12 @@ from raftreg.state.features.kv_rollouts import (
     Rollout,
     RolloutAdvance,
     RolloutEnd,
+    RolloutFetch,
     RolloutStart,
 )
 from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleSet
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
+from raftreg.state.rollout_targets import TargetFetch
 from raftreg.state.ruled_writes import KVRollback, RuledWrite
 from raftreg.state.scale_down import SilenceAccept
 from raftreg.state.sections import LAYOUT
@@ -165,6 +167,10 @@ LEVEL_8 = {
 REQUESTS |= {name: c.WriteRequest(b"8.%d" % at, 1, LEVEL_8[name]) for at, name in enumerate(LEVEL_8)}
 REQUESTS["compact"] = c.WriteRequest(b"8.c", 1, Compact(2, 3))
 REQUESTS["accept silence"] = c.WriteRequest(b"8.s", 1, SilenceAccept((("n1", "c"),), 2))
+REQUESTS["fetch rollout"] = c.WriteRequest(
+    b"9.f", 1, RolloutFetch((TargetFetch("id", "web1", b"\1", "web1~h", "192.0.2.7", 900, True),))
+)
+REQUESTS["overrule rollouts"] = c.WriteRequest(b"9.o", 1, KVRollback((CHANGE,), True, 2, AUTHOR, ("r/c",)))
 
 
 def _state(*names, time_ms=None):

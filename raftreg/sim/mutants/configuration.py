@@ -25,7 +25,7 @@ def _deposed_leader_promotes(patches: Patches) -> None:
     write = Registry.write
 
     def leads(duty: RolloutDuty) -> bool:
-        return bool(duty._step_began) or duty._registry.is_leader()
+        return bool(duty._timers) or duty._registry.is_leader()
 
     def forward(registry: Registry, *what: Any, **more: Any) -> Any:
         return write(registry, *what, **{**more, "as_leader": False})

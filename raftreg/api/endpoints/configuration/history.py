@@ -6,6 +6,12 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from raftreg.api.context import ApiContext
+from raftreg.api.endpoints.configuration.rollouts import (
+    aborted_by,
+    check_overruled,
+    read_as_instance,
+    with_overruled,
+)
 from raftreg.api.endpoints.kv import RAW_HEADERS, entry_json, get_key
 from raftreg.api.request_options import (
     RequestOptions,
@@ -29,7 +35,6 @@ from raftreg.state.commands import Ok
 from raftreg.state.features.kv_history import HistoryPurge, KeyVersion
 from raftreg.state.features.kv_rollouts import KeyChange
 from raftreg.state.history_queries import (
-    InstanceValues,
     KeyTimeline,
     KeyTimelines,
     PointInTime,
@@ -77,10 +82,10 @@ async def get_value(context: ApiContext, request: Request) -> Response:
         raise Refused(400, "keys cannot be combined with at or instance: use recurse")
     if not key and not recurse:
         raise Refused(400, "Missing key name")
-    options = parse_options(context, request)
     if "instance" in query:
-        values = await read(context, options, InstanceValues(key, recurse, query.get("instance")))
+        options, values = await read_as_instance(context, request)
         return _entries_response(request, options, values, values.value)
+    options = parse_options(context, request)
     answer = await read(context, options, KeyTimelines(key, recurse))
     state = context.registry.state
     point, entries = _parse_point(state, query.get("at"), "at"), []
@@ -194,7 +199,7 @@ async def post_rollback(context: ApiContext, request: Request) -> Response:
     timelines = (await registry.whole.read(scope)).value
     first = registry.first_result(request_id(request, KVRollback(())))
     if isinstance(first, Ok) and first.value:
-        return _rolled_back(first.index, await _changed_at(registry, timelines, first.index))
+        return _rolled_back(registry.state, first.index, await _changed_at(registry, timelines, first.index))
     plan, absence = await _plan(registry.state, scope, timelines, body)
     # The response names keys, so it needs the same permissions as the rollback.
     named = [*(change.key for change in plan.changes), *plan.stale, *([plan.gap.key] if plan.gap else [])]
@@ -208,10 +213,15 @@ async def post_rollback(context: ApiContext, request: Request) -> Response:
         return _gone(plan.gap.key, plan.gap)
     if absence is not None:
         return absence
-    written = await write(context, request, KVRollback(tuple(plan.changes), force), author=author)
+    command = KVRollback(tuple(plan.changes), force)
+    if scope.recurse:
+        command = with_overruled(registry.state, command, scope.key)
+        await registry.authorize(command)
+        check_overruled(registry.state, command)
+    written = await write(context, request, command, author=author)
     if not written.value:
         return json_response({"Stale": stale_keys(registry.state, plan.changes)}, status=409)
-    return _rolled_back(written.index, [change.key for change in plan.changes])
+    return _rolled_back(registry.state, written.index, [change.key for change in plan.changes])
 
 
 def _check_rollback(body: dict[str, Any]) -> None:
@@ -286,7 +296,7 @@ async def _changed_at(registry: Registry, timelines: Iterable[KeyTimeline], inde
     ]
 
 
-def _rolled_back(index: int, keys: Sequence[str]) -> Response:
-    response = json_response({"Index": index, "Keys": keys})
+def _rolled_back(state: State, index: int, keys: Sequence[str]) -> Response:
+    response = json_response({"Index": index, "Keys": keys, "AbortedRollouts": aborted_by(state, index)})
     response.headers["X-Consul-Index"] = str(index)
     return response

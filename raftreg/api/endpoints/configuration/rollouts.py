@@ -1,12 +1,16 @@
 """/v1/raftreg/kv/rollouts: start, list, promote and abort staged rollouts."""
 
 from base64 import b64encode
+from collections.abc import Iterable
 from typing import Any, Final
 
+from msgspec.structs import replace
+
+from raftreg.api.callers import source_address
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.txn import OPERATIONS_MAX
-from raftreg.api.request_options import parse_author, parse_options, read, write
-from raftreg.api.responses import answer_response, json_response, rows_response
+from raftreg.api.request_options import RequestOptions, parse_author, parse_options, read, write
+from raftreg.api.responses import index_headers, json_response, local_rows_response
 from raftreg.api.schema.decode import (
     BASE64,
     BOOL,
@@ -18,10 +22,16 @@ from raftreg.api.schema.decode import (
     Object,
     decode_body,
 )
+from raftreg.api.schema.event_stream import time_text
 from raftreg.errors import Refused
 from raftreg.formats.durations import format_duration
+from raftreg.http.large_json import Frame
 from raftreg.http.message import Request, Response
+from raftreg.model import KVEntry
 from raftreg.model.limits import VALUE_MAX, check_length
+from raftreg.registry import ReadResult
+from raftreg.runtime.event_loop import paced
+from raftreg.state import State
 from raftreg.state.changes import fold
 from raftreg.state.features.kv_rollouts import (
     KeyChange,
@@ -31,6 +41,12 @@ from raftreg.state.features.kv_rollouts import (
     RolloutList,
     RolloutStart,
 )
+from raftreg.state.history_queries import InstanceValues
+from raftreg.state.rollout_progress import TARGETS_AT_ONCE, TargetProgress, progress_of, unfetched_keys
+from raftreg.state.rollout_targets import RolloutTarget
+from raftreg.state.ruled_writes import KVRollback
+from raftreg.state.tombstones import as_name
+from raftreg.versions import ROLLOUT_EVIDENCE, level_required_text
 
 _CHANGE: Final = Object("Change", {"Key": STRING, "Value": STRING, "Base64": BASE64, "Delete": BOOL})
 _AUTHOR: Final = Object("Author", {"Who": STRING, "Why": STRING})
@@ -53,6 +69,14 @@ async def post_rollout(context: ApiContext, request: Request) -> Response:
     """POST /v1/raftreg/kv/rollouts: start a rollout."""
     body = decode_body(request.body, _ROLLOUT)
     command = RolloutStart(_parse_rollout(context.clock.uuid(), body))
+    registry = context.registry
+    if command.rollout.steps and registry.state.level < ROLLOUT_EVIDENCE:
+        await registry.try_catch_up()
+        # A leader of the previous release would pass the steps without evidence.
+        if registry.state.level < ROLLOUT_EVIDENCE:
+            raise Refused(
+                409, level_required_text("a rollout with Steps", ROLLOUT_EVIDENCE, registry.state.level)
+            )
     written = await write(context, request, command, author=parse_author(request, body))
     return _written(context, str(written.value), written.index)
 
@@ -61,27 +85,119 @@ async def get_rollouts(context: ApiContext, request: Request) -> Response:
     """GET /v1/raftreg/kv/rollouts: list rollouts, newest first, optionally those of a `service` or a `key`."""
     options = parse_options(context, request)
     service, key = fold(request.query.get("service")), request.query.get("key")
-    answer = await read(context, options, RolloutList())
-    rollouts = [
-        rollout
-        for rollout in answer.value
-        if service in ("", fold(rollout.service))
-        and (not key or any(one.key == key for one in rollout.changes))
-    ]
-    return rows_response(options, answer, lambda: map(_rollout_json, rollouts), variant=(service, key))
+    result, state, rows = await read(context, options, RolloutList()), context.registry.state, []
+    for rollout in result.value:
+        if service in ("", fold(rollout.service)) and (
+            not key or any(one.key == key for one in rollout.changes)
+        ):
+            rows.append(
+                _rollout_json(rollout)
+                | {"Waiting": _waiting(state, rollout, await _progress(state, rollout))}
+            )
+    response = local_rows_response(rows, pretty=options.pretty)
+    response.headers.update(index_headers(options, result))
+    return response
 
 
 async def get_rollout(context: ApiContext, request: Request) -> Response:
-    """GET /v1/raftreg/kv/rollouts/ID: return one rollout, with its changes while it runs."""
+    """GET /v1/raftreg/kv/rollouts/ID: return one rollout with its instances, and with its changes while it runs."""
     if not request.rest:
         return await get_rollouts(context, request)
-    options = parse_options(context, request)
-    answer = await read(context, options, RolloutGet(request.rest))
-    rollout = answer.value
+    options, state = parse_options(context, request), context.registry.state
+    result = await read(context, options, RolloutGet(request.rest))
+    rollout = result.value
     if rollout is None:
         raise Refused(404, f'There is no rollout "{request.rest}"')
-    more = {"Changes": list(map(_change_json, rollout.changes))} if rollout.status == "running" else {}
-    return answer_response(options, answer, lambda: _rollout_json(rollout) | more)
+    progress = await _progress(state, rollout)
+    fields = _rollout_json(rollout) | {"Waiting": _waiting(state, rollout, progress)}
+    if rollout.status == "running":
+        fields["Changes"] = list(map(_change_json, rollout.changes))
+        rows = (_target_json(rollout, one.target, one) for one in progress)
+    else:
+        rows = (_target_json(rollout, state.kv_rollouts.target(rollout, name)) for name in rollout.instances)
+    response = local_rows_response(rows, frame=Frame("[]", fields, "Targets"), pretty=options.pretty)
+    response.headers.update(index_headers(options, result))
+    return response
+
+
+async def _progress(state: State, rollout: Rollout) -> list[TargetProgress]:
+    names = rollout.instances if rollout.status == "running" else ()
+    return [progress_of(state, rollout, name) async for name in paced(names, TARGETS_AT_ONCE)]
+
+
+def _waiting(state: State, rollout: Rollout, progress: list[TargetProgress]) -> str:
+    """Return what a running rollout waits for."""
+    if rollout.status != "running":
+        return ""
+    if state.level < ROLLOUT_EVIDENCE:
+        return level_required_text("recording fetches", ROLLOUT_EVIDENCE, state.level)
+    if holding := [one for one in progress if one.problem]:
+        first = next((one for one in holding if one.health != "healthy"), holding[0])
+        return first.text + (f" ({len(holding)} of {len(progress)} are not ready)" if holding[1:] else "")
+    if not rollout.steps:
+        return "all instances have the new values and are healthy; promote or abort the rollout"
+    return f"all instances have the new values, and must stay healthy for {format_duration(rollout.wait_s)}"
+
+
+def _target_json(
+    rollout: Rollout, target: RolloutTarget, progress: TargetProgress | None = None
+) -> dict[str, object]:
+    """`Version` is the ModifyIndex of the staged entries, once the instance has fetched them all."""
+    has_fetched = not unfetched_keys(rollout, target) if progress is None else progress.has_fetched
+    return {
+        "Instance": target.name,
+        "ID": target.id,
+        "Address": target.place,
+        "Version": rollout.create_index if has_fetched else None,
+        "FetchedAt": time_text(target.time) if has_fetched else None,
+        "Health": progress and progress.health,
+        "Waiting": "" if progress is None else progress.problem,
+    }
+
+
+async def read_as_instance(
+    context: ApiContext, request: Request
+) -> tuple[RequestOptions, ReadResult[Iterable[KVEntry]]]:
+    """Read the values for `?instance`. Unless the request has `?peek`, this counts as a fetch by that instance."""
+    # The result depends on the client's address, and every read may be evidence.
+    request.shared = None
+    options, registry = parse_options(context, request), context.registry
+    instance, client = request.query.get("instance"), source_address(context, request)
+    query = InstanceValues(request.rest, "recurse" in request.query, instance, client)
+    result = await read(context, options, query)
+    result.repeat = None
+    if "peek" not in request.query:
+        await registry.fetches.report(
+            instance,
+            client,
+            result.index,
+            lambda key: query.covers(key) and registry.has_permission("key", "read", key),
+        )
+    return options, result
+
+
+def with_overruled(state: State, command: KVRollback, prefix: str) -> KVRollback:
+    """Make the rollback of a prefix abort all rollouts below it, even those whose keys it leaves unchanged."""
+    changed, keys = {change.key for change in command.changes}, []
+    for rollout in state.kv_rollouts.running():
+        below = [one.key for one in rollout.changes if as_name(one.key).startswith(as_name(prefix))]
+        if below and changed.isdisjoint(below):
+            keys.append(below[0])
+    return replace(command, overruled=tuple(keys) or None)
+
+
+def check_overruled(state: State, command: KVRollback) -> None:
+    if command.overruled and state.level < ROLLOUT_EVIDENCE:
+        rollout_id = state.kv_rollouts.staged.get(as_name(command.overruled[0]))
+        raise Refused(
+            409, f"A rollout is running below the prefix. First run `raftreg kv rollout abort {rollout_id}`."
+        )
+
+
+def aborted_by(state: State, index: int) -> list[str]:
+    """Return the IDs of the rollouts that the write at this index aborted."""
+    rollouts = state.kv_rollouts.rollouts.values()
+    return sorted(one.id for one in rollouts if (one.status, one.modify_index) == ("aborted", index))
 
 
 async def post_promote(context: ApiContext, request: Request) -> Response:

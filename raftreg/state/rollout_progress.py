@@ -1,0 +1,103 @@
+"""The evidence for a step of a rollout: whether each chosen instance has fetched the values, and is healthy.
+
+It follows from the replicated state alone, so every node can report what the leader is waiting for.
+"""
+
+from typing import Final, Literal
+
+from raftreg.model import MEMBER_ABSENT, SERF_HEALTH, SERVER_SERVICE, SILENT_SINCE, Check, Service
+from raftreg.state.catalog import Catalog, Host
+from raftreg.state.changes import fold
+from raftreg.state.features.kv_rollouts import Rollout
+from raftreg.state.outages import outage_of, registration_node
+from raftreg.state.rollout_targets import RolloutTarget, bits_of
+from raftreg.state.silence import mark_of
+from raftreg.state.tables import StateTables
+from raftreg.structs import FrozenStruct
+
+Health = Literal["healthy", "unknown", "critical", "gone"]
+
+TARGETS_AT_ONCE: Final = 200  # per event loop iteration
+_HEALTHY: Final = ("passing", "warning")
+
+
+class TargetProgress(FrozenStruct, frozen=True):
+    """The state of a chosen instance. `problem` completes a sentence about it, and is "" if nothing holds the step.
+
+    `changes` differs from an earlier value if the instance was replaced, or a check changed its status meanwhile.
+    """
+
+    target: RolloutTarget
+    health: Health
+    has_fetched: bool
+    problem: str
+    changes: tuple[int, ...]
+
+    @property
+    def text(self) -> str:
+        return f'the instance "{self.target.name}" {self.problem}'
+
+
+def progress_of(state: StateTables, rollout: Rollout, name: str) -> TargetProgress:
+    """Examine one of the instances of a running rollout."""
+    catalog, table = state.catalog, state.kv_rollouts
+    target, service = table.target(rollout, name), fold(rollout.service)
+    by_identity = table.shared_ids.find(catalog, target.id).records
+    if target.place:
+        records = by_identity.get((service, target.place), [])
+    else:
+        records = [one for identity, found in by_identity.items() if identity[0] == service for one in found]
+    health, problem = _health(catalog, records)
+    missing = _missing_fetch(state, rollout, target)
+    changes = []
+    for host, record_id in records:
+        _, record, checks = host.instance(record_id)
+        changes += [record.create_index, *[host.since.get(check.id, 0) for check in checks]]
+    return TargetProgress(target, health, not missing, problem or missing, tuple(changes))
+
+
+def unfetched_keys(rollout: Rollout, target: RolloutTarget) -> list[str]:
+    bits = bits_of(target.fetched)
+    if bits == (1 << len(rollout.changes)) - 1:
+        return []
+    return [change.key for place, change in enumerate(rollout.changes) if not bits >> place & 1]
+
+
+def _missing_fetch(state: StateTables, rollout: Rollout, target: RolloutTarget) -> str:
+    if not target.fetched:
+        return f"has not fetched the new values; it must read them with instance={target.name}"
+    if state.kv_rollouts.find_reader(state.catalog, rollout, target.read_as, target.client) is not target:
+        return f"now shares its ID with another instance; it must read with instance={target.long_name}"
+    keys = unfetched_keys(rollout, target)
+    return f'has not fetched the key "{keys[0]}"' if keys else ""
+
+
+def _health(catalog: Catalog, records: list[tuple[Host, str]]) -> tuple[Health, str]:
+    unknown = ""
+    for host, record_id in records:
+        _, service, checks = host.instance(record_id)
+        for check in checks:
+            if check.status == "critical" and not _is_from_outage(catalog, host, service, check):
+                return "critical", f'is critical (check "{check.id}")'
+            if check.status not in _HEALTHY:
+                cause = "lost its raftreg node" if check.status == "critical" else "has no result"
+                unknown = f'check "{check.id}" {cause}'
+        # The last results may predate a failure of the machine that the instance shares with the node.
+        if SERVER_SERVICE in host.services and outage_of(catalog, host.node.name) is not None:
+            unknown = f"its raftreg node {host.node.name} is down"
+    if unknown:
+        return "unknown", f"has unknown health ({unknown})"
+    return ("healthy", "") if records else ("gone", "is gone")
+
+
+def _is_from_outage(catalog: Catalog, host: Host, service: Service, check: Check) -> bool:
+    """Return whether a check may fail only because the instance has lost its raftreg node."""
+    if check.id == SERF_HEALTH:
+        return bool(service.address) and SERVER_SERVICE in host.services
+    if check.id.startswith(MEMBER_ABSENT):
+        return True
+    # Its heartbeats may still go to the failed node.
+    if check.probe is None or check.probe.kind != "ttl" or not mark_of(check, SILENT_SINCE):
+        return False
+    outage = outage_of(catalog, registration_node(host, service.id))
+    return outage is not None and outage.explains(check, host.since.get(check.id, 0))

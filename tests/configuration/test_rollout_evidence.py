@@ -1,0 +1,279 @@
+"""A step of a rollout passes only on evidence, and instances are chosen by identity."""
+
+import asyncio
+from functools import partial
+
+import pytest
+
+from raftreg.errors import NoLeader
+from raftreg.model import SERF_HEALTH, Node, Service
+from raftreg.registry import rollout_fetches
+from raftreg.state.commands import AbsenceSet, CheckUpdate, Deregister, LevelRaise, Register
+from raftreg.state.features.kv_rollouts import KeyChange, Rollout, RolloutEnd, RolloutFetch, RolloutStart
+from raftreg.state.rollout_targets import TargetFetch
+from raftreg.versions import ROLLOUT_EVIDENCE
+from tests.asynchronous import async_test
+from tests.configuration.center import run
+from tests.configuration.test_rollouts import NEW, OLD, Leader, fetch, prepare, start, state_of, write
+from tests.state.restores import restore_commands
+
+run_at_level_8 = partial(run, level=ROLLOUT_EVIDENCE - 1)
+
+
+async def status(center, rollout, node="c"):
+    return (await center.ok("GET", f"rollouts/{rollout['ID']}", node=node)).json
+
+
+async def add_host(center, number, service="api", instance="api"):
+    name = f"h{number}"
+    await write(
+        center, Register(name, Node(name, "", f"198.51.100.{number}"), Service(name, instance, service))
+    )
+
+
+async def read_from(center, number, instance):
+    """Return app/a as the host with that number gets it."""
+    target = f"/v1/raftreg/kv/value/app/?recurse&instance={instance}"
+    rows = (await center.ask("c", "GET", target, client=f"198.51.100.{number}")).json
+    return "old" if [row["Key"] for row in rows] == list(OLD) else "new"
+
+
+@async_test(run)
+async def test_the_wait_begins_when_every_key_was_fetched(center, *, monkeypatch):
+    await prepare(center)
+    rollout, leader = await start(center, Steps=[25], Wait="10s"), Leader(center, "a", monkeypatch)
+    for query in ("", "instance=w3", "instance=w2&peek"):
+        await center.values(query)
+    await leader.after(100)
+    (listed,) = (await center.ok("GET", "rollouts")).json
+    assert listed["Waiting"].startswith('the instance "w2" has not fetched the new values')
+    for key in "ac":
+        await center.ok("GET", f"value/app/{key}?instance=w2")
+    await leader.after(100)
+    found = await status(center, rollout)
+    assert 'the instance "w2" has not fetched the key "app/b"' == found["Waiting"]
+    assert [("w2", None, None)] == [
+        (one["Instance"], one["Version"], one["FetchedAt"]) for one in found["Targets"]
+    ]
+    assert 404 == (await center.call("GET", "value/app/b?instance=w2")).status
+    await leader.after(9)
+    (target,) = (await status(center, rollout))["Targets"]
+    assert (rollout["CreateIndex"], "healthy", "192.0.2.2") == (
+        target["Version"],
+        target["Health"],
+        target["Address"],
+    )
+    await leader.after(1)
+    found = await status(center, rollout)
+    assert ("promoted", target | {"Health": None}) == (found["Status"], found["Targets"][0])
+
+
+@async_test(run)
+async def test_fetches_share_a_write_and_are_written_once(center):
+    await prepare(center)
+    await start(center, Percent=100)
+    index = center.state.index
+    for _ in range(3):
+        await asyncio.gather(*(fetch(center, f"w{number}") for number in (2, 3, 4, 5)))
+    assert index + 1 == center.state.index
+
+
+@async_test(run)
+async def test_a_fetch_is_recorded_after_a_failed_write(center, *, monkeypatch):
+    await prepare(center)
+    rollout, reporter = await start(center, Percent=1), center.contexts["b"].registry.fetches
+    working = reporter._write
+
+    async def fail_once(command):
+        reporter._write = working
+        raise NoLeader("no leader")
+
+    reporter._write = fail_once
+    monkeypatch.setattr(rollout_fetches, "_RETRY_S", 0)
+    await fetch(center, "w2")
+    assert (await status(center, rollout))["Targets"][0]["Version"]
+
+
+@async_test(run)
+async def test_failures_restart_the_timer_and_add_up(center, *, monkeypatch):
+    await prepare(center)
+    rollout, leader = (
+        await start(center, Steps=[10], Wait="10s", Grace="5s"),
+        Leader(center, "a", monkeypatch),
+    )
+    await fetch(center, "w2")
+    for _ in range(2):
+        await leader.after(9)
+        await write(center, CheckUpdate("c", "w2", "critical", ""))
+        await leader.after(2)
+        await write(center, CheckUpdate("c", "w2", "passing", ""))
+    await leader.after(9)
+    assert "running" == (await state_of(center, rollout))[0]
+    await write(center, CheckUpdate("c", "w2", "critical", ""))
+    await leader.after(1)
+    assert "aborted" == (await state_of(center, rollout))[0]
+
+
+@async_test(run)
+async def test_a_failure_between_two_polls_restarts_the_timer(center, *, monkeypatch):
+    await prepare(center)
+    rollout, leader = await start(center, Steps=[10], Wait="10s"), Leader(center, "a", monkeypatch)
+    await fetch(center, "w2")
+    await leader.after(9)
+    # Status changes have a resolution of a millisecond.
+    await asyncio.sleep(0.005)
+    for result in ("critical", "passing"):
+        await write(center, CheckUpdate("c", "w2", result, ""))
+    await leader.after(9)
+    assert "running" == (await state_of(center, rollout))[0]
+    await leader.after(1)
+    assert "promoted" == (await state_of(center, rollout))[0]
+
+
+@pytest.mark.parametrize(
+    ("fault", "repair"),
+    [
+        (AbsenceSet("c", True), AbsenceSet("c", False)),
+        (CheckUpdate("c", SERF_HEALTH, "critical", ""), CheckUpdate("c", SERF_HEALTH, "passing", "")),
+        (CheckUpdate("c", "w2", "unknown", ""), CheckUpdate("c", "w2", "passing", "")),
+    ],
+)
+@async_test(run)
+async def test_unknown_health_holds_the_step_without_aborting(center, *, fault, repair, monkeypatch):
+    await prepare(center)
+    rollout, leader = await start(center, Steps=[10], Wait="10s"), Leader(center, "a", monkeypatch)
+    await fetch(center, "w2")
+    await leader.after(9)
+    await write(center, fault)
+    await leader.after(100)
+    assert "has unknown health" in (await status(center, rollout))["Waiting"]
+    await write(center, repair)
+    await leader.after(9)
+    assert "running" == (await state_of(center, rollout))[0]
+    await leader.after(1)
+    assert "promoted" == (await state_of(center, rollout))[0]
+
+
+@async_test(run)
+async def test_a_restore_discards_the_fetches(center, *, monkeypatch):
+    await prepare(center)
+    rollout = await start(center, Steps=[10], Wait="1s")
+    await fetch(center, "w2")
+    late = TargetFetch(rollout["ID"], "w2", b"\7", "w2", "", center.state.index)
+    backup = b"".join(center.state.freeze_archive()())
+    for command in (*restore_commands(backup, chunk_size=len(backup)), RolloutFetch((late,))):
+        await write(center, command)
+    leader = Leader(center, "a", monkeypatch)
+    await leader.after(100)
+    assert "has not fetched" in (await status(center, rollout))["Waiting"]
+    await fetch(center, "w2")
+    await leader.after(1)
+    assert "promoted" == (await state_of(center, rollout))[0]
+
+
+@async_test(run)
+async def test_hosts_with_the_same_id_are_separate_instances(center, *, monkeypatch):
+    await prepare(center)
+    for number in range(10):
+        await add_host(center, number)
+    reply = await center.call(
+        "POST",
+        "rollouts",
+        {"Service": "api", "Instances": ["api"], "Changes": [{"Key": "app/a", "Value": "2"}]},
+    )
+    assert (400, True) == (reply.status, '"api~h0"' in reply.text)
+    rollout, leader = (
+        await start(center, Service="api", Steps=[10, 30], Wait="1s"),
+        Leader(center, "a", monkeypatch),
+    )
+    assert ["api~h0"] == rollout["Instances"]
+    assert ["old"] * 10 == [await read_from(center, number, "api") for number in range(1, 11)]
+    await leader.after(100)
+    assert ("running", ["api~h0"]) == await state_of(center, rollout)
+    await write(center, Deregister("h9"))
+    assert "new" == await read_from(center, 0, "api")
+    await leader.after(1)
+    assert ("running", ["api~h0", "api~h1", "api~h2"]) == await state_of(center, rollout)
+    assert ["new", "old"] == [await read_from(center, 99, f"api~h{number}") for number in (2, 3)]
+    await write(center, Deregister("h2"))
+    await leader.after(3)
+    assert 'the instance "api~h2" is gone' == (await status(center, rollout))["Reason"]
+
+
+@pytest.mark.parametrize("service", ["api", "other"])
+@async_test(run)
+async def test_an_instance_that_joins_with_the_same_id_gets_nothing(center, *, service, monkeypatch):
+    await prepare(center)
+    await add_host(center, 1)
+    rollout, leader = (
+        await start(center, Service="api", Steps=[10], Wait="1s"),
+        Leader(center, "a", monkeypatch),
+    )
+    assert (["api"], "new") == (rollout["Instances"], await read_from(center, 99, "api"))
+    await add_host(center, 2, service)
+    assert ["old", "old"] == [await read_from(center, number, "api") for number in (2, 99)]
+    await leader.after(100)
+    assert "must read with instance=api~h1" in (await status(center, rollout))["Waiting"]
+    assert "new" == await read_from(center, 1, "api")
+    await leader.after(1)
+    assert "promoted" == (await state_of(center, rollout))[0]
+
+
+@async_test(run_at_level_8)
+async def test_steps_wait_for_the_feature_level(center, *, monkeypatch):
+    await prepare(center)
+    body = {"Service": "web", "Steps": [10], "Changes": [{"Key": "app/x", "Value": "2"}]}
+    assert 409 == (await center.call("POST", "rollouts", body)).status
+    changes = tuple(KeyChange(key, NEW.get(key)) for key in ("app/a", "app/b", "app/c"))
+    await write(center, RolloutStart(Rollout("r", "web", changes, (), 10, (10, 50), 1.0)))
+    rollout, leader = {"ID": "r"}, Leader(center, "a", monkeypatch)
+    await fetch(center, "w2")
+    await leader.after(100)
+    assert "needs feature level 9" in (await status(center, rollout))["Waiting"]
+    assert not center.state.kv_rollouts.targets
+    await write(center, LevelRaise(ROLLOUT_EVIDENCE))
+    await fetch(center, "w2")
+    await leader.after(1)
+    assert ("running", ["w2", "w3"]) == await state_of(center, rollout)
+
+
+@async_test(run)
+async def test_a_purge_removes_values_from_the_reasons_of_earlier_releases(center):
+    await prepare(center)
+    rollout = await start(center, Percent=1)
+    await write(
+        center, RolloutEnd(rollout["ID"], False, "invalid value for key \"app/a\": 'secret' is too long")
+    )
+    await center.ok("DELETE", "history/app/a")
+    assert 'invalid value for key "app/a"' == (await status(center, rollout))["Reason"]
+
+
+@async_test(run_at_level_8)
+async def test_older_feature_levels_replay_an_unchanged_write_as_an_abort(center):
+    await prepare(center)
+    rollout = await start(center, Percent=1)
+    await center.set("app/a", OLD["app/a"])
+    assert "aborted" == (await state_of(center, rollout))[0]
+
+
+async def roll_back_beside_a_rollout(center):
+    await prepare(center)
+    await center.rule("app2/")
+    below = await start(center, Percent=1)
+    beside = await start(center, Percent=1, Changes=[{"Key": "app2/a", "Value": "2"}])
+    reply = await center.call("POST", "rollback", {"Prefix": "app/", "To": center.state.index})
+    assert "running" == (await state_of(center, beside))[0]
+    return below, reply
+
+
+@async_test(run)
+async def test_a_rollback_of_a_prefix_aborts_the_rollouts_below_it(center):
+    rollout, reply = await roll_back_beside_a_rollout(center)
+    assert ([], [rollout["ID"]]) == (reply.json["Keys"], reply.json["AbortedRollouts"])
+    assert ("aborted", OLD) == ((await state_of(center, rollout))[0], await center.values("instance=w2"))
+
+
+@async_test(run_at_level_8)
+async def test_a_rollback_names_a_rollout_that_the_feature_level_cannot_abort(center):
+    rollout, reply = await roll_back_beside_a_rollout(center)
+    assert (409, True) == (reply.status, rollout["ID"] in reply.text)
