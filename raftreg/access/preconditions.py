@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from raftreg.access.authorizer import RequiredPermission
 from raftreg.duties.messages import TTL_CALL
-from raftreg.errors import Denied, Overloaded, Refused
+from raftreg.errors import Denied, Overloaded
 from raftreg.model import Check
 from raftreg.model.acl_rules import WRITE, PermissionSet
 from raftreg.registry import ReadOptions, ReadResult, Registry
@@ -18,17 +18,15 @@ from raftreg.state import State, StateQuery
 from raftreg.state.catalog import destinations
 from raftreg.state.commands import (
     ACLS_OFF,
-    OUTDATED,
-    OUTDATED_STATUS,
     CheckUpdate,
     Command,
     Deregister,
     Failed,
     Ok,
     Ownership,
+    PermissionsChanged,
     Precondition,
     Register,
-    Result,
     Transaction,
 )
 from raftreg.state.features.kv_rules import NOBODY, Author
@@ -208,11 +206,13 @@ class ConditionalRegistry(Registry, ABC):
             except Denied:
                 # A retried request gets its original result, even if the permission has since been revoked.
                 first = None if request_id is None else state.result_of(request_id)
-                if first is None or _is_outdated(first):
+                if first is None:
                     raise
-                if isinstance(first, Failed):
-                    raise Refused(first.status, first.text) from None
-                return first
+                if not isinstance(first, Failed):
+                    return first
+                if isinstance(first.error(), PermissionsChanged):
+                    raise
+                raise first.error() from None
             try:
                 return await self._whole.write(
                     command,
@@ -222,10 +222,8 @@ class ConditionalRegistry(Registry, ABC):
                     precondition=precondition if state.level >= PRECONDITIONS else None,
                     author=author,
                 )
-            except Refused as refused:
-                if refused.text != OUTDATED:
-                    raise
-            attempts.note_failure(precondition)
+            except PermissionsChanged:
+                attempts.note_failure(precondition)
 
     async def write_step(self, command: Command, need: RequiredPermission) -> Ok:
         return await self._attempt(
@@ -256,10 +254,8 @@ class ConditionalRegistry(Registry, ABC):
             precondition = permit()
             try:
                 return await send(precondition if self.state.level >= PRECONDITIONS else None)
-            except Refused as refused:
-                if refused.text != OUTDATED:
-                    raise
-            attempts.note_failure(precondition)
+            except PermissionsChanged:
+                attempts.note_failure(precondition)
             is_retry = True
 
 
@@ -271,10 +267,6 @@ async def write_step(registry: Registry, command: Command, need: RequiredPermiss
     if isinstance(registry, ConditionalRegistry):
         return await registry.write_step(command, need)
     return await registry.write(command)
-
-
-def _is_outdated(result: Result | None) -> bool:
-    return isinstance(result, Failed) and result.text == OUTDATED
 
 
 class _Unchecked(Registry):
@@ -291,7 +283,7 @@ class _Unchecked(Registry):
 
 
 class OpenRegistry(ConditionalRegistry):
-    """The clients' registry while ACLs are disabled. Once they are enabled, it raises Refused with OUTDATED.
+    """The clients' registry while ACLs are disabled. Once they are enabled, it raises PermissionsChanged.
 
     It also serves as the `Permit` of its own blocking queries.
     """
@@ -313,7 +305,7 @@ class OpenRegistry(ConditionalRegistry):
 
     def _precondition(self) -> Precondition:
         if self._access.mode != "off":
-            raise Refused(OUTDATED_STATUS, OUTDATED)
+            raise PermissionsChanged
         return ACLS_OFF
 
     async def _permit_write(self, command: Command) -> Precondition:

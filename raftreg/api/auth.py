@@ -21,7 +21,7 @@ from raftreg.api.routes import EAGER, NAMED, OPEN, REGISTRY, Route
 from raftreg.errors import Denied, NoLeader, Refused, Removed
 from raftreg.http.message import Request, Response
 from raftreg.model.acl import ANONYMOUS_SECRET
-from raftreg.state.commands import OUTDATED
+from raftreg.state.commands import PermissionsChanged
 
 _OF_THIS_NODE: Final = frozenset({"agent", "node"})  # resources that are named after the node
 _RELOAD: Final = "/v1/agent/reload"
@@ -50,7 +50,9 @@ async def answer(context: ApiContext, request: Request, route: Route, handler: H
             if access.mode == "off" or not _only_read(request, route):
                 return response
         except Refused as refused:
-            if refused.text != OUTDATED and (access.mode == "off" or not _only_read(request, route)):
+            if not isinstance(refused, PermissionsChanged) and (
+                access.mode == "off" or not _only_read(request, route)
+            ):
                 raise
         # ACLs were enabled while the handler waited, or earlier and this node was lagging. Retry with authorization.
         request.query = request.query.without("index", "hash")  # Do not block twice.

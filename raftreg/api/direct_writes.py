@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from raftreg.access import AclResolver
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.catalog import parse_simple_registration
-from raftreg.errors import RaftregError, Refused
+from raftreg.errors import RaftregError
 from raftreg.formats.json_text import json_bytes
 from raftreg.http.aiohttp_server import rfc822_formatted_time
 from raftreg.http.eager_tasks import Pending
@@ -28,8 +28,7 @@ from raftreg.registry.validation import needs_rules
 from raftreg.registry.write_timing import WriteTiming
 from raftreg.registry.writes import PendingWrite
 from raftreg.runtime.metrics import Metrics
-from raftreg.state.commands import OUTDATED, Command, Failed, KVSet, Precondition
-from raftreg.state.ruled_writes import RULES_CHANGED
+from raftreg.state.commands import Command, Failed, KVSet, Outdated, Precondition
 
 Body = bytes | Sequence[bytes]
 Fail = Callable[[RawRequest], Body | Pending[Body]]  # passes a request to its regular handler
@@ -163,7 +162,7 @@ class _WriteResponse(Pending[Body]):
                     f"Content-Length: {len(body)}\r\n\r\n"
                 ).encode() + body
             # If ACLs or rules changed, the handler checks the request again and retries the write.
-            error = None if result.text in (OUTDATED, RULES_CHANGED) else Refused(result.status, result.text)
+            error = None if isinstance(result.error(), Outdated) else result.error()
         return self._fail(replace(self._plain, failure=error, is_usual=False))
 
     def cancel(self) -> None:

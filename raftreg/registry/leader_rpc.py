@@ -15,6 +15,7 @@ import msgpack
 from raftreg.consensus import Consensus
 from raftreg.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded, RaftregError, Refused, copy_error
 from raftreg.runtime.event_loop import Wake
+from raftreg.state.commands import refusal_of
 
 log = logging.getLogger(__name__)
 
@@ -123,7 +124,7 @@ class Message:
             self.result = details[0]
             self.future.end()
         elif code == _REFUSED:
-            self.fail(Refused(int(details[0]), str(details[1])))
+            self.fail(refusal_of(int(details[0]), str(details[1])))
         elif code == _OVERLOADED:
             self.fail(Overloaded(str(details[1]), float(details[0])))
         return True

@@ -25,13 +25,14 @@ from raftreg.state.cascades import cascade_effort, command_effort
 from raftreg.state.changes import Change
 from raftreg.state.commands import (
     ACLS_OFF,
-    OUTDATED,
-    OUTDATED_STATUS,
     Command,
     Failed,
     Ok,
+    Outdated,
+    PermissionsChanged,
     Precondition,
     Result,
+    RulesChanged,
     Transaction,
     WriteRequest,
     precondition_of,
@@ -40,7 +41,6 @@ from raftreg.state.commands import (
 from raftreg.state.features.kv_rules import NOBODY, Author
 from raftreg.state.preconditions import holds
 from raftreg.state.queries import Nothing
-from raftreg.state.ruled_writes import RULES_CHANGED
 from raftreg.state.transactions import writes
 from raftreg.tracing import Span, Tracer
 from raftreg.tracing.spans import TRACED, unpack_traced
@@ -137,7 +137,7 @@ class Registry:
         state = self.state
         for _ in range(_VALIDATIONS_MAX):
             if request_id is not None:
-                request_id = self._current_id(request_id, (RULES_CHANGED,))
+                request_id = self._current_id(request_id, RulesChanged)
             checked = with_author(command, author)
             if needs_rules(state, command):
                 rules_index = state.kv_rules.changed
@@ -155,8 +155,8 @@ class Registry:
             )
             if not isinstance(result, Failed):
                 return result
-            if result.text != RULES_CHANGED:
-                raise Refused(result.status, result.text)
+            if not isinstance(result.error(), RulesChanged):
+                raise result.error()
         raise Overloaded("the rules for keys kept changing: try again")
 
     async def _is_valid(self, command: Command) -> bool:
@@ -169,9 +169,11 @@ class Registry:
                 raise InvalidValues(errors)
         return not errors
 
-    def _current_id(self, request_id: bytes, retried: Collection[str] = (RULES_CHANGED, OUTDATED)) -> bytes:
+    def _current_id(self, request_id: bytes, retried: type[Outdated] = Outdated) -> bytes:
         """Return the ID for the next attempt. A rejection is stored under its ID, so each retry derives a new one."""
-        while isinstance(result := self.state.result_of(request_id), Failed) and result.text in retried:
+        while isinstance(result := self.state.result_of(request_id), Failed) and isinstance(
+            result.error(), retried
+        ):
             request_id = hashlib.sha256(request_id).digest()[:_REQUEST_ID_BYTES]
         return request_id
 
@@ -277,7 +279,7 @@ class Registry:
         return await self._messenger.tell(kind, payload)
 
     async def tell_leader_if(self, precondition: Precondition, kind: str, payload: object) -> object:
-        """Like `tell_leader`, but raise Refused with OUTDATED unless the precondition holds at the leader."""
+        """Like `tell_leader`, but raise PermissionsChanged unless the precondition holds at the leader."""
         return await self.tell_leader(_CONDITIONAL_CALL, (precondition, kind, payload))
 
     async def _on_conditional_call(self, caller: str, message: object) -> object:
@@ -286,7 +288,7 @@ class Registry:
             await self._reader.read(Nothing(), _DEFAULT_READ)
         state = self.state
         if not holds(precondition_of(row), state.acl, state.core, state.times.now):
-            raise Refused(OUTDATED_STATUS, OUTDATED)
+            raise PermissionsChanged
         return await self._messenger.handle(caller, kind, payload)
 
     def on_leader_call(self, kind: str, handler: LeaderCall) -> None:

@@ -18,7 +18,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
 import msgspec
 
 from raftreg import versions
-from raftreg.errors import NewerFormat
+from raftreg.errors import NewerFormat, Refused
 from raftreg.model import Check, KVEntry, Node, Service, Session
 from raftreg.runtime.memory import LARGE_BYTES, pack_chunks
 from raftreg.state import codec
@@ -43,6 +43,33 @@ OUTDATED: Final = (
     "the permissions of this request changed before it was applied: nothing was changed, send it again"
 )
 OUTDATED_STATUS: Final = 409
+RULES_CHANGED: Final = (
+    "the rules for keys changed before this request was applied: nothing was changed, send it again"
+)
+
+
+class Outdated(Refused):
+    """The request was checked against a state that changed before it was applied. Check it again, and retry."""
+
+
+class PermissionsChanged(Outdated):
+    """The request's `Precondition` does not hold."""
+
+    def __init__(self, status: int = OUTDATED_STATUS, text: str = OUTDATED) -> None:
+        super().__init__(status, text)
+
+
+class RulesChanged(Outdated):
+    """The values were validated by other key rules than the current ones."""
+
+
+_OUTDATED: Final = {OUTDATED: PermissionsChanged, RULES_CHANGED: RulesChanged}
+
+
+def refusal_of(status: int, text: str) -> Refused:
+    """Return the error for a rejection that was stored or came from another node, where only its text identifies it."""
+    return _OUTDATED.get(text, Refused)(status, text)
+
 
 # A record that the write would replace or remove, and who owned it: kind, node, ID, owner ("" if it did not exist).
 Ownership = tuple[str, str, str, str]
@@ -449,6 +476,9 @@ class Failed(FrozenStruct, frozen=True, gc=False):
     index: int
     status: int
     text: str
+
+    def error(self) -> Refused:
+        return refusal_of(self.status, self.text)
 
 
 Result = Ok | Failed

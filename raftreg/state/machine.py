@@ -11,6 +11,7 @@ from raftreg.state.changes import EVERYTHING, RESET, Applied, Changes
 from raftreg.state.commands import (
     OUTDATED,
     OUTDATED_STATUS,
+    RULES_CHANGED,
     AbsenceSet,
     CheckUpdate,
     Command,
@@ -49,7 +50,7 @@ from raftreg.state.features.kv_rules import RuleDelete
 from raftreg.state.preconditions import holds
 from raftreg.state.restore import RESERVE, PendingRestore, check_current, staged_again
 from raftreg.state.results import RESULTS_MAX
-from raftreg.state.ruled_writes import KEY_WRITES, RULES_CHANGED, KVRollback, RuledWrite, has_rule
+from raftreg.state.ruled_writes import KEY_WRITES, KVRollback, RuledWrite, has_rule
 from raftreg.state.scale_down import SilenceAccept, accept_silence
 from raftreg.state.sections import LAYOUT
 from raftreg.state.tables import Core, Limits, StateTables, bound_tombstones, empty

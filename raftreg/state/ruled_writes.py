@@ -13,6 +13,7 @@ from raftreg.errors import Refused
 from raftreg.model import KVEntry
 from raftreg.state.changes import Changes
 from raftreg.state.commands import (
+    RULES_CHANGED,
     Command,
     KVDelete,
     KVDeleteTree,
@@ -39,9 +40,6 @@ from raftreg.state.transactions import KV_WRITES
 from raftreg.structs import LATER
 from raftreg.versions import KEY_RULES, ROLLOUT_EVIDENCE
 
-RULES_CHANGED: Final = (
-    "the rules for keys changed before this request was applied: nothing was changed, send it again"
-)
 _FIELD_OF: Final[dict[type, str]] = {
     KVSet: "set",
     KVDelete: "delete",

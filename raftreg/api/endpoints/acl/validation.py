@@ -10,7 +10,7 @@ from raftreg.errors import Refused
 from raftreg.http.message import Request, Response, text_response
 from raftreg.model.acl import READ_ONLY, READ_ONLY_POLICY
 from raftreg.registry import ReadResult
-from raftreg.state.commands import OUTDATED, OUTDATED_STATUS
+from raftreg.state.commands import PermissionsChanged
 from raftreg.state.features.acl import AclGet, AclKind, AclList, AclRecord, PolicyPut
 
 Record = TypeVar("Record", bound=AclRecord)
@@ -42,7 +42,7 @@ def on(handler: Handler) -> Handler:
         if await is_off(context):
             return await refuse(context, request)
         if isinstance(context.registry, OpenRegistry):  # The request was admitted while ACLs were disabled.
-            raise Refused(OUTDATED_STATUS, OUTDATED)
+            raise PermissionsChanged
         return await handler(context, request)
 
     return answer
