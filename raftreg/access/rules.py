@@ -2,6 +2,7 @@
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from operator import itemgetter
 from typing import Any, Final, Literal
 
 from msgspec.structs import replace
@@ -30,7 +31,7 @@ from raftreg.model.acl import AclToken
 from raftreg.model.acl_rules import WRITE
 from raftreg.state import State, queries
 from raftreg.state.catalog import ServiceRow
-from raftreg.state.changes import DELETE, Change
+from raftreg.state.changes import DELETE, FIELDS, Change
 from raftreg.state.commands import (
     AbsenceSet,
     CheckUpdate,
@@ -481,9 +482,13 @@ def _event(judge: Authorizer, event: Event) -> Event | None:
     return event if judge.may("event", "read", event.name) else None
 
 
-def _filter_config(judge: Authorizer, entry: ConfigEntry) -> ConfigEntry | None:
-    is_free = entry.kind not in SERVICE_KINDS and not entry.kind.endswith("-gateway")
-    return entry if is_free or judge.may("service", "read", entry.name) else None
+def _sees_config(authorizer: Authorizer, kind: str, name: str) -> bool:
+    is_free = kind not in SERVICE_KINDS and not kind.endswith("-gateway")
+    return is_free or authorizer.may("service", "read", name)
+
+
+def _filter_config(authorizer: Authorizer, entry: ConfigEntry) -> ConfigEntry | None:
+    return entry if _sees_config(authorizer, entry.kind, entry.name) else None
 
 
 def _coordinate(judge: Authorizer, coordinate: Coordinate) -> Coordinate | None:
@@ -606,7 +611,8 @@ def visible_parts(judge: Authorizer, change: Change) -> Sequence[Change]:
 
 def _tree(judge: Authorizer, change: Change) -> Sequence[Change]:
     """Reduce a recursive deletion to the prefixes and keys that the token may read, and omit the count."""
-    prefix, author = change[2], change[-1:] if type(change[-1]) is Author else ()
+    _, _, prefix, *rest = change
+    author = [one for one in rest if type(one) is Author]
     if "key" in judge.open:
         return (change,)
     if judge.may("key", "read", prefix):
@@ -617,37 +623,49 @@ def _tree(judge: Authorizer, change: Change) -> Sequence[Change]:
     ]
 
 
-def _service_event(judge: Authorizer, change: Change) -> bool:
-    return judge.may("node", "read", change[2]) and judge.may("service", "read", change[4])
+def _sees_check(authorizer: Authorizer, node: str, service_id: str, service: str) -> bool:
+    return authorizer.may("node", "read", node) and (
+        not service_id or authorizer.may("service", "read", service)
+    )
 
 
-def _check_event(judge: Authorizer, change: Change) -> bool:
-    _, _, node, _, service_id, service, *_ = change
-    return judge.may("node", "read", node) and (not service_id or judge.may("service", "read", service))
+def _sees_instance(authorizer: Authorizer, node: str, service: str) -> bool:
+    return authorizer.may("node", "read", node) and authorizer.may("service", "read", service)
 
 
-def _query(judge: Authorizer, change: Change) -> bool:
+def _sees_query(authorizer: Authorizer, name: str) -> bool:
     """Unnamed prepared queries are visible only with `acl:write`."""
-    if judge.rights.level("acl", "") == WRITE:
-        return True
-    return bool(change[3]) and judge.may("query", "read", change[3])
+    return authorizer.rights.level("acl", "") == WRITE or (
+        bool(name) and authorizer.may("query", "read", name)
+    )
 
 
-def _config_event(judge: Authorizer, change: Change) -> bool:
-    is_free = change[2] not in SERVICE_KINDS and not change[2].endswith("-gateway")
-    return is_free or judge.may("service", "read", change[3])
+def _reads(resource: str) -> Callable[[Authorizer, str], bool]:
+    return lambda authorizer, name: authorizer.may(resource, "read", name)
 
 
-_RULES: Final[Mapping[str, Callable[[Authorizer, Change], bool]]] = {
-    "node": lambda judge, change: judge.may("node", "read", change[2]),
-    "service": _service_event,
-    "check": _check_event,
-    "key": lambda judge, change: judge.may("key", "read", change[2]),
-    "session": lambda judge, change: judge.may("session", "read", change[4]),
-    "event": lambda judge, change: judge.may("event", "read", change[3]),
-    "query": _query,
-    "config": _config_event,
-    "rule": lambda judge, change: _sees_rule(judge, change[2]),
-    "rollout": lambda judge, change: _sees_rollout(judge, change[3], change[6]),
-    "reset": lambda judge, change: True,
-}
+def _event_rule(
+    kind: str, decide: Callable[..., bool], *fields: str
+) -> tuple[str, Callable[[Authorizer, Change], bool]]:
+    """Declare that `decide` gets these fields of an event, by their names in `FIELDS`."""
+    values = itemgetter(*(2 + FIELDS[kind].index(name) for name in fields))
+    if len(fields) == 1:
+        return kind, lambda authorizer, change: decide(authorizer, values(change))
+    return kind, lambda authorizer, change: decide(authorizer, *values(change))
+
+
+_RULES: Final = dict(
+    (
+        _event_rule("node", _reads("node"), "Node"),
+        _event_rule("service", _sees_instance, "Node", "Service"),
+        _event_rule("check", _sees_check, "Node", "ServiceID", "Service"),
+        _event_rule("key", _reads("key"), "Key"),
+        _event_rule("session", _reads("session"), "Node"),
+        _event_rule("event", _reads("event"), "Name"),
+        _event_rule("query", _sees_query, "Name"),
+        _event_rule("config", _sees_config, "ConfigKind", "Name"),
+        _event_rule("rule", _sees_rule, "Prefix"),
+        _event_rule("rollout", _sees_rollout, "Service", "Keys"),
+        ("reset", lambda authorizer, change: True),
+    )
+)
