@@ -5,7 +5,7 @@ import hashlib
 from collections.abc import Awaitable, Collection, Coroutine, Hashable, Iterable, Mapping, Sequence
 from functools import partial
 from sys import getsizeof
-from typing import Any, Final, Protocol, TypeVar, cast
+from typing import Any, Final, NoReturn, Protocol, TypeVar, cast
 
 from msgspec.structs import replace
 
@@ -20,7 +20,7 @@ from raftreg.access.preconditions import (
 from raftreg.access.rules import COMMANDS, LOOKS_UP, MESSAGES, QUERIES, ResultFilter, visible_parts
 from raftreg.errors import Denied, Refused
 from raftreg.model.acl_rules import LEVELS
-from raftreg.registry import ReadOptions, ReadResult, Registry
+from raftreg.registry import ReadOptions, ReadResult, Registry, RegistryReader
 from raftreg.registry.write_timing import WriteTiming
 from raftreg.state import QueryResult, StateQuery
 from raftreg.state.changes import Change
@@ -47,6 +47,18 @@ _WHO_MAX: Final = 256  # characters of a token's description that each version k
 UNKNOWN: Final = "ACL not found"
 _UNLISTED: Final = "none: it has no rule, so that nobody may do it"
 _INSIDE: Final = "none: only nodes ask this"
+
+
+# The members of `Registry` that a token's view has without a check. All others are overridden or closed.
+SAFE: Final = frozenset(
+    # Facts about this node, without data of clients.
+    {"clock", "datacenter", "freshness", "is_leader", "node_name", "standing", "stopping"}
+    | {"write_timeout_s", "writes_in_flight", "writes_refused"}
+    # These only wait.
+    | {"check_complete", "check_ready", "try_catch_up"}
+    # The route's guard or the handler decides who may use these. Events pass through `visible`.
+    | {"consensus", "membership", "quota", "recent", "state", "validator"}
+)
 
 
 class _Seen:
@@ -114,6 +126,9 @@ class GuardedRegistry(ConditionalRegistry):
 
     def __init__(self, whole: Registry, access: TokenResolver, caller: AclCaller) -> None:
         super().__init__(whole, access)
+        for name in vars(whole).keys() - SAFE:
+            if name[0] != "_":
+                del vars(self)[name]
         self.caller = caller
         self._generation = access.generation
 
@@ -197,7 +212,7 @@ class GuardedRegistry(ConditionalRegistry):
     def on_behalf(self, secret: str) -> Registry:
         return self._access.enter(secret, self.caller.client)
 
-    def over(self, other: Registry) -> Registry:
+    def over(self, other: RegistryReader) -> RegistryReader:
         return _RemoteGuard(other, self)
 
     @property
@@ -389,12 +404,35 @@ class GuardedRegistry(ConditionalRegistry):
         return QueryResult(found.index, cast("T", value))
 
 
+def _closed(guard: GuardedRegistry) -> NoReturn:
+    raise Denied(_INSIDE)
+
+
+def _close_unguarded() -> set[str]:
+    """Make `GuardedRegistry` deny the methods of `Registry` that are neither overridden nor SAFE, and return them."""
+    names = {name for name in dir(Registry) if name[0] != "_"} - SAFE
+    closed = {name for name in names if getattr(GuardedRegistry, name) is getattr(Registry, name)}
+    for name in closed:
+        setattr(GuardedRegistry, name, property(_closed))
+    return closed
+
+
+CLOSED: Final = _close_unguarded()
+
+
 class _RemoteGuard(GuardedRegistry):
     """A token's view of the copy of another datacenter. The local ACLs apply."""
 
-    def __init__(self, copy: Registry, local: GuardedRegistry) -> None:
-        super().__init__(copy, local._access, local.caller)
+    def __init__(self, copy: RegistryReader, local: GuardedRegistry) -> None:
+        super().__init__(local._whole, local._access, local.caller)
         self._local, self._generation = local, local._generation
+        self.state, self.datacenter = copy.state, copy.datacenter
+        # `over` returns this as a RegistryReader, whose members use no more of these two than a copy has.
+        self._whole = self._reader = cast("Any", copy)
+
+    @property
+    def whole(self) -> Registry:
+        return self._whole
 
     def _note(self, lacks: Collection[object]) -> None:
         self._local._note(lacks)
@@ -426,7 +464,7 @@ class UnknownTokenRegistry(GuardedRegistry):
     async def read(self, query: "StateQuery[T]", options: ReadOptions = DEFAULT_READ) -> ReadResult[T]:
         raise Refused(self._status, UNKNOWN)
 
-    def over(self, other: Registry) -> Registry:
+    def over(self, other: RegistryReader) -> RegistryReader:
         return self
 
     @property

@@ -11,7 +11,7 @@ from raftreg.duties.messages import TTL_CALL
 from raftreg.errors import Denied, Overloaded
 from raftreg.model import Check
 from raftreg.model.acl_rules import WRITE, PermissionSet
-from raftreg.registry import ReadOptions, ReadResult, Registry
+from raftreg.registry import ReadOptions, ReadResult, Registry, RegistryWriter
 from raftreg.registry.read_cache import Permit
 from raftreg.registry.write_timing import WriteTiming
 from raftreg.state import State, StateQuery
@@ -259,7 +259,7 @@ class ConditionalRegistry(Registry, ABC):
             is_retry = True
 
 
-async def write_step(registry: Registry, command: Command, need: RequiredPermission) -> Ok:
+async def write_step(registry: RegistryWriter, command: Command, need: RequiredPermission) -> Ok:
     """Write one step of a larger change, for which the client needs `need` instead of the command's own permissions.
 
     Unlike a write through `registry.whole`, it takes effect only if the client still has that permission.

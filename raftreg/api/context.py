@@ -2,7 +2,7 @@
 
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Final, Generic, Literal, TypeVar
 
 from msgspec import field
 from msgspec.structs import replace
@@ -22,7 +22,7 @@ from raftreg.duties.feature_levels import LevelHold
 from raftreg.http.message import Request, Response
 from raftreg.http.proxies import TrustedProxies
 from raftreg.model import Check
-from raftreg.registry import Registry
+from raftreg.registry import Registry, RegistryReader
 from raftreg.registry.compaction import Compaction
 from raftreg.runtime.lru_cache import put_bounded
 from raftreg.runtime.self_checks import NodeSetup
@@ -31,7 +31,13 @@ from raftreg.structs import FrozenStruct
 from raftreg.xds.cache import Discovery
 
 if TYPE_CHECKING:
+    import typing_extensions
+
     from raftreg.tls.server import ServedCertificate
+
+    View = typing_extensions.TypeVar("View", bound=RegistryReader, default=Registry, covariant=True)
+else:
+    View = TypeVar("View")
 
 
 # --- Check outputs that are not in the Raft log yet
@@ -95,10 +101,10 @@ class CachedReads:
         return seen
 
 
-class ApiContext(FrozenStruct, frozen=True):
+class ApiContext(FrozenStruct, Generic[View], frozen=True):
     """The node as seen by HTTP handlers. `settings` holds the remaining values that /v1/agent/self reports."""
 
-    registry: Registry
+    registry: View
     clock: Clock
     node_name: str
     node_id: str  # a UUID
@@ -143,7 +149,7 @@ class ApiContext(FrozenStruct, frozen=True):
     removal_holds: RemovalHolds | None = None  # follows reloads, and overrides `hold_removals_above`
 
     @property
-    def removal_hold(self) -> RemovalHold | None:
+    def removal_hold(self: "ApiContext") -> RemovalHold | None:
         """Why DeregisterCriticalServiceAfter is suspended for all instances, or None."""
         if self.removal_holds is not None:
             return self.removal_holds.current()
@@ -166,4 +172,6 @@ class ApiContext(FrozenStruct, frozen=True):
         return () if self.certificate is None else self.certificate.warnings()
 
 
+# For catalog and health lookups, which also run on the copies of other datacenters.
+LookupContext = ApiContext[RegistryReader]
 Handler = Callable[[ApiContext, Request], Awaitable[Response]]

@@ -14,13 +14,13 @@ from msgspec.structs import replace
 from multidict import istr
 
 from raftreg.access.guard import GuardedRegistry
-from raftreg.api.context import ApiContext
+from raftreg.api.context import ApiContext, LookupContext
 from raftreg.datacenters import NO_PATH
 from raftreg.errors import Denied, Refused
 from raftreg.formats.durations import parse_duration
 from raftreg.http.message import QueryString, Request, decode_percent
 from raftreg.http.message import QueryString as HttpQuery
-from raftreg.registry import ReadOptions, ReadResult, Registry
+from raftreg.registry import ReadOptions, ReadResult, Registry, RegistryWriter
 from raftreg.registry.write_timing import WriteTiming
 from raftreg.runtime.lru_cache import bounded_cache
 from raftreg.runtime.memory import LARGE_BYTES
@@ -59,7 +59,7 @@ _INTEGER = re.compile(r"[+-]?[0-9]+")
 _NOTHING_ASKED = RequestOptions(ReadOptions(), "", False, False, "")
 
 
-def parse_options(context: ApiContext, request: Request) -> RequestOptions:
+def parse_options(context: LookupContext, request: Request) -> RequestOptions:
     """Parse the shared parameters. Raises Refused (400) with Consul's text for an invalid one."""
     query, headers = request.query, request.headers
     if _CACHE_CONTROL in headers:
@@ -82,7 +82,7 @@ def _lasting_options(query: HttpQuery) -> RequestOptions:
     return _read_options(None, query, "")
 
 
-def _read_options(context: ApiContext | None, query: HttpQuery, minimum: str) -> RequestOptions:
+def _read_options(context: LookupContext | None, query: HttpQuery, minimum: str) -> RequestOptions:
     wait_s = _parse_wait(query.get("wait"))
     index = _parse_index(query.get("index"), "Invalid index")
     mode = _parse_mode(query)
@@ -173,14 +173,14 @@ def _unsigned(text: str) -> int | None:
     return int(digits[:21] or "0")
 
 
-def check_datacenter(context: ApiContext, named: str) -> None:
+def check_datacenter(context: LookupContext, named: str) -> None:
     """Raise Refused (500) for any datacenter other than the one that the context serves."""
     if named and named not in (context.datacenter, context.registry.datacenter):
         raise Refused(500, NO_PATH)
 
 
 def read(
-    context: ApiContext, options: RequestOptions, query: StateQuery[T]
+    context: LookupContext, options: RequestOptions, query: StateQuery[T]
 ) -> Coroutine[Any, Any, ReadResult[T]]:
     """Read from the registry with the request's consistency mode and timeout."""
     if options.datacenter:
@@ -196,7 +196,7 @@ async def _not_repeated(reading: Awaitable[ReadResult[T]]) -> ReadResult[T]:
 
 
 async def read_cached(
-    context: ApiContext, options: RequestOptions, query: StateQuery[T], variant: Hashable = ()
+    context: LookupContext, options: RequestOptions, query: StateQuery[T], variant: Hashable = ()
 ) -> tuple[ReadResult[T], dict[str, str]]:
     """Like `read`, but a repeated `?cached` query is served as a stale read. Also returns the cache headers.
 
@@ -248,7 +248,7 @@ async def _write_later(
 
 
 def _write(
-    registry: Registry, request: Request, command: Command, scope: str, author: Author | None
+    registry: RegistryWriter, request: Request, command: Command, scope: str, author: Author | None
 ) -> Coroutine[Any, Any, Ok]:
     if author is None:
         author = parse_author(request) if type(command) in KEY_WRITES else NOBODY

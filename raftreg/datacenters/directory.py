@@ -10,7 +10,7 @@ from raftreg.datacenters.link import EQUALLY_NEAR_S, Link
 from raftreg.datacenters.views import ALL, MergedRegistry
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import HttpsAddress
-from raftreg.registry import Registry
+from raftreg.registry import Registry, RegistryReader
 from raftreg.registry.watch import Watches
 from raftreg.state import EVERYTHING, Topic
 from raftreg.tls.client import trust_like_go
@@ -73,7 +73,7 @@ class Datacenters:
 
         return sorted(self.links.values(), key=rank)
 
-    def view(self, name: str, local: Registry) -> Registry | None:
+    def view(self, name: str, local: Registry) -> RegistryReader | None:
         """Return a datacenter, or ALL of them, with the permissions of `local`. None if there is no copy of it."""
         if name in ("", self._local.datacenter):
             return local

@@ -6,7 +6,7 @@ from typing import Any
 from raftreg.datacenters.directory import Datacenters
 from raftreg.datacenters.link import Link
 from raftreg.model import ServiceQuery
-from raftreg.registry import Registry
+from raftreg.registry import Registry, RegistryReader
 
 
 def failover_links(datacenters: Datacenters | None, query: ServiceQuery) -> list[Link]:
@@ -20,7 +20,7 @@ def failover_links(datacenters: Datacenters | None, query: ServiceQuery) -> list
     return [datacenters.links[name] for name in names if name in datacenters.links]
 
 
-def live_copy(datacenters: Datacenters | None, name: str, local: Registry) -> Registry | None:
+def live_copy(datacenters: Datacenters | None, name: str, local: Registry) -> RegistryReader | None:
     """Return another datacenter's copy with the permissions of `local`, or None unless its link is up."""
     if datacenters is None or name not in datacenters.links or not datacenters.links[name].is_up:
         return None

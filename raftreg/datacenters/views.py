@@ -16,7 +16,7 @@ from raftreg.datacenters import frames
 from raftreg.datacenters.catalog_copy import CatalogCopy
 from raftreg.errors import Refused
 from raftreg.model import Node, RemoteNode
-from raftreg.registry import Encodings, ReadOptions, ReadResult, Registry
+from raftreg.registry import Encodings, ReadOptions, ReadResult, Registry, RegistryReader
 from raftreg.registry.read_cache import CachedRead, Freshness, ResultCache
 from raftreg.registry.watch import Waiter, Watches
 from raftreg.state import EVERYTHING, QueryResult, StateQuery, Topic, queries
@@ -139,18 +139,25 @@ class CopyReader:
                     self.watch.remove(waiter)
 
 
-class CopyRegistry(Registry):
-    """The copy of a link, for queries only: it has no Raft log to write to."""
+class CopyRegistry:
+    """The `RegistryReader` of a link's copy, without permission checks."""
 
     def __init__(self, link: CopySource, local: Registry) -> None:
-        self.state, self.datacenter = link.copy.state, link.name
-        self.clock, self.node_name = local.clock, local.node_name
-        self.reader = CopyReader(link, local)
-        self._reader = cast("Any", self.reader)
+        self.state, self.datacenter, self.reader = link.copy.state, link.name, CopyReader(link, local)
+
+    @property
+    def whole(self) -> RegistryReader:
+        return self
+
+    def local(self, query: "StateQuery[T]") -> QueryResult[T]:
+        return self.reader.find(query)
+
+    async def read(self, query: "StateQuery[T]", options: ReadOptions = _DEFAULT_READ) -> ReadResult[T]:
+        return await self.reader.read(query, options)
 
 
-class MergedRegistry(Registry):
-    """This datacenter and all whose link is up, for queries only. Those that are not in _MERGED are local.
+class MergedRegistry:
+    """The `RegistryReader` of this datacenter and all whose link is up. Queries that are not in _MERGED are local.
 
     Each part is filtered by ACLs before its nodes are renamed, so that rules apply to the real names.
     """
@@ -159,10 +166,9 @@ class MergedRegistry(Registry):
         """`links` returns those that are up. `watch` is notified of changes in all parts."""
         self._local, self._links, self._watch = local, links, watch
         self.state, self.datacenter = local.state, ALL
-        self.clock, self.node_name = local.clock, local.node_name
 
     @property
-    def whole(self) -> Registry:
+    def whole(self) -> RegistryReader:
         return MergedRegistry(self._local.whole, self._links, self._watch)
 
     def _parts(self, query: object) -> Sequence[CopySource]:

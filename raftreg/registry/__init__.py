@@ -20,6 +20,7 @@ Bridging Theory and Practice" (2014), 6.3 (request IDs) and 6.4 (ReadIndex, leas
 """
 
 from raftreg.consensus import MemberChange, PeerStatus, Status, StrangerStatus
+from raftreg.registry.interfaces import RegistryReader, RegistryWriter
 from raftreg.registry.member_advice import (
     Note,
     advice_notes,
@@ -51,6 +52,8 @@ __all__ = [
     "ReadOptions",
     "ReadResult",
     "Registry",
+    "RegistryReader",
+    "RegistryWriter",
     "Replica",
     "Status",
     "StrangerStatus",

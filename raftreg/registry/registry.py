@@ -9,6 +9,7 @@ from raftreg.clock import Clock
 from raftreg.consensus import Consensus
 from raftreg.consensus.cluster_clock import ClusterClock
 from raftreg.errors import NoLeader, NotLeader, Overloaded, Refused
+from raftreg.registry.interfaces import RegistryReader
 from raftreg.registry.leader_rpc import MESSAGES, LeaderCall, LeaderChanges, LeaderRpc
 from raftreg.registry.member_advice import NOT_CAUGHT_UP, check_not_removed, non_member_reason
 from raftreg.registry.membership import Membership
@@ -58,7 +59,10 @@ _CONDITIONAL_CALL = "if"  # a message to the leader that wraps another: [precond
 
 
 class Registry:
-    """Reads and writes the replicated state, on leader and followers alike. Not thread-safe."""
+    """Reads and writes the replicated state, on leader and followers alike. Not thread-safe.
+
+    A new public member is closed to tokens until `raftreg.access.guard` overrides it or lists it as safe.
+    """
 
     def __init__(
         self,
@@ -380,7 +384,7 @@ class Registry:
         """Return a view of the registry with the permissions of that token."""
         return self
 
-    def over(self, other: "Registry") -> "Registry":
+    def over(self, other: RegistryReader) -> RegistryReader:
         """Return a view of another datacenter's registry with the permissions of this one."""
         return other
 

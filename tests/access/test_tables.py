@@ -10,10 +10,12 @@ import pytest
 import raftreg.state
 from raftreg import duties
 from raftreg.access import AclResolver
+from raftreg.access.guard import CLOSED, SAFE
 from raftreg.access.resolver import ACL_COMMANDS
 from raftreg.access.rules import _RULES, COMMANDS, MESSAGES, QUERIES
 from raftreg.api import create_handler
 from raftreg.api.routes import NAMED, OPEN, REGISTRY, ROUTES
+from raftreg.errors import Denied
 from raftreg.model.acl import MANAGEMENT, AclPolicy, AclToken
 from raftreg.model.acl_rules import NAMED as RESOURCES
 from raftreg.model.acl_rules import PLAIN
@@ -90,6 +92,21 @@ async def close(node: Node) -> None:
     await write(PolicyPut(AclPolicy("p", "nothing"), is_new=True))
     await write(TokenPut(AclToken("b" * 36, NOBODY, "nobody", ("p",)), is_new=True))
     await write(AclModeSet("deny"))
+
+
+@async_test(run)
+async def test_each_public_member_of_the_registry_is_guarded_or_listed_as_safe(node: Node):
+    """Override a new member in `GuardedRegistry`, add it to `SAFE` with a reason, or list it here as internal."""
+    internal = {"begin_write", "commit_times", "on_leader_call", "on_topics", "stop", "tell_leader_if"}
+    assert internal | {"recheck_blocking_queries"} == CLOSED
+    assert {name for name in vars(node.registry) if name[0] != "_"} <= SAFE
+    await close(node)
+    node.registry.added_later = "secret"
+    view = AclResolver(node.registry, node.context.clock).enter(NOBODY, "")
+    assert not hasattr(view, "added_later")
+    for name in CLOSED:
+        with pytest.raises(Denied):
+            getattr(view, name)
 
 
 def guarded(node: Node, **settings: object) -> None:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from raftreg.access.authorizer import RequiredPermission
 from raftreg.access.preconditions import write_step
-from raftreg.api.context import ApiContext
+from raftreg.api.context import ApiContext, LookupContext
 from raftreg.api.endpoints.agent.records import foreign_instance
 from raftreg.api.endpoints.near import near_variant, nearest, wanted_near
 from raftreg.api.filter import Filter, Struct, compile_filter, selectors
@@ -92,7 +92,7 @@ async def get_datacenters(context: ApiContext, request: Request) -> Response:
     return json_response([context.datacenter, *(link.name for link in links)], pretty=options.pretty)
 
 
-async def get_nodes(context: ApiContext, request: Request) -> Response:
+async def get_nodes(context: LookupContext, request: Request) -> Response:
     """GET /v1/catalog/nodes: return all nodes."""
     options = parse_options(context, request)
     wanted = row_filter(context, options, selectors.NODE)
@@ -106,7 +106,7 @@ async def get_nodes(context: ApiContext, request: Request) -> Response:
     return rows_response(options, answer, metered(wanted, rows), variant=(meta, near_variant(context, near)))
 
 
-async def get_services(context: ApiContext, request: Request) -> Response:
+async def get_services(context: LookupContext, request: Request) -> Response:
     """GET /v1/catalog/services: return names with the tags of the instances that pass the filter."""
     options = parse_options(context, request)
     wanted = row_filter(context, options, selectors.FLAT_SERVICE)
@@ -120,7 +120,7 @@ async def get_services(context: ApiContext, request: Request) -> Response:
 
 
 async def _filtered_services(
-    context: ApiContext, request: Request, options: RequestOptions, wanted: Filter
+    context: LookupContext, request: Request, options: RequestOptions, wanted: Filter
 ) -> Response:
     meta = node_meta(request)
     answer, headers = await read_cached(context, options, AllInstances(), meta)
@@ -141,20 +141,20 @@ async def _filtered_services(
     return response
 
 
-async def get_service(context: ApiContext, request: Request) -> Response:
+async def get_service(context: LookupContext, request: Request) -> Response:
     """GET /v1/catalog/service/NAME: return the instances of a service."""
     options = parse_options(context, request)
     return await _service_list(context, request, options, ServiceNodes(required(request, "service name")))
 
 
-async def get_connect(context: ApiContext, request: Request) -> Response:
+async def get_connect(context: LookupContext, request: Request) -> Response:
     """GET /v1/catalog/connect/NAME: return a service's proxies and Connect-native instances."""
     options = parse_options(context, request)
     return await _service_list(context, request, options, ConnectNodes(required(request, "service name")))
 
 
 async def _service_list(
-    context: ApiContext, request: Request, options: RequestOptions, query: ServiceNodes | ConnectNodes
+    context: LookupContext, request: Request, options: RequestOptions, query: ServiceNodes | ConnectNodes
 ) -> Response:
     wanted = row_filter(context, options, selectors.FLAT_SERVICE)
     tags, meta, near = wanted_tags(request), node_meta(request), wanted_near(context, request)
@@ -175,17 +175,17 @@ async def _service_list(
     return response
 
 
-async def get_node(context: ApiContext, request: Request) -> Response:
+async def get_node(context: LookupContext, request: Request) -> Response:
     """GET /v1/catalog/node/NODE: return a node and its services by id; null for an unknown one."""
     return await _node(context, request, None, OBJECT)
 
 
-async def get_node_services(context: ApiContext, request: Request) -> Response:
+async def get_node_services(context: LookupContext, request: Request) -> Response:
     """GET /v1/catalog/node-services/NODE: return a node and its services as a list."""
     return await _node(context, request, {"Node": None, "Services": None}, LIST)
 
 
-async def _node(context: ApiContext, request: Request, absent: object, frame: Frame) -> Response:
+async def _node(context: LookupContext, request: Request, absent: object, frame: Frame) -> Response:
     options = parse_options(context, request)
     name = required(request, "node name")
     wanted = row_filter(context, options, selectors.SERVICE)
@@ -211,7 +211,7 @@ def required(request: Request, what: str) -> str:
     return request.rest
 
 
-def row_filter(context: ApiContext, options: RequestOptions, schema: Struct) -> Filter | None:
+def row_filter(context: LookupContext, options: RequestOptions, schema: Struct) -> Filter | None:
     """Compile the request's filter, if any. Raises Refused (500) if it is invalid or the datacenter is unknown."""
     check_datacenter(context, options.datacenter)
     return compile_filter(options.filter, schema) if options.filter else None

@@ -3,10 +3,11 @@
 from collections.abc import Sequence
 from functools import partial
 from operator import itemgetter
+from typing import cast
 
 from msgspec import Raw
 
-from raftreg.api.context import ApiContext
+from raftreg.api.context import ApiContext, LookupContext
 from raftreg.api.endpoints.agent.host_view import checks_for_host
 from raftreg.api.endpoints.catalog import metered, node_meta, required, row_filter, shown, wanted_tags
 from raftreg.api.endpoints.near import near_variant, nearest, wanted_near
@@ -27,26 +28,26 @@ CheckRows = Sequence[tuple[Node, Check]]
 _REUSED_ROWS_MIN = 8  # instances; fewer are encoded in half a millisecond
 
 
-async def get_node(context: ApiContext, request: Request) -> Response:
+async def get_node(context: LookupContext, request: Request) -> Response:
     """GET /v1/health/node/NODE: return all checks on a node."""
     options = parse_options(context, request)
     return await _checks(context, request, options, NodeChecks(required(request, "node name")))
 
 
-async def get_checks(context: ApiContext, request: Request) -> Response:
+async def get_checks(context: LookupContext, request: Request) -> Response:
     """GET /v1/health/checks/NAME: return the checks of a service's instances."""
     options = parse_options(context, request)
     return await _checks(context, request, options, ServiceChecks(required(request, "service name")))
 
 
-async def get_state(context: ApiContext, request: Request) -> Response:
+async def get_state(context: LookupContext, request: Request) -> Response:
     """GET /v1/health/state/STATE: return the checks in a state, or all for `any`."""
     options = parse_options(context, request)
     return await _checks(context, request, options, StateChecks(required(request, "check state")))
 
 
 async def _checks(
-    context: ApiContext,
+    context: LookupContext,
     request: Request,
     options: RequestOptions,
     query: NodeChecks | ServiceChecks | StateChecks,
@@ -55,7 +56,7 @@ async def _checks(
     meta, near = node_meta(request), wanted_near(context, request)
     answer: ReadResult[CheckRows] = await read(context, options, query)
     if isinstance(query, ServiceChecks) and not _is_remote(context, options):
-        answer = checks_for_host(context, request, query.name, answer)
+        answer = checks_for_host(cast("ApiContext", context), request, query.name, answer)
 
     def row(pair: tuple[Node, Check]) -> object:
         return shown(wanted, check_json(pair[1])) if has_pairs(pair[0].meta, meta) else LEFT_OUT
@@ -64,20 +65,20 @@ async def _checks(
     return rows_response(options, answer, metered(wanted, rows), variant=(meta, near_variant(context, near)))
 
 
-async def get_service(context: ApiContext, request: Request) -> Response:
+async def get_service(context: LookupContext, request: Request) -> Response:
     """GET /v1/health/service/NAME: return instances with their checks."""
     options = parse_options(context, request)
     return await _instances(context, request, options, ServiceHealth(required(request, "service name")))
 
 
-async def get_connect(context: ApiContext, request: Request) -> Response:
+async def get_connect(context: LookupContext, request: Request) -> Response:
     """GET /v1/health/connect/NAME: return a service's proxies and Connect-native instances, with checks."""
     options = parse_options(context, request)
     return await _instances(context, request, options, ConnectHealth(required(request, "service name")))
 
 
 async def _instances(
-    context: ApiContext, request: Request, options: RequestOptions, query: ServiceHealth | ConnectHealth
+    context: LookupContext, request: Request, options: RequestOptions, query: ServiceHealth | ConnectHealth
 ) -> Response:
     wanted = row_filter(context, options, selectors.HEALTH)
     passing = _parse_passing(request)
@@ -110,7 +111,7 @@ async def _instances(
     return response
 
 
-def _is_remote(context: ApiContext, options: RequestOptions) -> bool:
+def _is_remote(context: LookupContext, options: RequestOptions) -> bool:
     local = context.registry if context.access is None else context.access.registry
     return options.datacenter not in ("", local.datacenter)
 

@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, TypeVar
 
-from raftreg.api.context import ApiContext
+from raftreg.api.context import LookupContext
 from raftreg.http.large_json import LEFT_OUT
 from raftreg.http.message import Request
 from raftreg.model import SERVER_SERVICE, Coordinate, Node
@@ -27,18 +27,18 @@ def origin(node: str) -> Coordinate:
     return Coordinate(node, "", (0.0,) * DIMENSIONS, 1.5, 0.0, 1.0e-5)
 
 
-def wanted_near(context: ApiContext, request: Request) -> str:
+def wanted_near(context: LookupContext, request: Request) -> str:
     """Return the node that `near` names, or "" without that parameter."""
     name = request.query.get("near")
     return context.node_name if name == _AGENT else name
 
 
-def known_coordinates(context: ApiContext) -> list[Coordinate]:
+def known_coordinates(context: LookupContext) -> list[Coordinate]:
     """Return all coordinates, with those of the cluster's own nodes, by node and segment."""
     return sorted(_coordinates(context), key=lambda coordinate: (coordinate.node.lower(), coordinate.segment))
 
 
-def _coordinates(context: ApiContext) -> list[Coordinate]:
+def _coordinates(context: LookupContext) -> list[Coordinate]:
     told = context.registry.whole.local(AllCoordinates()).value
     names = {coordinate.node.lower() for coordinate in told}
     members = {node.name for node, _ in context.registry.whole.local(ServiceNodes(SERVER_SERVICE)).value}
@@ -46,7 +46,7 @@ def _coordinates(context: ApiContext) -> list[Coordinate]:
 
 
 def nearest(
-    context: ApiContext,
+    context: LookupContext,
     near: str,
     rows: Iterable[T],
     node_of: Callable[[T], Node],
@@ -74,12 +74,12 @@ def nearest(
         yield from map(shown, found[each])
 
 
-def _places(context: ApiContext) -> dict[str, Coordinate]:
+def _places(context: LookupContext) -> dict[str, Coordinate]:
     """Return the coordinates outside of segments, by node name in lower case."""
     return {row.node.lower(): row for row in _coordinates(context) if not row.segment}
 
 
-def near_variant(context: ApiContext, near: str) -> tuple[object, ...]:
+def near_variant(context: LookupContext, near: str) -> tuple[object, ...]:
     """Return the extra cache key for `near`: the node, and the indexes that affect the sort order."""
     local = context.registry.whole.local
     return (near, local(AllCoordinates()).index, local(ServiceNodes(SERVER_SERVICE)).index) if near else ()

@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from raftreg.api.context import ApiContext
+from raftreg.api.context import LookupContext
 from raftreg.errors import Refused
 from raftreg.formats.json_text import json_bytes
 from raftreg.http.message import Request
@@ -47,7 +47,7 @@ def with_config(request: Request, query: StateQuery[T]) -> StateQuery[T]:
     return WithConfig(query) if _PARAMETER in request.query else query
 
 
-def merger(context: ApiContext, request: Request) -> Callable[[Service], Service]:
+def merger(context: LookupContext, request: Request) -> Callable[[Service], Service]:
     """Return a function that merges the defaults into a service, if the request asks for that.
 
     Call it after the read.
