@@ -12,7 +12,7 @@ Decoding is strict (see `raftreg.state.codec`). It raises ValueError for malform
 or a command number above those that this release knows.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
 
 import msgspec
@@ -97,6 +97,20 @@ class Command(FrozenStruct, frozen=True):
 
     def check_depth(self) -> None:
         """Raise ValueError for JSON that is nested too deeply to be decoded again. Override it for such fields."""
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        """Name the contents that need a higher feature level than the command itself, each with that level."""
+        return ()
+
+
+def levels_of_extra(extra: Mapping[str, object] | None) -> Iterable[tuple[str, int]]:
+    return [(" with ".join(sorted(extra)), versions.INSTANCES)] if extra else ()
+
+
+def _levels_of_checks(checks: Iterable[Check | None]) -> Iterable[tuple[str, int]]:
+    return [
+        ("a check of type session", versions.SESSION_CHECKS) for one in checks if one and one.session_name
+    ]
 
 
 AnyCommand = TypeVar("AnyCommand", bound=type[Command])
@@ -256,6 +270,9 @@ class Register(Command, frozen=True):
     moves: bool = False
     keep_status: tuple[str, ...] = ()
 
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return *_levels_of_checks(self.checks), *levels_of_extra(self.node.extra if self.node else None)
+
     def check_depth(self) -> None:
         _check_depth(self.service, *self.checks)
 
@@ -364,6 +381,14 @@ class Transaction(Command, frozen=True):
     """
 
     operations: tuple[TxnOperation, ...]
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        yield from _levels_of_checks(step.check for step in self.operations)
+        for step in self.operations:
+            if step.kv is not None and step.verb == "get-or-empty":
+                yield "the verb get-or-empty", versions.INSTANCES
+            if step.node is not None:
+                yield from levels_of_extra(step.node.extra)
 
     def check_depth(self) -> None:
         for step in self.operations:

@@ -14,6 +14,7 @@ from raftreg.state.query_base import FeatureQuery, QueryResult
 from raftreg.state.sections import HeaderCounter, record_section
 from raftreg.state.sizes import SizedDict, replacement_growth
 from raftreg.structs import LATER
+from raftreg.versions import INSTANCES
 
 CONFIG: Final[Topic] = ("config", "")
 
@@ -39,6 +40,9 @@ class ConfigDelete(Command, frozen=True):
     kind: str
     name: str
     cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return () if self.cas is None else [("the removal of a configuration entry with cas", INSTANCES)]
 
 
 class ConfigEntries:

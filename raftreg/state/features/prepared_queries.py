@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from raftreg.errors import Refused
 from raftreg.model import PreparedQuery
 from raftreg.state.changes import DELETE, SET, Changes, Topic, fold
-from raftreg.state.commands import Command, command_type
+from raftreg.state.commands import Command, command_type, levels_of_extra
 from raftreg.state.feature import CommandHandler, Feature
 from raftreg.state.query_base import FeatureQuery, QueryResult
 from raftreg.state.sections import HeaderCounter, record_section
@@ -27,6 +27,9 @@ class QueryPut(Command, frozen=True):
 
     query: PreparedQuery
     exists: bool = False
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_extra(self.query.service.extra)
 
 
 @command_type(24)
