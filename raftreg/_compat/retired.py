@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 from msgspec import field
 
+from raftreg.access import AclResolver
 from raftreg.agent import registration
 from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
@@ -17,12 +18,15 @@ from raftreg.api.schema import encode, snapshot_archive
 from raftreg.api.schema.encode import Json
 from raftreg.cli.environment import client_for
 from raftreg.client.environment import DEFAULT_PORT, THIS_MACHINE
+from raftreg.consensus.environment import Callbacks
+from raftreg.dns.server import DnsService
 from raftreg.dns.zone import reverse_digits
 from raftreg.formats.addresses import Address
 from raftreg.http.message import Request
 from raftreg.model import Check, KVEntry, Node, Service, Session
 from raftreg.model.acl import AclToken
 from raftreg.model.instances import Instance
+from raftreg.registry import Registry
 from raftreg.registry.writes import BATCH_BYTES_MAX
 from raftreg.state import snapshot
 from raftreg.state.catalog import Catalog, destinations
@@ -150,6 +154,25 @@ class Tables(FrozenStruct, frozen=True):
     level: int = 1
     times: Times = field(default_factory=Times)
     departures: Departures = field(default_factory=Departures)
+
+
+class DnsServiceAdapter(DnsService):
+    """Also takes the `registry` that release 0.1.0 had in place of `access`."""
+
+    def __init__(self, *args: Any, **named: Any) -> None:
+        named |= zip(
+            ("config", "access", "clock", "metrics", "audit", "datacenters", "budget"), args, strict=False
+        )
+        access = named.pop("access", None) or named.pop("registry")
+        if isinstance(access, Registry):
+            access = AclResolver(access, named["clock"])
+        super().__init__(access=access, **named)
+
+
+def world(outlet: Any, clock: Any, *args: Any, **named: Any) -> Callbacks:
+    """Create `Callbacks` from the arguments that `World` had in release 0.1.0."""
+    names = "jobs want_tick want_sync on_change rest on_members on_outsider addresses levels_of"
+    return Callbacks(clock, outlet, **dict(zip(names.split(), args, strict=False)), **named)
 
 
 def agent_service_json(service: Service, datacenter: str | None = None) -> Json:

@@ -33,7 +33,7 @@ from raftreg.config import Config, exposure
 from raftreg.config.dns import DOMAIN
 from raftreg.datacenters import Datacenters
 from raftreg.datacenters.forwarder import Forwarder
-from raftreg.dns import DnsService
+from raftreg.dns.server import DnsService
 from raftreg.duties import Duties
 from raftreg.duties.metrics import ServiceMetrics, add_gauges
 from raftreg.errors import StartRefused

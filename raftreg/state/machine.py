@@ -113,7 +113,7 @@ class State(StateTables):
         """
         index = self.index = self.index + 1
         results = self.results
-        found = results.find(request.id)
+        found = results.get(request.id)
         if found is not None:
             return Applied(found)
         changes = Changes(index, self.times.now)
@@ -147,11 +147,11 @@ class State(StateTables):
 
     def remembers(self, request_id: bytes) -> bool:
         """Return whether a request with this ID was applied and its result is still stored."""
-        return self.results.find(request_id) is not None
+        return self.results.get(request_id) is not None
 
     def result_of(self, request_id: bytes) -> Result | None:
         """Return the stored result of a request, or None if it was not applied or has been evicted."""
-        return self.results.find(request_id)
+        return self.results.get(request_id)
 
     def _check_without_rule(self, command: Command) -> None:
         if has_rule(self.kv_rules.index, command):
@@ -265,13 +265,17 @@ class State(StateTables):
         """
         return snapshot.freeze(self.tables(), backup=True)
 
-    def check_archive(self, pieces: Iterable[bytes], size_max: int | None = None) -> int:
+    def check_archive(
+        self, pieces: Iterable[bytes] | bytes = b"", size_max: int | None = None, *, data: bytes = b""
+    ) -> int:
         """Return the index of a backup that this cluster could restore. Raises ValueError for any other bytes.
 
-        This changes nothing, so it may run in any thread.
+        This changes nothing, so it may run in any thread. Release 0.1.0 took one string of bytes, named `data`.
         """
         try:
-            tables = snapshot.load(pieces, self._limits, size_max)
+            tables = snapshot.load(
+                [pieces or data] if isinstance(pieces, bytes) else pieces, self._limits, size_max
+            )
         except NewerFormat as newer:
             raise ValueError(str(newer)) from None
         for what, level in _needed_levels(tables):

@@ -42,9 +42,12 @@ class Results:
         self._large_bytes = 0
         self._errors: deque[tuple[bytes, int, int]] = deque()  # the same for large error messages
         self._error_bytes = 0
-        # Return the kept result of that request, or None.
-        self.find: Callable[[bytes], Result | None] = self._results.get
+        # Like `find`, without a call in Python.
+        self.get: Callable[[bytes], Result | None] = self._results.get
         self.restore(rows)
+
+    def find(self, request_id: bytes) -> Result | None:
+        return self.get(request_id)
 
     def restore(self, rows: Iterable[tuple[bytes, Result]]) -> None:
         """Add results of a snapshot, oldest first."""

@@ -5,15 +5,20 @@ import subprocess
 import sys
 from importlib import import_module
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from raftreg._compat import finder, retired
 from raftreg.api.routes import Route
+from raftreg.config.dns import DnsOptions
 from raftreg.errors import Refused
 from raftreg.model import Service
+from raftreg.runtime.metrics import Metrics
 from raftreg.state import State
 from raftreg.state.tables import Limits
+from tests.api.in_process import run
+from tests.asynchronous import async_test
 from tests.compat.released import call_difference, differences
 
 HERE = Path(__file__).parent
@@ -89,8 +94,26 @@ def test_adapters_take_a_snapshot_as_one_string_of_bytes():
     """Today's functions take chunks."""
     dump, limits = State().dump(), Limits(10, 10)
     assert 1 == retired.load(data=dump, limits=limits).index == retired.load([dump], limits).index
+    assert 1 == State().check_archive(data=dump) == State().check_archive(dump)
     with pytest.raises(Refused):
         retired.unpack(data=b"not an archive")
+
+
+@async_test(run)
+async def test_the_arguments_of_the_first_release_still_work(node):
+    callbacks = import_module("raftreg.consensus.engine").World("outlet", "clock", "jobs", rest="rest")
+    assert ("outlet", "clock", "jobs", "rest") == (
+        callbacks.send,
+        callbacks.clock,
+        callbacks.jobs,
+        callbacks.rest,
+    )
+    assert node.registry.state.results.find(request_id=b"") is None
+    config = SimpleNamespace(dns=None, dc="dc1", node="n1", dns_options=DnsOptions())
+    service = import_module("raftreg.dns").DnsService
+    assert (
+        service(config, registry=node.registry, clock=node.context.clock, metrics=Metrics()).address is None
+    )
 
 
 def test_a_service_is_shown_without_a_datacenter():

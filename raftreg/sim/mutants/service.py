@@ -79,7 +79,7 @@ def _requests_applied_twice(patches: Patches) -> None:
 
     def init(results: Results, *what: Any, **more: Any) -> None:
         original(results, *what, **more)
-        results.find = lambda request_id: None
+        results.get = lambda request_id: None
 
     patches.put(Results, "__init__", init)
 
