@@ -4,6 +4,7 @@ import ast
 import re
 from collections.abc import Iterator
 from functools import cache
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -225,28 +226,53 @@ def test_one_file_knows_the_private_names_of_pysyncobj():
     ]
 
 
-def _dependencies(package: str) -> dict[str, set[str]]:
-    """Module -> modules of the same package that it imports at its top, for types too."""
+@cache
+def _dependencies() -> dict[str, set[str]]:
+    """Module -> the modules of raftreg that it imports anywhere, for types too."""
     modules = {
         ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): path
-        for path in _sources(f"raftreg/{package}")
+        for path in _sources("raftreg")
     }
-    found: dict[str, set[str]] = {}
-    for module, path in modules.items():
-        inner = {id(node) for function in _functions(path) for node in ast.walk(function)}
-        names = [name for name, node in _imports(path) if id(node) not in inner]
-        closest = {name if name in modules else name.rpartition(".")[0] for name in names}
-        found[module] = (closest & modules.keys()) - {module}
-    return found
+    return {
+        module: {name if name in modules else name.rpartition(".")[0] for name, _ in _imports(path)}
+        & modules.keys() - {module, "raftreg"}
+        for module, path in modules.items()
+    }
 
 
-@pytest.mark.parametrize("package", sorted({path.parent.name for path in PACKAGE.glob("*/*.py")} - {"sim"}))
-def test_no_import_cycles(package):
-    """Annotations count too. In `sim`, the components of a cluster name their owner's type."""
-    left = _dependencies(package)
-    while ready := {module for module, needs in left.items() if not needs & left.keys()}:
-        left = {module: needs for module, needs in left.items() if module not in ready}
-    assert {} == left
+def test_no_import_cycles():
+    """The error names a cycle."""
+    assert list(TopologicalSorter(_dependencies()).static_order())
+
+
+# The modules that carry the design, as patterns below raftreg.
+CORE = (
+    r"consensus(?!\.network|\.cluster\b).*",
+    r"state\.(machine|commands|changes|codec|snapshot|sections|feature|tables|restore|results|preconditions)",
+    r"state\.(kv|ordered_table|tombstones|catalog|catalog_indexes|host|registration|sessions|locks|transactions)",
+    r"state\.(queries|query_base)",
+    r"registry\.(registry|interfaces|replica|writes|reads|read_cache|watch|leader_rpc)",
+)
+# This list may only shrink.
+CORE_THAT_IMPORTS_FEATURES = {
+    "state.machine",
+    "state.preconditions",
+    "state.queries",
+    "state.tables",
+    "state.transactions",
+    "registry.interfaces",
+    "registry.registry",
+}
+
+
+def test_the_core_imports_no_feature():
+    features = ("raftreg.state.features", "raftreg.state.ruled_writes", "raftreg.state.history_queries")
+    assert {f"raftreg.{name}" for name in CORE_THAT_IMPORTS_FEATURES} == {
+        module
+        for module, needs in _dependencies().items()
+        if re.fullmatch("|".join(CORE), module.removeprefix("raftreg."))
+        and any(name.startswith(features) for name in needs)
+    }
 
 
 def test_docstrings_name_their_subject():

@@ -11,18 +11,18 @@ from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
 from raftreg import __version__
-from raftreg.runtime.metrics import BOUNDS, Count, Durations, Metrics, Source
+from raftreg.runtime.metric_values import BOUNDS, Count, Durations, MetricValues, Source
 
 _BOUNDS = (*map(floatToGoString, BOUNDS), "+Inf")
 _process = ProcessCollector(registry=None)
 
 
-def render(metrics: Metrics) -> bytes:
+def render(metrics: MetricValues) -> bytes:
     """Return all metrics in the text exposition format, version 0.0.4."""
     return generate_latest(_All(metrics))
 
 
-def summarize(metrics: Metrics) -> dict[str, list[dict[str, object]]]:
+def summarize(metrics: MetricValues) -> dict[str, list[dict[str, object]]]:
     """Return all metrics as Gauges, Counters and Samples. The last two are totals since the node started."""
     gauges: list[dict[str, object]] = []
     counters: list[dict[str, object]] = []
@@ -48,7 +48,7 @@ def summarize(metrics: Metrics) -> dict[str, list[dict[str, object]]]:
 
 
 class _All(Collector):
-    def __init__(self, metrics: Metrics) -> None:
+    def __init__(self, metrics: MetricValues) -> None:
         self._metrics = metrics
 
     def collect(self) -> Iterator[Metric]:

@@ -3,15 +3,16 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftreg.checkers.history import ObservedRead, Operation, WatchedRead
 from raftreg.errors import NotApplied, OutcomeUnknown, Refused
 from raftreg.model import Check, Node, Service, Session
 from raftreg.registry import ReadOptions, Registry
 from raftreg.registry.read_cache import ReadMode
+from raftreg.sim.host import TIMEOUT_S, HostGroup, SimulatedHost
 from raftreg.sim.invariants import WATCHED_KEYS
-from raftreg.sim.progress import TIMEOUT_S, in_time
+from raftreg.sim.progress import in_time
 from raftreg.state.commands import (
     Command,
     Deregister,
@@ -28,11 +29,6 @@ from raftreg.state.commands import (
 )
 from raftreg.state.queries import KVGet, KVList, ServiceHealth
 
-if TYPE_CHECKING:
-    from raftreg.sim.cluster import Cluster
-    from raftreg.sim.host import SimulatedHost
-
-
 # --- Clients that compete for one lock, each with its own session
 
 LOCK = "lock"
@@ -45,7 +41,7 @@ PATIENCE_S = 6.0
 class Locker:
     """In a loop: creates a session, tries to acquire the lock, holds it briefly, and releases it."""
 
-    def __init__(self, cluster: "Cluster", number: int) -> None:
+    def __init__(self, cluster: HostGroup, number: int) -> None:
         self.cluster, self.loop = cluster, cluster.loop
         self.chance = cluster.chance.stream("locker", number)
         self.number, self._round = number, 0
@@ -116,7 +112,7 @@ LARGE = 0.1  # fraction of ledger writes that are large
 class SimulatedClient:
     """A sequential client. After a call times out it takes a new number, like a new process."""
 
-    def __init__(self, cluster: "Cluster", number: int) -> None:
+    def __init__(self, cluster: HostGroup, number: int) -> None:
         self.cluster, self.loop = cluster, cluster.loop
         self.chance = cluster.chance.stream("client", number)
         self.number = number
@@ -156,10 +152,10 @@ class SimulatedClient:
         self.loop.soon(host.life, self._begin, work, host, host.registry, self._call)
         self.loop.at(self.loop.now + PATIENCE_S, self.loop.world, self._give_up, self._call)
 
-    def _begin(self, work: Any, host: "SimulatedHost", registry: Registry, call: int) -> None:
+    def _begin(self, work: Any, host: SimulatedHost, registry: Registry, call: int) -> None:
         self.loop.spawn(self._do(work, host, registry, call))
 
-    async def _do(self, work: Any, host: "SimulatedHost", registry: Registry, call: int) -> None:
+    async def _do(self, work: Any, host: SimulatedHost, registry: Registry, call: int) -> None:
         try:
             await work(host, registry)
         finally:
@@ -173,7 +169,7 @@ class SimulatedClient:
             self.number += 1000
             self._pause()
 
-    def write_now(self, host: "SimulatedHost", registry: Registry) -> None:
+    def write_now(self, host: SimulatedHost, registry: Registry) -> None:
         """Make an additional write. Its outcome counts only if it is acknowledged."""
         self.loop.spawn(self._ledger(host, registry))
 
@@ -182,7 +178,7 @@ class SimulatedClient:
         self.probing += 1
         self.loop.spawn(self._look(registry, KVGet(REGISTERS[0]), mode)).add_done_callback(self._probed)
 
-    def overwrite_now(self, host: "SimulatedHost", registry: Registry) -> None:
+    def overwrite_now(self, host: SimulatedHost, registry: Registry) -> None:
         """Make an additional write to a key that no other call uses."""
         self.probing += 1
         work = self._change(host, registry, "probe", "probe", None, KVSet("probe", self._value()))
@@ -194,7 +190,7 @@ class SimulatedClient:
     # -- calls --
     async def _change(
         self,
-        host: "SimulatedHost",
+        host: SimulatedHost,
         registry: Registry,
         kind: str,
         key: str,
@@ -230,13 +226,13 @@ class SimulatedClient:
         self._count += 1
         return f"{self.number}-{self._count}".encode()
 
-    async def _write(self, host: "SimulatedHost", registry: Registry) -> None:
+    async def _write(self, host: SimulatedHost, registry: Registry) -> None:
         key, value = self.chance.choice(REGISTERS), self._value()
         answer = await self._change(host, registry, "write", key, value, KVSet(key, value))
         if answer is not None:
             self._seen[key] = answer.index
 
-    async def _cas(self, host: "SimulatedHost", registry: Registry) -> None:
+    async def _cas(self, host: SimulatedHost, registry: Registry) -> None:
         key, value = self.chance.choice(REGISTERS), self._value()
         expected = self._seen.get(key, 0)
         answer = await self._change(
@@ -245,11 +241,11 @@ class SimulatedClient:
         if answer is not None and answer.value:
             self._seen[key] = answer.index
 
-    async def _delete(self, host: "SimulatedHost", registry: Registry) -> None:
+    async def _delete(self, host: SimulatedHost, registry: Registry) -> None:
         key = REGISTERS[-1]
         await self._change(host, registry, "delete", key, None, KVDelete(key))
 
-    async def _ledger(self, host: "SimulatedHost", registry: Registry) -> None:
+    async def _ledger(self, host: SimulatedHost, registry: Registry) -> None:
         """Create a unique key with CAS. A result of False would mean that the write was applied twice."""
         cluster, key = self.cluster, f"ledger/{self.number}-{self._count}"
         self._count += 1
@@ -263,7 +259,7 @@ class SimulatedClient:
                 cluster.checks.violated("applied once", text)
             cluster.ledger[slot] = (key, True)
 
-    async def _restore(self, host: "SimulatedHost", registry: Registry) -> None:
+    async def _restore(self, host: SimulatedHost, registry: Registry) -> None:
         """Take a snapshot on one host, and restore the cluster from it."""
         dump, number = b"".join(registry.state.freeze_archive()()), f"{self.number}-{self._count}"
         self._count += 1
@@ -273,7 +269,7 @@ class SimulatedClient:
             if await self._change(host, registry, "restore", "archive", None, step) is None:
                 return
 
-    async def _register(self, host: "SimulatedHost", registry: Registry) -> None:
+    async def _register(self, host: SimulatedHost, registry: Registry) -> None:
         """Register or deregister a service through any host."""
         node = f"web-{self.chance.randrange(3)}"
         if self.chance.random() < 0.2:
@@ -309,7 +305,7 @@ class SimulatedClient:
             text = f"{registry.node_name} answers at {registry.state.index} where {least} was asked for"
             self.cluster.checks.violated("own writes", text)
 
-    async def _read(self, host: "SimulatedHost", registry: Registry) -> None:
+    async def _read(self, host: SimulatedHost, registry: Registry) -> None:
         key = self.chance.choice(REGISTERS)
         mode = self.chance.choice(("default", "default", "consistent", "stale"))
         cluster, number, invoked = self.cluster, self.number, self.loop.now
@@ -338,7 +334,7 @@ class SimulatedClient:
 class Watcher:
     """Makes blocking queries on random hosts."""
 
-    def __init__(self, cluster: "Cluster", number: int) -> None:
+    def __init__(self, cluster: HostGroup, number: int) -> None:
         self.cluster, self.loop = cluster, cluster.loop
         self.chance = cluster.chance.stream("watcher", number)
         self._next()
@@ -355,11 +351,11 @@ class Watcher:
         if host.up and host.registry is not None:
             self.loop.soon(host.life, self._begin, host, host.registry)
 
-    def _begin(self, host: "SimulatedHost", registry: Registry) -> None:
+    def _begin(self, host: SimulatedHost, registry: Registry) -> None:
         work = self._watch if self.chance.random() < 0.7 else self._watch_prefix
         self.loop.spawn(work(host, registry))
 
-    async def _watch(self, host: "SimulatedHost", registry: Registry) -> None:
+    async def _watch(self, host: SimulatedHost, registry: Registry) -> None:
         """Make stale blocking queries, which must return as soon as the local value changes."""
         key, life = self.chance.choice(WATCHED_KEYS), f"{host.name}/{host.life.number}"
         first = registry.local(KVGet(key))
@@ -378,7 +374,7 @@ class Watcher:
             self.cluster.watches.append(watch)
             after = max(after, answer.index)
 
-    async def _watch_prefix(self, host: "SimulatedHost", registry: Registry) -> None:
+    async def _watch_prefix(self, host: SimulatedHost, registry: Registry) -> None:
         """Make a blocking query with default consistency.
 
         Its result must reflect the writes that were acknowledged before it began.

@@ -2,14 +2,13 @@
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from raftreg.duties.rollouts import ALL_STEPS_PASSED, RolloutDuty
 from raftreg.duties.supervisor import DutyWorker
 from raftreg.errors import NotApplied, OutcomeUnknown, Refused
 from raftreg.model import Node, Service
 from raftreg.registry import Registry
-from raftreg.sim.host import SimulatedHost
+from raftreg.sim.host import HostGroup, SimulatedHost
 from raftreg.state import State, Topic
 from raftreg.state.commands import Command, KVDelete, KVSet, LevelRaise, Ok, Register
 from raftreg.state.features.kv_history import KeyVersion
@@ -17,9 +16,6 @@ from raftreg.state.features.kv_rollouts import ROLLOUTS, KeyChange, Rollout, Rol
 from raftreg.state.features.kv_rules import Author, KeyRule, RuleSet
 from raftreg.state.ruled_writes import KVRollback
 from raftreg.versions import ROLLOUT_EVIDENCE
-
-if TYPE_CHECKING:
-    from raftreg.sim.cluster import Cluster
 
 _PAUSE_S = 0.06
 _PREFIX = "config/"
@@ -35,7 +31,7 @@ _INVALID = b"{"  # begins a value that is not JSON
 class ConfigurationClient:
     """Each write has a unique reason. `acknowledged` has the key, index and value of those that made a version."""
 
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: HostGroup) -> None:
         self.cluster, self.loop = cluster, cluster.loop
         self.chance = cluster.chance.stream("configuration", 0)
         self.acknowledged: list[tuple[str, int, bytes | None]] = []

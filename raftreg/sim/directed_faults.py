@@ -1,19 +1,15 @@
 """Directed faults: sequences that random faults rarely produce. Each tests one safeguard."""
 
-from typing import TYPE_CHECKING
-
 from raftreg.checkers.randomness import Stream
 from raftreg.consensus import messages
+from raftreg.sim.cluster import Cluster
 from raftreg.sim.faults import FaultInjector, SimulatedFault
-
-if TYPE_CHECKING:
-    from raftreg.sim.cluster import Cluster
 
 
 class DirectedFaultInjector(FaultInjector):
     """A fault injector that supports directed faults as well as random ones."""
 
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
         self.kinds.update(
             {

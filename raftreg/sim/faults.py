@@ -2,13 +2,10 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from raftreg.checkers.randomness import Stream
+from raftreg.sim.cluster import Cluster
 from raftreg.sim.profiles import Profile
-
-if TYPE_CHECKING:
-    from raftreg.sim.cluster import Cluster
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +48,7 @@ def schedule(profile: Profile, chance: Stream, seconds: float) -> list[Simulated
 class FaultInjector:
     """Applies faults to a cluster."""
 
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.loop, self.network = cluster.loop, cluster.network
         self._healed = False

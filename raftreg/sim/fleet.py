@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 from raftreg.checks import Prober
 from raftreg.checks.factory import Ask
@@ -20,15 +19,12 @@ from raftreg.errors import RaftregError
 from raftreg.model import SERF_HEALTH, Check, Probe, Service, Session
 from raftreg.model.instances import is_passing
 from raftreg.registry import ReadOptions, Registry
-from raftreg.sim.host import SimulatedHost
+from raftreg.sim.host import HostGroup, SimulatedHost
 from raftreg.state import State, Topic
 from raftreg.state.commands import KVLock, Register, SessionCreate
 from raftreg.state.outages import outage_of
 from raftreg.state.queries import KVGet
 from raftreg.versions import MEMBER_GRACE
-
-if TYPE_CHECKING:
-    from raftreg.sim.cluster import Cluster
 
 _GRACE_S = 7.0
 _DRIFT = 0.9  # A host's clock may run fast.
@@ -70,7 +66,7 @@ class Fleet:
     host, where its holder also watches a lock.
     """
 
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: HostGroup) -> None:
         self.cluster, self.loop = cluster, cluster.loop
         self.probed_at: dict[str, float] = {}  # by target
         self._joined: dict[str, Registry] = {}  # by host, for its current process

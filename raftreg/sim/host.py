@@ -1,10 +1,12 @@
 """A simulated machine. Its disk and clock persist across restarts of the raftreg process."""
 
+from abc import abstractmethod
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.environment import Environment
+from raftreg.consensus.members import Members
 from raftreg.consensus.node import RaftNode, RaftSettings
 from raftreg.consensus.storage.disk import SyncFailed
 from raftreg.consensus.storage.raft_log import RaftLog
@@ -12,17 +14,16 @@ from raftreg.errors import StartRefused
 from raftreg.registry import Registry
 from raftreg.sim.clock import HostClock
 from raftreg.sim.disk import Media, SimDisk
+from raftreg.sim.environment import SimEnvironment
+from raftreg.sim.invariants import Checks, WatchedReplica
 from raftreg.sim.loop import SimProcess
 from raftreg.sim.network import SimTransport
-from raftreg.sim.probe import WatchedReplica
-from raftreg.sim.progress import TIMEOUT_S
+from raftreg.sim.profiles import Profile
 from raftreg.sim.worker_threads import DiskLatency, SimWriter
 from raftreg.state import State
 
-if TYPE_CHECKING:
-    from raftreg.sim.cluster import Cluster
-
 DATA = Path("/raftreg-simulated")
+TIMEOUT_S = 4.0  # of reads and writes
 RESTART_S = 0.3
 
 
@@ -33,7 +34,7 @@ def address_of(name: str) -> tuple[str, int]:
 class SimulatedHost:
     """A simulated host. `node` and `registry` belong to the running process, and are None while it is down."""
 
-    def __init__(self, cluster: "Cluster", name: str) -> None:
+    def __init__(self, cluster: "HostGroup", name: str) -> None:
         self.cluster, self.name = cluster, name
         chance = cluster.chance.stream("host", name)
         drift = cluster.profile.drift
@@ -265,3 +266,73 @@ class SimulatedHost:
             self.life.paused_until = now + seconds
             if suspended:
                 self.clock.suspended_s += seconds
+
+
+class _MemberChecks(Protocol):
+    newest: Members | None
+    moved_at_s: float
+
+    def live(self) -> list[Members]: ...
+
+
+class _Progress(Protocol):
+    def calmest_majority(self) -> tuple[float, tuple[str, ...]]: ...
+
+
+class HostGroup(SimEnvironment):
+    """The base of `Cluster` that has the hosts. Clients and periodic checks depend on no more than this."""
+
+    member_checks: _MemberChecks
+    progress: _Progress
+
+    def __init__(self, seed: int, profile: Profile, rules: frozenset[str] | None = None) -> None:
+        super().__init__(seed, profile)
+        self.checks = Checks(self, rules)
+        self.hosts = {name: SimulatedHost(self, name) for name in self.names}
+        self.founders = self.names[: profile.founders or None]  # the initial members
+        self.doors = list(self.founders)  # the hosts that clients call
+        # Member id -> the disk with its persistent Raft state, and the host that has or had it.
+        self.places: dict[str, tuple[SimulatedHost, Media]] = {}
+
+    @abstractmethod
+    def write_at(self, name: str, count: int) -> None: ...
+
+    def running_logs(self) -> list[tuple[str, RaftLog]]:
+        return [
+            (one.name, one.raft.member.log) for one in self.hosts.values() if one.up and one.raft is not None
+        ]
+
+    def leader(self) -> str | None:
+        """Return the running host that leads the latest term."""
+        best: tuple[int, str] | None = None
+        for host in self.hosts.values():
+            raft = host.raft if host.up else None
+            if raft is not None and raft.member.leading:
+                best = max(best or (0, ""), (int(raft.member.term), host.name))
+        return None if best is None else best[1]
+
+    # -- members and their disks --
+    def introduce(self, host: SimulatedHost, member: str) -> None:
+        """Record the member id that a process loaded from its disk or generated."""
+        host.media.member = member
+        if not host.media.copied:
+            self.places[member] = (host, host.media)
+
+    def lost(self) -> set[str]:
+        """Return the member ids whose disks are no longer in any host."""
+        return {member for member, (host, media) in self.places.items() if host.media is not media}
+
+    def journal_of(self, member: str) -> RaftLog | None:
+        """Return a member's Raft log, current or as of its last exit; None if unknown."""
+        host, media = self.places.get(member, (None, None))
+        if host is None or media is None:
+            return None
+        return host.journal if host.media is media else media.journal
+
+    def host_of(self, member: str) -> SimulatedHost | None:
+        """Return the host that has the disk of a member."""
+        host, media = self.places.get(member, (None, None))
+        return host if host is not None and host.media is media else None
+
+    def revive(self, name: str) -> None:
+        self.hosts[name].start()

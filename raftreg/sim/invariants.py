@@ -1,21 +1,22 @@
 """Invariants that are checked throughout a run. A violation ends the run."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import combinations
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from raftreg.checkers.history import Change
 from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.members import Members, name_of
+from raftreg.consensus.node import RaftNode
 from raftreg.consensus.storage.raft_log import RaftLog
 from raftreg.errors import RaftregError
 from raftreg.model import KVEntry
-from raftreg.registry import EVERYTHING
-from raftreg.state import Topic
-
-if TYPE_CHECKING:
-    from raftreg.sim.cluster import Cluster
-    from raftreg.sim.probe import WatchedReplica
+from raftreg.registry import EVERYTHING, Replica
+from raftreg.sim.environment import SimEnvironment
+from raftreg.sim.loop import SimProcess
+from raftreg.state import State, Topic
+from raftreg.state.commands import Result
+from raftreg.state.machine import Decoded
 
 DIGEST_EVERY = 64  # entries
 CAMPAIGN_S = 0.6  # maximum age of the pre-votes behind a campaign; scaled by the profile's timing
@@ -33,7 +34,7 @@ class Violation(RaftregError):
 class Checks:
     """The invariant checks of one run, and the history that they need."""
 
-    def __init__(self, cluster: "Cluster", rules: frozenset[str] | None = None) -> None:
+    def __init__(self, cluster: SimEnvironment, rules: frozenset[str] | None = None) -> None:
         """`rules` limits checking to the named invariants; None uses the profile's."""
         self.cluster, self.rules = cluster, rules
         self.entries: dict[int, bytes] = {}  # index -> data, from the first node that applied it
@@ -200,11 +201,7 @@ class Checks:
 
     def check_logs(self) -> None:
         """Check log matching: two entries with equal index and term mean equal logs up to there."""
-        logs = [
-            (host.name, host.raft.member.log)
-            for host in self.cluster.hosts.values()
-            if host.up and host.raft is not None
-        ]
+        logs = self.cluster.running_logs()
         for (one, first), (other, second) in combinations(logs, 2):
             at = differ_at(first, second)
             if at is not None:
@@ -224,3 +221,37 @@ def differ_at(first: RaftLog, second: RaftLog) -> int | None:
     if mine == yours:
         return None
     return next((entry[1] for entry, twin in zip(mine, yours, strict=True) if entry != twin), None)
+
+
+class _Host(Protocol):
+    name: str
+    life: SimProcess
+
+
+class WatchedReplica(Replica):
+    """A replica that reports applied entries and loaded snapshots to the checks."""
+
+    def __init__(self, state: State, checks: Checks, host: _Host) -> None:
+        super().__init__(state)
+        self.checks, self.host = checks, host
+        self.node: RaftNode | None = None
+        self.life = host.life
+        self.on_topics(self._changed)
+
+    def apply(self, index: int, data: bytes | memoryview) -> list[Result]:
+        before = self.state.index
+        results = super().apply(index, data)
+        self.checks.applied(self, index, bytes(data), before)
+        return results
+
+    def freeze(self) -> Callable[[], Iterator[bytes]]:
+        self.checks.cluster.copied(self.host.name)
+        return super().freeze()
+
+    def become(self, decoded: Decoded) -> None:
+        before = self.state.index
+        super().become(decoded)
+        self.checks.loaded(self, before)
+
+    def _changed(self, topics: Sequence[Topic]) -> None:
+        self.checks.changed(self, topics)

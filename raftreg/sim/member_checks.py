@@ -2,15 +2,13 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.members import CONFIG, Members, name_of
 from raftreg.consensus.storage.raft_log import MembersEntry, RaftLog
+from raftreg.sim.host import HostGroup
 from raftreg.sim.patches import Patches
-
-if TYPE_CHECKING:
-    from raftreg.sim.cluster import Cluster
 
 LOOK_S = 0.5
 MEMBERS_WEIGHT = 12  # clients call members this many times more often than other hosts
@@ -23,7 +21,7 @@ class MemberChecks:
     `committed` maps a Raft index to the configuration and the term in which it was first seen committed.
     """
 
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: HostGroup) -> None:
         self.cluster = cluster
         self.committed: dict[int, tuple[Members, int]] = {}
         self.moved_at_s = 0.0  # when a node last changed its configuration, or committed one

@@ -1,16 +1,13 @@
 """Faults for membership changes: crashes during a change, and lost, reinserted and stale disks."""
 
 from itertools import combinations
-from typing import TYPE_CHECKING
 
 from raftreg.checkers.randomness import Stream
+from raftreg.sim.cluster import Cluster
 from raftreg.sim.directed_faults import DirectedFaultInjector
 from raftreg.sim.faults import SimulatedFault
+from raftreg.sim.host import SimulatedHost
 from raftreg.sim.operator import Done
-
-if TYPE_CHECKING:
-    from raftreg.sim.cluster import Cluster
-    from raftreg.sim.host import SimulatedHost
 
 # How long no other fault starts after a stale disk copy was installed; scaled by the profile's timing. A starting
 # process may wait three election timeouts for objections, and the peers that would object must be connected then.
@@ -24,7 +21,7 @@ CALM_S = 1.0  # scaled by the profile's timing
 class MemberFaultInjector(DirectedFaultInjector):
     """A fault injector that also supports membership faults."""
 
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster)
         self._probation_until = 0.0
         self.kinds.update(
@@ -52,7 +49,7 @@ class MemberFaultInjector(DirectedFaultInjector):
         if done is not None:
             self._later(dice.uniform(0.0, 0.006), self._kill_life, done.leader, done.leader.life, fault, dice)
 
-    def _kill_life(self, host: "SimulatedHost", life: object, fault: SimulatedFault, dice: Stream) -> None:
+    def _kill_life(self, host: SimulatedHost, life: object, fault: SimulatedFault, dice: Stream) -> None:
         if host.life is life and host.up and not self._healed:
             self._kill(fault, host.name, dice)
 
@@ -77,7 +74,7 @@ class MemberFaultInjector(DirectedFaultInjector):
         return [host.name] if host is not None else []
 
     # -- disks --
-    def _bearable(self, host: "SimulatedHost", back: str | None = None) -> bool:
+    def _bearable(self, host: SimulatedHost, back: str | None = None) -> bool:
         """Return whether every current or possible configuration keeps a majority without the host's disk."""
         checks, member = self.cluster.member_checks, host.media.member
         if self.cluster.operator.waits:
@@ -98,7 +95,7 @@ class MemberFaultInjector(DirectedFaultInjector):
         host.wipe()
         self._later(dice.uniform(0.05, 2.0), self.cluster.revive, name)
 
-    def _some_founder_knows(self, lost: "SimulatedHost") -> bool:
+    def _some_founder_knows(self, lost: SimulatedHost) -> bool:
         """Return whether another initial member still has its data.
 
         If all were empty, they would bootstrap a new cluster.
@@ -158,7 +155,7 @@ class MemberFaultInjector(DirectedFaultInjector):
         if not self._healed:
             self.cluster.hosts[name].pause(seconds, suspended=False)
 
-    def _put_copy_in(self, host: "SimulatedHost", back: float) -> None:
+    def _put_copy_in(self, host: SimulatedHost, back: float) -> None:
         if self._healed or not self._bearable(host):
             return
         host.crash(power=True)
@@ -167,7 +164,7 @@ class MemberFaultInjector(DirectedFaultInjector):
             host.put_in(copy)
         self._later(back, self.cluster.revive, host.name)
 
-    def _all_know(self, host: "SimulatedHost") -> bool:
+    def _all_know(self, host: SimulatedHost) -> bool:
         """Return whether all voters are fault-free and connected to the host's current process."""
         newest, member = self.cluster.member_checks.newest, host.media.member
         if newest is None or member not in newest.voters or len(self.cluster.member_checks.live()) > 1:

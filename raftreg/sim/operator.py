@@ -8,7 +8,6 @@ the next change.
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from raftreg.checkers.randomness import Stream
 from raftreg.consensus import MemberChange
@@ -17,11 +16,8 @@ from raftreg.consensus.node import RaftNode
 from raftreg.errors import HandingOver, NotApplied, OutcomeUnknown, Refused
 from raftreg.registry.member_selection import MemberChangeRequest
 from raftreg.registry.membership import Membership
+from raftreg.sim.host import HostGroup, SimulatedHost
 from raftreg.sim.loop import SimProcess
-
-if TYPE_CHECKING:
-    from raftreg.sim.cluster import Cluster
-    from raftreg.sim.host import SimulatedHost
 
 HEALING_EVERY_S = 0.1  # scaled by the profile's timing
 ATTEMPTS = 4  # attempts at a change that makes the leader hand over first
@@ -34,14 +30,14 @@ WAITS_S = 14.0  # how long a change may stay pending, in the registry and at the
 class Done:
     """A requested change. `change` is None for a transfer of leadership."""
 
-    leader: "SimulatedHost"
+    leader: SimulatedHost
     change: MemberChange | None
 
 
 class Operator:
     """Changes a cluster's membership. `told` counts the responses by kind and outcome."""
 
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: HostGroup) -> None:
         self.cluster, self.loop = cluster, cluster.loop
         self.told: Counter[str] = Counter()
         # Pending changes: each lasts until its process exits or until its deadline.
@@ -79,14 +75,14 @@ class Operator:
             self.ask(leader, change)
         return Done(leader, change)
 
-    def _leaders(self) -> list["SimulatedHost"]:
+    def _leaders(self) -> list[SimulatedHost]:
         return [
             host
             for host in self.cluster.hosts.values()
             if host.up and host.raft is not None and host.raft.member.leading
         ]
 
-    def _options(self, leader: "SimulatedHost") -> list[MemberChange | None]:
+    def _options(self, leader: SimulatedHost) -> list[MemberChange | None]:
         """Return the possible changes, repeated by weight. None stands for a leadership transfer."""
         assert leader.raft is not None
         assert self.cluster.profile.membership is not None
@@ -127,7 +123,7 @@ class Operator:
         return 2 * len(voters - self.cluster.lost()) > len(voters)
 
     # -- requests --
-    def ask(self, leader: "SimulatedHost", change: MemberChange, attempt: int = 1) -> None:
+    def ask(self, leader: SimulatedHost, change: MemberChange, attempt: int = 1) -> None:
         """Request a member change from a leader."""
         self.cluster.log(leader.name, f"is asked to {describe(change)}")
         if leader.raft is not None and not leader.raft.member.settled:
@@ -167,7 +163,7 @@ class Operator:
             self._note(node, wish.kind, "done by the registry" if changed.done else "done already")
         self._waiting.pop(number, None)
 
-    def _ask(self, leader: "SimulatedHost", work: Callable[[RaftNode], object]) -> None:
+    def _ask(self, leader: SimulatedHost, work: Callable[[RaftNode], object]) -> None:
         if leader.up and leader.node is not None:
             self.loop.soon(leader.life, self._begin, work, leader.node)
 
@@ -218,7 +214,7 @@ class Operator:
             pause = HEALING_EVERY_S * self.cluster.profile.timing
             self.loop.at(self.loop.now + pause, self.loop.world, self.heal)
 
-    def _mend(self, leader: "SimulatedHost") -> MemberChange | None:
+    def _mend(self, leader: SimulatedHost) -> MemberChange | None:
         """Return the next change that repairs the configuration."""
         assert leader.raft is not None
         members, present = leader.raft.member.members, self._present(leader.raft.member.members)
@@ -245,12 +241,12 @@ class Operator:
         return self._mend(self.cluster.hosts[leader]) is None
 
 
-def _strangers_of(leader: "SimulatedHost") -> set[str]:
+def _strangers_of(leader: SimulatedHost) -> set[str]:
     """Return the ids of the pending nodes that the leader knows."""
     return {stranger.id for stranger in leader.node.status().strangers} if leader.node is not None else set()
 
 
-def _can_be_asked(leader: "SimulatedHost", change: MemberChange) -> bool:
+def _can_be_asked(leader: SimulatedHost, change: MemberChange) -> bool:
     """Return whether a registry would request the change: it adds only nodes that the leader has met.
 
     For any other node the members could not learn the address, and it may know none of them.

@@ -6,24 +6,21 @@ nothing, a hung disk, and an isolated member that campaigns endlessly.
 
 from collections.abc import Awaitable
 from itertools import combinations
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from raftreg.consensus.members import Members
 from raftreg.registry import Registry
+from raftreg.sim.host import HostGroup
 from raftreg.sim.loop import SimHandle
-
-if TYPE_CHECKING:
-    from raftreg.sim.cluster import Cluster
 
 T = TypeVar("T")
 
 # --- Overdue client calls
 
-TIMEOUT_S = 4.0  # of reads and writes
 LATE_S = 1.0  # how much longer than its timeout a call may take
 
 
-async def in_time(cluster: "Cluster", registry: Registry, answer: Awaitable[T], within_s: float) -> T:
+async def in_time(cluster: HostGroup, registry: Registry, answer: Awaitable[T], within_s: float) -> T:
     """Await `answer`. Taking longer than `within_s` plus LATE_S to return or raise is a violation.
 
     The timer restarts after a pause of the process. A process that has exited or is stopping need not respond.
@@ -62,7 +59,7 @@ LAG_S = 1.5  # maximum lag within a fault-free majority; scaled by the profile's
 class ClusterProgress:
     """Periodically checks a cluster's progress, from its first commit until `ended` is set."""
 
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: HostGroup) -> None:
         self.cluster, self.loop = cluster, cluster.loop
         self.still_s = STILL_S * cluster.profile.timing
         self.lag_s = LAG_S * cluster.profile.timing

@@ -1,19 +1,15 @@
 """A client that creates and deletes tokens and enables ACLs, and checks that all hosts see each change at once."""
 
-from typing import TYPE_CHECKING
-
 from raftreg.access import AclResolver
 from raftreg.errors import NotApplied, OutcomeUnknown, Refused
 from raftreg.model.acl import MANAGEMENT, AclMode, AclToken, stricter
 from raftreg.registry import ReadOptions, Registry
-from raftreg.sim.progress import TIMEOUT_S, in_time
+from raftreg.sim.host import TIMEOUT_S, HostGroup
+from raftreg.sim.progress import in_time
 from raftreg.state.commands import Command, KVSet, LevelRaise
 from raftreg.state.features.acl import AclModeSet, TokenDelete, TokenPut
 from raftreg.state.queries import KVGet, Nothing
 from raftreg.versions import PRECONDITIONS
-
-if TYPE_CHECKING:
-    from raftreg.sim.cluster import Cluster
 
 _PAUSE_S = 0.05
 _KEY = "written with a token"
@@ -27,7 +23,7 @@ class TokenClient:
     an unknown outcome. The mode only gets stricter.
     """
 
-    def __init__(self, cluster: "Cluster") -> None:
+    def __init__(self, cluster: HostGroup) -> None:
         self.cluster, self.loop = cluster, cluster.loop
         self.chance = cluster.chance.stream("tokens", 0)
         self.mode: AclMode = "off"
