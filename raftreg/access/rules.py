@@ -654,7 +654,7 @@ def _event_rule(
     return kind, lambda authorizer, change: decide(authorizer, *values(change))
 
 
-_RULES: Final = dict(
+_RULES: Final = dict[str, Callable[[Authorizer, Change], bool]](
     (
         _event_rule("node", _reads("node"), "Node"),
         _event_rule("service", _sees_instance, "Node", "Service"),

@@ -269,8 +269,10 @@ class SimulatedHost:
 
 
 class _MemberChecks(Protocol):
-    newest: Members | None
     moved_at_s: float
+
+    @property
+    def newest(self) -> Members | None: ...
 
     def live(self) -> list[Members]: ...
 
