@@ -18,7 +18,7 @@ from raftreg.api.schema import encode, snapshot_archive
 from raftreg.api.schema.encode import Json
 from raftreg.cli.environment import client_for
 from raftreg.client.environment import DEFAULT_PORT, THIS_MACHINE
-from raftreg.consensus.environment import Callbacks
+from raftreg.clock import Clock
 from raftreg.dns.server import DnsService
 from raftreg.dns.zone import reverse_digits
 from raftreg.formats.addresses import Address
@@ -169,10 +169,20 @@ class DnsServiceAdapter(DnsService):
         super().__init__(access=access, **named)
 
 
-def world(outlet: Any, clock: Any, *args: Any, **named: Any) -> Callbacks:
-    """Create `Callbacks` from the arguments that `World` had in release 0.1.0."""
-    names = "jobs want_tick want_sync on_change rest on_members on_outsider addresses levels_of"
-    return Callbacks(clock, outlet, **dict(zip(names.split(), args, strict=False)), **named)
+class World(FrozenStruct, frozen=True):
+    """What `Callbacks` was in release 0.1.0."""
+
+    outlet: Callable[[str, list[Any]], bool]
+    clock: Clock
+    jobs: Any
+    want_tick: Callable[[], None]
+    want_sync: Callable[[], None]
+    on_change: Callable[[], None]
+    rest: Callable[[], None]
+    on_members: Callable[[], None] = lambda: None
+    on_outsider: Callable[[str], None] = lambda member: None
+    addresses: Callable[[], Any] = dict
+    levels_of: Callable[[str], Any] = lambda member: None
 
 
 def agent_service_json(service: Service, datacenter: str | None = None) -> Json:

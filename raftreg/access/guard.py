@@ -3,7 +3,8 @@
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Collection, Coroutine, Hashable, Iterable, Mapping, Sequence
-from functools import partial
+from functools import partial, wraps
+from inspect import iscoroutinefunction
 from sys import getsizeof
 from typing import Any, Final, NoReturn, Protocol, TypeVar, cast
 
@@ -404,8 +405,20 @@ class GuardedRegistry(ConditionalRegistry):
         return QueryResult(found.index, cast("T", value))
 
 
-def _closed(guard: GuardedRegistry) -> NoReturn:
-    raise Denied(_INSIDE)
+def _closed(member: Any) -> object:
+    """Return a member of the same kind and signature that raises Denied."""
+
+    def deny(*args: object, **named: object) -> NoReturn:
+        raise Denied(_INSIDE)
+
+    async def deny_async(*args: object, **named: object) -> NoReturn:
+        deny()
+
+    return (
+        wraps(member)(deny_async if iscoroutinefunction(member) else deny)
+        if callable(member)
+        else property(deny)
+    )
 
 
 def _close_unguarded() -> set[str]:
@@ -413,7 +426,7 @@ def _close_unguarded() -> set[str]:
     names = {name for name in dir(Registry) if name[0] != "_"} - SAFE
     closed = {name for name in names if getattr(GuardedRegistry, name) is getattr(Registry, name)}
     for name in closed:
-        setattr(GuardedRegistry, name, property(_closed))
+        setattr(GuardedRegistry, name, _closed(getattr(Registry, name)))
     return closed
 
 

@@ -37,7 +37,6 @@ from raftreg.state.commands import (
     LEVEL_OF,
     Command,
     Result,
-    Transaction,
     decode_batch,
     decode_results,
     effort,
@@ -46,7 +45,6 @@ from raftreg.state.commands import (
     id_of,
     kind_of,
 )
-from raftreg.state.ruled_writes import RuledWrite
 from raftreg.tracing import Span
 from raftreg.tracing.spans import pack_traced
 from raftreg.versions import LEVEL_MAX, level_required_text
@@ -123,7 +121,7 @@ class ForwardedWrite(PendingWrite):
     def __init__(
         self, data: bytes, batch: ForwardedBatch, place: int, taken_at: float, timing: WriteTiming | None
     ) -> None:
-        may_read = kind_of(data) in (Transaction, RuledWrite) and b"get" in data
+        may_read = getattr(kind_of(data), "may_read", False) and b"get" in data
         super().__init__(data, effort(data) + may_read * _READING_EFFORT, True, batch.done, taken_at, timing)
         self.batch, self.place = batch, place
 

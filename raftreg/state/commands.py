@@ -95,6 +95,8 @@ ACLS_OFF: Final = Precondition("", 0)  # for writes that were accepted because A
 class Command(FrozenStruct, frozen=True):
     """The base class of all commands. Declare each with `command_type`."""
 
+    may_read = False  # whether its result can hold records, and so be much larger than the request
+
     def check_depth(self) -> None:
         """Raise ValueError for JSON that is nested too deeply to be decoded again. Override it for such fields."""
 
@@ -381,6 +383,7 @@ class Transaction(Command, frozen=True):
     """
 
     operations: tuple[TxnOperation, ...]
+    may_read = True
 
     def needed_levels(self) -> Iterable[tuple[str, int]]:
         yield from _levels_of_checks(step.check for step in self.operations)

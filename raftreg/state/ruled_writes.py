@@ -66,6 +66,7 @@ class RuledWrite(Command, frozen=True):
     lock: KVLock | None = None
     unlock: KVUnlock | None = None
     transaction: Transaction | None = None
+    may_read = True
 
     @classmethod
     def of(cls, command: Command, rules_index: int, author: Author) -> "RuledWrite":

@@ -14,6 +14,7 @@ from raftreg.access.guard import CLOSED, SAFE
 from raftreg.access.resolver import ACL_COMMANDS
 from raftreg.access.rules import _RULES, COMMANDS, MESSAGES, QUERIES
 from raftreg.api import create_handler
+from raftreg.api.context import LookupContext
 from raftreg.api.routes import NAMED, OPEN, REGISTRY, ROUTES
 from raftreg.errors import Denied
 from raftreg.model.acl import MANAGEMENT, AclPolicy, AclToken
@@ -84,6 +85,13 @@ def test_each_route_names_a_rule(route):
     )
 
 
+def test_handlers_that_run_on_other_datacenters_only_read():
+    """The annotation makes mypy reject any member that a copy lacks."""
+    for route in ROUTES:
+        if route.path.startswith(("/v1/catalog/", "/v1/health/")) and route.filters:
+            assert route.methods["GET"].__annotations__["context"] == LookupContext, route.path
+
+
 async def close(node: Node) -> None:
     """Enable ACLs, with a management token and a token without permissions."""
     write = node.registry.write
@@ -106,7 +114,7 @@ async def test_each_public_member_of_the_registry_is_guarded_or_listed_as_safe(n
     assert not hasattr(view, "added_later")
     for name in CLOSED:
         with pytest.raises(Denied):
-            getattr(view, name)
+            await getattr(view, name)()
 
 
 def guarded(node: Node, **settings: object) -> None:

@@ -6,7 +6,7 @@ an error that names the feature.
 
 from typing import Final
 
-from raftreg.api.context import ApiContext, Handler
+from raftreg.api.context import ApiContext, Handler, LookupContext
 from raftreg.api.request_options import parse_options, read
 from raftreg.api.responses import answer_response
 from raftreg.errors import Refused
@@ -44,7 +44,7 @@ def not_found(path: str) -> Response:
 def always(shown: object) -> Handler:
     """Return a handler that always responds with `shown`."""
 
-    async def answer(context: ApiContext, request: Request) -> Response:
+    async def answer(context: LookupContext, request: Request) -> Response:
         options = parse_options(context, request)
         found = await read(context, options, Nothing())
         return answer_response(options, found, lambda: shown, variant=repr(shown))
