@@ -58,7 +58,7 @@ SAFE: Final = frozenset(
     # These only wait.
     | {"check_complete", "check_ready", "try_catch_up"}
     # The route's guard or the handler decides who may use these. Events pass through `visible`.
-    | {"consensus", "membership", "quota", "recent", "state", "validator"}
+    | {"consensus", "fetches", "membership", "quota", "recent", "state", "validator"}
 )
 
 
