@@ -16,7 +16,8 @@ DEPENDENCIES = [
     "cryptography>=45",
     # gRPC and H2PING checks speak HTTP/2.
     "h2>=4.1,<5",
-    # Rules for keys validate values. Both are imported on first use.
+    # Rules for keys validate values. All three are imported on first use.
+    "javaproperties>=0.8.2,<1",
     "jsonschema-rs>=0.30,<1",
     "pyyaml>=6.0.2,<7",
     "msgpack>=1.1,<2",

@@ -46,6 +46,7 @@ SCALE_DOWN = 8  # `raftreg operator accept-scale-down`
 COMPACTION = 8  # `raftreg operator compact`
 # Rollouts choose instances by ID and address, record their fetches, and survive writes that change nothing.
 ROLLOUT_EVIDENCE = 9
+RULE_FORMATS = 9  # the formats `properties` and `auto` in rules for keys
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9

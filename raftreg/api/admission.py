@@ -124,6 +124,9 @@ def _check(context: ApiContext, access: AclResolver, request: Request, route: Ro
         guard.require("event", "write", request.rest)
     elif path.startswith("/v1/acl/"):
         guard.require("acl", "read" if "/preview/" in path else "write")
+    elif path == "/v1/raftreg/kv/validate":
+        if not rights.reads_any("key"):
+            _deny(guard, "key", "read")
     elif path == "/v1/txn":  # A transaction may be read-only.
         if not any(map(rights.reads_any, _TRANSACTED)):
             _deny(guard, "key", "write")

@@ -6,7 +6,7 @@ import os
 import re
 import shlex
 import sys
-from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +15,26 @@ from click.core import ParameterSource
 
 from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
+from raftreg.cli.kv_changes import (
+    VALUE_MAX,
+    BatchWriter,
+    PlannedChange,
+    StoredKey,
+    batches,
+    fail_on,
+    name_keys,
+    print_applied,
+    read_keys,
+    revert_obstacle,
+    stopped,
+    stored_keys,
+    target_options,
+    validate_changes,
+)
+from raftreg.cli.kv_files import folder_prefix, is_folder_key, write_directory
 from raftreg.cli.kv_history import count_keys, diff, history, rollback, rule
 from raftreg.cli.kv_rollout import rollout
+from raftreg.cli.kv_sync import sync
 from raftreg.cli.options import (
     CommandGroup,
     always_json,
@@ -26,7 +44,7 @@ from raftreg.cli.options import (
     display_name,
     http_address,
     output,
-    read_given,
+    read_bytes,
     read_value,
     why_option,
 )
@@ -34,13 +52,11 @@ from raftreg.cli.output import progress, say
 from raftreg.cli.transport import Client, CommandFailed
 from raftreg.cli.typos import warn_about_keys
 from raftreg.errors import ConfigError
+from raftreg.formats.text_files import decode_text
 
 # `raftreg kv export` and `raftreg kv import`, in the format of `consul kv export`.
 
-_OPERATIONS_MAX = 128  # operations in one transaction
-_BYTES_MAX = 500 * 1024  # bytes of JSON per transaction (body limit: 512 KiB)
 _FLAGS_MAX = 2**64 - 1
-_VALUE_MAX = 512 * 1024  # bytes
 # The fields of an export, and those that `kv get --json` adds. The cluster assigns the latter.
 _FIELDS = (
     "key",
@@ -57,17 +73,30 @@ _FIELDS = (
 
 @click.command(name="export")
 @click.argument("prefix", default="")
+@click.option(
+    "--dir",
+    "directory",
+    metavar="DIR",
+    type=click.Path(file_okay=False),
+    help="Write one file per key into this directory, as `raftreg kv sync` reads it.",
+)
 @consistency
 @always_json
 @datacenter
 @http_address
-def export_keys(prefix: str, stale: bool, consistent: bool, http_addr: str | None) -> None:
-    """Export the keys with the prefix PREFIX as JSON, in the format of `consul kv export`.
+def export_keys(
+    prefix: str, stale: bool, consistent: bool, http_addr: str | None, directory: str | None = None
+) -> None:
+    """Export the keys with the prefix PREFIX as JSON, in the format of `consul kv export`, or as files.
 
     \b
       raftreg kv export app/ >app.json
+      raftreg kv export app/ --dir config/
       raftreg kv export | raftreg kv import - --http-addr 10.0.0.9:8500
     """
+    if directory == "":
+        raise ConfigError("--dir must not be empty")
+    prefix = prefix if directory is None else folder_prefix(prefix)
     parameters = {"recurse": True, "stale": stale, "consistent": consistent}
     client = client_for(http_addr)
     with progress(lambda: "exporting keys"):
@@ -75,6 +104,9 @@ def export_keys(prefix: str, stale: bool, consistent: bool, http_addr: str | Non
     entries = answer.rows() if answer.status == 200 else []
     if not entries and client.hidden(answer):  # An empty export would pass for a backup.
         raise client.not_found("no key to export")
+    if directory is not None:
+        _export_files(Path(directory), prefix, stored_keys(entries))
+        return
     shown = [
         {"key": entry["Key"], "flags": entry["Flags"], "value": entry["Value"] or ""} for entry in entries
     ]
@@ -84,91 +116,118 @@ def export_keys(prefix: str, stale: bool, consistent: bool, http_addr: str | Non
         table.warn(f"{odd} of the keys are not valid UTF-8, and were exported with replacement characters")
 
 
+def _export_files(directory: Path, prefix: str, stored: dict[str, StoredKey]) -> None:
+    files: dict[str, bytes] = {}
+    for key, entry in stored.items():
+        if entry.is_held:
+            table.warn(f'"{key}" is not exported, because a session holds its lock')
+        elif not is_folder_key(key, entry.value):
+            files[key.removeprefix(prefix)] = entry.value
+    try:
+        problems = write_directory(directory, files)
+    except OSError as error:
+        raise CommandFailed(f"cannot write to {directory}: {error.strerror}") from None
+    if flagged := [prefix + name for name in files if stored[prefix + name].flags]:
+        table.warn(f"files cannot store the flags of {name_keys(flagged)}; an export as JSON has them")
+    summary = f"exported {count_keys(len(files) - len(problems))} to {directory}"
+    fail_on([f'"{prefix}{name}" is not exported: {reason}' for name, reason in problems.items()], summary)
+    say(summary)
+
+
 @click.command(name="import")
 @click.argument("file")
 @click.option("--prune", metavar="PREFIX", help="Also delete the keys with this prefix that the file lacks.")
-@click.option("--dry-run", is_flag=True, help="List the changes without making or validating them.")
+@click.option("--dry-run", is_flag=True, help="Validate and list the changes, but do not make them.")
+@click.option("--namespace", metavar="ID", help="The namespace for a ZIP file from Nacos.  [public]")
 @why_option
 @datacenter
 @http_address
 def import_keys(
-    file: str, http_addr: str | None, prune: str | None = None, dry_run: bool = False, why: str | None = None
+    file: str,
+    http_addr: str | None,
+    prune: str | None = None,
+    dry_run: bool = False,
+    why: str | None = None,
+    namespace: str | None = None,
 ) -> None:
-    """Import keys from the output of `raftreg kv export` or `consul kv export`.
+    """Import the output of `raftreg kv export` or `consul kv export`, or a ZIP file that Nacos exported.
 
-    Use - for standard input. The whole file is parsed first. Up to 128 changes (500 KiB) are one transaction. A
+    Use - for standard input. All values are validated first. Up to 128 changes (500 KiB) are one transaction. A
     larger import takes several, deletes last, and can be run again if it is interrupted.
 
     \b
       raftreg kv import app.json
       raftreg kv import app.json --prune app/ --dry-run
+      raftreg kv import nacos_config_export.zip --namespace prod
       consul kv export | raftreg kv import -
     """
     if prune == "":
         raise ConfigError("--prune needs a prefix; to replace all keys, run raftreg kv delete --all first")
-    file = file.removeprefix("@")
+    writes = _read_export(file.removeprefix("@"), namespace)
+    warn_about_keys(one.key for one in writes)
+    client, changes, obstacle = client_for(http_addr), writes, ""
+    # A single transaction is validated and applied as a whole, so it needs no plan.
+    is_planned = bool(dry_run or prune or len(batches(writes)) > 1)
+    keys = [one.key for one in writes] + ([prune] if prune else [])
+    prefix = os.path.commonprefix(keys)  # noqa: RUF071 (keys match by characters, not by path segments)
+    if is_planned:
+        changes = _plan_import(writes, read_keys(client, prefix) if keys else {}, prune)
+        report = validate_changes(client, changes, dry_run=dry_run)
+        if report is None:
+            table.warn(f"{client.address} runs an older release, so values are not validated in advance")
+        else:
+            fail_on(list(report.errors.values()))
+            obstacle = revert_obstacle(changes, report)
+    if dry_run:
+        for change in changes:
+            say(f"{change.action} {change.key}")
+        say(f"dry run: {count_keys(len(changes))} would change")
+        return
+    writer = BatchWriter(client, author(why), check_index=is_planned)
+    if reason := writer.apply(changes, lambda done: f"imported {done} of {len(changes)} keys"):
+        folder = prefix[: prefix.rfind("/") + 1]
+        print_applied(writer, writer.revert_commands(folder, target_options(client)), obstacle)
+        raise stopped(writer, len(changes), reason)
+    deleted = sum(change.value is None for change in changes)
+    say(f"stored {count_keys(len(writes))}{f', deleted {count_keys(deleted)}' if prune else ''}")
+
+
+def _read_export(file: str, namespace: str | None) -> list[PlannedChange]:
+    content = sys.stdin.buffer.read() if file == "-" else read_bytes(file)
+    is_zip = content.startswith((b"PK\x03\x04", b"PK\x05\x06"))
+    if namespace is not None and not is_zip:
+        raise ConfigError("--namespace applies only to a ZIP file from Nacos")
     try:
-        wanted = _operations(read_given(file))
+        text = "" if is_zip else decode_text(content)
+    except ValueError as error:
+        raise CommandFailed(f"{display_name(file)} {error}") from None
+    try:
+        if not is_zip:
+            return _parse_export(text)
+        from raftreg.cli.nacos_export import read_nacos_export  # imported late for faster startup
+
+        return read_nacos_export(content, namespace)
     except ValueError as error:
         raise CommandFailed(f"{display_name(file)}: {error}") from None
-    warn_about_keys(one["Key"] for one in wanted)
-    client, changes = client_for(http_addr), wanted
-    if dry_run or prune or len(list(_batches(wanted))) > 1:
-        stored = _stored(client, wanted, prune)
-        changes = _changes(wanted, stored, prune)
-        if dry_run:
-            for change in changes:
-                verb = "update" if change["Key"] in stored else "create"
-                say(f"{verb if change['Verb'] == 'set' else 'delete'} {change['Key']}")
-            say(f"dry run: {count_keys(len(changes))} would change")
-            return
-    _apply(client, changes, author(why))
-    deleted = sum(change["Verb"] != "set" for change in changes)
-    say(f"stored {count_keys(len(wanted))}{f', deleted {count_keys(deleted)}' if prune else ''}")
 
 
-def _stored(client: Client, wanted: list[dict[str, Any]], prune: str | None) -> dict[str, dict[str, Any]]:
-    """Read the entries that an import may change, by key."""
-    names = [operation["Key"] for operation in wanted] + ([prune] if prune else [])
-    if not names:
-        return {}
-    prefix = os.path.commonprefix(names)  # noqa: RUF071 (keys match by characters, not by path segments)
-    response = client.call("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
-    return {entry["Key"]: entry for entry in response.rows()} if response.status == 200 else {}
-
-
-def _changes(
-    wanted: list[dict[str, Any]], stored: dict[str, dict[str, Any]], prune: str | None
-) -> list[dict[str, Any]]:
-    """Return the operations that change a key, followed by the deletions for --prune."""
-
-    def is_stored(operation: dict[str, Any]) -> bool:
-        entry = stored.get(operation["Key"])
-        return entry is not None and (value_of(entry), entry["Flags"]) == (
-            value_of(operation),
-            operation["Flags"],
-        )
-
-    extra = stored.keys() - {operation["Key"] for operation in wanted}
-    deletions = []
+def _plan_import(
+    writes: list[PlannedChange], stored: dict[str, StoredKey], prune: str | None
+) -> list[PlannedChange]:
+    """Return the writes that change a key, followed by the deletions for --prune."""
+    changes = [
+        replace(write, before=before)
+        for write in writes
+        if (before := stored.get(write.key)) is None
+        or (before.value, before.flags) != (write.value, write.flags)
+    ]
+    extra = stored.keys() - {write.key for write in writes}
     for key in sorted(key for key in extra if prune and key.startswith(prune)):
-        if stored[key].get("Session"):
+        if stored[key].is_held:
             table.warn(f'"{key}" is not deleted, because a session holds its lock')
         else:
-            # The index protects a lock that is acquired in the meantime.
-            deletions.append({"Verb": "delete-cas", "Key": key, "Index": stored[key]["ModifyIndex"]})
-    return [operation for operation in wanted if not is_stored(operation)] + deletions
-
-
-def _apply(client: Client, changes: list[dict[str, Any]], headers: dict[str, str]) -> None:
-    done = 0
-    with progress(lambda: f"imported {done} of {len(changes)} keys"):
-        for batch in _batches(changes):
-            try:
-                _store(client, batch, headers)
-            except CommandFailed as failed:
-                raise CommandFailed(f"stored {done} of {len(changes)} keys: {failed}") from None
-            done += len(batch)
+            changes.append(PlannedChange(key, None, 0, stored[key]))
+    return changes
 
 
 def value_of(entry: dict[str, Any]) -> bytes:
@@ -176,27 +235,27 @@ def value_of(entry: dict[str, Any]) -> bytes:
     return base64.b64decode(entry["Value"] or "")
 
 
-def _operations(text: str) -> list[dict[str, Any]]:
-    """Convert an export to transaction operations. Raises ValueError if any entry is invalid."""
+def _parse_export(text: str) -> list[PlannedChange]:
+    """Return a write for each key of an export. Raises ValueError if any entry is invalid."""
     try:
         entries = json.loads(text, object_pairs_hook=tuple)
     except (ValueError, RecursionError) as error:
         raise ValueError(f"not valid JSON: {error}; expected the output of raftreg kv export") from None
     if not isinstance(entries, list):
         raise ValueError("expected a JSON array, as written by raftreg kv export")
-    operations: dict[str, dict[str, Any]] = {}
+    writes: dict[str, PlannedChange] = {}
     for number, entry in enumerate(entries, 1):
         try:
-            operation = _operation(entry)
+            write = _parse_entry(entry)
         except ValueError as error:
             raise ValueError(f"entry {number}: {error}") from None
-        if operations.get(operation["Key"], operation) != operation:
-            table.warn(f'entry {number} replaces an earlier entry for "{operation["Key"]}"')
-        operations[operation["Key"]] = operation
-    return list(operations.values())
+        if writes.get(write.key, write) != write:
+            table.warn(f'entry {number} replaces an earlier entry for "{write.key}"')
+        writes[write.key] = write
+    return list(writes.values())
 
 
-def _operation(entry: object) -> dict[str, Any]:
+def _parse_entry(entry: object) -> PlannedChange:
     if not isinstance(entry, tuple):
         raise ValueError("expected an object with key, flags and value")
     given: dict[str, Any] = {}
@@ -215,37 +274,12 @@ def _operation(entry: object) -> dict[str, Any]:
     if type(flags) is not int or not 0 <= flags <= _FLAGS_MAX:
         raise ValueError(f'flags of "{key}" must be a whole number from 0 to {_FLAGS_MAX}')
     try:
-        value = re.sub("[\r\n]", "", value)
-        size = len(base64.b64decode(value, validate=True))
+        content = base64.b64decode(re.sub("[\r\n]", "", value), validate=True)
     except (ValueError, TypeError):
         raise ValueError(f'the value of "{key}" is not valid base64') from None
-    if size > _VALUE_MAX:
-        raise ValueError(f'the value of "{key}" has {size} bytes, and the limit is {_VALUE_MAX}')
-    return {"Verb": "set", "Key": key, "Value": value, "Flags": flags}
-
-
-def _batches(operations: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
-    """Group operations into batches that fit a transaction. An oversized operation gets its own batch."""
-    batch: list[dict[str, Any]] = []
-    size = 0
-    for operation in operations:
-        length = len(json.dumps({"KV": operation}))
-        if batch and (len(batch) == _OPERATIONS_MAX or size + length > _BYTES_MAX):
-            yield batch
-            batch, size = [], 0
-        batch.append(operation)
-        size += length
-    if batch:
-        yield batch
-
-
-def _store(client: Client, batch: list[dict[str, Any]], headers: dict[str, str]) -> None:
-    if len(batch) == 1 and batch[0]["Verb"] == "set":
-        # A PUT accepts values that are too large for a transaction.
-        (one,) = batch
-        client.call("PUT", f"/v1/kv/{one['Key']}", {"flags": one["Flags"]}, value_of(one), headers=headers)
-        return
-    client.put("/v1/txn", [{"KV": operation} for operation in batch], headers=headers)
+    if len(content) > VALUE_MAX:
+        raise ValueError(f'the value of "{key}" has {len(content)} bytes, and the limit is {VALUE_MAX}')
+    return PlannedChange(key, content, flags)
 
 
 # `raftreg kv edit` opens a value in the user's editor.
@@ -345,12 +379,13 @@ def kv() -> None:
       raftreg kv list app/
       raftreg kv delete app/ --recurse
       raftreg kv export app/ >app.json
+      raftreg kv sync config/ app/ --dry-run
       raftreg kv rule set app/                  (turns on history)
       raftreg kv rollback app/colour
     """
 
 
-for _command in (edit, export_keys, import_keys, rule, history, diff, rollback, rollout):
+for _command in (edit, export_keys, import_keys, sync, rule, history, diff, rollback, rollout):
     kv.add_command(_command)
 
 

@@ -22,6 +22,7 @@ from raftreg.cli.options import (
 from raftreg.cli.transport import Client, CommandFailed
 from raftreg.cli.typos import warn_about_keys
 from raftreg.errors import ConfigError, RaftregError
+from raftreg.formats.documents import FORMATS, InvalidDocument, check_schema_text
 
 _RULES: Final = "/v1/raftreg/kv/rules"
 _PREVIEW_MAX: Final = 40  # characters of a value in the table of versions
@@ -50,8 +51,8 @@ def rule() -> None:
 @click.option(
     "--format",
     "syntax",
-    type=click.Choice(["json", "yaml", "toml"]),
-    help="Reject values in any other format.",
+    type=click.Choice(FORMATS),
+    help="Reject values in any other format. auto goes by the extension of each key.",
 )
 @click.option(
     "--schema", metavar="@FILE", help="JSON Schema that values must match: @FILE, - or the JSON text."
@@ -94,11 +95,14 @@ def set_rule(
 def _read_schema(given: str) -> object:
     is_file = given == "-" or given.startswith("@")
     name = given.removeprefix("@")
+    text, source = (read_given(name), display_name(name)) if is_file else (given, "--schema")
     try:
-        schema = json.loads(read_given(name) if is_file else given)
+        schema = json.loads(text)
+        check_schema_text(text)
+    except InvalidDocument as error:
+        raise CommandFailed(f"{source}: {error}") from None
     except (ValueError, RecursionError) as error:
         hint = "" if is_file else "; use @FILE to read a file"
-        source = display_name(name) if is_file else "--schema"
         raise CommandFailed(f"{source} is not valid JSON: {error}{hint}") from None
     if not isinstance(schema, dict | bool):
         raise CommandFailed('a JSON Schema must be an object, such as {"type": "integer"}')

@@ -1,6 +1,8 @@
-"""Validates JSON, YAML and TOML, optionally against a JSON Schema. The libraries are imported on first use."""
+"""Validates JSON, YAML, TOML and Java properties, optionally against a JSON Schema. Libraries load on first use."""
 
 import json
+import math
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from typing import Any, Final, NoReturn
@@ -17,6 +19,10 @@ _KEY_PART: Final = r"""\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]
 _DOTTED: Final = lazy_pattern(f"(?:{_KEY_PART}){{1,{2 * DEPTH_MAX}}}({_KEY_PART})?")
 _EMPTY: Final = object()  # a YAML document without content
 _TOML_ERROR: Final = lazy_pattern(r"(?s)(.*) \(at (.*)\)")
+_SPRING_SEPARATOR: Final = lazy_pattern(r"[#!]---\s*")  # a comment that begins the next document
+_SCALAR: Final = lazy_pattern(r"true|false|-?(?:0|[1-9][0-9]{0,99})(?:\.[0-9]+)?(?:[eE][-+]?[0-9]+)?")
+_TYPE_KEYWORDS: Final = ("type", "enum", "const", "anyOf", "oneOf")
+AUTO: Final = "auto"  # the format that follows from the extension of a key
 
 
 class InvalidDocument(ValueError):
@@ -35,6 +41,7 @@ class DocumentValidator:
     def __init__(self, format_name: str, schema: str = "") -> None:
         """`schema` is a JSON Schema as text. Raises InvalidDocument if it is invalid or has a remote `$ref`."""
         self._parse = _PARSERS[format_name]
+        self._is_untyped = format_name == "properties"
         self._schema: Any = _compile(schema) if schema else None
 
     def check(self, value: bytes) -> None:
@@ -44,8 +51,10 @@ class DocumentValidator:
 
     def parse(self, value: bytes) -> list[object]:
         """Return the documents of a value. Raises InvalidDocument if it does not have the format."""
+        # YAML and TOML can express infinity and NaN, but a schema would let them pass any minimum and maximum.
+        finite = self._schema is not None or self._parse is _json
         try:
-            return [_plain(one, ()) for one in self._parse(value.decode())]
+            return [_plain(one, (), finite) for one in self._parse(value.decode())]
         except InvalidDocument:
             raise
         except UnicodeDecodeError as error:
@@ -57,12 +66,22 @@ class DocumentValidator:
 
     def mismatches(self, documents: Sequence[object]) -> list[object]:
         """Return the documents that violate the schema. This can be far cheaper than `explain`."""
+        if self._schema is None:
+            return []
         try:
-            return (
-                [] if self._schema is None else [one for one in documents if not self._schema.is_valid(one)]
-            )
+            typed = map(self._with_types, documents) if self._is_untyped else documents
+            return [one for one in typed if not self._schema.is_valid(one)]
         except ValueError as error:  # a string that is not valid Unicode
             raise _schema_error(error) from None
+
+    def _with_types(self, properties: Any) -> object:
+        """Convert values that look like numbers or booleans, except those that the schema expects to be strings."""
+        typed = {name: _scalar(text) for name, text in properties.items()}
+        for error in list(self._schema.iter_errors(typed)):
+            name = str(error.instance_path[0]) if error.instance_path else None
+            if name in typed and error.schema_path and error.schema_path[-1] in _TYPE_KEYWORDS:
+                typed[name] = properties[name]
+        return typed
 
     def explain(self, mismatch: object) -> InvalidDocument:
         """Return the error for one of the `mismatches`."""
@@ -71,6 +90,32 @@ class DocumentValidator:
         except ValueError as error:
             return _schema_error(error)
         return InvalidDocument(_pointer(()), "the value does not match the schema")
+
+
+def format_of(key: str) -> str:
+    """Return the format that the extension of a key names, or ""."""
+    _, dot, extension = key.lower().rpartition(".")
+    extension = "yaml" if extension == "yml" else extension
+    return extension if dot and extension in _PARSERS else ""
+
+
+def check_schema_text(text: str) -> None:
+    """Raise InvalidDocument if JSON text has what `json.loads` accepts silently: duplicate names, infinity or NaN."""
+
+    def members(pairs: list[tuple[str, object]]) -> None:
+        names: set[str] = set()
+        for name, _ in pairs:
+            if name in names:
+                raise InvalidDocument(f'duplicate name "{name}"', "merge the two members into one")
+            names.add(name)
+
+    def number(literal: str) -> None:
+        if not math.isfinite(float(literal)):
+            raise InvalidDocument(literal, "not a finite number")
+
+    json.JSONDecoder(object_pairs_hook=members, parse_float=number, parse_constant=number).raw_decode(
+        text.lstrip()
+    )
 
 
 def _compile(schema: str) -> Any:
@@ -109,10 +154,12 @@ class _Constant(str):
     """NaN or Infinity, which Python accepts but JSON does not."""
 
 
-def _plain(value: object, path: tuple[object, ...]) -> object:
+def _plain(value: object, path: tuple[object, ...], finite: bool) -> object:
     """Convert parsed data to JSON's types. Dates and the names of members become strings."""
     if type(value) is _Constant:
         raise InvalidDocument(_pointer(path), f"{value} is not valid JSON")
+    if finite and isinstance(value, float) and not math.isfinite(value):
+        raise InvalidDocument(_pointer(path), "the number is infinite, NaN or too large")
     if value is None or isinstance(value, str | int | float):
         return value
     if not isinstance(value, dict | list | tuple | set):
@@ -120,12 +167,12 @@ def _plain(value: object, path: tuple[object, ...]) -> object:
     if len(path) == DEPTH_MAX:
         raise InvalidDocument(_pointer(path), _TOO_DEEP)
     if not isinstance(value, dict | _Pairs):
-        return [_plain(item, (*path, place)) for place, item in enumerate(value)]
+        return [_plain(item, (*path, place), finite) for place, item in enumerate(value)]
     members: dict[str, object] = {}
     for given, item in value.items() if isinstance(value, dict) else value:
         if (name := str(given)) in members:
             raise InvalidDocument(_pointer(path), f'duplicate name "{name}"')
-        members[name] = _plain(item, (*path, name))
+        members[name] = _plain(item, (*path, name), finite)
     return members
 
 
@@ -157,6 +204,37 @@ def _toml(text: str) -> Sequence[object]:
         found = _TOML_ERROR.fullmatch(str(error))
         reason, position = found.groups() if found else (str(error), _pointer(()))
         raise InvalidDocument(position, f"not valid TOML: {reason}") from None
+
+
+def _properties(text: str) -> Sequence[object]:
+    """Return the names and values of each document that is not empty. If all are, return one."""
+    import javaproperties
+
+    _reject_bom(text, "properties")
+    documents: list[dict[str, str]] = [{}]
+    offset = 0
+    try:
+        for element in javaproperties.parse(text):
+            if isinstance(element, javaproperties.KeyValue):
+                if element.key in documents[-1]:
+                    raise InvalidDocument(_position(text, offset), f'duplicate name "{element.key}"')
+                # Java accepts this, but it is usually the ======= of a merge conflict.
+                if not element.key:
+                    raise InvalidDocument(_position(text, offset), "the property has no name")
+                documents[-1][element.key] = element.value
+            elif _SPRING_SEPARATOR.fullmatch(element.source):
+                documents.append({})
+            offset += len(element.source)
+    except javaproperties.InvalidUEscapeError as error:
+        raise InvalidDocument(_position(text, offset), f"not valid properties: {error}") from None
+    return [one for one in documents if one] or [{}]
+
+
+def _scalar(text: str) -> object:
+    """Return the number or boolean that the value of a property looks like, or else the text."""
+    value = json.loads(text.strip()) if _SCALAR.fullmatch(text.strip()) else text
+    # A commit such as 12e4567 overflows. The largest float violates the same limits, and the schema can compare it.
+    return math.copysign(sys.float_info.max, value) if value in (math.inf, -math.inf) else value
 
 
 def _yaml(text: str) -> Sequence[object]:
@@ -247,5 +325,10 @@ def _check_yaml_events(events: Iterable[Any]) -> None:
             raise InvalidDocument(_marked(event.start_mark), problem)
 
 
-_PARSERS: Final[dict[str, Callable[[str], Sequence[object]]]] = {"json": _json, "yaml": _yaml, "toml": _toml}
-FORMATS: Final = tuple(_PARSERS)
+_PARSERS: Final[dict[str, Callable[[str], Sequence[object]]]] = {
+    "json": _json,
+    "yaml": _yaml,
+    "toml": _toml,
+    "properties": _properties,
+}
+FORMATS: Final = (*_PARSERS, AUTO)

@@ -10,7 +10,7 @@ from raftreg.model.instances import fold_address
 from raftreg.model.limits import VALUE_MAX
 from raftreg.nacos.connections import NacosCall, NacosConnection, NacosSubscription, NacosSubscriptions
 from raftreg.nacos.messages import Json, NacosConfigRequest, NacosListenRequest
-from raftreg.nacos.names import config_key
+from raftreg.nacos.names import CONFIG_TYPES, TYPE_FLAGS, config_key
 from raftreg.registry import Registry
 from raftreg.runtime.event_loop import paced
 from raftreg.runtime.lru_cache import put_bounded
@@ -24,10 +24,6 @@ from raftreg.state.rollout_targets import RolloutTarget
 from raftreg.state.tombstones import as_name
 
 MISSING: Final = 300  # With any other error code, clients fall back to their copy on disk.
-_FIRST_FLAGS: Final = 0x6E61_0000  # "na", so that the flags of other programs are not taken for a type
-# Flags are stored, so append only.
-_TYPES: Final = dict(enumerate(("text", "json", "xml", "yaml", "html", "properties", "toml"), _FIRST_FLAGS))
-_FLAGS: Final = {name: flags for flags, name in _TYPES.items()} | {"yml": _FIRST_FLAGS + 3}
 # Ignoring one of these would send a canary's value to all clients, or lose the key of an encrypted value.
 _UNSUPPORTED: Final = ("betaIps", "tag", "grayName", "encryptedDataKey")
 _ATTEMPTS: Final = 5
@@ -52,11 +48,13 @@ class NacosConfigs:
             raise Refused(MISSING, "config data not exist")
         # Other programs set no type. Some listeners need one, so it is taken from the file extension.
         flags = (
-            entry.flags if entry.flags in _TYPES else _FLAGS.get(key.rpartition(".")[2].lower(), _FIRST_FLAGS)
+            entry.flags
+            if entry.flags in CONFIG_TYPES
+            else TYPE_FLAGS.get(key.rpartition(".")[2].lower(), TYPE_FLAGS["text"])
         )
         return {
             "content": entry.value.decode(errors="replace"),
-            "contentType": _TYPES[flags],
+            "contentType": CONFIG_TYPES[flags],
             "encryptedDataKey": "",
             "md5": self._md5(entry),
             "lastModified": self._registry.state.times.of(entry.modify_index) or 0,
@@ -72,7 +70,7 @@ class NacosConfigs:
             )
         if request.content is None:
             raise Refused(400, "the request has no content")
-        value, flags = request.content.encode(), _FLAGS.get((more.get("type") or "").lower(), 0)
+        value, flags = request.content.encode(), TYPE_FLAGS.get((more.get("type") or "").lower(), 0)
         if len(value) > VALUE_MAX:
             raise Refused(413, f"a configuration may have up to {VALUE_MAX} bytes")
         for _ in range(_ATTEMPTS):

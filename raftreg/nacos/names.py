@@ -8,6 +8,12 @@ PUBLIC: Final = "public"
 DEFAULT_GROUP: Final = "DEFAULT_GROUP"
 SEPARATOR: Final = "--"  # DNS would read a dot as a tag
 _LENGTH_MAX: Final = 1024
+_FIRST_FLAGS: Final = 0x6E61_0000  # "na", so that the flags of other programs are not taken for a type
+# The type of a configuration by the flags of its key. Flags are stored, so append only.
+CONFIG_TYPES: Final = dict(
+    enumerate(("text", "json", "xml", "yaml", "html", "properties", "toml"), _FIRST_FLAGS)
+)
+TYPE_FLAGS: Final = {name: flags for flags, name in CONFIG_TYPES.items()} | {"yml": _FIRST_FLAGS + 3}
 
 
 class NacosName(NamedTuple):

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from raftreg.clock import SystemClock
 from raftreg.errors import Refused
-from raftreg.formats.documents import DocumentValidator, InvalidDocument
+from raftreg.formats.documents import AUTO, DocumentValidator, InvalidDocument, format_of
 from raftreg.formats.validation_worker import InvalidSchema, validate
 from raftreg.state import State
 from raftreg.state.commands import Command, KVLock, KVSet, KVUnlock, OperationError, Transaction
@@ -29,6 +29,9 @@ _JSON: Final = DocumentValidator("json")
 _THREADS: Final = ThreadPoolExecutor(2, "validation")
 _SLICE_S: Final = 0.05  # After this long, a batch of values lets other requests use its worker.
 _REASON: Final = re.compile(r'(invalid value for key .*?"): .*', re.DOTALL)
+_NO_EXTENSION: Final = (
+    "the rule has a schema, so the key must end in .json, .yaml, .yml, .toml or .properties"
+)
 
 Candidate = tuple[int, str, bytes, KeyRule]  # position in the command, key, value, rule
 
@@ -69,7 +72,7 @@ async def check_rule(rule: KeyRule) -> None:
     try:
         if rule.schema:
             loop = asyncio.get_running_loop()
-            await loop.run_in_executor(_THREADS, validate, rule.format, rule.schema, None)
+            await loop.run_in_executor(_THREADS, validate, "json", rule.schema, None)
     except InvalidSchema as error:
         raise Refused(400, f"Invalid Schema: {error}") from None
 
@@ -119,11 +122,15 @@ def _validate_slice(candidates: Sequence[Candidate]) -> list[str]:
     now = SystemClock().now
     reasons: list[str] = []
     end, first_rule = now() + _SLICE_S, candidates[0][3]
-    for _, _, value, rule in candidates:
+    for _, key, value, rule in candidates:
         if reasons and (rule.prefix != first_rule.prefix or now() > end):
             break
+        format_name = format_of(key) if rule.format == AUTO else rule.format
+        if not format_name:
+            reasons.append(_NO_EXTENSION if rule.schema else "")
+            continue
         try:
-            reasons.append(validate(rule.format, rule.schema, value))
+            reasons.append(validate(format_name, rule.schema, value))
         except InvalidSchema as error:  # Another release or a backup has stored the rule.
             text = f"This node cannot use the schema of a rule; set the rule again: {error}"
             raise Refused(500, text) from None

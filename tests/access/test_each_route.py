@@ -48,6 +48,9 @@ ROWS = {
     "DELETE /v1/raftreg/kv/history/{key...}": Row("r/a", ('operator = "write"\n',)),
     "GET /v1/raftreg/kv/value/{key...}": Row("r/a?raw&instance=web", (read("key", "r/a"),)),
     "POST /v1/raftreg/kv/rollback": Row("", (rule("key", "r/a"),), {"Key": "r/a"}),
+    "POST /v1/raftreg/kv/validate": Row(
+        "", (read("key", "r/a"),), {"Changes": [{"Key": "r/a", "Base64": ""}]}
+    ),
     "GET /v1/raftreg/kv/rollouts": Row("", (read("key", "r/a"), WEB)),
     "POST /v1/raftreg/kv/rollouts": Row(
         "",

@@ -36,6 +36,12 @@ def exported(values):
     return json.dumps(rows).encode()
 
 
+def test_a_schema_file_with_a_repeated_name_is_rejected(cli, tmp_path):
+    (tmp_path / "s.json").write_text('{"properties": {}, "properties": {}}')
+    message = cli.failure("kv", "rule", "set", "twice/", "--schema", f"@{tmp_path}/s.json")
+    assert 's.json: duplicate name "properties"' in message
+
+
 def test_rules_are_set_listed_and_deleted(cli, tmp_path):
     (tmp_path / "schema.json").write_text('{"type": "integer"}')
     cli.output("kv", "put", "rule/old", "text")

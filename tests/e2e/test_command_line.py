@@ -46,7 +46,7 @@ NODE_FIELDS = {
 }
 # Commands that contact no node, or have their own multi-node tests.
 ELSEWHERE = {"agent", "bench", "dev", "init", "keygen", "recover", "verify", "config", "completion", "help"}
-ELSEWHERE |= {"kv rollout"}  # tests/cli
+ELSEWHERE |= {"kv rollout", "kv sync"}  # tests/cli
 ELSEWHERE |= {"operator compact"}  # test_compaction.py
 ELSEWHERE |= {"run", "ready"}  # tests/deploy
 ELSEWHERE |= {"acl bootstrap", "acl missing", "acl policy", "acl role", "acl set-agent-token"}  # tests/cli

@@ -15,7 +15,7 @@ from raftreg.state.sections import HeaderCounter, record_section
 from raftreg.state.sizes import SizedDict, replacement_growth
 from raftreg.state.tombstones import as_name
 from raftreg.structs import TableRow
-from raftreg.versions import KEY_RULES
+from raftreg.versions import KEY_RULES, RULE_FORMATS
 
 RULES: Final[Topic] = ("kv-rules", "")
 RULES_MAX: Final = 1000
@@ -29,10 +29,14 @@ class KeyRule(TableRow, frozen=True):
 
     prefix: str
     history: int = 10
-    format: Literal["", "json", "yaml", "toml"] = ""
+    format: Literal["", "json", "yaml", "toml", "properties", "auto"] = ""
     schema: str = ""
     since: int = 0
     modify_index: int = 0
+
+    def needed_levels(self) -> Iterator[tuple[str, int]]:
+        if self.format in ("properties", "auto"):
+            yield f"a rule with the format {self.format}", RULE_FORMATS
 
 
 class Author(TableRow, frozen=True):
@@ -53,6 +57,9 @@ class RuleSet(Command, frozen=True):
 
     rule: KeyRule
     author: Author = NOBODY
+
+    def needed_levels(self) -> Iterator[tuple[str, int]]:
+        return self.rule.needed_levels()
 
 
 @command_type(41, level=KEY_RULES)
@@ -157,6 +164,13 @@ def _growth(table: RuleTable, command: RuleSet) -> int:
     return replacement_growth(command.rule, table.rules.get(as_name(command.rule.prefix)))
 
 
+def _needed_levels(table: RuleTable) -> Iterator[tuple[str, int]]:
+    if table.changed:
+        yield "rules for keys", KEY_RULES
+    for rule in table.rules.values():
+        yield from rule.needed_levels()
+
+
 FEATURE: Final = Feature[RuleTable](
     name="kv_rules",
     empty=RuleTable,
@@ -166,5 +180,5 @@ FEATURE: Final = Feature[RuleTable](
     sections=(record_section(27, KeyRule, "rules", RuleTable.restore),),
     counters=(HeaderCounter(23, "changed", default=0, on_restore="raise if used"),),
     events=(("rule", ("Prefix",)),),
-    needed_levels=lambda table: [("rules for keys", KEY_RULES)] if table.changed else [],
+    needed_levels=_needed_levels,
 )

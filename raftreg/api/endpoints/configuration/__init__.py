@@ -37,3 +37,5 @@ PATHS: Final = {
     f"/v1/raftreg/kv/{path}": {method: _with_level(handler) for method, handler in methods.items()}
     for path, methods in _HANDLERS.items()
 }
+# Below the feature level of rules, every value is valid.
+PATHS["/v1/raftreg/kv/validate"] = {"POST": rules.post_validate}

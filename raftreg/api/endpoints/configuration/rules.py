@@ -1,16 +1,17 @@
-"""/v1/raftreg/kv/rules: the rules for key prefixes."""
+"""/v1/raftreg/kv/rules and /validate: the rules for key prefixes, and a dry run of writes against them."""
 
 import json
 from typing import Any, Final
 
 from raftreg.api.context import ApiContext
-from raftreg.api.request_options import parse_author, parse_options, read, write
+from raftreg.api.endpoints.txn import OPERATIONS_MAX
+from raftreg.api.request_options import check_datacenter, parse_author, parse_options, read, write
 from raftreg.api.responses import json_response, rows_response, written_response
-from raftreg.api.schema.decode import ANY, INT, STRING, Object, decode_body
+from raftreg.api.schema.decode import ANY, BASE64, BOOL, INT, STRING, ListOf, Object, decode_body
 from raftreg.errors import Refused
-from raftreg.formats.documents import FORMATS
+from raftreg.formats.documents import FORMATS, InvalidDocument, check_schema_text
 from raftreg.http.message import Request, Response
-from raftreg.model.limits import check_length
+from raftreg.model.limits import VALUE_MAX, check_length
 from raftreg.registry import Registry
 from raftreg.registry.validation import Candidate, check_rule
 from raftreg.runtime.event_loop import paced
@@ -23,6 +24,8 @@ SCHEMA_BYTES_MAX: Final = 64 * 1024
 FAILING_MAX: Final = 1000
 _KEYS_AT_ONCE: Final = 500
 _RULE: Final = Object("Rule", {"History": INT, "Format": STRING, "Schema": ANY})
+_CHANGE: Final = Object("Change", {"Key": STRING, "Base64": BASE64, "Delete": BOOL})
+_VALIDATE: Final = Object("Validate", {"Changes": ListOf(_CHANGE, "[]Change")})
 
 
 async def get_rules(context: ApiContext, request: Request) -> Response:
@@ -38,6 +41,11 @@ async def put_rule(context: ApiContext, request: Request) -> Response:
     context.registry.require("operator", "write")
     check_length(request.rest)
     rule = _parse_rule(request.rest, decode_body(request.body.strip() or b"{}", _RULE))
+    try:
+        if rule.schema:
+            check_schema_text(request.body.decode(errors="replace"))
+    except InvalidDocument as error:
+        raise Refused(400, f"Invalid Schema: {error}") from None
     await check_rule(rule)
     written = await write(context, request, RuleSet(rule), author=parse_author(request))
     failing = await _failing(context.registry, rule) if rule.format else []
@@ -50,6 +58,56 @@ async def delete_rule(context: ApiContext, request: Request) -> Response:
     """DELETE /v1/raftreg/kv/rules/PREFIX: remove a rule and its histories."""
     command = RuleDelete(request.rest)
     return written_response(await write(context, request, command, author=parse_author(request)))
+
+
+async def post_validate(context: ApiContext, request: Request) -> Response:
+    """POST /v1/raftreg/kv/validate: report for each key what a write would meet, without writing.
+
+    Read permission is enough, so that the check of a pull request needs no token that can write.
+    """
+    check_datacenter(context, request.query.get("dc"))
+    body: dict[str, Any] = decode_body(request.body, _VALIDATE)
+    changes, registry = body.get("Changes", []), context.registry
+    if len(changes) > OPERATIONS_MAX:
+        raise Refused(413, f"The request has too many changes ({len(changes)} > {OPERATIONS_MAX})")
+    for change in changes:
+        if not change.get("Key") or ("Base64" in change) == change.get("Delete", False):
+            raise Refused(400, "Each change needs a Key and exactly one of Base64 and Delete")
+        registry.require("key", "read", change["Key"])
+    await registry.whole.read(RuleList())
+    state = registry.state
+    rows: list[dict[str, object]] = []
+    candidates: list[Candidate] = []
+    for place, change in enumerate(changes):
+        key, value = change["Key"], change.get("Base64")
+        rule, error = (
+            state.kv_rules.index.find(as_name(key)),
+            "" if value is None else _size_error(key, value),
+        )
+        if not error and value is not None and rule is not None and rule.format:
+            candidates.append((place, key, value, rule))
+        rows.append(
+            {
+                "Key": key,
+                "Error": error,
+                "Writable": registry.has_permission("key", "write", key),
+                "History": None if rule is None else rule.history,
+                "Staged": as_name(key) in state.kv_rollouts.staged,
+            }
+        )
+    for invalid in await registry.validator.errors(candidates):
+        rows[invalid.index]["Error"] = invalid.what
+    return json_response(rows, pretty="pretty" in request.query)
+
+
+def _size_error(key: str, value: bytes) -> str:
+    try:
+        check_length(key)
+    except Refused as refused:
+        return refused.text
+    if len(value) > VALUE_MAX:
+        return f'The value for the key "{key}" is too large (limit: {VALUE_MAX} bytes)'
+    return ""
 
 
 def _parse_rule(prefix: str, body: dict[str, Any]) -> KeyRule:

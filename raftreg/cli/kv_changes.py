@@ -1,0 +1,296 @@
+"""Changes many keys for `kv sync` and `kv import`: validates first, writes in batches, and reports how to revert.
+
+Each write is a check-and-set on the index that the plan saw, so it never overwrites a concurrent write or lock.
+"""
+
+import base64
+import json
+import shlex
+import signal
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import click
+
+from raftreg.cli.kv_history import count_keys
+from raftreg.cli.output import progress, say, warn
+from raftreg.cli.transport import Client, CommandFailed, CommandResponse
+
+OPERATIONS_MAX: Final = 128  # in one transaction or rollout
+VALUE_MAX: Final = 512 * 1024  # bytes
+_BODY_MAX: Final = 500 * 1024  # bytes of JSON per transaction (the limit is 512 KiB)
+_ROLLBACK_KEYS_MAX: Final = 1000
+_ROLLBACK_BYTES_MAX: Final = 4_000_000  # The limit is 4 MiB, including the encoding.
+_DELETED_HISTORIES_MAX: Final = 4096
+_PROBLEMS_MAX: Final = 100  # lines in a report
+
+
+@dataclass(frozen=True, slots=True)
+class StoredKey:
+    """A key as it was read for a plan. `is_held` means that a session holds its lock."""
+
+    value: bytes
+    flags: int = 0
+    index: int = 0
+    is_held: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedChange:
+    """A write, or a deletion if `value` is None. `before` is None if the key does not exist."""
+
+    key: str
+    value: bytes | None
+    flags: int = 0
+    before: StoredKey | None = None
+
+    @property
+    def action(self) -> str:
+        return "delete" if self.value is None else "create" if self.before is None else "update"
+
+    @property
+    def cas(self) -> int:
+        return 0 if self.before is None else self.before.index
+
+    def operation(self, *, check_index: bool = True) -> dict[str, object]:
+        """Return the change as an operation of /v1/txn."""
+        if self.value is None:
+            return {"KV": {"Verb": "delete-cas", "Key": self.key, "Index": self.cas}}
+        verb = {"Verb": "cas", "Index": self.cas} if check_index else {"Verb": "set"}
+        value = base64.b64encode(self.value).decode()
+        return {"KV": {**verb, "Key": self.key, "Value": value, "Flags": self.flags}}
+
+    def staged(self) -> dict[str, object]:
+        """Return the change as an element of `Changes`, for a validation or a rollout."""
+        if self.value is None:
+            return {"Key": self.key, "Delete": True}
+        return {"Key": self.key, "Base64": base64.b64encode(self.value).decode()}
+
+
+def stored_keys(rows: Sequence[Mapping[str, Any]]) -> dict[str, StoredKey]:
+    """Convert the entries of a response from /v1/kv."""
+    return {
+        row["Key"]: StoredKey(
+            base64.b64decode(row["Value"] or ""), row["Flags"], row["ModifyIndex"], bool(row.get("Session"))
+        )
+        for row in rows
+    }
+
+
+def read_keys(client: Client, prefix: str) -> dict[str, StoredKey]:
+    response = client.call("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
+    return stored_keys(response.rows()) if response.status == 200 else {}
+
+
+def _revert_size(change: PlannedChange) -> int:
+    return len(json.dumps(change.key)) + 32 + (0 if change.before is None else len(change.before.value))
+
+
+def batches(changes: Sequence[PlannedChange]) -> list[list[PlannedChange]]:
+    """Split changes so that each batch fits a transaction, and a rollback of it. A large value gets its own batch."""
+    result: list[list[PlannedChange]] = []
+    size = old_size = 0
+    for change in changes:
+        length, old_length = len(json.dumps(change.operation())), _revert_size(change)
+        size, old_size = size + length, old_size + old_length
+        if (
+            not result
+            or len(result[-1]) == OPERATIONS_MAX
+            or size > _BODY_MAX
+            or old_size > _ROLLBACK_BYTES_MAX
+        ):
+            result.append([])
+            size, old_size = length, old_length
+        result[-1].append(change)
+    return result
+
+
+def fail_on(problems: Sequence[str], outcome: str = "nothing was changed") -> None:
+    """If there are problems, print them and raise CommandFailed."""
+    for problem in problems[:_PROBLEMS_MAX]:
+        warn(problem)
+    if problems:
+        count = "1 problem" if len(problems) == 1 else f"{len(problems)} problems"
+        listed = f", of which the first {_PROBLEMS_MAX} are listed" if len(problems) > _PROBLEMS_MAX else ""
+        raise CommandFailed(f"found {count}{listed}; {outcome}")
+
+
+@dataclass(slots=True)
+class ValidationReport:
+    """`errors` has the reason for each key that cannot be written. The other fields list keys."""
+
+    errors: dict[str, str] = field(default_factory=dict)
+    without_rule: list[str] = field(default_factory=list)
+    without_history: list[str] = field(default_factory=list)
+    staged: list[str] = field(default_factory=list)  # in a running rollout
+
+
+def validate_changes(
+    client: Client, changes: Sequence[PlannedChange], *, dry_run: bool
+) -> ValidationReport | None:
+    """Check the changes against the rules and, unless in a dry run, the token. Return None if the node is too old."""
+    report, done = ValidationReport(), 0
+    with progress(lambda: f"validated {done} of {len(changes)} keys"):
+        for batch in batches(changes):
+            body = {"Changes": [change.staged() for change in batch]}
+            response = client.post("/v1/raftreg/kv/validate", body, accept=(200, 404))
+            if response.status == 404:
+                return None
+            for change, row in zip(batch, response.rows(), strict=True):
+                if row["Error"] or not (dry_run or row["Writable"]):
+                    report.errors[change.key] = row["Error"] or f'the token may not write "{change.key}"'
+                if row["History"] is None:
+                    report.without_rule.append(change.key)
+                if not row["History"]:
+                    report.without_history.append(change.key)
+                if row["Staged"]:
+                    report.staged.append(change.key)
+            done += len(batch)
+    return report
+
+
+def name_keys(keys: Sequence[str]) -> str:
+    return f'"{keys[0]}"' + (f" and {len(keys) - 1} more" if len(keys) > 1 else "")
+
+
+def revert_obstacle(changes: Sequence[PlannedChange], report: ValidationReport) -> str:
+    """Return why rollbacks cannot revert all of the changes, or ""."""
+    if report.without_history:
+        return f"no rule keeps the history of {name_keys(report.without_history)} (see `raftreg kv rule set`)"
+    if sum(change.value is None for change in changes) > _DELETED_HISTORIES_MAX:
+        return f"only the last {_DELETED_HISTORIES_MAX} deleted keys keep their history"
+    return ""
+
+
+def fits_one_rollback(changes: Sequence[PlannedChange]) -> bool:
+    return len(changes) <= _ROLLBACK_KEYS_MAX and sum(map(_revert_size, changes)) <= _ROLLBACK_BYTES_MAX
+
+
+class _Rejected(CommandFailed):
+    """The node responded that it did not apply a batch."""
+
+
+class BatchWriter:
+    """Applies changes, and records how far it got.
+
+    `indexes` has the index of each applied batch. After a failure, `uncertain` is the batch whose outcome is unknown.
+    """
+
+    def __init__(self, client: Client, headers: Mapping[str, str], *, check_index: bool = True) -> None:
+        self._client, self._headers, self._check_index = client, headers, check_index
+        self.applied: list[PlannedChange] = []
+        self.indexes: list[int] = []
+        self.uncertain: Sequence[PlannedChange] = ()
+
+    def apply(self, changes: Sequence[PlannedChange], status: Callable[[int], str]) -> str:
+        """Return why it stopped early, or "". `status` makes the progress line from the number of applied changes."""
+        try:
+            with _sigterm_interrupts(), progress(lambda: status(len(self.applied))):
+                for batch in batches(changes):
+                    self.uncertain = batch
+                    self.indexes.append(self._write(batch))
+                    self.applied += batch
+                    self.uncertain = ()
+        except KeyboardInterrupt:
+            return "interrupted"
+        except CommandFailed as failed:
+            if isinstance(failed, _Rejected):
+                self.uncertain = ()
+            return str(failed)
+        return ""
+
+    def _write(self, batch: Sequence[PlannedChange]) -> int:
+        # These statuses mean that nothing was applied.
+        accept, first = (200, 400, 403, 409, 413, 429, 507), batch[0]
+        if len(batch) == 1 and first.value is not None:
+            # A PUT accepts values that are too large for a transaction.
+            parameters = {"flags": first.flags, "cas": first.cas if self._check_index else None}
+            path = f"/v1/kv/{first.key}"
+            response = self._client.call(
+                "PUT", path, parameters, first.value, accept=accept, headers=self._headers
+            )
+            stale = [first.key] if response.status == 200 and response.json() is not True else []
+        else:
+            operations = [change.operation(check_index=self._check_index) for change in batch]
+            response = self._client.put("/v1/txn", operations, accept=accept, headers=self._headers)
+            stale = [batch[place].key for place in _stale_operations(response)]
+        if stale:
+            raise _Rejected(f"another client changed or locked {name_keys(stale)} in the meantime")
+        if response.status != 200:
+            raise _Rejected(str(self._client.failure(response)))
+        # Early releases send no index.
+        return int(response.headers.get("x-consul-index", 0))
+
+    def revert_commands(self, prefix: str, options: Sequence[str]) -> list[str]:
+        """Return the commands that revert what was applied: one if it fits, and else one for each batch."""
+        if not self.indexes:
+            return []
+        points = [("--undo", index) for index in reversed(self.indexes)]
+        if (len(points) > 1 or self.uncertain) and fits_one_rollback([*self.applied, *self.uncertain]):
+            points = [("--to", self.indexes[0] - 1)]
+        return [
+            shlex.join(["raftreg", "kv", "rollback", prefix, flag, str(index), *options])
+            for flag, index in points
+        ]
+
+
+def _stale_operations(response: CommandResponse) -> list[int]:
+    if response.status != 409 or not response.body.startswith(b"{"):
+        return []
+    errors = response.table("Errors")["Errors"]
+    return [error["OpIndex"] for error in errors if error["What"].endswith("index is stale")]
+
+
+@contextmanager
+def _sigterm_interrupts() -> Iterator[None]:
+    """Treat SIGTERM like Ctrl-C, so that a cancelled CI job still reports what it has applied."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+
+
+def target_options(client: Client) -> list[str]:
+    """Return the options that send a printed command to the same cluster as the current one."""
+    context: click.Context | None = click.get_current_context()
+    while context is not None and not context.params.get("http_addr"):
+        context = context.parent
+    address = [] if context is None else ["--http-addr", context.params["http_addr"]]
+    return address + (["--dc", client.datacenter] if client.datacenter else [])
+
+
+def print_applied(writer: BatchWriter, commands: Sequence[str], obstacle: str, summary: str = "") -> None:
+    """Print each change that was applied or may have been, and how to revert them."""
+    for change in writer.applied:
+        say(f"{change.action}d {change.key}")
+    for change in writer.uncertain:
+        say(f"may have {change.action}d {change.key}")
+    if summary:
+        say(summary)
+    if not writer.applied:
+        return
+    if obstacle:
+        say(f"a rollback cannot revert this, because {obstacle}")
+        return
+    if len(commands) > 1:
+        say("this is too large for one rollback; to revert it, run these commands in order:")
+    elif len(writer.indexes) > 1 or writer.uncertain:
+        say("to revert this, and all later changes below the prefix, run:")
+    else:
+        say("to revert this, run:")
+    for command in commands:
+        say(f"  {command}")
+
+
+def stopped(writer: BatchWriter, total: int, reason: str) -> CommandFailed:
+    """Return the error for a run that `BatchWriter.apply` did not complete."""
+    done = f"changed {len(writer.applied)} of {count_keys(total)}"
+    unknown = f", and the outcome for {len(writer.uncertain)} more is unknown" if writer.uncertain else ""
+    return CommandFailed(f"{done}{unknown}: {reason.removesuffix('.')}. To finish, run the command again.")

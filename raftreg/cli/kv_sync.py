@@ -1,0 +1,261 @@
+"""`raftreg kv sync` makes the keys below a prefix equal to a directory of plain files."""
+
+import base64
+import json
+import shlex
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from raftreg.cli import kv_rollout
+from raftreg.cli.environment import client_for
+from raftreg.cli.kv_changes import (
+    OPERATIONS_MAX,
+    BatchWriter,
+    PlannedChange,
+    StoredKey,
+    ValidationReport,
+    batches,
+    fail_on,
+    fits_one_rollback,
+    name_keys,
+    print_applied,
+    read_keys,
+    revert_obstacle,
+    stopped,
+    target_options,
+    validate_changes,
+)
+from raftreg.cli.kv_files import folder_prefix, is_folder_key, path_problem, read_directory
+from raftreg.cli.kv_history import _differences, count_keys
+from raftreg.cli.options import author, datacenter, http_address, output, why_option
+from raftreg.cli.output import say, show_bytes, show_json, warn
+from raftreg.cli.transport import Client, CommandFailed
+from raftreg.cli.typos import warn_about_keys
+from raftreg.errors import ConfigError
+
+_ROLLOUTS: Final = "/v1/raftreg/kv/rollouts"
+_ROLLOUT_BODY_MAX: Final = 1_000_000  # bytes of changes in JSON (the limit of the body is 1 MiB)
+
+
+@dataclass(slots=True)
+class SyncPlan:
+    """`changes` has the deletions last.
+
+    `blocked` lists the keys that differ from their files while a session holds them. `spared` has the reason for each
+    key that has no file and still is not deleted.
+    """
+
+    changes: list[PlannedChange] = field(default_factory=list)
+    blocked: list[str] = field(default_factory=list)
+    spared: dict[str, str] = field(default_factory=dict)
+
+
+def plan_sync(
+    files: Mapping[str, bytes], prefix: str, stored: Mapping[str, StoredKey], *, delete: bool = False
+) -> SyncPlan:
+    """Compare files, by their relative paths, with the stored keys. A key keeps its flags."""
+    plan, prefix = SyncPlan(), folder_prefix(prefix)
+    for name in sorted(files):
+        key, before = prefix + name, stored.get(prefix + name)
+        if before is None:
+            plan.changes.append(PlannedChange(key, files[name]))
+        elif before.value != files[name] and before.is_held:
+            plan.blocked.append(key)
+        elif before.value != files[name]:
+            plan.changes.append(PlannedChange(key, files[name], before.flags, before))
+    for key in sorted(stored) if delete else ():
+        name, before = key.removeprefix(prefix), stored[key]
+        if not key.startswith(prefix) or name in files or is_folder_key(key, before.value):
+            continue
+        if reason := "a session holds its lock" if before.is_held else path_problem(name):
+            plan.spared[key] = reason
+        else:
+            plan.changes.append(PlannedChange(key, None, 0, before))
+    return plan
+
+
+@click.command()
+@click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("prefix")
+@click.option(
+    "--delete", is_flag=True, help="Also delete the keys that have no file, unless they are locked."
+)
+@click.option("--yes", is_flag=True, help="Allow --delete with a directory that has no files.")
+@click.option("--dry-run", is_flag=True, help="Validate and print a diff, but change nothing.")
+@click.option("--rollout", "service", metavar="SERVICE", help="Stage the change on this service, in --steps.")
+@why_option
+@output
+@datacenter
+@http_address
+def sync(
+    directory: Path,
+    prefix: str,
+    delete: bool,
+    yes: bool,
+    dry_run: bool,
+    service: str | None,
+    why: str | None,
+    as_json: bool,
+    http_addr: str | None,
+    **schedule: object,
+) -> None:
+    """Make the keys below PREFIX equal to the files in DIR, and print the command that reverts this.
+
+    All files are validated before the first write, and only changed keys are written. Dot files are skipped.
+
+    \b
+      raftreg kv sync config/ app/ --delete --dry-run
+      raftreg kv sync config/ app/ --delete --why "$(git rev-parse HEAD)"
+      raftreg kv sync config/ app/ --rollout web --steps 10,50 --wait 5m
+    """
+    prefix, schedule = folder_prefix(prefix), {name.title(): one for name, one in schedule.items() if one}
+    if delete and not prefix:
+        raise ConfigError("--delete needs a PREFIX that is not empty")
+    if (service is not None or schedule) and not (service and "Steps" in schedule):
+        raise ConfigError("a staged change needs both --rollout SERVICE and --steps, such as --steps 10,50")
+    files, problems = read_directory(directory)
+    if delete and not (files or problems or yes):
+        raise CommandFailed(f'{directory} has no files. To delete all keys below "{prefix}", add --yes.')
+    warn_about_keys([prefix])
+    client = client_for(http_addr)
+    plan = plan_sync(files, prefix, read_keys(client, prefix), delete=delete)
+    changes, report = plan.changes, validate_changes(client, plan.changes, dry_run=dry_run)
+    if report is None:
+        raise CommandFailed(
+            f"{client.address} cannot validate values before they are written; upgrade that node"
+        )
+    errors = report.errors | {key: f'a session holds the lock on "{key}"' for key in plan.blocked}
+    problems += [f"{directory / key.removeprefix(prefix)}: {error}" for key, error in errors.items()]
+    fail_on(problems + (_rollout_problems(changes, report) if service else []))
+    for key, reason in plan.spared.items():
+        warn(f'"{key}" is not deleted, because {reason}')
+    if report.staged:
+        effect = "another cannot start" if service else "this change aborts it"
+        warn(f"a running rollout has {name_keys(report.staged)}, so {effect}")
+    obstacle = revert_obstacle(changes, report)
+    if dry_run or not changes:
+        if as_json:
+            _print_json(changes)
+        elif changes:
+            _print_dry_run(changes, obstacle)
+        else:
+            say(f'nothing to change: "{prefix}" matches {directory}')
+    elif service:
+        _stage(client, prefix, changes, {"Service": service, **schedule}, why, as_json)
+    else:
+        _apply(client, prefix, changes, obstacle, why, as_json)
+
+
+sync.params[6:6] = [one for one in kv_rollout.start.params if one.name in ("steps", "wait", "grace")]
+
+
+def _summary(changes: Sequence[PlannedChange]) -> str:
+    counts = Counter(change.action for change in changes)
+    return ", ".join(f"{counts[action]} {action}d" for action in ("create", "update", "delete"))
+
+
+def _print_json(changes: Sequence[PlannedChange], **more: object) -> None:
+    rows = [{"Key": change.key, "Action": change.action} for change in changes]
+    show_json({"Changes": rows, "Uncertain": [], "Revert": [], "Rollout": None} | more)
+
+
+def _print_dry_run(changes: Sequence[PlannedChange], obstacle: str) -> None:
+    for change in changes:
+        old = None if change.before is None else change.before.value
+        say(f"--- {change.key}{' (absent)' if old is None else ''}")
+        say(f"+++ {change.key}{' (absent)' if change.value is None else ''}")
+        for line in _differences(_version(old), _version(change.value)):
+            show_bytes(line)
+    say(f"dry run: {count_keys(len(changes))} would change ({_summary(changes)})")
+    if obstacle:
+        say(f"a rollback could not revert this, because {obstacle}")
+    elif not fits_one_rollback(changes):
+        say(f"this is too large for one rollback: reverting it would take {len(batches(changes))} commands")
+
+
+def _version(value: bytes | None) -> dict[str, Any]:
+    return {"Deleted": value is None, "Value": base64.b64encode(value or b""), "Flags": 0}
+
+
+def _apply(
+    client: Client,
+    prefix: str,
+    changes: Sequence[PlannedChange],
+    obstacle: str,
+    why: str | None,
+    as_json: bool,
+) -> None:
+    writer = BatchWriter(client, author(why))
+    reason = writer.apply(changes, lambda done: f"synced {done} of {len(changes)} keys")
+    commands = [] if obstacle else writer.revert_commands(prefix, target_options(client))
+    if as_json:
+        _print_json(writer.applied, Uncertain=[change.key for change in writer.uncertain], Revert=commands)
+    else:
+        summary = "" if reason else f"changed {count_keys(len(changes))} ({_summary(changes)})"
+        print_applied(writer, commands, obstacle, summary)
+    if reason:
+        raise stopped(writer, len(changes), reason)
+
+
+def _rollout_problems(changes: Sequence[PlannedChange], report: ValidationReport) -> list[str]:
+    problems = [f'"{key}" has no rule, which a rollout needs' for key in report.without_rule]
+    if (
+        len(changes) > OPERATIONS_MAX
+        or len(json.dumps([one.staged() for one in changes])) > _ROLLOUT_BODY_MAX
+    ):
+        limits = f"{OPERATIONS_MAX} keys and about 700 KiB"
+        problems.append(
+            f"the change is too large for a rollout (limit: {limits}); split it, or omit --rollout"
+        )
+    return problems
+
+
+def _stage(
+    client: Client,
+    prefix: str,
+    changes: Sequence[PlannedChange],
+    settings: Mapping[str, object],
+    why: str | None,
+    as_json: bool,
+) -> None:
+    body = {**settings, "Changes": [change.staged() for change in changes]}
+    rollout_id = client.post(_ROLLOUTS, body, headers=author(why)).table("ID")["ID"]
+    wait, abort = (
+        shlex.join(["raftreg", "kv", "rollout", verb, rollout_id, *target_options(client)])
+        for verb in ("wait", "abort")
+    )
+    # From now on, a write aborts the rollout. Its promotion would overwrite one that came just before the start.
+    try:
+        stored = read_keys(client, prefix)
+        stale = [one.key for one in changes if _is_overtaken(one, stored.get(one.key))]
+        if stale:
+            client.post(
+                f"{_ROLLOUTS}/{rollout_id}/abort", {}, headers=author("a key was changed during the sync")
+            )
+    except CommandFailed as failed:
+        text = f"started rollout {rollout_id}, but cannot rule out that it overwrites a concurrent write"
+        raise CommandFailed(f"{text}: {failed}. To end it, run `{abort}`.") from None
+    if stale:
+        raise CommandFailed(
+            f"another client changed or locked {name_keys(stale)} in the meantime, so rollout {rollout_id} was aborted"
+        )
+    if as_json:
+        _print_json(changes, Revert=[abort], Rollout=rollout_id)
+        return
+    say(f"started rollout {rollout_id} of {count_keys(len(changes))} ({_summary(changes)})")
+    say("to follow it, run:")
+    say(f"  {wait}")
+    say("to revert it while it runs, run:")
+    say(f"  {abort}")
+
+
+def _is_overtaken(change: PlannedChange, now: StoredKey | None) -> bool:
+    """Return whether a key changed after the plan, other than to its new value, as a quick promotion does."""
+    if now is None:
+        return change.before is not None and change.value is not None
+    return now.index != change.cas and (now.is_held or now.value != change.value)

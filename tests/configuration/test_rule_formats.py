@@ -1,0 +1,135 @@
+"""The formats `properties` and `auto`, numbers that are not finite, and the route that validates without writing."""
+
+import json
+
+import pytest
+
+from raftreg.formats.documents import DocumentValidator, InvalidDocument
+from tests.asynchronous import async_test
+from tests.configuration.center import run
+
+SCHEMA = {
+    "required": ["server.port"],
+    "properties": {
+        "server.port": {"type": "integer", "maximum": 65535},
+        "ratio": {"maximum": 1},
+        "debug": {"type": "boolean"},
+        "password": {"type": "string", "minLength": 4},
+        "version": {"enum": ["1.10", "2"]},
+        "zip": {"anyOf": [{"type": "string"}, {"type": "null"}]},
+    },
+}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "# comment\r\nserver.port = 80 \r\ndebug: true\r\nname 端口\r\n",
+        "server.port=8\\\n   0\npassword=1234\nversion=1.10\nzip=10115\nratio=0.5",
+        "server.port=1\npassword=1e999\ncommit=12e4567",
+        "#---\nserver.port=1\n#---\nserver.port=2\n!---\n",
+    ],
+)
+def test_properties_get_the_types_that_the_schema_expects(text):
+    DocumentValidator("properties", json.dumps(SCHEMA)).check(text.encode())
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("server.port=http", 'at /server.port: "http" is not of type "integer"'),
+        ("server.port=65536", "greater than the maximum"),
+        ("server.port=1\nratio=2", "at /ratio"),
+        ("server.port=1\nratio=1e999", "at /ratio"),
+        ("server.port=1\npassword=123", "shorter than 4"),
+        ("server.port=1\n#---\nother=1", "required"),
+        ("a=1\n\nb=2\na=3", 'line 4, column 1: duplicate name "a"'),
+        ("a=1\npath=C:\\users", "line 2, column 1: not valid properties"),
+        ("<<<<<<< HEAD\na=1\n=======\nb=2\n>>>>>>> main", "line 3, column 1: the property has no name"),
+        ("\ufeffserver.port=1", "byte order mark"),
+    ],
+)
+def test_invalid_properties_are_rejected(text, error):
+    with pytest.raises(InvalidDocument, match=error):
+        DocumentValidator("properties", json.dumps(SCHEMA)).check(text.encode())
+
+
+@pytest.mark.parametrize(
+    ("kind", "text"),
+    [
+        ("json", '{"a": 1e999}'),
+        ("json", '{"a": -1e999}'),
+        ("json", '{"a": 1%s}' % ("0" * 400)),
+        ("yaml", "a: .inf"),
+        ("yaml", "a: .nan"),
+        ("yaml", "a: 1.0e+999"),
+        ("toml", "a = -inf"),
+        ("toml", "a = nan"),
+    ],
+    ids=lambda value: value[:12],
+)
+def test_no_number_escapes_a_range(kind, text):
+    with pytest.raises(InvalidDocument, match="at /"):
+        DocumentValidator(kind, '{"properties": {"a": {"minimum": 0, "maximum": 1}}}').check(text.encode())
+
+
+def test_without_a_schema_only_json_lacks_infinity():
+    DocumentValidator("yaml").check(b"a: .inf")
+    with pytest.raises(InvalidDocument, match="infinite"):
+        DocumentValidator("json").check(b"1e999")
+
+
+@pytest.mark.parametrize(
+    ("schema", "error"),
+    [
+        (b'{"items": {"type": "string", "type": "null"}}', 'duplicate name "type"'),
+        (b'{"maximum": 1e999}', "finite"),
+    ],
+)
+@async_test(run)
+async def test_a_schema_that_would_be_misread_is_rejected(center, *, schema, error):
+    reply = await center.call("PUT", "rules/app/", b'{"Schema": %s}' % schema)
+    assert (400, True) == (reply.status, error in reply.text)
+
+
+@async_test(run)
+async def test_auto_goes_by_the_extension(center):
+    async def accepted(value):
+        names = ("a.json", "a.YML", "a.yaml", "a.toml", "a.properties", "a.txt", "json", "a.json/b")
+        return [
+            name for name in names if (await center.call("PUT", f"/v1/kv/app/{name}", value)).status == 200
+        ]
+
+    await center.rule(Format="auto")
+    assert ["a.toml", "a.properties", "a.txt", "json", "a.json/b"] == await accepted(b'a = "b: c: d"')
+    assert ["a.txt", "json", "a.json/b"] == await accepted(b"{\\u")
+    await center.rule(Format="auto", Schema=SCHEMA)
+    assert ["a.YML", "a.yaml", "a.properties"] == await accepted(b"server.port: 80")
+    assert [] == await accepted(b"server.port: 65536")
+    center.check_snapshot()
+
+
+@async_test(run, level=8)
+async def test_the_new_formats_wait_for_feature_level_9(center):
+    for name in ("properties", "auto"):
+        reply = await center.call("PUT", "rules/app/", {"Format": name})
+        assert (409, True) == (reply.status, "needs feature level 9" in reply.text)
+
+
+@async_test(run)
+async def test_validate_reports_on_each_key_and_writes_nothing(center):
+    await center.rule(Format="json", History=3)
+    entries = len(center.cluster.log)
+    changes = [
+        {"Key": "app/good", "Base64": "MQ=="},
+        {"Key": "app/empty", "Base64": ""},
+        {"Key": "app/gone", "Delete": True},
+        {"Key": "k" * 100_000, "Base64": ""},
+    ]
+    rows = (await center.ok("POST", "validate", {"Changes": changes})).json
+    assert [(False, 3), (True, 3), (False, 3), (True, None)] == [
+        (bool(row["Error"]), row["History"]) for row in rows
+    ]
+    assert entries == len(center.cluster.log)
+    assert 400 == (await center.call("POST", "validate", {"Changes": [{"Key": "a"}]})).status
+    assert 413 == (await center.call("POST", "validate", {"Changes": changes[:1] * 129})).status
