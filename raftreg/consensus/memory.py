@@ -38,11 +38,11 @@ class LocalConsensus:
 
     async def start(self) -> None:
         self._running = True
-        self._tell()
+        self._notify()
 
     async def stop(self) -> None:
         self._running = False
-        self._tell()
+        self._notify()
 
     async def propose(self, data: bytes) -> tuple[int, object]:
         if not self._running:
@@ -129,6 +129,6 @@ class LocalConsensus:
             level=self._machine.level(),
         )
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         for callback in self._callbacks:
             callback()

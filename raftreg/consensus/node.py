@@ -58,7 +58,7 @@ class RaftNode:
         self._environment = environment or real_environment()
         self.runner: RaftRunner | None = None
         self._data_dir: DataDir | None = None
-        self._wires: Transport | None = None
+        self._transport: Transport | None = None
         self._peers: Peers | None = None
         self._handler: Handler | None = None
         self._callbacks: list[Callable[[], None]] = []
@@ -82,7 +82,7 @@ class RaftNode:
         self._peers = Peers(
             settings,
             data_dir,
-            PeerActions(self._send, self._reset, self._aim, self._work_later, self.clock.now),
+            PeerActions(self._send, self._reset, self._set_targets, self._work_later, self.clock.now),
             self._adopt,
             self._guarded,
             self.on_fatal,
@@ -96,9 +96,9 @@ class RaftNode:
             self._begin(data_dir.identity.genesis)
         elif self._has_no_peers():
             raise StartRefused(self._no_cluster())
-        self._wires = wires
+        self._transport = wires
         self._peers.take_aim()
-        await self._wires.start()
+        await self._transport.start()
         if self.runner is None:
             self._guarded(self._peers.try_genesis)
 
@@ -117,8 +117,8 @@ class RaftNode:
         if self.runner is not None:
             await self.runner.operations.resign()
             await self.runner.close()
-        if self._wires is not None:
-            await self._wires.stop()
+        if self._transport is not None:
+            await self._transport.stop()
         if self._data_dir is not None:
             await self._data_dir.close()
 
@@ -132,7 +132,7 @@ class RaftNode:
             flush=self._flush,
             on_change=self._changed,
             on_members=self._members_changed,
-            on_outsider=self._tell,
+            on_outsider=self._announce_changes,
             addresses=self._addresses,
             levels_of=self._levels_of,
         )
@@ -164,7 +164,7 @@ class RaftNode:
         The node that created the entry keeps its connections open, so that the entry is delivered.
         """
         assert self._data_dir is not None
-        assert self._wires is not None
+        assert self._transport is not None
         if self._stopping:
             return  # Nothing would close a runner started now. Peers resend the genesis on the next start.
         try:
@@ -175,24 +175,24 @@ class RaftNode:
         if members is None:
             raise Fatal("a peer sent an invalid genesis entry")
         self._data_dir.save_genesis(genesis, members.cluster_id)
-        connected = self._wires.connected()
+        connected = self._transport.connected()
         for member in connected:
             self._send(member, [m.GENESIS, genesis])
         self._begin(genesis)
         if not made_here:
             for member in connected:
-                self._wires.reset(member)
+                self._transport.reset(member)
 
     def _send(self, member: str, message: list[Any]) -> bool:
-        return self._wires is not None and self._wires.send(member, message)
+        return self._transport is not None and self._transport.send(member, message)
 
     def _flush(self) -> None:
-        if self._wires is not None:
-            self._wires.flush()
+        if self._transport is not None:
+            self._transport.flush()
 
     def _send_member(self, member: str, message: list[Any]) -> bool:
         """Send a Raft message, but only if this process has been admitted as a member with that peer."""
-        peers, wires = self._peers, self._wires
+        peers, wires = self._peers, self._transport
         return (
             peers is not None
             and wires is not None
@@ -201,12 +201,12 @@ class RaftNode:
         )
 
     def _reset(self, member: str) -> None:
-        if self._wires is not None:
-            self._wires.reset(member)
+        if self._transport is not None:
+            self._transport.reset(member)
 
-    def _aim(self, targets: Iterable[DialTarget]) -> None:
-        if self._wires is not None:
-            self._wires.aim(targets)
+    def _set_targets(self, targets: Iterable[DialTarget]) -> None:
+        if self._transport is not None:
+            self._transport.aim(targets)
 
     def _work_later(self, seconds: float, work: Callable[[], object]) -> None:
         self._loop.call_later(seconds, lambda: None if self._stopping else self._guarded(work))
@@ -232,12 +232,12 @@ class RaftNode:
         cluster_peers = self._peers.cluster_peers if self._peers is not None else None
         return None if cluster_peers is None else cluster_peers.levels_of(member)
 
-    def _tell(self, member: str) -> None:
+    def _announce_changes(self, member: str) -> None:
         if self._peers is not None and self._peers.cluster_peers is not None:
             self._peers.cluster_peers.tell(member)
 
     def _has_room(self, member: str) -> bool:
-        return self._wires is not None and self._wires.has_room(member)
+        return self._transport is not None and self._transport.has_room(member)
 
     def _guarded(self, work: Callable[[], object]) -> None:
         """Run a callback. Any exception ends the process."""
@@ -316,13 +316,13 @@ class RaftNode:
         self._clocks.on_change = callback
 
     def has_leader(self) -> bool:
-        if self.runner is None or self._wires is None:
+        if self.runner is None or self._transport is None:
             return False
         return known_leader(self.runner.raft, self.settings, self.clock.now()) is not None
 
     def is_leader(self) -> bool:
         """A much cheaper equivalent of `status().role == "leader"`."""
-        return self.runner is not None and self._wires is not None and self.runner.raft.member.leading
+        return self.runner is not None and self._transport is not None and self.runner.raft.member.leading
 
     def is_removed(self) -> bool:
         cluster_peers = self._peers.cluster_peers if self._peers is not None else None
@@ -330,11 +330,11 @@ class RaftNode:
 
     def status(self) -> Status:
         cluster_peers = self._peers.cluster_peers if self._peers is not None else None
-        if cluster_peers is None or self._peers is None or self._wires is None:
+        if cluster_peers is None or self._peers is None or self._transport is None:
             member_id = self._data_dir.identity.member_id if self._data_dir else self.settings.name
             return starting_status(self.settings, member_id, self._peers.too_old if self._peers else "")
         return status_of(
-            cluster_peers, self._wires, self.settings, self._peers.book, self.clock, self._peers.too_old
+            cluster_peers, self._transport, self.settings, self._peers.book, self.clock, self._peers.too_old
         )
 
     def _member(self) -> RaftRunner:

@@ -191,9 +191,9 @@ class LockedDataDir:
         )
         write_identity(prepared, identity, disk)
         disk.sync_directory(prepared)
-        former = f"{FORMER}{survivor.cluster_id}-{incarnation[:8]}"
-        begin(self.path, former, disk)
-        return members, self.path / former
+        previous = f"{FORMER}{survivor.cluster_id}-{incarnation[:8]}"
+        begin(self.path, previous, disk)
+        return members, self.path / previous
 
 
 def _raft_on(path: Path, identity: Identity, machine: StateMachine, clock: Clock) -> tuple[Wal, Raft]:

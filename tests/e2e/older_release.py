@@ -30,7 +30,7 @@ if __name__ == "__main__":
         versions.LEVEL_MAX = 1
         Hello.encode = _encode_former  # type: ignore[method-assign]
         Connections.accept = lambda *_: None  # type: ignore[method-assign]
-        Connection._asks_for_nothing = lambda _: False  # type: ignore[method-assign]
+        Connection._is_encryption_probe = lambda _: False  # type: ignore[method-assign]
         TcpTransport.goes_plain = _goes_plain  # type: ignore[method-assign]
     else:
         versions.LEVEL_MAX = int(os.environ["RELEASE"])

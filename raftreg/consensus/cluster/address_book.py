@@ -26,16 +26,16 @@ class AddressBook:
     ) -> None:
         """`given`: by name, from the operator. `remembered`: by id, from hellos before this start."""
         self._given = {name.lower(): address for name, address in given.items()}
-        self._heard: dict[str, Address] = {}
+        self._from_peers: dict[str, Address] = {}
         self._remembered: dict[str, Address] = {}
         for member, text in (remembered or {}).items():
             self._note(self._remembered, member, text)
         self._hints: dict[str, Address] = {}
-        self._told: dict[str, Address] = {}
+        self._announced: dict[str, Address] = {}
 
     def heard(self, hello: Hello) -> None:
         """Record the address that a running process advertises."""
-        self._note(self._heard, hello.member_id, hello.advertise.get(RAFT, ""))
+        self._note(self._from_peers, hello.member_id, hello.advertise.get(RAFT, ""))
 
     def hinted(self, members: Members) -> None:
         """Record the addresses in the active configuration."""
@@ -46,22 +46,22 @@ class AddressBook:
     def told(self, addresses: Mapping[str, str]) -> None:
         """Record the addresses at which another node reaches members."""
         for member, text in addresses.items():
-            self._note(self._told, member, text)
+            self._note(self._announced, member, text)
             if member in self._remembered:
                 self._note(self._remembered, member, text)
 
     def keep(self, members: Iterable[str]) -> None:
         """Forget all other members."""
-        kept = set(members)
-        for table in (self._heard, self._remembered, self._told):
-            for member in set(table) - kept:
+        member_set = set(members)
+        for table in (self._from_peers, self._remembered, self._announced):
+            for member in set(table) - member_set:
                 del table[member]
 
     def of(self, member: str) -> tuple[str, int] | None:
         """Return the address of a member, or None if it is unknown."""
         if (given := self._given.get(name_of(member).lower())) is not None:
             return given
-        tables = (self._heard, self._remembered, self._hints, self._told)
+        tables = (self._from_peers, self._remembered, self._hints, self._announced)
         return next((table[member] for table in tables if member in table), None)
 
     def text(self, member: str) -> str:
@@ -74,7 +74,7 @@ class AddressBook:
 
         An advertised address takes precedence over a configured one.
         """
-        found = {member: self._heard.get(member) or self.of(member) for member in sorted(members)}
+        found = {member: self._from_peers.get(member) or self.of(member) for member in sorted(members)}
         return {member: str(Address(*address)) for member, address in found.items() if address}
 
     @staticmethod

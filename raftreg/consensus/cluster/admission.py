@@ -68,43 +68,43 @@ class Admission:
         self.acts = False
         self.was_let_in = False  # by any peer, since the start
         self._members, self._send = members, send
-        self._count_start, self._up, self._later = count_start, up, later
+        self._count_start, self._on_admitted, self._call_later = count_start, up, later
         self._is_new, self._others = is_new, others
-        self._here: dict[str, Hello] = {}  # connected peers; each side has admitted the other
-        self._spoke: set[str] = set()  # peers that have sent their newest configuration
+        self._connected: dict[str, Hello] = {}  # connected peers; each side has admitted the other
+        self._synced_peers: set[str] = set()  # peers that have sent their newest configuration
         self._joined: set[str] = set()  # peers that are active
         self._waiting = False
 
     def met(self, hello: Hello) -> None:
         """Record a new connection to a peer, and forget what the peer sent on earlier ones."""
-        self._here[hello.member_id] = hello
+        self._connected[hello.member_id] = hello
         self.was_let_in = True
         self._joined.discard(hello.member_id)
-        self._spoke.discard(hello.member_id)
+        self._synced_peers.discard(hello.member_id)
         if self.acts:
             self._send(hello.member_id, [m.JOIN])
 
     def spoke(self, member_id: str) -> None:
         """Note that the peer has sent the newest configuration that it knows."""
-        if member_id in self._here:
-            self._spoke.add(member_id)
+        if member_id in self._connected:
+            self._synced_peers.add(member_id)
             self.look()
 
     def lost(self, member_id: str) -> None:
         """Remove a peer whose connection is gone."""
-        self._here.pop(member_id, None)
-        self._spoke.discard(member_id)
+        self._connected.pop(member_id, None)
+        self._synced_peers.discard(member_id)
         self._joined.discard(member_id)
 
     def hello_of(self, member_id: str) -> Hello | None:
         """Return the hello of a connected peer."""
-        return self._here.get(member_id)
+        return self._connected.get(member_id)
 
     def joins(self, member_id: str) -> None:
         """Record that the peer is now active."""
         self._joined.add(member_id)
         if self.acts:
-            self._up(member_id)
+            self._on_admitted(member_id)
 
     def look(self, *, in_time: bool = True) -> None:
         """Become active if enough peers have admitted this process.
@@ -112,27 +112,27 @@ class Admission:
         Also called when there is no peer, and when the configuration changes.
         """
         members = self._members()
-        in_with = {self.member_id, *self._spoke}
+        in_with = {self.member_id, *self._synced_peers}
         if self.acts or not any(each.majority(in_with) for each in (members, *self._others())):
             return
-        nobody_asked = members.voters == {self.member_id} and not self._is_new
-        if not in_time or (members.voters <= in_with and not nobody_asked):
-            self._act()
+        is_sole_voter = members.voters == {self.member_id} and not self._is_new
+        if not in_time or (members.voters <= in_with and not is_sole_voter):
+            self._start_participating()
         elif not self._waiting:
             self._waiting = True
-            self._later(self._time_is_over)
+            self._call_later(self._on_timeout)
 
-    def _time_is_over(self) -> None:
+    def _on_timeout(self) -> None:
         self._waiting = False
         self.look(in_time=False)
 
-    def _act(self) -> None:
+    def _start_participating(self) -> None:
         self._count_start()
         self.acts = True
-        for member in list(self._here):
+        for member in list(self._connected):
             self._send(member, [m.JOIN])
         for member in list(self._joined):
-            self._up(member)
+            self._on_admitted(member)
 
 
 def others_in_force(

@@ -141,8 +141,8 @@ def refusal_of_stranger(
 
 def what_to_run(name: str, member_id: str, members: Collection[str]) -> str:
     """Return the command that adds a pending node to these members."""
-    known = any(same_name(name_of(member), name) for member in members if member != member_id)
-    return f"raftreg operator raft {'replace' if known else 'add'} {name}"
+    is_member = any(same_name(name_of(member), name) for member in members if member != member_id)
+    return f"raftreg operator raft {'replace' if is_member else 'add'} {name}"
 
 
 def found_cluster(path: Path, name: str, address: str, clock: Clock) -> str:

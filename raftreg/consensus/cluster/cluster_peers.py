@@ -100,20 +100,20 @@ class ClusterPeers:
         clocks: PeerClocks | None = None,
     ) -> None:
         self.runner, self._clocks = runner, clocks
-        self._settings, self._data_dir, self._book, self._outside = settings, data_dir, book, outside
-        self._me = data_dir.identity.member_id
-        self._met: dict[str, tuple[Hello, float]] = {}  # connected peers, and since when
+        self._settings, self._data_dir, self._address_book, self._outside = settings, data_dir, book, outside
+        self._own_id = data_dir.identity.member_id
+        self._connected_peers: dict[str, tuple[Hello, float]] = {}  # connected peers, and since when
         self._processes: dict[str, str] = {}  # member -> nonce of its last active process
         self._served: dict[str, str] = {}  # the same, for processes that were members
         self._began = runner.raft.election.leader_contact  # changes when a leader contacts this process
         # The configurations that connected peers use, where those are not known to be committed.
         self._in_use: dict[str, MembersEntry] = {}
         # The notice that was last sent to all connected peers.
-        self._told: tuple[tuple[int, int], MembersEntry | None] | None = None
-        self._said: str | None = None  # the membership status that was logged last
+        self._announced: tuple[tuple[int, int], MembersEntry | None] | None = None
+        self._logged_status: str | None = None  # the membership status that was logged last
         objections_s = OBJECTIONS_ELECTIONS * settings.election_timeout_max_s
         self.admission = Admission(
-            self._me,
+            self._own_id,
             lambda: self.newest.members,
             outside.send,
             data_dir.count_start,
@@ -146,26 +146,26 @@ class ClusterPeers:
             self.newest.members.all
             | raft.member.members.all
             | raft.member.committed_members.members.all
-            | {self._me}
+            | {self._own_id}
         )
 
     @property
     def removed(self) -> bool:
         """Whether this node is a member according to its own log, but a later committed configuration excludes it."""
         raft = self.runner.raft
-        return raft.member.removed and self._me in raft.member.members.all
+        return raft.member.removed and self._own_id in raft.member.members.all
 
     @property
     def was_removed(self) -> bool:
         """Whether this process was removed from the cluster while it ran. False after a restart."""
         served = self.runner.raft.election.leader_contact != self._began
-        return served and self._me not in self.newest.members.all
+        return served and self._own_id not in self.newest.members.all
 
     @property
     def shown(self) -> Members:
         """The members shown to operators: the active configuration, or on a non-member the newest known one."""
         own, newest = self.runner.raft.member.members, self.newest.members
-        return own if self._me in newest.all & own.all else newest
+        return own if self._own_id in newest.all & own.all else newest
 
     def strangers(self) -> tuple[StrangerStatus, ...]:
         """Return the pending nodes (connected, but not members), sorted by name."""
@@ -174,25 +174,25 @@ class ClusterPeers:
             StrangerStatus(
                 member,
                 name_of(member),
-                self._book.text(member),
+                self._address_book.text(member),
                 now - since,
                 was_removed=REMOVED in hello.advertise or self._served.get(member) == hello.nonce,
             )
-            for member, (hello, since) in sorted(self._met.items())
+            for member, (hello, since) in sorted(self._connected_peers.items())
             if member not in members
         )
 
     def addresses(self) -> dict[str, str]:
         """Return the known addresses of members and pending nodes."""
-        return self._book.texts(self.known | set(self._met))
+        return self._address_book.texts(self.known | set(self._connected_peers))
 
     # -- accepting peers --
     def judge(self, hello: Hello) -> str | None:
         """Return the reason to reject a peer, or None to accept it."""
         why = refusal(self.runner.raft.member.members.cluster_id, self._settings.name, hello)
         if why is None and hello.member_id not in self.known:
-            why = refusal_of_stranger(hello, {*self._met, self._me}, self.known)
-        return why or self._mismatch(hello) or self._forgot(hello)
+            why = refusal_of_stranger(hello, {*self._connected_peers, self._own_id}, self.known)
+        return why or self._mismatch(hello) or self._lost_state_rejection(hello)
 
     def _mismatch(self, hello: Hello) -> str | None:
         """Return a rejection if a process does not support the cluster's feature level."""
@@ -202,10 +202,10 @@ class ClusterPeers:
 
     def levels_of(self, member: str) -> tuple[int, int] | None:
         """Return the feature levels that a peer supports, or None if it is not connected."""
-        met = self._met.get(member)
+        met = self._connected_peers.get(member)
         return None if met is None else met[0].levels
 
-    def _forgot(self, hello: Hello) -> str | None:
+    def _lost_state_rejection(self, hello: Hello) -> str | None:
         """Return a rejection if a process has lost votes or acknowledgements that its member gave."""
         stale = self._shortened(hello) or self._data_dir.judge_starts(hello)
         return None if stale is None else FORGETFUL + stale
@@ -234,8 +234,8 @@ class ClusterPeers:
     def met(self, hello: Hello) -> None:
         """Register a peer after both sides have accepted each other."""
         member = hello.member_id
-        self._met[member] = hello, self._outside.now()
-        self._book.heard(hello)
+        self._connected_peers[member] = hello, self._outside.now()
+        self._address_book.heard(hello)
         if hello.cluster_id is None:
             self._outside.send(member, [m.GENESIS, self._data_dir.identity.genesis])
         else:
@@ -247,7 +247,7 @@ class ClusterPeers:
 
     def lost(self, member: str) -> None:
         """Remove a peer whose connection ended."""
-        self._met.pop(member, None)
+        self._connected_peers.pop(member, None)
         self._in_use.pop(member, None)
         self.admission.lost(member)
         if self._clocks is not None:
@@ -260,7 +260,7 @@ class ClusterPeers:
         """Handle a message of a connected process."""
         kind = message[0]
         if kind == m.MEMBERS:
-            self._hear(member, message)
+            self._on_notice(member, message)
         elif kind in _TIME_MESSAGES and self._clocks is not None:
             self._clocks.received(member, message)
         elif self.runner.raft.progress.is_connected(member):
@@ -271,7 +271,11 @@ class ClusterPeers:
     def _joins(self, member: str) -> None:
         """Handle a peer's `JOIN`. It is checked again, because the cluster may have changed since it connected."""
         hello = self.admission.hello_of(member)
-        if hello is None or self._mismatch(hello) is not None or self._forgot(hello) is not None:
+        if (
+            hello is None
+            or self._mismatch(hello) is not None
+            or self._lost_state_rejection(hello) is not None
+        ):
             self._outside.reset(member)  # It gets the rejection when it reconnects.
             return
         self._data_dir.peer_book.note(hello)
@@ -286,7 +290,9 @@ class ClusterPeers:
     # -- exchanging configurations --
     def _notice(self) -> list[Any]:
         committed = self.committed  # This may come from a peer: each node passes it on, member or not.
-        return notice(MembersNotice(committed, self._book.texts(committed.members.all), self._later_in_use))
+        return notice(
+            MembersNotice(committed, self._address_book.texts(committed.members.all), self._later_in_use)
+        )
 
     @property
     def _later_in_use(self) -> MembersEntry | None:
@@ -298,42 +304,42 @@ class ClusterPeers:
         """Send a peer the newest committed configuration, so that a removed node stops campaigning."""
         self._outside.send(member, self._notice())
 
-    def _hear(self, member: str, message: list[Any]) -> None:
-        told = read_notice(message)
+    def _on_notice(self, member: str, message: list[Any]) -> None:
+        notice = read_notice(message)
         raft = self.runner.raft
-        if told is not None and told.committed.members.cluster_id == raft.member.members.cluster_id:
-            self._book.told(told.addresses)
+        if notice is not None and notice.committed.members.cluster_id == raft.member.members.cluster_id:
+            self._address_book.told(notice.addresses)
             self._in_use.pop(member, None)
-            if told.in_use is not None and member in self._met:
-                self._in_use[member] = told.in_use
-            raft.member.receive_members(told.committed)
+            if notice.in_use is not None and member in self._connected_peers:
+                self._in_use[member] = notice.in_use
+            raft.member.receive_members(notice.committed)
             self.changed()
         self.admission.spoke(member)
-        self._say_standing()
+        self._log_membership()
 
     def changed(self) -> None:
         """Update the peers after the feature level or any configuration (active, committed or received) changed."""
-        self._book.hinted(self.newest.members)
+        self._address_book.hinted(self.newest.members)
         if self._clocks is not None:
-            self._clocks.set_voters(self._me, self.newest.members.voters)
-        kept = self.known | set(self._met)
-        self._book.keep(kept)
-        self._data_dir.peer_book.keep(kept)
-        self._processes = {member: nonce for member, nonce in self._processes.items() if member in kept}
+            self._clocks.set_voters(self._own_id, self.newest.members.voters)
+        retained = self.known | set(self._connected_peers)
+        self._address_book.keep(retained)
+        self._data_dir.peer_book.keep(retained)
+        self._processes = {member: nonce for member, nonce in self._processes.items() if member in retained}
         self._note_served()
-        told = self.committed.place, self._later_in_use
-        if told != self._told:
-            self._told = told
-            for member, (hello, _) in list(self._met.items()):
+        announced = self.committed.place, self._later_in_use
+        if announced != self._announced:
+            self._announced = announced
+            for member, (hello, _) in list(self._connected_peers.items()):
                 if hello.cluster_id is not None:
                     self.tell(member)
-        for member, (hello, _) in list(self._met.items()):
+        for member, (hello, _) in list(self._connected_peers.items()):
             if self._mismatch(hello) is not None:
                 self._outside.reset(member)  # The level was raised; it gets the rejection when it reconnects.
         self.admission.look()
         self.take_aim()
-        if self._said is not None:
-            self._say_standing()
+        if self._logged_status is not None:
+            self._log_membership()
 
     def take_aim(self) -> None:
         """Dial the members and, while none is connected, the configured addresses too.
@@ -341,32 +347,36 @@ class ClusterPeers:
         A single voter also does this: it may be running on a copy or on another cluster's data, which those peers
         detect.
         """
-        members, settings, of = self.newest.members.all - {self._me}, self._settings, self._book.of
+        members, settings, of = (
+            self.newest.members.all - {self._own_id},
+            self._settings,
+            self._address_book.of,
+        )
         addresses = [(member, of(member)) for member in sorted(members)]
         targets = [DialTarget(name_of(member), address, member) for member, address in addresses if address]
-        if members.isdisjoint(self._met):
+        if members.isdisjoint(self._connected_peers):
             names = {target.name.lower() for target in targets}
             targets += [DialTarget(*peer) for peer in settings.peers.items() if peer[0].lower() not in names]
             targets += [DialTarget("", address) for address in settings.join]
         self._outside.aim(target for target in targets if not same_name(target.name, settings.name))
 
     # -- logging --
-    def _say_standing(self) -> None:
+    def _log_membership(self) -> None:
         """Log this node's membership status whenever it changes."""
         newest, name = self.newest.members, self._settings.name
-        if self._me in newest.all:
-            standing = "is a voter" if self._me in newest.voters else "is a learner"
+        if self._own_id in newest.all:
+            standing = "is a voter" if self._own_id in newest.voters else "is a learner"
         elif self.removed:
             standing = "was removed"
         else:
             standing = "is not a member"
-        if standing == self._said or (self._said is None and self._me in newest.all):
-            self._said = standing
+        if standing == self._logged_status or (self._logged_status is None and self._own_id in newest.all):
+            self._logged_status = standing
             return
-        self._said = standing
+        self._logged_status = standing
         text = f"this node {standing} of cluster {newest.cluster_id}".replace("removed of", "removed from")
-        if self._me in newest.all:
+        if self._own_id in newest.all:
             _log.info(text)
         else:
             names = ", ".join(sorted(map(name_of, newest.all)))
-            _log.warning("%s (%s). To add it: %s", text, names, what_to_run(name, self._me, newest.all))
+            _log.warning("%s (%s). To add it: %s", text, names, what_to_run(name, self._own_id, newest.all))

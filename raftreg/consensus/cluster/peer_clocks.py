@@ -26,13 +26,13 @@ class PeerClocks:
         self._clock, self._send = clock, send
         self._origins: dict[str, float | None] = {}  # of connected peers; None until the first response
         self._older: set[str] = set()  # connected peers whose release does not report its time
-        self._me = ""
+        self._own_id = ""
         self._voters: Collection[str] = ()
 
     def set_voters(self, me: str, voters: Collection[str]) -> None:
         """Follow the configuration. Only the clocks of voters count."""
         if voters != self._voters:
-            self._me, self._voters = me, voters
+            self._own_id, self._voters = me, voters
             self._publish()
 
     def met(self, hello: Hello) -> None:
@@ -71,7 +71,7 @@ class PeerClocks:
             VoterClocks(
                 origins=tuple(origin for origin in origins if origin is not None),
                 voters=len(self._voters),
-                is_voter=self._me in self._voters,
+                is_voter=self._own_id in self._voters,
                 has_older=not self._older.isdisjoint(self._voters),
             )
         )

@@ -98,10 +98,10 @@ class Peers:
     def judge(self, hello: Hello) -> str | None:
         """Return the reason to reject a peer, or None to accept it."""
         verdict: list[str | None] = [f"{self.settings.name} is shutting down"]
-        self._guarded(lambda: verdict.append(self._judge(hello)))
+        self._guarded(lambda: verdict.append(self._rejection_for(hello)))
         return verdict[-1]
 
-    def _judge(self, hello: Hello) -> str | None:
+    def _rejection_for(self, hello: Hello) -> str | None:
         if self.cluster_peers is None:
             settings = self.settings
             # A node with --join accepts the members of any cluster, whatever its --peers.
@@ -166,9 +166,9 @@ class Peers:
         """
         self.waiting.told(name, text, address)
         if text.startswith(FORGETFUL):
-            said = f"{name} refused this node: {text[len(FORGETFUL) :]}"
-            self._condemn(said)
-            self._on_fatal(StartRefused(said))
+            message = f"{name} refused this node: {text[len(FORGETFUL) :]}"
+            self._mark_unusable(message)
+            self._on_fatal(StartRefused(message))
         elif text.removeprefix(UNPROVED).startswith(TOO_OLD):
             self.too_old = f"{name} refused this node: {text.removeprefix(UNPROVED)[len(TOO_OLD) :]}"
         elif text.startswith(NOT_ADMITTED) and self._is_final(name):
@@ -191,8 +191,8 @@ class Peers:
         others = named - {self.settings.name.lower()}
         return 2 * len(self._refused_by & others) > len(others)
 
-    def _condemn(self, said: str) -> None:
+    def _mark_unusable(self, message: str) -> None:
         try:
-            self.data_dir.condemn(said)
+            self.data_dir.condemn(message)
         except (StartRefused, SyncFailed) as error:
             _log.error("%s: not marked as an old copy: %s", self.data_dir.path, error)

@@ -29,7 +29,9 @@ class JoinStatus:
             self._note(str(Address(*address)), f"{name} refused this node: {text.removeprefix(UNPROVED)}")
 
     def _note(self, address: str, text: str) -> None:
-        self._refusals = {known: said for known, said in self._refusals.items() if self._is_recent(said[1])}
+        self._refusals = {
+            peer: message for peer, message in self._refusals.items() if self._is_recent(message[1])
+        }
         self._refusals[address] = text.replace(NOT_ADMITTED, ""), self._now()
 
     def _is_recent(self, when: float) -> bool:
@@ -39,15 +41,15 @@ class JoinStatus:
         """Describe what this node waits for, and the latest obstacle."""
         missing = ", ".join(self._bootstrap.missing) or "the genesis"
         waits_for = missing if self._bootstrap.named else "a member of the cluster to join"
-        said = [text for text, when in self._refusals.values() if self._is_recent(when)]
-        return "; ".join([f"waiting for {waits_for}", *said[-1:]])
+        reasons = [text for text, when in self._refusals.values() if self._is_recent(when)]
+        return "; ".join([f"waiting for {waits_for}", *reasons[-1:]])
 
     def no_use(self, settings: RaftSettings, address: tuple[str, int]) -> str | None:
         """Return why the node at `address` cannot admit this node to a cluster, or None if it might."""
         if address == settings.listen or str(Address(*address)) == settings.reached_at:
             return f"{settings.name} itself is at that address: name a member of the cluster to join"
-        for name, known in settings.peers.items():
-            if known == address and name not in self._bootstrap.missing:
+        for name, configured in settings.peers.items():
+            if configured == address and name not in self._bootstrap.missing:
                 return f"{name} has no cluster either, and both are {self}: start that, or name a member of a cluster"
         text, when = self._refusals.get(str(Address(*address)), ("", 0.0))
         return text if text and self._is_recent(when) else None

@@ -34,7 +34,7 @@ _RETRIES_QUICK = 4
 _LATENESS = 0.7  # allowed delay of the leader's next message, as a fraction of the minimum election timeout
 # Fraction of the timeout during which a voter rejects pre-votes. Below 1, because it may have heard from the leader
 # slightly later than the candidate.
-_LOYALTY = 0.8
+_LEADER_STICKINESS = 0.8
 
 
 class LeadershipTransfer(MutableStruct):
@@ -56,23 +56,23 @@ class Election:
         self.cannot_lead = False  # the disk is full, so this member could not persist its own vote
         self.leader_contact = member.now()  # a restart forgets the leader's lease, so assume a new one
         self.leader_lost = True
-        self._heard_none = True  # no leader was heard since the start
+        self._has_seen_no_leader = True  # no leader was heard since the start
         self.round = 0
         self.granted: set[str] | None = None
         self._timeout_now: int | None = None  # the term in which the leader told this member to take over
         self._disk_transfers = (0, 0)  # the term of the last TimeoutNow, and its count (see `disk_health`)
         self._tries = 0
         self._vote_seq = 0  # WAL sequence number of a vote that is not durable yet; 0 if none
-        self._rest_s = self.deadline = 0.0
+        self._timeout_s = self.deadline = 0.0
         # How long the leader may be silent after its last message.
         self._silence_s = member.timing.election_min_s
-        self._rest()
+        self._reset_timer()
 
-    def _rest(self, seconds: float | None = None) -> None:
+    def _reset_timer(self, seconds: float | None = None) -> None:
         timing, clock = self.member.timing, self.member.callbacks.clock
         if seconds is None:
             seconds = clock.uniform(timing.election_min_s, timing.election_max_s)
-        self._rest_s = seconds
+        self._timeout_s = seconds
         self.deadline = self.member.now() + seconds
 
     @property
@@ -93,11 +93,11 @@ class Election:
     def heard_leader(self) -> None:
         """Reset the election timeout after a message from the current leader, and cancel any pre-vote."""
         self.leader_contact = self.member.now()
-        self.leader_lost = self._heard_none = False
+        self.leader_lost = self._has_seen_no_leader = False
         self.granted = None
         self.member.cancel_election()
         self._tries = self._vote_seq = 0
-        self._rest(self._silence_s)
+        self._reset_timer(self._silence_s)
 
     def held_up(self, late_s: float) -> None:
         """Extend the timeouts after this process stalled for `late_s`, since the other members may have stalled too."""
@@ -111,13 +111,13 @@ class Election:
 
     def sticky(self) -> bool:
         """Return whether this member heard from a leader too recently to vote for another candidate."""
-        loyal_s = self.member.timing.lease_s if self.leader_lost else _LOYALTY * self._silence_s
+        loyal_s = self.member.timing.lease_s if self.leader_lost else _LEADER_STICKINESS * self._silence_s
         return self.member.now() - self.leader_contact < loyal_s
 
     def peer_up(self) -> None:
         """Campaign early if a majority is now connected and no leader was heard since the start."""
         member = self.member
-        if self._heard_none:
+        if self._has_seen_no_leader:
             here = filter(self.progress.is_connected, member.members.voters)
             if member.members.majority((member.id, *here)):
                 self._campaign_soon()
@@ -137,7 +137,7 @@ class Election:
         member.want_tick()
 
     def won(self) -> None:
-        self.transfer, self.granted, self._heard_none = None, None, False
+        self.transfer, self.granted, self._has_seen_no_leader = None, None, False
         term, transfers = self._disk_transfers
         self.disks.begin_term(transfers if self.member.term == term + 1 else 0)
         self.leader_contact = self.member.now()
@@ -161,7 +161,7 @@ class Election:
         """Restart the election timeout if this member's vote became durable with WAL record `seq`."""
         if 0 < self._vote_seq <= seq:
             self._vote_seq = 0
-            self._rest(self._rest_s)
+            self._reset_timer(self._timeout_s)
 
     # -- campaigning --
     def tick(self) -> None:
@@ -185,12 +185,12 @@ class Election:
             self.deadline += member.callbacks.clock.uniform(*_SPREAD_S)
             if member.now() < self.deadline:
                 return
-        self._rest()
+        self._reset_timer()
         if self.abstains:
             return
         if self._tries < _RETRIES_QUICK:
             self._tries += 1
-            self._rest(member.callbacks.clock.uniform(0.02, 0.05) * self._tries)
+            self._reset_timer(member.callbacks.clock.uniform(0.02, 0.05) * self._tries)
         if self.newer.text:
             self.newer.say()
             return
@@ -240,7 +240,7 @@ class Election:
         """Yield this election to another candidate, and restart the election timeout."""
         self.granted = None
         self.member.cancel_election()
-        self._rest()
+        self._reset_timer()
 
     def on_timeout_now(self, peer: str, message: Message) -> None:
         """Handle TimeoutNow: campaign immediately, overriding the voters' leader stickiness."""
@@ -259,7 +259,7 @@ class Election:
             return False
         member.overrides_leader = True
         member.start_election()
-        self._rest()
+        self._reset_timer()
         return True
 
     # -- leadership transfer --
@@ -277,7 +277,7 @@ class Election:
         transferees = [
             voter
             for voter in member.members.voters - {member.id}
-            if to in (None, voter) and self._obstacle(voter) is None
+            if to in (None, voter) and self._transfer_blocker(voter) is None
         ]
         if not transferees:
             return None
@@ -292,7 +292,7 @@ class Election:
                 self.transfer.for_disk = True
                 return
 
-    def _obstacle(self, voter: str) -> str | None:
+    def _transfer_blocker(self, voter: str) -> str | None:
         """Return why a voter cannot take over now, or None if it can."""
         commit = self.member.commit_index
         if not self.progress.is_connected(voter):
@@ -307,7 +307,7 @@ class Election:
         others = sorted(members.voters - {self.member.id})
         if to is not None and to not in others:
             return f"{to} is not a voter" + (": promote it first" if to in members.learners else "")
-        obstacles = [self._obstacle(voter) for voter in others if to in (None, voter)]
+        obstacles = [self._transfer_blocker(voter) for voter in others if to in (None, voter)]
         return "; ".join(obstacle for obstacle in obstacles if obstacle) or "there is no other voter"
 
     def _watch_transfer(self) -> None:

@@ -68,7 +68,7 @@ class MemberChanges:
         self._check_alive(members)
         members = members.with_addresses(member.callbacks.addresses())
         index = self.append(members, committed)
-        _log.info("%s, entry %d: %s", _in_words(change), index, described(members))
+        _log.info("%s, entry %d: %s", _describe(change), index, described(members))
         if len(members.voters) != before:
             _warn(member.id, len(members.voters))
         return index
@@ -92,8 +92,8 @@ class MemberChanges:
 
         A disconnected node is checked when it connects.
         """
-        level, known = self.machine.level(), self.member.callbacks.levels_of(joining)
-        why = None if known is None else versions.level_mismatch_text(name_of(joining), known, level)
+        level, supported = self.machine.level(), self.member.callbacks.levels_of(joining)
+        why = None if supported is None else versions.level_mismatch_text(name_of(joining), supported, level)
         if why is not None:
             raise Refused(_CONFLICT, why)
 
@@ -140,7 +140,7 @@ def _names(ids: frozenset[str]) -> str:
     return ", ".join(sorted(name_of(member) for member in ids))
 
 
-def _in_words(change: MemberChange) -> str:
+def _describe(change: MemberChange) -> str:
     role = "a standby" if change.standby else "a learner"
     if change.kind == "replace":
         return f"replacing {change.old} by {change.member} as {role}"

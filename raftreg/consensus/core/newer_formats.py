@@ -27,7 +27,7 @@ class NewerFormats:
         self.stopped = ""
         self._snapshot: tuple[int, int] | None = None  # (index, term) of a rejected snapshot
         self._snapshot_text = ""
-        self._said = ""
+        self._logged = ""
 
     @property
     def text(self) -> str:
@@ -93,8 +93,8 @@ class NewerFormats:
     def say(self) -> None:
         """Log the error, once for each unreadable entry or snapshot."""
         text = self.text
-        if text and text != self._said:
-            self._said = text
+        if text and text != self._logged:
+            self._logged = text
             _log.error("%s", text)
             self.member.callbacks.on_change()
 

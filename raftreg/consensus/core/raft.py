@@ -69,19 +69,19 @@ class Raft:
         self.is_called: Callable[[], bool] = bool  # whether a peer is waiting for an RPC response
         self._level = machine.level()  # as last reported to the callbacks
         self._prepared = 0  # index of the last large entry that was decoded ahead
-        self._known_leader: str | None = None  # as last reported to the callbacks
+        self._reported_leader: str | None = None  # as last reported to the callbacks
         store.clear()
         snapshot, damages = store.newest_whole()
         entry, covered = (snapshot.members_entry, snapshot.previous[1]) if snapshot else (None, 0)
         log = RaftLog(wal, records, genesis, entry, covered)
-        if lost is not None and (damages or not _covers_all_that_is_left(log, snapshot)):
+        if lost is not None and (damages or not _log_overlaps_snapshot(log, snapshot)):
             raise lost
         _check_no_gap(log, store, snapshot, damages)
         if snapshot is not None:
             log.committed = snapshot.index
         member = self.member = Member(member_id, log, callbacks, timing or Timing(), snapshot_entries)
         member.on_committed, member.on_role = self._apply_committed, self._role_changed
-        self._make_parts(member, store)
+        self._create_components(member, store)
         member.outgoing = self.replication.send
         log.on_members = self._use_members
         self._use_members()
@@ -89,7 +89,7 @@ class Raft:
             self._load_first(store, snapshot)
         member.show_connected(member.shadow)
 
-    def _make_parts(self, member: Member, store: SnapshotStore) -> None:
+    def _create_components(self, member: Member, store: SnapshotStore) -> None:
         progress = self.progress = Progress(member)
         self.disk, self.newer = DiskHealth(member), NewerFormats(member)
         self.election = Election(member, progress, self.disk, self.newer)
@@ -319,8 +319,8 @@ class Raft:
         if member.leading:
             self.transfer.tick()
             self.progress.resend_stalled()
-        if member.leader != self._known_leader:
-            self._known_leader = member.leader
+        if member.leader != self._reported_leader:
+            self._reported_leader = member.leader
             self.callbacks.on_change()
         if member.log.free_some():
             member.want_tick()
@@ -365,7 +365,7 @@ class Raft:
     @property
     def is_steady(self) -> bool:
         """Whether no election or leader change is in progress, so that `advance` suffices until the next deadline."""
-        return self.member.leader == self._known_leader and self.election.at_rest
+        return self.member.leader == self._reported_leader and self.election.at_rest
 
     @property
     def can_advance(self) -> bool:
@@ -389,7 +389,7 @@ class Raft:
         return self.read_index.at_rest and not self.transfer.active and not self.progress.congested
 
 
-def _covers_all_that_is_left(log: RaftLog, snapshot: Snapshot | None) -> bool:
+def _log_overlaps_snapshot(log: RaftLog, snapshot: Snapshot | None) -> bool:
     """Return whether the log still has the snapshot's last two entries, so that no earlier entry is needed."""
     return snapshot is not None and log.durable > 0 and log.first <= snapshot.previous[1]
 

@@ -71,18 +71,18 @@ class ReadIndex:
         ping = self.ping()
         for voter in self.member.members.voters - {self.member.id}:
             self.member.send(voter, ping)
-        self._answer_confirmed()
+        self._complete_confirmed()
 
     def heard(self, peer: str, stamp: int) -> None:
         """Record a response to the message sent at `stamp` in this term, and complete any confirmed reads."""
         if self.progress.heard(peer, stamp) and self._waiting:
-            self._answer_confirmed()
+            self._complete_confirmed()
 
-    def _answer_confirmed(self) -> None:
+    def _complete_confirmed(self) -> None:
         confirmed = self.progress.quorum_stamp()
         while self._waiting and self._waiting[0][0] <= confirmed:
-            _, index, answer = self._waiting.popleft()
-            answer(index)
+            _, index, callback = self._waiting.popleft()
+            callback(index)
 
     def give_up(self) -> None:
         """Complete all pending reads with None, because this member is no longer the leader."""

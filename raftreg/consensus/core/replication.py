@@ -43,8 +43,8 @@ class Replication:
         self.votes: set[tuple[int, str]] = set()
         self.may_commit = False  # An ack beyond the commit index arrived since pysyncobj's last tick.
         self.appended_at = 0.0  # when the last AppendEntries was sent
-        self._follows_up = False  # It had entries, so an early heartbeat is due.
-        self._answering = 0  # stamp of the AppendEntries being handled
+        self._needs_early_heartbeat = False  # It had entries, so an early heartbeat is due.
+        self._request_stamp = 0  # stamp of the AppendEntries being handled
         self._ack_cap: int | None = None  # last index that it verified, plus one
         self._retry_at: int | None = None  # index from which the leader should retry after a rejection
         self._verified: tuple[int, int] = (0, 0)  # (term, index) up to which the log matches the leader's
@@ -125,8 +125,10 @@ class Replication:
             following = self._retry_at
         term = self.member.term
         if self.disk.is_slow:
-            self.member.send(peer, [m.PONG, term, self._answering])
-        return self.member.send_when_durable(peer, [m.ACK, term, following, reset, success, self._answering])
+            self.member.send(peer, [m.PONG, term, self._request_stamp])
+        return self.member.send_when_durable(
+            peer, [m.ACK, term, following, reset, success, self._request_stamp]
+        )
 
     def broadcast(self) -> None:
         """Send new entries immediately. If only the commit index moved, send it without requesting an ack."""
@@ -135,21 +137,21 @@ class Replication:
             member.broadcast_last = member.log.last
             member.send_appends()
             member.commit_sent = member.commit_index
-            self._follows_up = True
+            self._needs_early_heartbeat = True
         elif member.commit_index > member.commit_sent:
             member.commit_sent = member.commit_index
             message = [m.COMMIT, member.term, member.commit_index]
             for peer in member.members.all - {member.id}:
                 member.send(peer, message)
-        if self._follows_up and member.now() >= self.append_due:
-            self._follows_up = False
+        if self._needs_early_heartbeat and member.now() >= self.append_due:
+            self._needs_early_heartbeat = False
             member.send_appends()
 
     @property
     def append_due(self) -> float:
         """The time by which the followers expect the next AppendEntries (see `election`)."""
         timing = self.member.timing
-        return self.appended_at + (timing.follow_up_s if self._follows_up else timing.heartbeat_s)
+        return self.appended_at + (timing.follow_up_s if self._needs_early_heartbeat else timing.heartbeat_s)
 
     # -- votes --
     def on_newer_term(self, peer: str, message: Message) -> None:
@@ -187,9 +189,9 @@ class Replication:
             return
         self.read_index.heard(peer, stamp)
         follower = progress.of(peer)
-        known = follower.acked[1] if follower.acked[0] == term else 1
+        acked_index = follower.acked[1] if follower.acked[0] == term else 1
         if success:
-            if following > known:
+            if following > acked_index:
                 follower.acked = (term, following)
                 self.transfer.acked(peer, following)
             self.count_acks(peer)
@@ -201,7 +203,7 @@ class Replication:
         elif reset:
             follower.rejected_stamp = self.read_index.last_stamp
             # Its log may be longer than the leader's, and its conflicting term may begin below what it acknowledged.
-            following = max(known, min(following, member.log.last + 1))
+            following = max(acked_index, min(following, member.log.last + 1))
             follower.window = None
             member.want_broadcast()
         member.deliver_ack(peer, following, reset=reset)
@@ -228,7 +230,7 @@ class Replication:
             member.send(peer, [m.NEWER_TERM, member.term])
             return
         self.disk.look()
-        self._answering, self._ack_cap, self._retry_at = stamp, None, None
+        self._request_stamp, self._ack_cap, self._retry_at = stamp, None, None
         self.election.heard_append(had_entries=bool(body))
         append = {
             "type": "append_entries",
@@ -243,7 +245,7 @@ class Replication:
             self._narrow(append, entries, min(commit, prev_index + len(entries)))
             self._verified = (term, max(prev_index + len(entries), self._verified_in(term)))
         else:
-            self._retry_at = self._one_term_back(prev_index)
+            self._retry_at = self._retry_index(prev_index)
         member.deliver(peer, append)
         self._ack_cap = self._retry_at = None
 
@@ -254,18 +256,18 @@ class Replication:
         """Drop known entries from an AppendEntries, so that no matching suffix is truncated."""
         log, committed = self.member.log, self.member.commit_index
         prev = append["prevLogIdx"]
-        known = 0
-        while known < len(entries) and log.term_at(entries[known][1]) == entries[known][2]:
-            known += 1
-        at = prev + known if known < len(entries) else log.last
-        if known < len(entries) and at < min(log.last, committed):
+        acked_index = 0
+        while acked_index < len(entries) and log.term_at(entries[acked_index][1]) == entries[acked_index][2]:
+            acked_index += 1
+        at = prev + acked_index if acked_index < len(entries) else log.last
+        if acked_index < len(entries) and at < min(log.last, committed):
             raise Fatal(f"the leader's log conflicts with ours at {at + 1}, below commit index {committed}")
         append.update(
-            prevLogIdx=at, prevLogTerm=log.term_at(at), entries=entries[known:], commit_index=commit
+            prevLogIdx=at, prevLogTerm=log.term_at(at), entries=entries[acked_index:], commit_index=commit
         )
         self._ack_cap = prev + len(entries) + 1
 
-    def _one_term_back(self, prev_index: int) -> int:
+    def _retry_index(self, prev_index: int) -> int:
         """Return where the leader should retry: the start of the conflicting term, or the end of the log."""
         log = self.member.log
         term = log.term_at(prev_index)

@@ -284,9 +284,9 @@ class SnapshotTransfer:
 
     def _in_slices(self, state: Iterable[bytes]) -> Iterator[bytes]:
         """Yield small slices, pausing after each, so that decoding does not starve the event loop."""
-        for piece in state:
-            for begin in range(0, len(piece), DECODED_BYTES):
-                yield piece[begin : begin + DECODED_BYTES]
+        for chunk in state:
+            for begin in range(0, len(chunk), DECODED_BYTES):
+                yield chunk[begin : begin + DECODED_BYTES]
                 self.member.callbacks.rest()
 
     def _checked(self, outcome: object) -> None:

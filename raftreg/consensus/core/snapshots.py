@@ -29,12 +29,12 @@ POSTPONED, LITTLE_S = 8, 0.001
 
 
 @lru_cache(maxsize=16)
-def _shift(last: int, many: int, turn: float) -> int:
+def _shift(last: int, many: int, phase: float) -> int:
     """Return the offset, at most `many` / 2 either way, that staggers this member's next snapshot.
 
     The first member snapshots at multiples of `many`, and the others are spread evenly in between.
     """
-    off = round(turn * many - last) % many
+    off = round(phase * many - last) % many
     return off if 2 * off <= many else off - many
 
 
@@ -57,7 +57,7 @@ class Snapshotter:
         self._finished: tuple[Any, int] | None = None
         self._quiet_until = 0.0
         self._postponed = 0  # ticks
-        self._members, self._turn = 1, 0.0  # member count, and this member's rank in [0, 1)
+        self._members, self._slot_offset = 1, 0.0  # member count, and this member's rank in [0, 1)
 
     @property
     def under_way(self) -> bool:
@@ -80,7 +80,7 @@ class Snapshotter:
     def use(self, members: Members) -> None:
         """Recompute this member's slot in the staggered snapshot schedule for a new configuration."""
         self._members = len(members.all)
-        self._turn = sum(other < self.member.id for other in members.all) / self._members
+        self._slot_offset = sum(other < self.member.id for other in members.all) / self._members
 
     def begins(self) -> bool:
         """Return whether to start a snapshot now: one is due, and this tick is short or it cannot wait longer."""
@@ -107,16 +107,16 @@ class Snapshotter:
             return True
         if member.applied_index != member.commit_index and applied <= many * LAGGING:
             return False
-        if applied > many + _shift(self.durable_index, many, self._turn):
+        if applied > many + _shift(self.durable_index, many, self._slot_offset):
             return True
         effort = self.machine.effort()
-        if effort - self._effort <= many + _shift(self._effort, many, self._turn):
+        if effort - self._effort <= many + _shift(self._effort, many, self._slot_offset):
             return False
-        return 2 * member.log.size_bytes >= self._size_bytes and self._has_its_turn(effort, many)
+        return 2 * member.log.size_bytes >= self._size_bytes and self._is_in_own_slot(effort, many)
 
-    def _has_its_turn(self, effort: int, many: int) -> bool:
+    def _is_in_own_slot(self, effort: int, many: int) -> bool:
         """Return whether `effort` is in this member's share of the current interval of `many` commands."""
-        return (effort - round(self._turn * many)) % many * self._members < many
+        return (effort - round(self._slot_offset * many)) % many * self._members < many
 
     @property
     def _log_max(self) -> int:
@@ -125,7 +125,7 @@ class Snapshotter:
     @property
     def log_is_large(self) -> bool:
         """Whether the log's memory use alone calls for a snapshot. The threshold is staggered across members."""
-        return bool(self.member.log.size_bytes > self._log_max * (1.0 - self._turn / 2))
+        return bool(self.member.log.size_bytes > self._log_max * (1.0 - self._slot_offset / 2))
 
     def checkSerializing(self) -> tuple[Any, int | None]:  # pysyncobj's name
         """Report the snapshot's progress. pysyncobj polls this and compacts its log after SUCCESS."""
@@ -161,14 +161,14 @@ class Snapshotter:
         self._running, self._postponed = id_, 0
         effort = self.machine.effort()
 
-        def pieces() -> Iterator[bytes]:
-            for piece in state():
-                yield piece
+        def chunks() -> Iterator[bytes]:
+            for chunk in state():
+                yield chunk
                 if not self.log_is_large:
                     self.member.callbacks.rest()
 
         def write() -> object:
-            return effort, self.store.save(Snapshot(newest, previous, placed, pieces(), level))
+            return effort, self.store.save(Snapshot(newest, previous, placed, chunks(), level))
 
         self.member.callbacks.jobs(write, self._written)
 

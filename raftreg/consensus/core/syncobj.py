@@ -107,9 +107,9 @@ def monotonic() -> float:
 
 def use_clock(now: Callable[[], float]) -> Callable[[], float]:
     """Replace pysyncobj's clock, for the simulation. Return the previous one."""
-    former: Callable[[], float] = pysyncobj.syncobj.monotonicTime
+    previous: Callable[[], float] = pysyncobj.syncobj.monotonicTime
     pysyncobj.syncobj.monotonicTime = now
-    return former
+    return previous
 
 
 def configuration(
@@ -229,8 +229,8 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
     # -- members --
     def known_members(self) -> set[str]:
         """Return the other voters and learners that pysyncobj knows about."""
-        known: set[Node] = self._SyncObj__otherNodes | self._SyncObj__readonlyNodes
-        return {node.id for node in known} - {self.shadow.id}
+        nodes: set[Node] = self._SyncObj__otherNodes | self._SyncObj__readonlyNodes
+        return {node.id for node in nodes} - {self.shadow.id}
 
     def use_voters(self, voters: frozenset[str], learners: frozenset[str]) -> None:
         """Set the other voters and learners. A single voter gets its disk as a second voter."""

@@ -102,7 +102,7 @@ class ConnectionOwner(Protocol):
 HANDSHAKE_TIMEOUT_S = 3.0
 # Once this much of a message is buffered, only one chunk is read per event loop iteration.
 LARGE_BYTES = 512 << 10
-_FEW = 16  # this many messages take under 1 ms to deliver
+_SMALL_BATCH = 16  # this many messages take under 1 ms to deliver
 _DELIVERY_S = 0.003  # time budget for delivering messages per event loop iteration
 
 
@@ -184,7 +184,7 @@ class Connection(asyncio.Protocol):
                 return
             if self._decoder.waiting_bytes >= LARGE_BYTES and self._transport is not None:
                 self._transport.pause_reading()
-                self._loop.call_soon(self._read_on)
+                self._loop.call_soon(self._continue_reading)
             elif (rest := self._deliver(self._decoder.take())) and self._transport is not None:
                 self._transport.pause_reading()
                 self._loop.call_soon(self._deliver_and_read, rest)
@@ -193,7 +193,7 @@ class Connection(asyncio.Protocol):
         except ProtocolError as error:
             self._fail(str(error))
 
-    def _read_on(self) -> None:
+    def _continue_reading(self) -> None:
         """Decode a large message if it is complete, then deliver it in the next iteration and resume reading."""
         if self._dropped:
             return
@@ -299,14 +299,14 @@ class Connection(asyncio.Protocol):
 
     def _step(self, handshake: Handshake, message: list[Any]) -> None:
         if not handshake.done:
-            answer = handshake.receive(message)
+            reply = handshake.receive(message)
             self.peer = handshake.peer
-            if self._asks_for_nothing():
+            if self._is_encryption_probe():
                 self.drop()
             elif handshake.done:
-                self._proved(answer)
+                self._proved(reply)
             else:
-                self._write_now(answer)
+                self._write_now(reply)
             return
         match message:
             case ["use", int(number)] if number > 0:
@@ -314,16 +314,16 @@ class Connection(asyncio.Protocol):
             case _:
                 raise ProtocolError("a message before the connection was in use")
 
-    def _proved(self, answer: bytes) -> None:
+    def _proved(self, reply: bytes) -> None:
         """Finish a successful handshake. The node with the greater name also sends the connection's number."""
         if not self._owner.connection_proved(self):
             self.drop()
             return
         number = self._owner.use_number(self)
         if number is None:
-            self._write_now(answer)
+            self._write_now(reply)
             return
-        self._write_now(answer + encode_frame(["use", number]))
+        self._write_now(reply + encode_frame(["use", number]))
         self._become_live(number)
 
     def _become_live(self, number: int) -> None:
@@ -346,7 +346,7 @@ class Connection(asyncio.Protocol):
         self._write_now(self._handshake.refusal(text))
         self.close()
 
-    def _asks_for_nothing(self) -> bool:
+    def _is_encryption_probe(self) -> bool:
         """Return whether the peer is only probing for encryption support. See `handshake.answers_plain`."""
         return (
             self.role == ACCEPTOR
@@ -394,14 +394,14 @@ class Connection(asyncio.Protocol):
         assert self._transport is not None
         was_open = channel.open
         try:
-            said = channel.receive(data)
+            plaintext = channel.receive(data)
         finally:
             if due := channel.due():
                 self._transport.write(due)
         if channel.open and not was_open:
             assert self._handshake is not None
             self._write_now(self._handshake.begin())
-        return said
+        return plaintext
 
     def _encrypted(self, data: bytes) -> bytes:
         return data if self._channel is None else self._channel.encrypt(data)
@@ -409,7 +409,7 @@ class Connection(asyncio.Protocol):
     def _deliver(self, messages: list[list[Any]]) -> list[list[Any]]:
         """Deliver messages within the time budget and return the rest. A lagging member receives many at once."""
         deliver, now = self._owner.connection_message, self._owner.now
-        ends = now() + _DELIVERY_S if len(messages) > _FEW else inf
+        ends = now() + _DELIVERY_S if len(messages) > _SMALL_BATCH else inf
         for count, message in enumerate(messages):
             if not self.live:
                 return []

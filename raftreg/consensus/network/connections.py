@@ -45,26 +45,26 @@ class HandshakeLimit:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._left: dict[str, tuple[float, float]] = {}  # address -> (tokens, last update)
+        self._token_buckets: dict[str, tuple[float, float]] = {}  # address -> (tokens, last update)
         self._all = ALL_BURST, now()
 
     def take(self, host: str) -> bool:
         """Take a token for the address. Return False if it is rate-limited."""
         now = self._now()
-        mine = _refilled(self._left.pop(host, (BURST, now)), now, BURST, PER_SECOND)
+        mine = _refilled(self._token_buckets.pop(host, (BURST, now)), now, BURST, PER_SECOND)
         every = _refilled(self._all, now, ALL_BURST, ALL_PER_SECOND)
         is_allowed = mine >= 1.0 and every >= 1.0
-        self._left[host] = mine - is_allowed, now
+        self._token_buckets[host] = mine - is_allowed, now
         self._all = every - is_allowed, now
-        if len(self._left) > ADDRESSES_MAX:
-            del self._left[next(iter(self._left))]
+        if len(self._token_buckets) > ADDRESSES_MAX:
+            del self._token_buckets[next(iter(self._token_buckets))]
         return is_allowed
 
     def give_back(self, host: str) -> None:
         """Refund the token of a peer that authenticated."""
-        if host in self._left:
-            left, when = self._left[host]
-            self._left[host] = left + 1.0, when
+        if host in self._token_buckets:
+            left, when = self._token_buckets[host]
+            self._token_buckets[host] = left + 1.0, when
         self._all = self._all[0] + 1.0, self._all[1]
 
 
@@ -140,7 +140,7 @@ class Connections:
         self._on_change = on_change
         self._pending: dict[Connection, None] = {}  # accepted but not live yet, oldest first
         self._limit = HandshakeLimit(clock.now)
-        self._heard: dict[str, float] = {}  # last message time of disconnected members
+        self._last_message_at: dict[str, float] = {}  # last message time of disconnected members
         # member id -> (nonce of a second process, first seen)
         self._duplicates: dict[str, tuple[str, float]] = {}
         self._unflushed: list[Connection] = []
@@ -162,8 +162,8 @@ class Connections:
             if len(frame) > 1:
                 self._large = message, frame
         connection = self.live[member_id]
-        for piece in frame:
-            connection.send(piece)
+        for chunk in frame:
+            connection.send(chunk)
         return True
 
     def has_room(self, member_id: str) -> bool:
@@ -174,7 +174,7 @@ class Connections:
     def last_heard(self, member_id: str) -> float | None:
         """Return the time of the member's last message, or None if it was never connected."""
         connection = self.live.get(member_id)
-        return self._heard.get(member_id) if connection is None else connection.heard
+        return self._last_message_at.get(member_id) if connection is None else connection.heard
 
     def retire(self, connection: Connection, *, by_peer: bool) -> None:
         """Stop using a connection."""
@@ -183,7 +183,7 @@ class Connections:
         if hello is None or self.live.get(hello.member_id) is not connection:
             return
         del self.live[hello.member_id]
-        put_bounded(self._heard, hello.member_id, connection.heard, REMEMBERED_MAX)
+        put_bounded(self._last_message_at, hello.member_id, connection.heard, REMEMBERED_MAX)
         if not self.stopping:
             logger.debug("the connection with %s is gone", hello.name)
             self._delegate.disconnected(hello.member_id, by_peer)
@@ -256,7 +256,7 @@ class Connections:
             own,
             first,
             challenge,
-            lambda hello: self._judge(connection, own, hello),
+            lambda hello: self._rejection_for(connection, own, hello),
             others,
         )
 
@@ -302,13 +302,13 @@ class Connections:
         return None
 
     def connection_refused(self, connection: Connection, text: str) -> None:
-        who, shown = self._who(connection)
-        self._notice(who, f"refused {shown}: {text}")
+        who, label = self._who(connection)
+        self._notice(who, f"refused {label}: {text}")
 
     def connection_told(self, connection: Connection, text: str, *, authentic: bool) -> None:
         """Log the rejection and report it to the node, unless it came from an unauthenticated inbound connection."""
-        who, shown = self._who(connection)
-        self._notice(who, f"{shown} refused this node: {text}")
+        who, label = self._who(connection)
+        self._notice(who, f"{label} refused this node: {text}")
         if not self.stopping and (authentic or connection.role == DIALER):
             address = None if connection.target is None else connection.target.address
             self._delegate.told_refused(who, text if authentic else UNPROVED + text, address)
@@ -316,20 +316,20 @@ class Connections:
     def not_answered(self, target: DialTarget) -> None:
         """Log and report that a peer closes connections without giving a reason."""
         address = str(Address(*target.address))
-        who, shown = (target.name, f"{target.name} ({address})") if target.name else (address, address)
+        who, label = (target.name, f"{target.name} ({address})") if target.name else (address, address)
         why = "no response; the cluster key may be missing or wrong"
-        self._notice(who, f"{shown} refused this node: {why}")
+        self._notice(who, f"{label} refused this node: {why}")
         if not self.stopping:
             self._delegate.told_refused(who, UNPROVED + why, target.address)
 
     def connection_failed(self, connection: Connection, text: str) -> None:
         """Log the failure. Without a known peer, log it once for each address."""
-        who, shown = self._who(connection)
+        who, label = self._who(connection)
         if connection.peer is not None or connection.target is not None:
-            self._notice(who, f"closed the connection with {shown}: {text}")
+            self._notice(who, f"closed the connection with {label}: {text}")
         else:
             self._notice(
-                who, f"closed a connection from {shown}, which is not a raftreg node: {text}", same="stranger"
+                who, f"closed a connection from {label}, which is not a raftreg node: {text}", same="stranger"
             )
 
     def connection_message(self, connection: Connection, message: list[Any]) -> None:
@@ -372,7 +372,7 @@ class Connections:
         if self._large_ones:
             asyncio.get_running_loop().call_soon(self._flush_large)
 
-    def _judge(self, connection: Connection, own: Hello, hello: Hello) -> str | None:
+    def _rejection_for(self, connection: Connection, own: Hello, hello: Hello) -> str | None:
         if same_name(hello.name, own.name):
             if hello.nonce == own.nonce:
                 return f"this address leads back to {own.name} itself: check --peers or --join"

@@ -59,7 +59,7 @@ class Dialer:
         self.target = target
         self._switchboard = switchboard
         self._factory = factory
-        self._lesser = lesser
+        self._has_lower_name = lesser
         self._changed = asyncio.Event()
         self._delay_s = FIRST_DELAY_S
 
@@ -69,7 +69,7 @@ class Dialer:
 
     async def run(self) -> None:
         """Dial until cancelled."""
-        if self._lesser:
+        if self._has_lower_name:
             await self._pause(LESSER_WAITS_AT_START_S)
         while True:
             if not self._switchboard.is_up(self.target) and not await self._attempt():
@@ -78,7 +78,7 @@ class Dialer:
                 await self._back_off()  # A connection that breaks at once would do so again.
             else:
                 self._delay_s = FIRST_DELAY_S
-                if self._lesser:
+                if self._has_lower_name:
                     await self._pause(LESSER_WAITS_S)
 
     async def _back_off(self) -> None:
@@ -119,8 +119,8 @@ class Dialer:
             self._refused(f"invalid host name: {error}")
             return False
         except OSError as error:
-            known = error.errno is not None and error.errno > 0  # Resolver errors are negative.
-            text = os.strerror(error.errno or 0) if known else error.strerror or str(error)
+            has_errno = error.errno is not None and error.errno > 0  # Resolver errors are negative.
+            text = os.strerror(error.errno or 0) if has_errno else error.strerror or str(error)
             self._refused(text)
             return False
         try:

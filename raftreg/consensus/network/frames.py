@@ -84,7 +84,7 @@ class FrameDecoder:
 
     def __init__(self, limit: int = HANDSHAKE_LIMIT_BYTES) -> None:
         self.limit = limit
-        self._rest = bytearray()
+        self._unparsed = bytearray()
         # The body of an incomplete large frame. mmap commits pages as they are filled; allocating 4 MB at once can take
         # 10 ms.
         self._large: mmap.mmap | None = None
@@ -93,7 +93,7 @@ class FrameDecoder:
     def whole(self, data: bytes) -> list[Any] | None:
         """Fast path: return the message if `data` is exactly one small frame. On None, call `feed`."""
         length = len(data) - _LENGTH.size
-        if self._rest or self._large is not None or not 0 < length <= _SHORT_BYTES:
+        if self._unparsed or self._large is not None or not 0 < length <= _SHORT_BYTES:
             return None
         if length > self.limit or _LENGTH.unpack_from(data)[0] != length:
             return None
@@ -105,12 +105,12 @@ class FrameDecoder:
             count = end - self._filled
             self._large[self._filled : end] = data[:count]
             self._filled, data = end, data[count:]
-        self._rest += data
+        self._unparsed += data
 
     @property
     def waiting_bytes(self) -> int:
         """The number of buffered bytes that have not been decoded yet."""
-        return len(self._rest) + self._filled
+        return len(self._unparsed) + self._filled
 
     def next(self) -> list[Any] | None:
         """Return the next complete message, or None. After a ProtocolError the decoder is unusable."""
@@ -126,7 +126,7 @@ class FrameDecoder:
             large, self._large, self._filled = self._large, None, 0
             with large, memoryview(large) as body:
                 messages.append(decode_body(body))
-        rest = self._rest
+        rest = self._unparsed
         size = len(rest)
         offset = 0
         with memoryview(rest) as view:

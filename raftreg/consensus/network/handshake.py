@@ -123,11 +123,11 @@ def common_protocol(name: str, theirs: versions.Range) -> int:
     peer_is_older = theirs[1] < mine[0]
     whom = f"raftreg on {name}" if peer_is_older else f"the raftreg that does not talk to {name}"
     raise HandshakeRefused(
-        f"{TOO_OLD if peer_is_older else ''}{name} speaks {_spoken(theirs)}, this node {_spoken(mine)}: upgrade {whom}"
+        f"{TOO_OLD if peer_is_older else ''}{name} speaks {_common_protocol(theirs)}, this node {_common_protocol(mine)}: upgrade {whom}"
     )
 
 
-def _spoken(spoken: versions.Range) -> str:
+def _common_protocol(spoken: versions.Range) -> str:
     least, greatest = spoken
     return f"protocol version {least}" if least == greatest else f"protocol versions {least} to {greatest}"
 
@@ -167,7 +167,7 @@ class Handshake:
         self._role = role
         self.key = key  # after authentication, the key that the peer used
         self._others = others
-        self._judge = judge
+        self._admit_peer = judge
         self._own_frame = encode_frame(["hello", own.encode(), challenge, bool(key)])
         self._transcript = b""
 
@@ -201,8 +201,8 @@ class Handshake:
             case ["refused", str(text), bytes(mac)]:
                 peer_role = ACCEPTOR if self._role == DIALER else DIALER
                 authentic = bool(self._transcript) and hmac.compare_digest(self._mac(peer_role, text), mac)
-                shown = text[:REFUSAL_CHARACTERS]
-                return "".join(letter if letter.isprintable() else " " for letter in shown), authentic
+                excerpt = text[:REFUSAL_CHARACTERS]
+                return "".join(letter if letter.isprintable() else " " for letter in excerpt), authentic
         raise ProtocolError("a malformed refusal")
 
     def _on_hello(self, message: list[Any], fields: object, challenge: bytes, keyed: bool) -> bytes:
@@ -237,7 +237,7 @@ class Handshake:
         else:
             raise HandshakeRefused(KEYS_DIFFER)
         self.proved = True
-        refusal = self._judge(peer)
+        refusal = self._admit_peer(peer)
         if refusal is not None:
             raise HandshakeRefused(refusal)
         if self._role == ACCEPTOR:
@@ -259,10 +259,10 @@ class Handshake:
 # --- Detection of peers that run a release without encryption
 
 # Sent in plaintext, so it contains no identity.
-_ASKING = Hello(
+_PROBE_HELLO = Hello(
     1, None, "a later release", "0", "0", 0, {FEATURES: f"{versions.ENCRYPTION}..{versions.ENCRYPTION}"}
 )
-PLAINTEXT_PROBE = encode_frame(["hello", _ASKING.encode(), bytes(CHALLENGE_BYTES), True])
+PLAINTEXT_PROBE = encode_frame(["hello", _PROBE_HELLO.encode(), bytes(CHALLENGE_BYTES), True])
 
 
 async def answers_plain(address: tuple[str, int]) -> bool:

@@ -12,21 +12,21 @@ class LogOnce:
     """Warnings that are not repeated until `forget` is called for their subject."""
 
     def __init__(self) -> None:
-        self._said: dict[str, set[str]] = {}
+        self._logged: dict[str, set[str]] = {}
 
     def say(self, subject: str, text: str, *, same: str | None = None) -> None:
         """Log a warning once per subject. `same` overrides `text` as the deduplication key."""
         key = same or text
-        said = self._said.setdefault(subject, set())
-        if key in said:
+        logged = self._logged.setdefault(subject, set())
+        if key in logged:
             return
-        if len(said) >= TEXTS_MAX:
-            said.clear()
-        said.add(key)
-        if len(self._said) > SUBJECTS_MAX:
-            del self._said[next(iter(self._said))]
+        if len(logged) >= TEXTS_MAX:
+            logged.clear()
+        logged.add(key)
+        if len(self._logged) > SUBJECTS_MAX:
+            del self._logged[next(iter(self._logged))]
         logger.warning("%s", text)
 
     def forget(self, subject: str) -> None:
         """Allow warnings about the subject again, after it has recovered."""
-        self._said.pop(subject, None)
+        self._logged.pop(subject, None)

@@ -32,20 +32,20 @@ class SecureChannel:
         Afterwards, even on error, `due` may have bytes to send.
         """
         self._from_peer.write(data)
-        pieces = []
+        chunks = []
         try:
             if not self.open:
                 self._tls.do_handshake()
                 self.open = True
             while (self._from_peer.pending or self._tls.pending()) and (
-                piece := self._tls.read(_RECORD_BYTES)
+                chunk := self._tls.read(_RECORD_BYTES)
             ):
-                pieces.append(piece)
+                chunks.append(chunk)
         except ssl.SSLWantReadError:
             pass  # The rest of a record is still to come.
         except ssl.SSLError as error:
             raise self._explained(error) from error
-        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+        return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def encrypt(self, data: bytes) -> bytes:
         written = self._tls.write(data)  # one record
@@ -64,7 +64,7 @@ class SecureChannel:
             return PeerRefused(NO_CERTIFICATE)
         if isinstance(error, ssl.SSLCertVerificationError) or reason.endswith(_ABOUT_CERTIFICATES):
             return PeerRefused(KEYS_DIFFER)
-        shown = reason.lower().replace("_", " ") or str(error)
+        description = reason.lower().replace("_", " ") or str(error)
         if self.open:
-            return ProtocolError(f"encrypted data was modified in transit ({shown})")
-        return PeerRefused(f"TLS 1.3 handshake with the cluster key failed ({shown})")
+            return ProtocolError(f"encrypted data was modified in transit ({description})")
+        return PeerRefused(f"TLS 1.3 handshake with the cluster key failed ({description})")

@@ -64,8 +64,8 @@ class TcpTransport:
                 connection_factory(self._exchange, loop, None), host, port
             )
         except OSError as error:
-            known = error.errno is not None and error.errno > 0  # Resolver errors are negative.
-            text = os.strerror(error.errno or 0) if known else error.strerror or str(error)
+            has_errno = error.errno is not None and error.errno > 0  # Resolver errors are negative.
+            text = os.strerror(error.errno or 0) if has_errno else error.strerror or str(error)
             raise StartRefused(
                 f"cannot listen on {host}:{port} for other nodes: {text}. "
                 f"Find the process that uses it (`ss -ltnp sport = :{port}`), or choose another --raft address."
@@ -136,13 +136,13 @@ class TcpTransport:
         for key in set(self._dialers) - set(wanted):
             self._dialers.pop(key)[1].cancel()
         for key, target in wanted.items():
-            known = self._dialers.get(key)
-            if known is None:
+            existing = self._dialers.get(key)
+            if existing is None:
                 dialer = Dialer(self, target, self._factory, lesser=self._name < target.name)
                 self._dialers[key] = dialer, self._begin(dialer.run())
-            elif known[0].target != target:
-                known[0].target = target
-                known[0].changed()
+            elif existing[0].target != target:
+                existing[0].target = target
+                existing[0].changed()
 
     def _factory(self, target: DialTarget, plain: bool) -> Callable[[], Connection]:
         return connection_factory(self._exchange, asyncio.get_running_loop(), target, plain=plain)

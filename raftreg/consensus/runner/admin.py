@@ -11,7 +11,7 @@ from raftreg.consensus.members import name_of
 from raftreg.errors import Fatal, NotLeader, OutcomeUnknown, Refused
 
 _log = logging.getLogger(__name__)
-_LOOK_S = 0.02
+_POLL_S = 0.02
 _CONFLICT = 409
 
 
@@ -39,7 +39,7 @@ class Admin:
         """Wait for a leadership change or a short poll interval: a transferee may disconnect without one."""
         self._moved.clear()
         with suppress(TimeoutError):
-            async with asyncio.timeout(_LOOK_S):
+            async with asyncio.timeout(_POLL_S):
                 await self._moved.wait()
         if self._closed:
             raise NotLeader("this node is stopping")
@@ -49,10 +49,10 @@ class Admin:
         await self._settled()
         future: asyncio.Future[None] = self.loop.create_future()
 
-        def committed(_: object, known: bool) -> None:
+        def committed(_: object, is_certain: bool) -> None:
             if future.done():
                 return
-            if known:
+            if is_certain:
                 future.set_result(None)
             else:
                 why = "leadership was lost before the new member set was committed: check the member list"

@@ -12,7 +12,7 @@ from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.storage.wal import Wal
 from raftreg.errors import Refused, StartRefused
 
-_LOOK_S: Final = 0.02
+_POLL_S: Final = 0.02
 _WRITE_S_MAX: Final = 10.0
 
 
@@ -61,7 +61,7 @@ class LogCompaction:
         snapshotter = self._snapshotter
         while snapshotter.durable_index < index:
             snapshotter.write_now()
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
             await _until(lambda: not snapshotter.is_writing)
             if snapshotter.failure:
                 raise Refused(500, f"the snapshot was not written: {snapshotter.failure}")
@@ -79,4 +79,4 @@ async def _until(is_done: Callable[[], bool]) -> None:
     while True:
         if is_done():
             return
-        await asyncio.sleep(_LOOK_S)
+        await asyncio.sleep(_POLL_S)

@@ -19,7 +19,7 @@ from raftreg.consensus.members import name_of
 from raftreg.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded, RaftregError, Refused
 
 _log = logging.getLogger(__name__)
-_ROOM_LOOK_S = 0.01
+_ROOM_POLL_S = 0.01
 _NUMBER_BYTES = 7  # size of the random first request number; msgpack allows 8
 Handler = Callable[[str, bytes], Awaitable[bytes]]
 
@@ -56,10 +56,10 @@ class LeaderCalls:
         self._serving: set[asyncio.Task[None]] = set()
         raft.is_called = lambda: bool(self._serving)
         self.handlers = {
-            m.REQUEST_READ_INDEX: self._answer_read,
+            m.REQUEST_READ_INDEX: self._serve_read_index,
             m.READ_INDEX: self._on_read_index,
             m.CALL: self._serve,
-            m.ANSWER: self._on_answer,
+            m.ANSWER: self._on_response,
         }
 
     # Sending requests.
@@ -110,57 +110,57 @@ class LeaderCalls:
 
     def leader_moved(self, leader: str | None) -> None:
         """Fail pending requests to a previous leader."""
-        self._fail(lambda asked: asked != leader, "the leader changed")
+        self._fail(lambda callee: callee != leader, "the leader changed")
 
     def peer_down(self, member: str) -> None:
         """Fail the requests to a member whose connection broke."""
-        self._fail(lambda asked: asked == member, "the connection to the leader broke")
+        self._fail(lambda callee: callee == member, "the connection to the leader broke")
 
     def _fail(self, concerned: Callable[[str], bool], why: str) -> None:
-        for asked, read in list(self._reads.values()):
-            if concerned(asked) and not read.done():
+        for callee, read in list(self._reads.values()):
+            if concerned(callee) and not read.done():
                 read.set_exception(NoLeader(why))
-        for asked, call in list(self._calls.values()):
-            if concerned(asked) and not call.done():
+        for callee, call in list(self._calls.values()):
+            if concerned(callee) and not call.done():
                 call.set_exception(OutcomeUnknown(why))
 
     # Handling messages.
     def _on_read_index(self, member: str, message: Message) -> None:
-        asked = self._reads.get(message[1])
-        if asked is not None and asked[0] == member:
-            _settle(asked[1], message[2])
+        pending = self._reads.get(message[1])
+        if pending is not None and pending[0] == member:
+            _settle(pending[1], message[2])
 
-    def _answer_read(self, member: str, message: Message) -> None:
+    def _serve_read_index(self, member: str, message: Message) -> None:
         _, number, confirm = message
         raft = self.raft
         raft.read_index.ask(
             lambda index: _ignore(raft.member.send(member, [m.READ_INDEX, number, index])), confirm
         )
 
-    def _on_answer(self, member: str, message: Message) -> None:
+    def _on_response(self, member: str, message: Message) -> None:
         _, number, kind, body = message
-        asked = self._calls.get(number)
-        if asked is None or asked[0] != member or asked[1].done():
+        pending = self._calls.get(number)
+        if pending is None or pending[0] != member or pending[1].done():
             return
         if kind is None:
-            asked[1].set_result(body)
+            pending[1].set_result(body)
         else:
-            asked[1].set_exception(_error_from(kind, body))
+            pending[1].set_exception(_error_from(kind, body))
 
     def _serve(self, member: str, message: Message) -> None:
         _, number, data = message
-        task = self.loop.create_task(self._answer_call(member, number, data))
+        task = self.loop.create_task(self._serve_call(member, number, data))
         self._serving.add(task)
         task.add_done_callback(self._serving.discard)
 
-    async def _answer_call(self, member: str, number: int, data: bytes) -> None:
+    async def _serve_call(self, member: str, number: int, data: bytes) -> None:
         try:
-            answer = await self._handle(name_of(member), data)
+            result = await self._handle(name_of(member), data)
             # The send buffer may be full of other large replies. A disconnected caller fails the call on its own side.
-            while not self.raft.member.send(member, [m.ANSWER, number, None, answer]):
+            while not self.raft.member.send(member, [m.ANSWER, number, None, result]):
                 if not self.raft.progress.is_connected(member):
                     return
-                await asyncio.sleep(_ROOM_LOOK_S)
+                await asyncio.sleep(_ROOM_POLL_S)
         except RaftregError as error:
             self.raft.member.send(member, [m.ANSWER, number, *_detail_of(error)])
         except Exception:  # For example, a reply too large for a frame. The caller must still get a response.
@@ -175,7 +175,7 @@ class LeaderCalls:
 
     async def stop(self) -> None:
         """Fail all pending requests and cancel running handlers."""
-        self._fail(lambda asked: True, "this node is stopping")
+        self._fail(lambda callee: True, "this node is stopping")
         for task in self._serving:
             task.cancel()
         await asyncio.gather(*self._serving, return_exceptions=True)

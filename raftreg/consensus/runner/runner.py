@@ -35,7 +35,7 @@ from raftreg.runtime.memory import LARGE_BYTES
 
 _log = logging.getLogger(__name__)
 BACKLOG_BYTES = 64 << 20
-_HELD_UP_S = 0.02  # a timer this late means that the process was stalled
+_STALL_S = 0.02  # a timer this late means that the process was stalled
 _NO_HANDLES = (
     "out of file descriptors: %s acknowledges nothing until it can open the next file of its log in %s (%s); raise the "
     "limit (ulimit -n, LimitNOFILE= of systemd; fs.file-max if the whole machine has run out)"
@@ -105,7 +105,7 @@ class RaftRunner:
         self.settings, self.callbacks, self.loop = settings, callbacks, loop
         self._has_room, self._guarded, self._on_fatal = has_room, guarded, on_fatal
         self.applied = AppliedWaiters()
-        self.disk_full, self._lack = False, ""  # `_lack`: why writes fail, for error messages
+        self.disk_full, self._write_error = False, ""  # `_write_error`: why writes fail, for error messages
         self._ticking = self._wants_tick = self._closed = False
         self._is_congested = False  # whether a member's send buffer was full at the last step
         self._has_appended = False  # a large entry was just appended: yield before sending it
@@ -138,7 +138,7 @@ class RaftRunner:
         environment: Environment,
     ) -> tuple[Wal, Raft]:
         """Recover the WAL and the Raft state from disk."""
-        settings, given, later = self.settings, self.callbacks, self._later
+        settings, given, later = self.settings, self.callbacks, self._call_soon
         directory, cluster_id = settings.data_dir, members.cluster_id
         writer = environment.writer("raftreg-wal")
         store = SnapshotStore(directory, cluster_id, environment.disk)
@@ -155,7 +155,7 @@ class RaftRunner:
                 rest=self._jobs.rest,
                 want_tick=self.want_tick,
                 want_sync=wal.kick,
-                want_advance=self._want_turn,
+                want_advance=self._schedule_step,
             )
             timing, entries = settings.timing, settings.snapshot_entries
             raft = Raft(member_id, genesis, wal, records, store, machine, callbacks, timing, entries, lost)
@@ -164,36 +164,36 @@ class RaftRunner:
 
         return recover(open_wal, raft_on)
 
-    def _later(self, work: Callable[[], object]) -> None:
+    def _call_soon(self, work: Callable[[], object]) -> None:
         self.loop.call_soon(self._guarded, work)
 
     # Ticks.
     def want_tick(self) -> None:
         """Schedule a tick for the end of this event loop iteration."""
         self._wants_tick = True
-        self._want_turn()
+        self._schedule_step()
 
     def go_on(self) -> None:
         """Schedule a step if messages or a sync left work to do."""
         raft = self.raft
         if raft.can_advance or not raft.is_steady or self._is_congested:
-            self._want_turn()
+            self._schedule_step()
 
-    def _want_turn(self) -> None:
+    def _schedule_step(self) -> None:
         if not self._ticking:
             self._ticking = True
-            self.loop.call_soon(self._guarded, self._turn)
+            self.loop.call_soon(self._guarded, self._run_step)
 
-    def _turn(self) -> None:
+    def _run_step(self) -> None:
         if self._has_appended:
             self._has_appended = False
-            self.loop.call_soon(self._guarded, self._turn)
+            self.loop.call_soon(self._guarded, self._run_step)
             return
         self._ticking = False
         if self._closed:
             return
         raft = self.raft
-        if (late_s := self.loop.time() - self._timer_due_s) > _HELD_UP_S:
+        if (late_s := self.loop.time() - self._timer_due_s) > _STALL_S:
             self._timer_due_s, self._wants_tick = inf, True  # The overdue timer is replaced before it fires.
             raft.election.held_up(late_s)
         if self._wants_tick or not raft.is_steady:
@@ -248,10 +248,10 @@ class RaftRunner:
             self.want_tick()
             return
         if error.errno in NO_HANDLE_ERRNOS:
-            self._lack = f"{name} is out of file descriptors"
+            self._write_error = f"{name} is out of file descriptors"
             _log.error(_NO_HANDLES, name, place, error.strerror)
         else:
-            self._lack = f"the disk of {name} is full"
+            self._write_error = f"the disk of {name} is full"
             _log.error("disk full: %s acknowledges nothing until there is free space in %s", name, place)
         self._guarded(self.raft.election.transfer_leadership)
 
@@ -291,12 +291,12 @@ class RaftRunner:
         future: asyncio.Future[tuple[int, object]] = self.loop.create_future()
         index, began = self.raft.member.log.last + 1, self.loop.time()
 
-        def committed(result: object, known: bool) -> None:
-            if known:
+        def committed(result: object, is_certain: bool) -> None:
+            if is_certain:
                 self.settings.measured("commit", self.loop.time() - began)
             if future.done():
                 return
-            if known:
+            if is_certain:
                 future.set_result((index, result))
             else:
                 future.set_exception(OutcomeUnknown("leadership was lost before the write was committed"))
@@ -315,7 +315,7 @@ class RaftRunner:
 
     def _check_disk(self) -> None:
         if self.disk_full and (self.raft.member.leading or self.wal.backlog_bytes > BACKLOG_BYTES):
-            raise Overloaded(f"{self._lack}, so it cannot persist writes")
+            raise Overloaded(f"{self._write_error}, so it cannot persist writes")
 
     # Shutdown.
     async def close(self) -> None:

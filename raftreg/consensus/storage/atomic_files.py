@@ -76,9 +76,9 @@ def write_atomically(path: Path, pieces: Iterable[bytes], *, disk: Disk | None =
             handle = disk.open(fresh, create=True)
             try:
                 size = 0
-                for piece in pieces:
-                    disk.write(handle, size, piece)
-                    size += len(piece)
+                for chunk in pieces:
+                    disk.write(handle, size, chunk)
+                    size += len(chunk)
                 disk.fdatasync(handle)
             finally:
                 disk.close(handle)

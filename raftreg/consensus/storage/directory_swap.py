@@ -19,7 +19,7 @@ _MARK = "recovery"
 _MAGIC = b"RAFTRCVY"
 _VERSION = 1
 _REMEDY = "Keep the directory as it is: its recovery was interrupted, and this file recorded the progress"
-_STAYS = frozenset({"lock", _MARK, _MARK + ".new", PREPARED, LOST_AND_FOUND})
+_NOT_MOVED = frozenset({"lock", _MARK, _MARK + ".new", PREPARED, LOST_AND_FOUND})
 
 
 def begin(path: Path, former: str, disk: Disk) -> None:
@@ -37,11 +37,11 @@ def finish(path: Path, disk: Disk) -> bool:
         value = read_checked(path / _MARK, _MAGIC, _VERSION, _REMEDY, disk=disk)
     except FileNotFoundError:
         return False
-    former, is_empty = value if isinstance(value, list) else ("", False)
+    previous, is_empty = value if isinstance(value, list) else ("", False)
     with explained(path, "put the recovered files in place"):
         if not is_empty:
-            _put_aside(path, path / former, disk)
-            _write(path, [former, True], disk)
+            _move_aside(path, path / previous, disk)
+            _write(path, [previous, True], disk)
         for name in disk.listdir(path / PREPARED):
             disk.rename(path / PREPARED / name, path / name)
         disk.sync_directory(path)
@@ -53,11 +53,11 @@ def finish(path: Path, disk: Disk) -> bool:
     return True
 
 
-def _put_aside(path: Path, aside: Path, disk: Disk) -> None:
+def _move_aside(path: Path, aside: Path, disk: Disk) -> None:
     disk.make_directory(aside)
     disk.sync_directory(path)
     for name in disk.listdir(path):
-        if name not in _STAYS and not name.startswith(FORMER):
+        if name not in _NOT_MOVED and not name.startswith(FORMER):
             disk.rename(path / name, aside / name)
     disk.sync_directory(aside)
     disk.sync_directory(path)

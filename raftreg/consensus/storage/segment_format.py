@@ -136,8 +136,8 @@ def batch_pieces(
         parts = (record.pieces if type(record) is LargeRecord else (record,) for record in records)
         first, *others = short_joined(chain((lengths,), *cast("Iterable[Sequence[bytes]]", parts)))
     size, checksum = len(first), crc32c(first)
-    for piece in others:
-        size, checksum = size + len(piece), crc32c(piece, checksum)
+    for chunk in others:
+        size, checksum = size + len(chunk), crc32c(chunk, checksum)
     fields = _BATCH.pack(BATCH_MAGIC, size, batch, top, len(records), checksum, 0)[:_UNSUMMED]
     return [fields + _LENGTH.pack(crc32c(_OFFSET.pack(offset) + fields, seed)) + first, *others]
 

@@ -68,7 +68,7 @@ class Segments:
         self._allocated = 0
         self._preallocates = True
         self._marked = False
-        self._unproved = b""  # the last batch that was recovered, unless a mark proves it durable
+        self._unconfirmed_batch = b""  # the last batch that was recovered, unless a mark proves it durable
 
     # Recovery.
 
@@ -169,7 +169,7 @@ class Segments:
         self._next_batch = reader.next_batch
         self._top = reader.top
         self._end = self._allocated = reader.end
-        self._unproved = reader.unproved()
+        self._unconfirmed_batch = reader.unproved()
 
     def _reopen(self) -> None:
         """Truncate the newest segment after its last valid batch, and sync what a killed process left unsynced.
@@ -179,9 +179,9 @@ class Segments:
         """
         self._handle = self._disk.open(self.directory / segment_name(self._number))
         self._disk.truncate(self._handle, self._end)
-        if self._unproved:
-            self._disk.write(self._handle, self._end - len(self._unproved), self._unproved)
-            self._unproved = b""
+        if self._unconfirmed_batch:
+            self._disk.write(self._handle, self._end - len(self._unconfirmed_batch), self._unconfirmed_batch)
+            self._unconfirmed_batch = b""
         self._disk.fdatasync(self._handle)
         self._mark_durably(self._handle)
 
@@ -250,13 +250,13 @@ class Segments:
     def write(self, records: Sequence[bytes | LargeRecord], top: int) -> None:
         """Write and sync one batch. After an OSError call `cut_back`; after SyncFailed stop."""
         assert self._handle is not None
-        pieces = batch_pieces(self._seed, self._end, self._next_batch, top, records)
-        self._allocate(self._end + sum(map(len, pieces)))
+        chunks = batch_pieces(self._seed, self._end, self._next_batch, top, records)
+        self._allocate(self._end + sum(map(len, chunks)))
         self._marked = False
         end = self._end
-        for piece in pieces:
-            self._disk.write(self._handle, end, piece)
-            end += len(piece)
+        for chunk in chunks:
+            self._disk.write(self._handle, end, chunk)
+            end += len(chunk)
         self._disk.fdatasync(self._handle)
         self._end = end
         self._next_batch += 1

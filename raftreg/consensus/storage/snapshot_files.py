@@ -43,7 +43,7 @@ _HEAD_BYTES_MAX = 16 << 20  # two log entries and a configuration
 # Format versions. The second adds the feature level and is written if that is not 1.
 _PLAIN, _WITH_LEVEL = 1, 2
 _PREFIX = "snapshot-"
-_ASIDE = "damaged-snapshot-"
+_DAMAGED_PREFIX = "damaged-snapshot-"
 KEPT = 2
 # Errors that mean that a file's contents are lost.
 _LOST_ERRNOS = frozenset({errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO)})
@@ -96,12 +96,12 @@ def encode(cluster_id: str, snapshot: Snapshot) -> Iterator[bytes]:
     yield _chunk(b"")
 
 
-def _gathered(pieces: Iterable[bytes]) -> Iterator[bytes]:
+def _gathered(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Coalesce into chunks of at least _CHUNK_BYTES, except for the last."""
     waiting, size = [], 0
-    for piece in pieces:
-        waiting.append(piece)
-        size += len(piece)
+    for chunk in chunks:
+        waiting.append(chunk)
+        size += len(chunk)
         if size >= _CHUNK_BYTES:
             yield b"".join(waiting)
             waiting, size = [], 0
@@ -261,7 +261,7 @@ class SnapshotStore:
 
     def put_aside(self, index: int) -> Path:
         """Durably rename a damaged snapshot, so that startup ignores it but operators can inspect it."""
-        aside = self.directory / f"{_ASIDE}{index:020d}"
+        aside = self.directory / f"{_DAMAGED_PREFIX}{index:020d}"
         with explained(self.path(index), "rename"):
             self.disk.rename(self.path(index), aside)
             self.disk.sync_directory(self.directory)

@@ -69,8 +69,8 @@ class Wal:
         self._buffer: list[tuple[bytes | LargeRecord, int]] = []
         # called with the duration of each write and sync
         self.measured: Callable[[float], object] | None = None
-        self._flight: _Batch | None = None
-        self._flight_began = 0.0
+        self._in_flight: _Batch | None = None
+        self._in_flight_since = 0.0
         self._drop_to = -1
         self._ends_segment = False
         self._full = False
@@ -138,9 +138,9 @@ class Wal:
 
     def kick(self) -> None:
         """Start writing the buffered records. If a write is in flight, they follow it automatically."""
-        if self._flight is None and self._buffer and self._loop is not None and not self._failed:
-            self._flight = self._take()
-            self._flight_began = self._loop.time()
+        if self._in_flight is None and self._buffer and self._loop is not None and not self._failed:
+            self._in_flight = self._take()
+            self._in_flight_since = self._loop.time()
             self._submit()
 
     def drop_through(self, entry_index: int) -> None:
@@ -177,7 +177,7 @@ class Wal:
             self._segments.abandon()
             return
         self._closed = self._loop.create_future()
-        if self._flight is None or self._failed:
+        if self._in_flight is None or self._failed:
             self._close_if_idle()
         await self._closed
         await self._writer.stop()
@@ -211,7 +211,7 @@ class Wal:
 
     def _finished(self, error: BaseException | None) -> None:
         """Handle the end of the batch in flight, on the loop."""
-        batch = self._flight
+        batch = self._in_flight
         assert batch is not None
         assert self._loop is not None
         if self._failed:
@@ -223,8 +223,8 @@ class Wal:
             self._fail(error)
             return
         if self.measured is not None:
-            self.measured(self._loop.time() - self._flight_began)
-        self._flight = None
+            self.measured(self._loop.time() - self._in_flight_since)
+        self._in_flight = None
         self.synced = batch.seq
         self.backlog_bytes -= batch.size
         if self._full:
@@ -232,7 +232,7 @@ class Wal:
             self._on_full(None)
         self._on_synced(batch.seq)
         self.kick()
-        if self._flight is None:
+        if self._in_flight is None:
             self._close_if_idle()
 
     def _wait_for_room(self, error: OSError) -> None:
@@ -268,16 +268,16 @@ class Wal:
                 self._submit_close()
 
     def _submit_close(self) -> None:
-        self._writer.submit(self._shut)
+        self._writer.submit(self._close_files)
 
-    def _shut_done(self) -> None:
+    def _on_files_closed(self) -> None:
         if self._closed is not None and not self._closed.done():
             self._closed.set_result(None)
 
     # In the writer's thread, one job at a time. After the start only these methods use the segments.
 
     def _write(self) -> None:
-        batch = self._flight
+        batch = self._in_flight
         assert batch is not None
         assert self._loop is not None
         segments = self._segments
@@ -309,10 +309,10 @@ class Wal:
         except BaseException as error:  # A failed sync, or a bug.
             self._loop.call_soon_threadsafe(self._fail, error)
 
-    def _shut(self) -> None:
+    def _close_files(self) -> None:
         assert self._loop is not None
         try:
             self._segments.close(trim=not self._failed)
         except (OSError, SyncFailed) as error:
             logger.warning("%s: closing the log: %s", self._segments.directory, error)
-        self._loop.call_soon_threadsafe(self._shut_done)
+        self._loop.call_soon_threadsafe(self._on_files_closed)

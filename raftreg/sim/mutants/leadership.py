@@ -166,7 +166,7 @@ def _campaign_goes_on(patches: Patches) -> None:
         election.leader_contact = election.member.now()
         election.leader_lost = False
         election._tries = 0
-        election._rest()
+        election._reset_timer()
 
     patches.put(Election, "heard_leader", heard_leader)
 

@@ -250,7 +250,7 @@ def _acts_at_once(patches: Patches) -> None:
 
     def look(admission: Admission, *, in_time: bool = True) -> None:
         if not admission.acts:
-            admission._act()
+            admission._start_participating()
 
     patches.put(Admission, "look", look)
 
@@ -284,7 +284,7 @@ def _member_without_memory(patches: Patches) -> None:
         return replace(original(*place), incarnation="0")
 
     patches.put(identity, "_read_or_make", read_or_make)
-    patches.put(ClusterPeers, "_forgot", lambda cluster_peers, hello: None)
+    patches.put(ClusterPeers, "_lost_state_rejection", lambda cluster_peers, hello: None)
 
 
 @mutant("no-hearsay", "way-by-a-stranger")

@@ -89,7 +89,7 @@ async def test_change_on_a_deposed_leader_has_an_unknown_outcome(
     await trio.start()
     leader, follower = await trio.leader(), await trio.follower()
     await until(lambda: all(peer.caught_up for peer in leader.status().peers))
-    monkeypatch.setattr(leader._wires, "send", lambda member, message: True)  # Nothing arrives any more.
+    monkeypatch.setattr(leader._transport, "send", lambda member, message: True)  # Nothing arrives any more.
     with pytest.raises(OutcomeUnknown, match="check the member list"):
         await leader.change_members(MemberChange("remove", follower.status().id))
     assert "leader" != leader.status().role
