@@ -128,9 +128,9 @@ class NameIndexes:
     def forget(self, changed: Collection[Topic] | None = None) -> None:
         """Invalidate the indexes that depend on the changed topics, or all if `changed` is None."""
         self.reverse.forget(changed)
-        for kept in (self.nodes, self.queries):
-            if changed is None or not kept.topics.isdisjoint(changed):
-                kept.forget()
+        for table in (self.nodes, self.queries):
+            if changed is None or not table.topics.isdisjoint(changed):
+                table.forget()
 
 
 def node_endings(lookup: Lookup) -> CachedValue[frozenset[str]]:

@@ -89,11 +89,11 @@ class CollectedRecords(MutableStruct):
 
     def go_on(self, make: Make) -> None:
         """Process the next batch of instances. Raises Unfinished if more remain."""
-        effort, known = 0, self.known
+        effort, cache = 0, self.known
         if self.rest is None:
             self.rest = iter(self.instances)
         for instance in self.rest:
-            made = known.get(id(instance[1]))
+            made = cache.get(id(instance[1]))
             if made is None or (made[0] is not instance and made[0] != instance):
                 made = instance, make(instance)
                 effort += _EFFORT_OF_NEW
@@ -102,7 +102,7 @@ class CollectedRecords(MutableStruct):
             self.add(made[1])
             if effort >= _EFFORT_MAX and len(self.made) < len(self.instances):
                 raise Unfinished
-        known.clear()
+        cache.clear()
 
 
 class RecordCollector:
@@ -110,7 +110,7 @@ class RecordCollector:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._works: dict[Hashable, CollectedRecords] = {}
+        self._in_progress: dict[Hashable, CollectedRecords] = {}
 
     def collect(self, question: Hashable, instances: Sequence[Instance], make: Make) -> CollectedRecords:
         """Return the instances' records. Raises Unfinished if that needs another event loop iteration."""
@@ -119,7 +119,7 @@ class RecordCollector:
             for instance in instances:
                 collected.add(make(instance))
             return collected
-        work = self._works.get(question)
+        work = self._in_progress.get(question)
         is_done = work is not None and len(work.made) == len(work.instances)
         if work is None or (work.instances is not instances and (is_done or self._is_abandoned(work))):
             self._begin(question, instances, work)
@@ -131,11 +131,11 @@ class RecordCollector:
         return self._now() - work.begun > _ABANDONED_S
 
     def _begin(
-        self, question: Hashable, instances: Sequence[Instance], former: CollectedRecords | None
+        self, question: Hashable, instances: Sequence[Instance], previous: CollectedRecords | None
     ) -> None:
-        known = {} if former is None else former.known | {id(made[0][1]): made for made in former.made}
+        cache = {} if previous is None else previous.known | {id(made[0][1]): made for made in previous.made}
         put_bounded(
-            self._works, question, CollectedRecords(instances, self._now(), known=known), _QUESTIONS_MAX
+            self._in_progress, question, CollectedRecords(instances, self._now(), known=cache), _QUESTIONS_MAX
         )
 
 
@@ -193,14 +193,14 @@ def _address_place(address: str, tagged: Mapping[str, str], question_type: int) 
     for family in families:
         named = tagged.get(_LAN[family])
         if named:
-            return _of_text(named)
-    place = _of_text(address)
+            return _parse_address(named)
+    place = _parse_address(address)
     if place is None or place.host or len(families) > 1:
         return place
     return place if _RECORD[families[0]] == place.record_type else None
 
 
-def _of_text(text: str) -> HostAddress | None:
+def _parse_address(text: str) -> HostAddress | None:
     address = packed(text)
     if address is not None:
         return HostAddress(address)
@@ -215,12 +215,12 @@ def address_record(place: HostAddress, ttl: int) -> bytes:
 def text_extras(node: Node, owner: bytes | None, ttl: int) -> tuple[AdditionalRecord, ...]:
     """Return the metadata of a node as TXT records: key=value, or the value alone if the key begins with rfc1035-."""
     return tuple(
-        AdditionalRecord(owner, wire.record(b"", wire.TXT, ttl, wire.text_data(_shown(key, value))))
+        AdditionalRecord(owner, wire.record(b"", wire.TXT, ttl, wire.text_data(_txt_string(key, value))))
         for key, value in sorted((node.meta or {}).items())
     )
 
 
-def _shown(key: str, value: str) -> str:
+def _txt_string(key: str, value: str) -> str:
     return value if key.lower().startswith("rfc1035-") else f"{key}={value}"
 
 
@@ -237,7 +237,7 @@ def instances_plan(
 ) -> AnswerPlan:
     """Return the plan for the instances that `tier` selects. May raise Unfinished."""
     # For a large service, clients must look up the targets in the zone themselves.
-    lead = follow if len(instances) <= AT_ONCE else _lead_nowhere
+    lead = follow if len(instances) <= AT_ONCE else _follow_nothing
 
     def make(instance: Instance) -> InstanceRecords | None:
         number = tier(instance)
@@ -259,7 +259,7 @@ def instances_plan(
     return within.found((tuple(first.values()), tuple(second.values())))
 
 
-def _lead_nowhere(name: bytes, within: ZoneQuery) -> Followed:
+def _follow_nothing(name: bytes, within: ZoneQuery) -> Followed:
     return Followed()
 
 

@@ -91,16 +91,16 @@ class Recursors:
         assert question is not None
         assert plan is not None
         if plan.outside is None:
-            answer = await self._ask(query, udp=udp)
-            if answer is None:
+            response = await self._ask(query, udp=udp)
+            if response is None:
                 return error_message(question, wire.SERVFAIL, wire.RA)
-            if len(answer) > answerer.space(question, udp).size:
-                return error_message(question, answer[3] & 0x0F, wire.RA | wire.TC)
-            return answer
+            if len(response) > answerer.space(question, udp).size:
+                return error_message(question, response[3] & 0x0F, wire.RA | wire.TC)
+            return response
         kind = question.type if question.type in (wire.A, wire.AAAA) else wire.A
         inner = HEADER.pack(0, wire.RD, 1, 0, 0, 0) + plan.outside + kind.to_bytes(2) + wire.IN.to_bytes(2)
-        answer = await self._ask(inner, udp=False)
-        records = answer_records(answer, len(inner))[:RECORDS_MAX] if answer else []
+        response = await self._ask(inner, udp=False)
+        records = answer_records(response, len(inner))[:RECORDS_MAX] if response else []
         if not records:
             return reply.data
         space = answerer.space(question, udp)
@@ -125,13 +125,13 @@ class Recursors:
         for address in self._addresses:
             try:
                 async with asyncio.timeout(TIMEOUT_S):
-                    answer = await _ask_by_datagram(address, sent)
-                    if answer[2] & wire.TC >> 8 and not udp:
-                        answer = await _ask_by_stream(address, sent)
+                    response = await _ask_by_datagram(address, sent)
+                    if response[2] & wire.TC >> 8 and not udp:
+                        response = await _ask_by_stream(address, sent)
             except (TimeoutError, OSError, asyncio.IncompleteReadError):
                 continue
-            if answer[3] & 0x0F in (wire.NOERROR, wire.NXDOMAIN):
-                return query[:2] + answer[2:]
+            if response[3] & 0x0F in (wire.NOERROR, wire.NXDOMAIN):
+                return query[:2] + response[2:]
         return None
 
 
@@ -151,9 +151,9 @@ async def _ask_by_datagram(address: Address, query: bytes) -> bytes:
         await loop.sock_connect(sock, info[0][4])
         await loop.sock_sendall(sock, query)
         for _ in range(_WRONG_MAX):
-            answer = await loop.sock_recv(sock, _MESSAGE_MAX)
-            if _answers(answer, query):
-                return answer
+            response = await loop.sock_recv(sock, _MESSAGE_MAX)
+            if _is_response_to(response, query):
+                return response
     raise TimeoutError
 
 
@@ -162,19 +162,19 @@ async def _ask_by_stream(address: Address, query: bytes) -> bytes:
     try:
         writer.write(len(query).to_bytes(2) + query)
         await writer.drain()
-        answer = await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
+        response = await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
     finally:
         writer.transport.abort()
-    if not _answers(answer, query):
+    if not _is_response_to(response, query):
         raise OSError(f"{address} sent a response that does not match the query")
-    return answer
+    return response
 
 
-def _answers(answer: bytes, query: bytes) -> bool:
+def _is_response_to(response: bytes, query: bytes) -> bool:
     """Return whether a message answers this query: it has the same id, and the same question if it repeats one."""
-    if len(answer) < HEADER_SIZE or answer[:2] != query[:2] or not answer[2] & 0x80:
+    if len(response) < HEADER_SIZE or response[:2] != query[:2] or not response[2] & 0x80:
         return False
-    if answer[4:6] == b"\0\0":
-        return answer[3] & 0x0F != wire.NOERROR
+    if response[4:6] == b"\0\0":
+        return response[3] & 0x0F != wire.NOERROR
     end = query.find(b"\0", HEADER_SIZE)
-    return answer[HEADER_SIZE:end].lower() == query[HEADER_SIZE:end].lower()
+    return response[HEADER_SIZE:end].lower() == query[HEADER_SIZE:end].lower()

@@ -76,7 +76,7 @@ class Resolver:
         self._lookup, self._find_query = lookup, find_query
         self._settings, self._remote = settings, remote
         self._overview = overview
-        self._making = making
+        self._collector = making
         self.topics: set[Topic] = set()
         self.is_large = False
         self.is_late = False
@@ -98,7 +98,7 @@ class Resolver:
         """Return the record collector for a query. `version` must change when the instance filter does."""
 
         def collect(instances: Sequence[Instance], make: Make) -> CollectedRecords:
-            found = self._making.collect(
+            found = self._collector.collect(
                 (within.name, within.type, within.datacenter, version), instances, make
             )
             self.is_large |= len(instances) > AT_ONCE
@@ -123,8 +123,8 @@ class Resolver:
         # the first may be a subdomain of the second
         for domain in (self._settings.alternative_domain, DOMAIN):
             if domain is not None:
-                wanted = domain.encode("ascii").split(b".")
-                if labels[-len(wanted) :] == wanted:
+                domain_labels = domain.encode("ascii").split(b".")
+                if labels[-len(domain_labels) :] == domain_labels:
                     return domain
         return None
 
@@ -138,9 +138,11 @@ class Resolver:
             return self._apex(within)
         own, remote = self._settings.datacenter.lower(), self._remote
         label = find_datacenter(before, self._is_datacenter) or own
-        asked, datacenter = parse_name(before, label), ""
+        parsed_name, datacenter = parse_name(before, label), ""
         if label != own and remote is not None:
-            if isinstance(asked, QueryDnsName) or (label == ALL_LABEL and isinstance(asked, NodeDnsName)):
+            if isinstance(parsed_name, QueryDnsName) or (
+                label == ALL_LABEL and isinstance(parsed_name, NodeDnsName)
+            ):
                 return within.absent()
             if label == ALL_LABEL:
                 datacenter = ALL
@@ -148,15 +150,15 @@ class Resolver:
                 datacenter, within = label, replace(within, datacenter=label)
             else:
                 return _FAILED
-        match asked:
+        match parsed_name:
             case ServiceDnsName():
-                return self._service(asked, within, datacenter)
+                return self._service(parsed_name, within, datacenter)
             case NodeDnsName():
-                return self._node(asked, within, datacenter)
+                return self._node(parsed_name, within, datacenter)
             case QueryDnsName():
-                return self._prepared(asked, within)
+                return self._prepared(parsed_name, within)
             case AddressDnsName():
-                return self._address(asked.address, within)
+                return self._address(parsed_name.address, within)
             case NonTerminal():
                 return within.empty()
             case None:
@@ -167,26 +169,27 @@ class Resolver:
             return True
         return self._remote is not None and (label == ALL_LABEL or self._remote.is_linked(label))
 
-    def _service(self, asked: ServiceDnsName, within: ZoneQuery, datacenter: str) -> AnswerPlan:
-        tags = (asked.tag,) if asked.tag else ()
+    def _service(self, parsed_name: ServiceDnsName, within: ZoneQuery, datacenter: str) -> AnswerPlan:
+        tags = (parsed_name.tag,) if parsed_name.tag else ()
         health = self._ask_in(
-            datacenter, ConnectHealth(asked.name) if asked.connect else ServiceHealth(asked.name)
+            datacenter,
+            ConnectHealth(parsed_name.name) if parsed_name.connect else ServiceHealth(parsed_name.name),
         )
 
         def tier(one: Instance) -> int | None:
             return 0 if has_tags(one[1], tags) and self._is_usable(one) else None
 
-        ttl = self._settings.service_ttl(asked.name)
+        ttl = self._settings.service_ttl(parsed_name.name)
         plan = instances_plan(health, tier, within, ttl, self._follow, self._collect(within))
-        if plan.rcode == wire.NXDOMAIN and self._is_non_terminal(asked, health):
+        if plan.rcode == wire.NXDOMAIN and self._is_non_terminal(parsed_name, health):
             return within.empty()
         return plan
 
-    def _is_non_terminal(self, asked: ServiceDnsName, health: Sequence[Instance]) -> bool:
+    def _is_non_terminal(self, parsed_name: ServiceDnsName, health: Sequence[Instance]) -> bool:
         """Return whether the name is an empty non-terminal: a suffix of a dotted tag, or an RFC 2782 `_TAG`."""
-        if not asked.tag:
-            return asked.name.startswith("_") and asked.name != "_" and not asked.connect
-        ending = f".{asked.tag}"
+        if not parsed_name.tag:
+            return parsed_name.name.startswith("_") and parsed_name.name != "_" and not parsed_name.connect
+        ending = f".{parsed_name.tag}"
         return any(
             tag.lower().endswith(ending) and self._is_usable(one)
             for one in health
@@ -209,19 +212,19 @@ class Resolver:
             tiers=((RecordGroup(record(within.name, kind, self._settings.node_ttl, address)),),)
         )
 
-    def _prepared(self, asked: QueryDnsName, within: ZoneQuery) -> AnswerPlan:
+    def _prepared(self, parsed_name: QueryDnsName, within: ZoneQuery) -> AnswerPlan:
         lookup = self._lookup
         if self._find_query is None:
-            query = self._ask(PreparedQueryFor(asked.name))
+            query = self._ask(PreparedQueryFor(parsed_name.name))
         else:
-            self.topics.update(PreparedQueryFor(asked.name).topics())
-            query, lookup = self._find_query(asked.name)
+            self.topics.update(PreparedQueryFor(parsed_name.name).topics())
+            query, lookup = self._find_query(parsed_name.name)
         if query is None:
-            return self._unknown(asked.name, self._overview.queries, within)
-        if query.template.type and query.id == asked.name:
+            return self._unknown(parsed_name.name, self._overview.queries, within)
+        if query.template.type and query.id == parsed_name.name:
             return _FAILED
         try:
-            query = query_templates.render(query, asked.name)
+            query = query_templates.render(query, parsed_name.name)
         except Refused:
             return _FAILED
         service = query.service
@@ -253,8 +256,8 @@ class Resolver:
     def _follow(self, name: bytes, within: ZoneQuery) -> Followed:
         """Follow a name and return its records, except TXT records."""
         followed = self._follow_all(name, within)
-        kept = tuple(extra for extra in followed.records if extra.rest[:2] != wire.TXT.to_bytes(2))
-        return Followed(kept, followed.outside)
+        retained = tuple(extra for extra in followed.records if extra.rest[:2] != wire.TXT.to_bytes(2))
+        return Followed(retained, followed.outside)
 
     def _follow_all(self, name: bytes, within: ZoneQuery) -> Followed:
         """Follow a name, resolving it like an ANY query if it is in the zone."""
@@ -275,14 +278,14 @@ class Resolver:
                 ]
         return Followed(tuple(records), plan.outside)
 
-    def _node(self, asked: NodeDnsName, within: ZoneQuery, datacenter: str) -> AnswerPlan:
-        found = self._ask_in(datacenter, NodeServices(asked.name))
+    def _node(self, parsed_name: NodeDnsName, within: ZoneQuery, datacenter: str) -> AnswerPlan:
+        found = self._ask_in(datacenter, NodeServices(parsed_name.name))
         if found is None and datacenter and self._remote is not None:
             endings = self._remote.endings(datacenter)
             self.topics.update(remote_topic(datacenter, topic) for topic in endings.topics)
-            return within.empty() if asked.name in endings.value else within.absent()
+            return within.empty() if parsed_name.name in endings.value else within.absent()
         if found is None:
-            return self._unknown(asked.name, self._overview.nodes, within)
+            return self._unknown(parsed_name.name, self._overview.nodes, within)
         plan = within.empty()
         if within.type not in (wire.A, wire.AAAA, wire.ANY, wire.TXT):
             return plan
@@ -326,7 +329,7 @@ class Resolver:
             return AnswerPlan(authority=tuple(groups), soa="answer", domain=within.domain_name)
         return AnswerPlan(tiers=(tuple(groups),), by_chance=True, groups_max=SERVERS_MAX)
 
-    def _reverse(self, asked_name: bytes, kind: int, labels: list[bytes]) -> AnswerPlan:
+    def _reverse(self, query_name: bytes, kind: int, labels: list[bytes]) -> AnswerPlan:
         """Answer a reverse lookup with the name of the node or service, for any query type.
 
         An unknown address is NXDOMAIN, unless a recursor knows it. We are not authoritative for other names under arpa.
@@ -336,7 +339,7 @@ class Resolver:
         if asked is not None:
             size, digits = asked
             if len(digits) < 2 * size and names.has_below(size, digits):
-                return AnswerPlan(soa="authority", domain=asked_name, forward=len(labels) == _TOP)
+                return AnswerPlan(soa="authority", domain=query_name, forward=len(labels) == _TOP)
             name = names.find(bytes.fromhex(digits)) if len(digits) == 2 * size else None
             if name is not None:
                 soa = "authority" if kind == wire.SOA else ""
@@ -346,6 +349,6 @@ class Resolver:
                 )
         if len(labels) > _TOP and labels[-_TOP] in (b"in-addr", b"ip6"):
             # The parent is within any zone that a resolver may have delegated to this node.
-            parent = asked_name[1 + asked_name[0] :]
+            parent = query_name[1 + query_name[0] :]
             return AnswerPlan(wire.NXDOMAIN, soa="authority", domain=parent, forward=True)
         return AnswerPlan(wire.SERVFAIL, flags=wire.RA, forward=True)

@@ -73,16 +73,16 @@ class Answerer:
         self._settings = settings
         self._clock = clock
         self._index = index
-        self._lacked, self._find_query, self._remote = lacked, find_query, remote
+        self._missing_permissions, self._find_query, self._remote = lacked, find_query, remote
         self._overview = NameIndexes(lookup, settings.datacenter)
-        self._making = RecordCollector(clock.now)
+        self._collector = RecordCollector(clock.now)
         self._large: set[_Key] = set()  # queries about large services
         self._late: dict[_Key, tuple[AnswerPlan, float]] = {}
         self._by_distance: dict[_Key, float] = {}  # when plans that depend on round-trip times expire
         self._unfinished: set[_Key] = set()
         self._plans: dict[_Key, AnswerPlan] = {}
         self._dependents: dict[Topic, set[_Key]] = {}
-        self._made = 0  # plans since the last `_forget_all`
+        self._plan_count = 0  # plans since the last `_forget_all`
 
     def answer(self, query: bytes, *, udp: bool = True) -> bytes:
         """Return the complete response, however long that takes, or b"" if none should be sent."""
@@ -153,7 +153,7 @@ class Answerer:
 
     def _make_plan(self, key: _Key) -> AnswerPlan:
         resolver = Resolver(
-            self._lookup, self._settings, self._overview, self._making, self._find_query, self._remote
+            self._lookup, self._settings, self._overview, self._collector, self._find_query, self._remote
         )
         try:
             plan = resolver.plan(*key)
@@ -165,7 +165,7 @@ class Answerer:
         self._unfinished.discard(key)
         if plan.flags & wire.AA and self._index() <= NOTHING_YET:
             return AnswerPlan(wire.SERVFAIL, flags=0, forward=plan.forward)
-        lacks = self._lacked()
+        lacks = self._missing_permissions()
         if lacks:
             plan = replace(plan, lacks=lacks)
         if resolver.is_late:
@@ -188,8 +188,8 @@ class Answerer:
         return None
 
     def _keep(self, key: _Key, plan: AnswerPlan, resolver: Resolver) -> None:
-        self._made += 1 + sum(map(len, plan.tiers)) // AT_ONCE  # a large plan counts as several
-        if self._made > PLANS_MAX:
+        self._plan_count += 1 + sum(map(len, plan.tiers)) // AT_ONCE  # a large plan counts as several
+        if self._plan_count > PLANS_MAX:
             self._forget_all()
         self._plans[key] = plan
         if resolver.is_by_distance:
@@ -242,6 +242,6 @@ class Answerer:
         self._large.clear()
         self._by_distance.clear()
         self._late.clear()
-        self._made = 0
+        self._plan_count = 0
         if self._remote is not None:
             self._remote.forget()

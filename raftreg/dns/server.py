@@ -97,8 +97,8 @@ IDLE_S: Final = 10.0  # an idle connection is closed after this time
 WRITE_S: Final = 5.0  # write timeout per response
 CONNECTIONS_MAX: Final = 512
 FORWARDED_MAX: Final = 256  # UDP queries waiting for a recursor or a large answer
-_DATAGRAMS_PER_TURN: Final = 64  # so that a flood leaves time for other work
-_TURN_S: Final = 0.002
+_DATAGRAMS_AT_ONCE: Final = 64  # so that a flood leaves time for other work
+_TIME_SLICE_S: Final = 0.002
 _QUERY_MAX: Final = 4096  # bytes that are parsed, because a query of 64 KiB can take milliseconds
 _BACKLOG: Final = 256
 _PORT_TRIES: Final = 8
@@ -124,7 +124,7 @@ class DnsListener:
         """`note` is called with the client address and the response whenever ACLs filtered an answer."""
         self.port = port
         self._host = host
-        self._answerer = answerer
+        self._responder = answerer
         self._recursors = recursors
         self._count = count
         self._note = note
@@ -181,8 +181,8 @@ class DnsListener:
     # Datagrams.
 
     def _on_readable(self, udp: socket.socket) -> None:
-        end = stopwatch() + _TURN_S
-        for number in range(_DATAGRAMS_PER_TURN):
+        end = stopwatch() + _TIME_SLICE_S
+        for number in range(_DATAGRAMS_AT_ONCE):
             if number and stopwatch() > end:
                 return
             try:
@@ -196,7 +196,7 @@ class DnsListener:
             reply = self._reply(query, udp=True)
             if reply is None:
                 continue
-            self._note_lacks(reply, path.client)
+            self._report_filtered(reply, path.client)
             if reply.is_unfinished or self._may_recurse(reply):
                 self._answer_later(query, reply, path)
             else:
@@ -216,11 +216,11 @@ class DnsListener:
             self._send(wire.bare_reply(query, wire.SERVFAIL), wire.SERVFAIL, path)
             return
 
-        async def answer() -> None:
+        async def respond() -> None:
             data = await self._complete(query, reply, udp=True)
             self._send(data, data[3] & 0x0F, path)
 
-        self._spawn(asyncio.get_running_loop().create_task(answer()))
+        self._spawn(asyncio.get_running_loop().create_task(respond()))
 
     def _spawn(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)
@@ -238,7 +238,7 @@ class DnsListener:
             self._budget.admit_to_reserve(transport)
         try:
             if self._connections <= CONNECTIONS_MAX:
-                await self._converse(reader, writer)
+                await self._serve_connection(reader, writer)
         except (TimeoutError, ConnectionError, asyncio.IncompleteReadError) as error:
             log.debug("DNS: a connection ended: %r", error)
         finally:
@@ -246,7 +246,7 @@ class DnsListener:
             self._budget.release(transport)
             transport.abort()
 
-    async def _converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer queries in order until the client times out or disconnects (RFC 7766)."""
         while True:
             async with asyncio.timeout(IDLE_S):
@@ -255,7 +255,7 @@ class DnsListener:
             reply = self._reply(query, udp=False)
             if reply is None:
                 return
-            self._note_lacks(reply, writer.get_extra_info("peername"))
+            self._report_filtered(reply, writer.get_extra_info("peername"))
             data, rcode = reply.data, reply.rcode
             if reply.is_unfinished or self._may_recurse(reply):
                 data = await self._complete(query, reply, udp=False)
@@ -268,14 +268,14 @@ class DnsListener:
 
     # Both.
 
-    def _note_lacks(self, reply: DnsReply, client: object) -> None:
+    def _report_filtered(self, reply: DnsReply, client: object) -> None:
         """Report a response that was filtered by ACLs."""
         if self._note is not None and reply.plan is not None and reply.plan.lacks:
             self._note(str(client[0]) if isinstance(client, tuple) else "DNS", reply)
 
     def _reply(self, query: bytes, *, udp: bool, goes_on: bool = False) -> DnsReply | None:
         try:
-            return self._answerer.reply(query[:_QUERY_MAX], udp=udp, goes_on=goes_on)
+            return self._responder.reply(query[:_QUERY_MAX], udp=udp, goes_on=goes_on)
         except Exception:  # A bug fails only this query.
             log.exception("DNS: a query failed unexpectedly: %r", query[:300])
             return DnsReply(wire.bare_reply(query, wire.SERVFAIL), wire.SERVFAIL)
@@ -292,7 +292,7 @@ class DnsListener:
             if not self._budget.may_borrow():
                 return wire.bare_reply(query, wire.SERVFAIL)
             with self._budget.borrowing():
-                return await self._recursors.improve(self._answerer, query, reply, udp=udp)
+                return await self._recursors.improve(self._responder, query, reply, udp=udp)
         return reply.data
 
     def _may_recurse(self, reply: DnsReply) -> bool:
@@ -344,11 +344,11 @@ class DnsService:
             return NOTHING_YET if access.is_starting else registry.state.index
 
         remote = None if datacenters is None else RemoteLookups(datacenters, lookup.registry_of)
-        answerer = Answerer(lookup, settings, clock, index, lookup.lacked, lookup.find_query, remote)
+        responder = Answerer(lookup, settings, clock, index, lookup.lacked, lookup.find_query, remote)
         if datacenters is not None:
-            datacenters.on_topics(answerer.on_remote_topics)
-        registry.on_topics(answerer.on_topics, keys=False)
-        access.on_forget(answerer.forget)
+            datacenters.on_topics(responder.on_remote_topics)
+        registry.on_topics(responder.on_topics, keys=False)
+        access.on_forget(responder.forget)
 
         def note(client: str, reply: DnsReply) -> None:
             lookup.note(client, reply.plan.lacks if reply.plan is not None else ())
@@ -361,7 +361,7 @@ class DnsService:
         if config.dns is not None:
             recursors = Recursors(options.recursors, clock) if options.recursors else None
             self._listener = DnsListener(
-                answerer,
+                responder,
                 *config.dns,
                 count=metrics.count_question,
                 recursors=recursors,
@@ -371,18 +371,18 @@ class DnsService:
 
     async def start(self) -> None:
         """Start listening. If the default port is in use, the node continues without DNS."""
-        listener, wanted = self._listener, self._config.dns
-        if listener is None or wanted is None:
+        listener, configured = self._listener, self._config.dns
+        if listener is None or configured is None:
             return
         try:
             await listener.start()
         except OSError as error:
-            why = f"{PURPOSE}: {refusal(wanted, error)}"
+            why = f"{PURPOSE}: {refusal(configured, error)}"
             if self._config.dns_is_given:
                 raise StartRefused(why) from None
             log.warning("%s; this node continues without DNS", why)
         else:
-            self.address = Address(wanted.host, listener.port)
+            self.address = Address(configured.host, listener.port)
 
     async def stop(self) -> None:
         if self._listener is not None:

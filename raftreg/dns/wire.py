@@ -45,7 +45,7 @@ RD: Final = 0x0100
 RA: Final = 0x0080
 CD: Final = 0x0010
 _OPCODE: Final = 0x7800
-_KEPT: Final = _OPCODE | RD | CD  # flags copied from the query to the response
+_COPIED_FLAGS: Final = _OPCODE | RD | CD  # flags copied from the query to the response
 
 HEADER: Final = struct.Struct(">HHHHHH")
 _FIXED: Final = struct.Struct(">HHIH")  # type, class, TTL, length
@@ -108,7 +108,7 @@ def parse_question(data: bytes) -> Question:
     )
     others = answers + authorities
     if others or additionals:
-        _look_for_edns(question, data, end + 4, others, additionals)
+        _find_edns(question, data, end + 4, others, additionals)
     return question
 
 
@@ -127,7 +127,7 @@ def _end_of_question_name(data: bytes) -> int:
     raise Malformed("the name in the question is malformed")
 
 
-def _look_for_edns(question: Question, data: bytes, at: int, others: int, additionals: int) -> None:
+def _find_edns(question: Question, data: bytes, at: int, others: int, additionals: int) -> None:
     """Parse the OPT record (RFC 6891), if any. Raises Malformed if the records overrun the message."""
     for number in range(others + additionals):
         start = at
@@ -223,7 +223,7 @@ def text_data(text: str) -> bytes:
 
 def reply_flags(asked: int, extra: int, rcode: int) -> int:
     """Return the response flags for a query whose flags are `asked`."""
-    return QR | asked & _KEPT | extra | rcode & 0x0F
+    return QR | asked & _COPIED_FLAGS | extra | rcode & 0x0F
 
 
 def bare_reply(data: bytes, rcode: int) -> bytes:

@@ -137,11 +137,11 @@ def parse_name(labels: list[bytes], datacenter: str) -> Asked | None:
             return _address(before)
 
 
-def find_datacenter(labels: list[bytes], is_known: Callable[[str], bool]) -> str | None:
+def find_datacenter(labels: list[bytes], exists: Callable[[str], bool]) -> str | None:
     """Return the known datacenter that the labels before the domain end in, or None."""
-    if labels[-1] == _DATACENTER and len(labels) > 1 and is_known(_text(labels[-2])):
+    if labels[-1] == _DATACENTER and len(labels) > 1 and exists(_text(labels[-2])):
         return _text(labels[-2])
-    return _text(labels[-1]) if labels[-1] not in _WORDS and is_known(_text(labels[-1])) else None
+    return _text(labels[-1]) if labels[-1] not in _WORDS and exists(_text(labels[-1])) else None
 
 
 def _without_datacenter(labels: list[bytes], datacenter: str) -> list[bytes]:
