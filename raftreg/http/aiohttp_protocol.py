@@ -58,12 +58,23 @@ class HeadLimit:
 class AiohttpProtocol(RequestHandler):
     """Handles the bytes that `HttpConnection` passes on, and tracks where in a request aiohttp's parser is."""
 
-    __slots__ = ("_body", "_head", "_heads", "_position", "_renamer", "_said", "is_in_reserve", "is_surplus")
+    __slots__ = (
+        "_body",
+        "_head",
+        "_heads",
+        "_position",
+        "_renamer",
+        "_warnings",
+        "is_in_reserve",
+        "is_surplus",
+    )
 
-    def __init__(self, manager: Server, heads: HeadCache, said: LogDeduplicator, **options: Any) -> None:
-        """`said` deduplicates warnings by client address."""
+    def __init__(
+        self, manager: Server, heads: HeadCache, deduplicator: LogDeduplicator, **options: Any
+    ) -> None:
+        """`deduplicator` deduplicates warnings by client address."""
         super().__init__(manager, keepalive_timeout=_NEVER_S, **options)
-        self._heads, self._said = heads, said
+        self._heads, self._warnings = heads, deduplicator
         self._body: StreamReader | None = None  # the body of the latest request
         self._head, self._renamer = HeadLimit(), RepeatedHeaders()
         self._position = _AT_BEGINNING  # body bytes that the parser still expects, or _UNKNOWN
@@ -144,7 +155,7 @@ class AiohttpProtocol(RequestHandler):
         """Reject a TLS handshake with a plain HTTP response, which Go clients turn into a clear error."""
         peer = None if self.transport is None else self.transport.get_extra_info("peername")
         client = str(peer[0]) if isinstance(peer, tuple) else "an unknown address"
-        if self._said.is_new(client):
+        if self._warnings.is_new(client):
             log.warning("a client at %s speaks HTTPS on the port for plain HTTP: correct its address", client)
         self.refuse(b"400 Bad Request", b"Client sent an HTTPS request to an HTTP server.\n")
 

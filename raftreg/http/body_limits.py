@@ -28,8 +28,8 @@ class ResponseChunks(FreedInSteps):
 
     __slots__ = ("transfer",)
 
-    def __init__(self, pieces: Sequence[bytes], transfer: Transfer) -> None:
-        super().__init__(pieces)
+    def __init__(self, chunks: Sequence[bytes], transfer: Transfer) -> None:
+        super().__init__(chunks)
         self.transfer = transfer
 
 
@@ -55,28 +55,28 @@ class _ResponseQueue:
             await self._budget.wait_for_room()
             yield
         finally:
-            self._pass_on()
+            self._wake_next()
 
     async def _wait(self) -> None:
         if len(self._waiting) >= self._length_max and not (oldest := self._waiting.popleft()).done():
             oldest.set_exception(Overloaded("Too many large responses are waiting to be sent. Retry later."))
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append(turn)
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiting.append(waiter)
         try:
-            await turn
+            await waiter
         except asyncio.CancelledError:
-            if turn in self._waiting:
-                self._waiting.remove(turn)
-            elif not turn.cancelled() and turn.exception() is None:
-                self._pass_on()
+            if waiter in self._waiting:
+                self._waiting.remove(waiter)
+            elif not waiter.cancelled() and waiter.exception() is None:
+                self._wake_next()
             raise
 
-    def _pass_on(self) -> None:
+    def _wake_next(self) -> None:
         self._takes_newest = not self._takes_newest
         while self._waiting:
-            turn = self._waiting.pop() if self._takes_newest else self._waiting.popleft()
-            if not turn.done():
-                turn.set_result(None)
+            waiter = self._waiting.pop() if self._takes_newest else self._waiting.popleft()
+            if not waiter.done():
+                waiter.set_result(None)
                 return
         self._is_taken = False
 
@@ -84,12 +84,12 @@ class _ResponseQueue:
 class ResponseBudget:
     """Builds the large responses of one listener within the node's budget for unread responses."""
 
-    def __init__(self, turns: JobScheduler, budget: SendBudget) -> None:
-        self._turns, self._budget = turns, budget
+    def __init__(self, scheduler: JobScheduler, budget: SendBudget) -> None:
+        self._scheduler, self._budget = scheduler, budget
         self._size_max = 4 * budget.limit
         # Each body that begins or waits holds up to RESPONSE_UNCOUNTED.
         at_once = max(16, 2 * budget.limit // RESPONSE_UNCOUNTED)
-        self._beginning = asyncio.Semaphore(at_once)
+        self._starting = asyncio.Semaphore(at_once)
         # Downloads take seconds to build, so they have a queue of their own.
         self._encoding, self._downloads = _ResponseQueue(budget, at_once), _ResponseQueue(budget, at_once)
 
@@ -100,25 +100,25 @@ class ResponseBudget:
         transfer = Transfer(cast("asyncio.Transport", connection), 0, body=body)
         try:
             run = partial(self._encode, body, transfer)
-            pieces = await body.complete(self._turns, compressed=compressed, run=run)
+            chunks = await body.complete(self._scheduler, compressed=compressed, run=run)
         except BaseException:
             self._budget.remove(transfer)
             raise
         self._count(transfer, body.size)
-        return ResponseChunks(pieces, transfer)
+        return ResponseChunks(chunks, transfer)
 
-    def hold(self, pieces: Sequence[bytes], connection: ClientConnection | None) -> ResponseChunks:
+    def hold(self, chunks: Sequence[bytes], connection: ClientConnection | None) -> ResponseChunks:
         """Count a body that its handler has built."""
-        if isinstance(pieces, ResponseChunks):
-            return pieces
+        if isinstance(chunks, ResponseChunks):
+            return chunks
         transfer = Transfer(cast("asyncio.Transport", connection), 0)
-        self._count(transfer, sum(map(len, pieces)))
-        return ResponseChunks(pieces, transfer)
+        self._count(transfer, sum(map(len, chunks)))
+        return ResponseChunks(chunks, transfer)
 
-    async def download(self, answer: Callable[[Request], Awaitable[Response]], request: Request) -> Response:
+    async def download(self, handle: Callable[[Request], Awaitable[Response]], request: Request) -> Response:
         """Run a handler that builds a large body in a thread, once the budget has room. Raises Overloaded."""
         async with self._downloads.turn():
-            building = asyncio.ensure_future(answer(request))
+            building = asyncio.ensure_future(handle(request))
             try:
                 response = await asyncio.shield(building)
             except asyncio.CancelledError:  # The thread cannot be stopped, so it keeps the turn.
@@ -135,7 +135,7 @@ class ResponseBudget:
             self._budget.add(transfer)
 
     async def _encode(self, body: LargeBody, transfer: Transfer, step: Callable[[], bool]) -> None:
-        async with self._beginning:
+        async with self._starting:
             if await self._encode_up_to(RESPONSE_UNCOUNTED, body, step):
                 return
         async with self._encoding.turn():
@@ -153,7 +153,7 @@ class ResponseBudget:
             has_more = step()
             return has_more and body.size <= size
 
-        await self._turns.run(limited)
+        await self._scheduler.run(limited)
         return not has_more
 
 

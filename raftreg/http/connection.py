@@ -120,9 +120,26 @@ class HttpConnection(asyncio.Protocol):
     """An HTTP connection. It handles one request at a time."""
 
     __slots__ = (
-        "_active", "_address", "_aiohttp", "_answering", "_asked", "_held", "_is_late", "_joined", "_loop",
-        "_options", "_owned", "_request", "_scope", "_server", "_transport", "_unread", "_writable",
-        "is_closing", "is_in_reserve", "is_surplus",
+        "_active",
+        "_address",
+        "_aiohttp",
+        "_held",
+        "_is_late",
+        "_joined",
+        "_loop",
+        "_options",
+        "_owned",
+        "_pending_response",
+        "_request",
+        "_requested_at",
+        "_scope",
+        "_server",
+        "_transport",
+        "_unread",
+        "_writable",
+        "is_closing",
+        "is_in_reserve",
+        "is_surplus",
     )  # fmt: skip
     _transport: asyncio.Transport
 
@@ -132,13 +149,13 @@ class HttpConnection(asyncio.Protocol):
         self._aiohttp: AiohttpProtocol | None = None
         self._request = _NO_REQUEST  # the latest request on the fast path
         self._active = loop.time()  # when the connection was last in use
-        self._answering: Pending[Answer] | asyncio.Task[None] | None = None  # the pending response
+        self._pending_response: Pending[Answer] | asyncio.Task[None] | None = None  # the pending response
         self._held: list[bytes] = []  # input that arrived while a request was pending
         self._is_late = False  # input is deferred to a later event loop iteration
         self._joined: SharedWait | None = None  # another client's blocking query that this one joined
         self._owned: SharedWait | None = None  # this client's blocking query, which others may join
         # The arrival time of a request that waits for a freshness check or in a shared wait.
-        self._asked: float | None = None
+        self._requested_at: float | None = None
         self._writable: asyncio.Event | None = None  # exists while the transport's buffer is full
         self._unread: Transfer | None = None  # that buffer in the node's budget
         self._address: str | None = None  # the client's address, if connections are limited
@@ -152,7 +169,7 @@ class HttpConnection(asyncio.Protocol):
         if not data:
             return
         self._active = self._loop.time()
-        if self._answering is not None or self._is_late or self._asked is not None:
+        if self._pending_response is not None or self._is_late or self._requested_at is not None:
             self._hold(data)
         elif self._aiohttp is not None and self._server.prefixes and self._aiohttp.is_settling():
             self._is_late = True
@@ -176,16 +193,16 @@ class HttpConnection(asyncio.Protocol):
 
     def _admit(self, data: bytes) -> None:
         """Handle input in the first event loop iteration that has room. Cached reads have a queue of their own."""
-        request, known = self._recognize(data), self._server.known
-        if request is None and self.is_in_reserve and self._aiohttp is None and self._turn_away(data):
+        request, cache = self._recognize(data), self._server.known
+        if request is None and self.is_in_reserve and self._aiohttp is None and self._reject_if_full(data):
             return
-        is_known = request is not None and (known.find(request.key) or request.key in known.waits.open)
-        if (known if is_known else self._server).admission.admits(partial(self._go_on, data, request)):
-            self._go_on(data, request)
+        is_cached = request is not None and (cache.find(request.key) or request.key in cache.waits.open)
+        if (cache if is_cached else self._server).admission.admits(partial(self._dispatch, data, request)):
+            self._dispatch(data, request)
         else:
             self._is_late = True
 
-    def _turn_away(self, data: bytes) -> bool:
+    def _reject_if_full(self, data: bytes) -> bool:
         """Reject a blocking query in the reserve at once, so that retrying watchers do not crowd out other requests."""
         self._server.budgets.connections.note_request(self._transport)
         method, _, rest = data.partition(b"\r\n")[0].decode("latin-1").partition(" ")
@@ -199,7 +216,7 @@ class HttpConnection(asyncio.Protocol):
         if self._held:
             self._admit(self._held.pop(0))
 
-    def _go_on(self, data: bytes, request: RawRequest | None) -> None:
+    def _dispatch(self, data: bytes, request: RawRequest | None) -> None:
         self._is_late = False
         self._take(data, request)
         # Reading may be paused because of this input, if it waited for aiohttp to become idle.
@@ -211,13 +228,13 @@ class HttpConnection(asyncio.Protocol):
         if self.is_closing:
             return
         if request is None or self._transport.get_write_buffer_size():
-            self._pass_on(data)
+            self._feed_aiohttp(data)
             return
         self._request = request
         if not (request.key and self._reuse(self._loop.time())):
             self._run(request)
 
-    def _pass_on(self, data: bytes) -> None:
+    def _feed_aiohttp(self, data: bytes) -> None:
         """Pass input to aiohttp. Its parser is slow for tiny chunks, so those are spread over event loop iterations."""
         if len(data) > _SLICE_BYTES and data.count(b"\r\n") > _LINES_AT_ONCE:
             self._held.insert(0, data[_SLICE_BYTES:])
@@ -245,43 +262,43 @@ class HttpConnection(asyncio.Protocol):
 
         If the local state is not fresh enough for the consistency mode, this continues in `_checked`.
         """
-        known, key = self._server.known, self._request.key
-        answer = known.find(key)
-        if answer is not None and (whole := answer.current(self._transport)) is not None:
-            if is_fresh or answer.read.is_fresh():
+        cache, key = self._server.known, self._request.key
+        cached = cache.find(key)
+        if cached is not None and (whole := cached.current(self._transport)) is not None:
+            if is_fresh or cached.read.is_fresh():
                 self._send(whole)
-                known.touch(key)
-                answer.count(self._loop.time() - since)
+                cache.touch(key)
+                cached.count(self._loop.time() - since)
             else:
-                self._asked = since
-                answer.read.when_fresh(self._checked)
+                self._requested_at = since
+                cached.read.when_fresh(self._checked)
             return True
-        wait = known.waits.open.get(key)
+        wait = cache.waits.open.get(key)
         if wait is None or not wait.admits(since):
             return False
-        self._asked = since
+        self._requested_at = since
         if is_fresh or wait.is_fresh():
             self._joined = wait
-            wait.join(self._wait_over)
+            wait.join(self._on_wait_finished)
         else:
             wait.when_fresh(self._checked)
         return True
 
     def _checked(self, is_fresh: bool) -> None:
         """Continue `_reuse` after the freshness check. If that failed, run the handler."""
-        if self._asked is None:
+        if self._requested_at is None:
             return
-        since, self._asked = self._asked, None
+        since, self._requested_at = self._requested_at, None
         if not (is_fresh and self._reuse(since, is_fresh=True)):
             self._run(self._request)
         if self._held:
             self._take_held()
 
-    def _wait_over(self, wait: SharedWait) -> None:
+    def _on_wait_finished(self, wait: SharedWait) -> None:
         """Send the response of the shared wait. If it cannot be shared, run the request again without blocking."""
         if self._joined is not wait:
             return
-        self._asked = self._joined = None
+        self._requested_at = self._joined = None
         is_for_client = wait.is_for is None or wait.is_for(self._transport)
         if wait.answer is not None and wait.count is not None and is_for_client:
             self._send(wait.answer)
@@ -297,39 +314,39 @@ class HttpConnection(asyncio.Protocol):
         if request.key and not request.has_waited and "index=" in request.target:
             request = replace(request, shared=SharedWait(self._server.known.waits, request.key))
         try:
-            answer = self._server.shortcut(request, self._transport)
+            response = self._server.shortcut(request, self._transport)
         except Exception as error:
             self._fail(error)
             return
-        if isinstance(answer, bytes):
-            self._send(answer)
+        if isinstance(response, bytes):
+            self._send(response)
         else:
             self._owned = request.shared
-            self._wait(answer)
+            self._wait(response)
 
-    def _wait(self, answer: Answer | Pending[Answer]) -> None:
+    def _wait(self, response: Answer | Pending[Answer]) -> None:
         """Send a pending or chunked response: from a `Wake` callback if possible, otherwise from a task."""
-        pending = answer if isinstance(answer, Pending) else later(answer)
+        pending = response if isinstance(response, Pending) else later(response)
         if pending.when_woken(partial(self._woken, pending)):
-            self._answering = pending
+            self._pending_response = pending
         else:
             self._begin_task(pending)
 
     def _begin_task(self, pending: Pending[Answer]) -> None:
-        self._answering = self._loop.create_task(self._answer_later(pending), context=pending.context)
-        self._answering.add_done_callback(pending.close)
+        self._pending_response = self._loop.create_task(self._answer_later(pending), context=pending.context)
+        self._pending_response.add_done_callback(pending.close)
 
     def _woken(self, pending: Pending[Answer]) -> None:
         """Resume a request that waited for a change. Must not raise, because the caller is applying a Raft command."""
-        if self._answering is not pending:
+        if self._pending_response is not pending:
             return
         try:
-            answer = pending.go_on()
+            response = pending.go_on()
             # It may block again, or return a chunked body.
-            if not isinstance(answer, bytes):
-                self._wait(answer)
+            if not isinstance(response, bytes):
+                self._wait(response)
                 return
-            self._send(answer)
+            self._send(response)
             self._waited()
             if self._held:
                 self._take_held()
@@ -339,23 +356,23 @@ class HttpConnection(asyncio.Protocol):
 
     def _waited(self) -> None:
         """Clear the pending request, and wake the requests that joined it."""
-        shared, self._answering, self._owned = self._owned, None, None
+        shared, self._pending_response, self._owned = self._owned, None, None
         if shared is not None:
             shared.finish()
 
     def _give_up(self) -> None:
         """Cancel the pending request."""
-        if (answering := self._answering) is not None:
-            if isinstance(answering, Pending):
+        if (handling := self._pending_response) is not None:
+            if isinstance(handling, Pending):
                 self._waited()
-            answering.cancel()
+            handling.cancel()
 
     async def _answer_later(self, pending: Pending[Answer]) -> None:
         try:
-            answer = await pending.result()
-            if not isinstance(answer, bytes):
-                await self._send_pieces(cast("ResponseChunks", answer))
-                answer = b""
+            response = await pending.result()
+            if not isinstance(response, bytes):
+                await self._send_pieces(cast("ResponseChunks", response))
+                response = b""
         except ConnectionError:
             return
         except Exception as error:
@@ -363,7 +380,7 @@ class HttpConnection(asyncio.Protocol):
             return
         finally:
             self._waited()
-        self._send(answer)
+        self._send(response)
         if self._held:
             self._take_held()
 
@@ -385,33 +402,35 @@ class HttpConnection(asyncio.Protocol):
         if self._aiohttp is None or not self._aiohttp.has_paused_reading():
             self._transport.resume_reading()
 
-    def _send(self, answer: bytes) -> None:
+    def _send(self, response: bytes) -> None:
         """Write a response, or the end of one, and close the connection if the client asked for that."""
         request, transport = self._request, self._transport
         if transport.is_closing():
             return
-        transport.write(_addressed(answer, request) if request.id or request.closes else answer)
+        transport.write(_addressed(response, request) if request.id or request.closes else response)
         if request.closes:
             self._close()
         elif request.body:  # An idle connection must not hold it.
             self._request = _NO_REQUEST
 
-    async def _send_pieces(self, pieces: ResponseChunks) -> None:
+    async def _send_pieces(self, chunks: ResponseChunks) -> None:
         """Write a large response, respecting backpressure and yielding between chunks."""
-        turns, transfer = self._server.turns_for(pieces), pieces.transfer
-        transfer.begin(sum(map(len, pieces)))
+        scheduler, transfer = self._server.turns_for(chunks), chunks.transfer
+        transfer.begin(sum(map(len, chunks)))
         try:
-            for number, piece in enumerate(pieces):
-                await turns.run(partial(self._write, piece if number else _addressed(piece, self._request)))
-                transfer.waiting -= len(piece)
+            for number, chunk in enumerate(chunks):
+                await scheduler.run(
+                    partial(self._write, chunk if number else _addressed(chunk, self._request))
+                )
+                transfer.waiting -= len(chunk)
                 if self._writable is not None:
                     await self._writable.wait()
         finally:
             self._server.budgets.responses.remove(transfer)
 
-    def _write(self, piece: bytes) -> bool:
+    def _write(self, chunk: bytes) -> bool:
         if not self._transport.is_closing():
-            self._transport.write(piece)
+            self._transport.write(chunk)
         return False
 
     def pause_writing(self) -> None:
@@ -472,8 +491,8 @@ class HttpConnection(asyncio.Protocol):
             self._address = None
         self._held.clear()
         if self._joined is not None:
-            self._joined.leave(self._wait_over)
-        self._asked = self._joined = None
+            self._joined.leave(self._on_wait_finished)
+        self._requested_at = self._joined = None
         if self._owned is None or not self._owned.outlives(self._give_up):
             self._give_up()
         self._wake_writer()
@@ -491,7 +510,7 @@ class HttpConnection(asyncio.Protocol):
         return "handling" if self._is_busy() else found
 
     def _is_busy(self) -> bool:
-        return self._is_late or self._answering is not None or self._asked is not None
+        return self._is_late or self._pending_response is not None or self._requested_at is not None
 
     def close_if_idle(self) -> None:
         """Close the connection if it has had no request for the keep-alive timeout."""
@@ -515,14 +534,14 @@ class HttpConnection(asyncio.Protocol):
     async def shutdown(self, timeout: float | None = 15.0) -> None:
         """Give the current request as much time as aiohttp would, then close."""
         if self._joined is not None:
-            self._joined.leave(self._wait_over)
-            self._wait_over(self._joined)
+            self._joined.leave(self._on_wait_finished)
+            self._on_wait_finished(self._joined)
         self._checked(False)
-        if isinstance(self._answering, Pending):
-            self._answering.when_woken(None)
-            self._begin_task(self._answering)
-        if isinstance(self._answering, asyncio.Task):
-            await asyncio.wait([self._answering], timeout=timeout)
+        if isinstance(self._pending_response, Pending):
+            self._pending_response.when_woken(None)
+            self._begin_task(self._pending_response)
+        if isinstance(self._pending_response, asyncio.Task):
+            await asyncio.wait([self._pending_response], timeout=timeout)
         if self._aiohttp is not None:
             await self._aiohttp.shutdown(timeout)
         self._close()

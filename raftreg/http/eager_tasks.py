@@ -51,7 +51,7 @@ class Pending(Generic[T]):
 
     async def result(self) -> T:
         """Run the coroutine to completion."""
-        return await _go_on(self._coroutine, self._awaited)
+        return await _resume(self._coroutine, self._awaited)
 
     def close(self, _: object = None) -> None:
         """Close the coroutine. A task that is cancelled before its first step would leave it suspended."""
@@ -78,7 +78,7 @@ def later(result: T) -> Pending[T]:
 
 
 @coroutine
-def _go_on(running: Coroutine[Any, Any, T], awaited: object) -> Generator[Any, Any, T]:
+def _resume(running: Coroutine[Any, Any, T], awaited: object) -> Generator[Any, Any, T]:
     """Drive a coroutine that has already started, like `yield from`."""
     while True:
         try:

@@ -11,7 +11,7 @@ _SINGLE: Final = re.compile(
 )
 _REQUEST_LINE: Final = re.compile(rb"(?:\r\n)*[A-Z]+(?: |\Z)")
 _HEAD_END: Final = b"\r\n\r\n"
-_KEPT: Final = 20  # bytes of the previous chunk, in which a header's name may begin
+_OVERLAP_BYTES: Final = 20  # bytes of the previous chunk, in which a header's name may begin
 _SUFFIX: Final = b"-Repeated"
 
 # Grace period after EOF. A closed connection looks the same as a half-closed one, so both get it.
@@ -42,7 +42,7 @@ class RepeatedHeaders:
             self._seen = ()
         text = previous + data
         end = text.find(_HEAD_END)
-        self._previous = text[-_KEPT:] if end < 0 else b""
+        self._previous = text[-_OVERLAP_BYTES:] if end < 0 else b""
         parts, start = [], len(previous)
         for found in _SINGLE.finditer(text, 0, len(text) if end < 0 else end):
             colon, name = found.end() - 1, found[1].lower()

@@ -150,9 +150,9 @@ class IncomingCall:
     def hold_for(self, task: asyncio.Task[Any]) -> None:
         """Count the request until `task` ends too, because that goes on if the client cancels the call."""
         self._holders += 1
-        task.add_done_callback(lambda _: self._let_go())
+        task.add_done_callback(lambda _: self._release_holder())
 
-    def _let_go(self) -> None:
+    def _release_holder(self) -> None:
         self._holders -= 1
         if not self._holders:
             self._input = bytearray()
@@ -398,12 +398,12 @@ class _Connection(H2Protocol, AbstractHandler):
         self, stream: H2Stream, headers: list[tuple[str, str]], release_stream: Callable[[], None]
     ) -> None:
         assert stream.id is not None
-        wanted = {":method": "", ":path": ""} | {
+        relevant = {":method": "", ":path": ""} | {
             name: text for name, text in reversed(headers) if name in _HEADERS
         }
-        call = IncomingCall(self, stream.id, wanted)
+        call = IncomingCall(self, stream.id, relevant)
         stream.buffer = cast("Buffer", call)
-        arguments = self.listener.handlers, stream, list(wanted.items()), _CODEC, None, _EVENTS
+        arguments = self.listener.handlers, stream, list(relevant.items()), _CODEC, None, _EVENTS
         # A task that is cancelled before it begins would not release its stream, so `_ended` does that.
         task = self.tasks[stream] = asyncio.create_task(request_handler(*arguments, lambda: None))
         task.add_done_callback(partial(self._ended, stream, call, release_stream))
@@ -414,7 +414,7 @@ class _Connection(H2Protocol, AbstractHandler):
         self, stream: H2Stream, call: IncomingCall, release_stream: Callable[[], None], _: asyncio.Task[None]
     ) -> None:
         del self.tasks[stream]
-        call._let_go()
+        call._release_holder()
         # The error's frames hold the requests, and form a reference cycle with the stream.
         if stream.wrapper is not None and stream.wrapper._error is not None:
             drop_tracebacks(stream.wrapper._error)

@@ -90,7 +90,7 @@ class HeadCache:
     def __init__(self, body_max: int, is_usual: Callable[[Mapping[str, str]], bool]) -> None:
         """Bodies above `body_max` are left to aiohttp. `is_usual` computes `RawRequest.is_usual` from the headers."""
         self._body_max, self._is_usual = body_max, is_usual
-        self._known: dict[bytes, _Head] = {}
+        self._cached: dict[bytes, _Head] = {}
 
     def recognize(self, data: bytes, scope: bytes = b"") -> RawRequest | None:
         """Return the request if `data` is exactly one simple request, else None. `scope` is appended to its key."""
@@ -123,7 +123,7 @@ class HeadCache:
 
     def _head(self, data: bytes, begin: int, end: int) -> _Head | None:
         lines = b"".join(_RELEVANT.findall(data, begin, end))
-        return self._known.get(lines) or self._parse(lines)
+        return self._cached.get(lines) or self._parse(lines)
 
     def _parse(self, lines: bytes) -> _Head | None:
         """Parse and cache the relevant headers. Returns None if the request is not simple."""
@@ -147,9 +147,9 @@ class HeadCache:
         head = _Head(
             relevant, key.encode(), int(length), self._is_usual(relevant), connection == "close", has_id
         )
-        if len(self._known) >= HEADS_MAX:
-            del self._known[next(iter(self._known))]
-        self._known[lines] = head
+        if len(self._cached) >= HEADS_MAX:
+            del self._cached[next(iter(self._cached))]
+        self._cached[lines] = head
         return head
 
 

@@ -66,12 +66,12 @@ class LargeBody:
     def __init__(self, rows: Iterable[Row], frame: Frame, *, pretty: bool) -> None:
         self._rows: Iterator[Row] = iter(rows)
         self._frame, self._pretty = frame, pretty
-        self._between = b",\n" if pretty else b","
-        self._made: list[bytes] = []  # encoded rows that are not joined into a chunk yet
+        self._separator = b",\n" if pretty else b","
+        self._encoded_rows: list[bytes] = []  # encoded rows that are not joined into a chunk yet
         self._made_bytes = 0
         self._is_empty = True
-        self._pieces = FreedInSteps()
-        self._making: asyncio.Future[None] | None = None
+        self._chunks = FreedInSteps()
+        self._encoding: asyncio.Future[None] | None = None
         self._compressing: asyncio.Future[FreedInSteps] | None = None
         self._waiting = 0
         self.size = 0  # bytes encoded so far
@@ -81,7 +81,7 @@ class LargeBody:
         """Return the whole body if it is small, else None."""
         for _ in range(AT_ONCE):
             if not self._advance():
-                return b"".join(self._pieces)
+                return b"".join(self._chunks)
         return None
 
     async def complete(
@@ -94,22 +94,22 @@ class LargeBody:
         """Return the whole body in chunks, gzipped if `compressed`. `run` replaces `turns.run`."""
         self._waiting += 1
         try:
-            if self._making is None:
-                self._making = asyncio.ensure_future((run or turns.run)(self._advance))
-            await asyncio.shield(self._making)
+            if self._encoding is None:
+                self._encoding = asyncio.ensure_future((run or turns.run)(self._advance))
+            await asyncio.shield(self._encoding)
             if self.on_complete is not None:
-                told, self.on_complete = self.on_complete, None
-                told(sum(map(len, self._pieces)))
+                callback, self.on_complete = self.on_complete, None
+                callback(sum(map(len, self._chunks)))
             if not compressed:
-                return self._pieces
+                return self._chunks
             if self._compressing is None:
-                self._compressing = asyncio.ensure_future(asyncio.to_thread(_compress, self._pieces))
+                self._compressing = asyncio.ensure_future(asyncio.to_thread(_compress, self._chunks))
             return await asyncio.shield(self._compressing)
         finally:
             self._waiting -= 1
-            if not self._waiting and self._making is not None and _is_unfinished(self._making):
-                self._making.cancel()
-                self._making, self.on_complete = None, None
+            if not self._waiting and self._encoding is not None and _is_unfinished(self._encoding):
+                self._encoding.cancel()
+                self._encoding, self.on_complete = None, None
 
     def _advance(self) -> bool:
         """Encode the next batch of rows. Return whether more may follow."""
@@ -123,7 +123,7 @@ class LargeBody:
             if row is LEFT_OUT:
                 continue
             made = self._row(row)
-            self._made.append(made)
+            self._encoded_rows.append(made)
             size += len(made)
             if size >= BYTES_MAX:
                 break
@@ -146,14 +146,14 @@ class LargeBody:
     def _join(self, end: bytes) -> None:
         """Join the pending rows into one chunk."""
         begin = b""
-        if self._made:
-            begin = self._frame.ends(self._pretty, is_empty=False)[0] if self._is_empty else self._between
+        if self._encoded_rows:
+            begin = self._frame.ends(self._pretty, is_empty=False)[0] if self._is_empty else self._separator
             self._is_empty = False
-        self._pieces.append(begin + self._between.join(self._made) + end)
-        self._made, self._made_bytes = [], 0
+        self._chunks.append(begin + self._separator.join(self._encoded_rows) + end)
+        self._encoded_rows, self._made_bytes = [], 0
 
     def _end(self) -> None:
-        is_empty = self._is_empty and not self._made
+        is_empty = self._is_empty and not self._encoded_rows
         begin, end = self._frame.ends(self._pretty, is_empty=is_empty)
         self._join(begin + end if is_empty else end)
 
@@ -170,17 +170,17 @@ class ConcatenatedBody(LargeBody):
         self.whole = b""  # the body, once it is complete and if it fits into one chunk
 
     def _advance(self) -> bool:
-        deadline, piece, has_more = stopwatch() + _STEP_S, bytearray(), False
+        deadline, chunk, has_more = stopwatch() + _STEP_S, bytearray(), False
         for part in self._parts:
-            piece += part
-            if len(piece) >= _JOINED_BYTES or stopwatch() > deadline:
+            chunk += part
+            if len(chunk) >= _JOINED_BYTES or stopwatch() > deadline:
                 has_more = True
                 break
-        if piece:
-            self._pieces.append(bytes(piece))
-            self.size += len(piece)
+        if chunk:
+            self._chunks.append(bytes(chunk))
+            self.size += len(chunk)
         if not has_more and self.size <= _JOINED_BYTES:
-            self.whole = b"".join(self._pieces)
+            self.whole = b"".join(self._chunks)
         return has_more
 
 
@@ -189,8 +189,8 @@ def _is_unfinished(making: asyncio.Future[None]) -> bool:
     return not making.done() or (not making.cancelled() and isinstance(making.exception(), Overloaded))
 
 
-def _compress(pieces: Sequence[bytes]) -> FreedInSteps:
+def _compress(chunks: Sequence[bytes]) -> FreedInSteps:
     """Compress the chunks into one chunked gzip stream. Call it in a worker thread."""
     packer = zlib.compressobj(_GZIP_LEVEL, zlib.DEFLATED, _GZIP_WINDOW)
-    packed = [packer.compress(piece) for piece in pieces]
+    packed = [packer.compress(chunk) for chunk in chunks]
     return FreedInSteps([*filter(None, packed), packer.flush()])

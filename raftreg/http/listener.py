@@ -51,11 +51,11 @@ GZIP_MIN = 256  # bytes of body below which compression costs more than it saves
 _GZIP_MAX = 1024 * 1024  # bytes of body that the event loop compresses in one step
 _GZIP_LEVEL = 1
 # The compressed form of bodies up to this size is cached for other clients.
-_GZIP_KEPT_MAX = 256 * 1024
+_GZIP_CACHED_MAX = 256 * 1024
 _MEDIUM_MAX = 1024 * 1024  # responses up to this size (about 1,400 instances) pause less often
-_MEDIUM_BETWEEN_RESTS = 64  # chunks between pauses; more would increase write latency
+_MEDIUM_BETWEEN_PAUSES = 64  # chunks between pauses; more would increase write latency
 BODY_PAUSE_S = 30.0  # timeout between two chunks of a request body
-_CLOSING_LOOK_S = 0.02
+_CLOSING_POLL_S = 0.02
 _ACCEPTED_AT_ONCE = 8  # connections per event loop iteration
 _GONE = "a client disconnected while its response was being sent"
 _SERVER = "raftreg"
@@ -133,13 +133,13 @@ class Listener:
             budgets: The resources that this listener shares with the node's others.
             downloads: Paths whose GET handlers build a large body by themselves. They wait for the response budget.
         """
-        self._answer = answer
+        self._handler = answer
         self._eager = eager
         self._policy = policy
         self._connections_max = connections_max
         self._on_refusal = on_refusal
-        self._known = ResponseCache() if known is None else known
-        self._keeps_answers = known is not None
+        self._cache = ResponseCache() if known is None else known
+        self._caches_responses = known is not None
         self._writes = writes
         self._needs_all_headers = needs_all_headers
         self._error_response = error_response
@@ -152,8 +152,8 @@ class Listener:
         self._https = https
         self._web: HttpConnections | None = None
         self._servers: list[asyncio.Server] = []
-        self._turns, self._medium_turns = JobScheduler(), JobScheduler(_MEDIUM_BETWEEN_RESTS)
-        self._responses = ResponseBudget(self._turns, self._budgets.responses)
+        self._scheduler, self._medium_scheduler = JobScheduler(), JobScheduler(_MEDIUM_BETWEEN_PAUSES)
+        self._responses = ResponseBudget(self._scheduler, self._budgets.responses)
         # Handlers that are reading a request body or streaming a response.
         self._endless: set[asyncio.Task[Any]] = set()
 
@@ -169,7 +169,7 @@ class Listener:
             self._eager,
             self._turns_for,
             self._connections_max,
-            self._known,
+            self._cache,
             handler_cancellation=True,
             access_log=None,
             logger=_server_log,
@@ -218,13 +218,13 @@ class Listener:
             # aiohttp has stopped reading request bodies and streams never end, so these handlers cannot finish.
             for task in self._endless:
                 task.cancel()
-            await asyncio.wait([closing], timeout=_CLOSING_LOOK_S)
+            await asyncio.wait([closing], timeout=_CLOSING_POLL_S)
         await closing
-        self._known.clear()
+        self._cache.clear()
 
     async def _answer_plain(self, plain: RawRequest, connection: ClientConnection) -> Answer:
         """Run the handler and return the encoded response: bytes, or chunks if it is large."""
-        generation = self._known.generation
+        generation = self._cache.generation
         raw_path, _, raw_query = plain.target.partition("?")
         query = QueryString.parse(raw_query) if raw_query else NO_QUERY
         if plain.has_waited:
@@ -233,30 +233,30 @@ class Listener:
         headers = plain.all_headers() if self._needs_all_headers() else plain.headers
         request = Request(plain.method, path, raw_path, query, headers, plain.body, "", connection)
         request.failure = plain.failure
-        if self._keeps_answers:
+        if self._caches_responses:
             request.shared = plain.shared
-        response = await self._answer(request)
+        response = await self._handler(request)
         if response.large is not None:
             response = await self._completed(request, response, response.large)
         assert response.stream is None
         lines = _LINES_BELOW_V1[self._policy()] if raw_path[:4] == "/v1/" else _LINES
-        if (pieces := response.pieces) is not None:
-            first = head(response.status, response.headers, sum(map(len, pieces)), lines=lines)
-            whole_pieces = self._responses.hold(pieces, connection)
-            whole_pieces.insert(0, first)
-            return whole_pieces
+        if (chunks := response.pieces) is not None:
+            first = head(response.status, response.headers, sum(map(len, chunks)), lines=lines)
+            held_chunks = self._responses.hold(chunks, connection)
+            held_chunks.insert(0, first)
+            return held_chunks
         body = response.body if len(response.body) < GZIP_MIN else _encode_body(request, response)
         read, count = response.repeat, response.count
-        if read is None or count is None or not (self._keeps_answers and plain.key):
+        if read is None or count is None or not (self._caches_responses and plain.key):
             return head(response.status, response.headers, len(body), lines=lines) + body
-        answer = CachedResponse(response, read, count, body, lines)
+        cached = CachedResponse(response, read, count, body, lines)
         if plain.shared is not None:
-            plain.shared.answer, plain.shared.count, plain.shared.is_for = answer.encoded, count, read.is_for
+            plain.shared.answer, plain.shared.count, plain.shared.is_for = cached.encoded, count, read.is_for
         elif read.lasts and not plain.has_waited:
             # The read's query holds decoded parts of the target, with up to four bytes per character.
             held = read.held_bytes + len(plain.target) * (4 if "%" in plain.target else 1)
-            self._known.keep(plain.key, answer, len(answer.encoded) + held, generation)
-        return answer.encoded
+            self._cache.keep(plain.key, cached, len(cached.encoded) + held, generation)
+        return cached.encoded
 
     def _shortcut(self, plain: RawRequest, connection: ClientConnection) -> Answer | Pending[Answer]:
         """Handle a request that bypasses aiohttp. Return the encoded response, or a `Pending` for it."""
@@ -288,7 +288,7 @@ class Listener:
             if request.path in self._downloads and request.is_read:
                 response = await self._download(request)
             else:
-                response = await self._answer(request)
+                response = await self._handler(request)
             if response.large is not None:
                 response = await self._completed(request, response, response.large)
         finally:
@@ -354,31 +354,31 @@ class Listener:
 
     async def _download(self, request: Request) -> Response:
         try:
-            return await self._responses.download(self._answer, request)
+            return await self._responses.download(self._handler, request)
         except Overloaded as error:
             return self._error_response(request, error)
 
-    def _turns_for(self, pieces: Sequence[bytes]) -> JobScheduler:
+    def _turns_for(self, chunks: Sequence[bytes]) -> JobScheduler:
         """Return the scheduler that paces a response.
 
         Pausing after every chunk would allow only 500 chunks per second.
         """
-        return self._medium_turns if sum(map(len, pieces)) <= _MEDIUM_MAX else self._turns
+        return self._medium_scheduler if sum(map(len, chunks)) <= _MEDIUM_MAX else self._scheduler
 
     async def _send_pieces(
-        self, incoming: web.BaseRequest, response: Response, pieces: ResponseChunks
+        self, incoming: web.BaseRequest, response: Response, chunks: ResponseChunks
     ) -> web.StreamResponse:
         """Send a complete body as fast as the client accepts it."""
         outgoing = web.StreamResponse(status=response.status, headers=response.headers)
-        size = outgoing.content_length = sum(map(len, pieces))
-        turns, transfer = self._turns_for(pieces), pieces.transfer
+        size = outgoing.content_length = sum(map(len, chunks))
+        scheduler, transfer = self._turns_for(chunks), chunks.transfer
         transfer.begin(size)
         try:
             await outgoing.prepare(incoming)
-            for piece in pieces:
-                await turns.run(_no_step)  # Yield explicitly: with a fast client, `write` never does.
-                transfer.waiting -= len(piece)
-                await outgoing.write(piece)
+            for chunk in chunks:
+                await scheduler.run(_no_step)  # Yield explicitly: with a fast client, `write` never does.
+                transfer.waiting -= len(chunk)
+                await outgoing.write(chunk)
             await outgoing.write_eof()
         except ConnectionError:
             log.debug(_GONE)
@@ -387,7 +387,7 @@ class Listener:
         return outgoing
 
     async def _stream(
-        self, incoming: web.BaseRequest, response: Response, pieces: AsyncGenerator[bytes]
+        self, incoming: web.BaseRequest, response: Response, chunks: AsyncGenerator[bytes]
     ) -> web.StreamResponse:
         """Send chunks until the stream ends, or the client disconnects and this task is cancelled."""
         outgoing = web.StreamResponse(status=response.status, headers=response.headers)
@@ -396,12 +396,12 @@ class Listener:
         else:
             outgoing.force_close()  # closing the connection ends the response
         try:
-            async with contextlib.aclosing(pieces):
-                async for piece in pieces:
+            async with contextlib.aclosing(chunks):
+                async for chunk in chunks:
                     if not outgoing.prepared:
                         await outgoing.prepare(incoming)
-                    if piece:
-                        await outgoing.write(piece)
+                    if chunk:
+                        await outgoing.write(chunk)
             await outgoing.write_eof()
         except ConnectionError:
             log.debug(_GONE)
@@ -476,7 +476,7 @@ def _encode_body(request: Request, response: Response) -> bytes:
     if GZIP_MIN <= len(body) <= _GZIP_MAX and headers.get("Content-Type") != _COMPRESSED_TYPE:
         headers["Vary"] = "Accept-Encoding"
         if _accepts_gzip(request.headers.get(ACCEPT_ENCODING, "")):
-            body = _compressed(body) if len(body) <= _GZIP_KEPT_MAX else _compress(body)
+            body = _compressed(body) if len(body) <= _GZIP_CACHED_MAX else _compress(body)
             headers["Content-Encoding"] = "gzip"
     return body
 

@@ -28,7 +28,7 @@ _READING = frozenset({"GET", "HEAD", "OPTIONS"})
 _PRIVATE = frozenset({"localhost", "local", "internal", "test"})
 _PORTS = {"http": "80", "https": "443"}
 _HOSTS_MAX = 128  # Host headers whose result is cached
-_SHOWN_MAX = 200  # characters of a header to quote in an error
+_QUOTED_MAX = 200  # characters of a header to quote in an error
 
 
 def owned_hosts(allowed_hosts: tuple[str, ...]) -> Callable[[str], bool]:
@@ -65,7 +65,7 @@ def create_origin_check(
         host = headers.get(_HOST, "")
         if not is_ours(host) and is_loopback(request.connection) and not is_certified(host):
             return (
-                f'Host "{host[:_SHOWN_MAX]}" is not allowed on a loopback address (DNS rebinding protection): use '
+                f'Host "{host[:_QUOTED_MAX]}" is not allowed on a loopback address (DNS rebinding protection): use '
                 "127.0.0.1 or localhost, or add the name to the setting allowed-hosts"
             )
         if request.method in _READING:
@@ -78,7 +78,7 @@ def create_origin_check(
         if may_change:
             return None
         return (
-            f'Origin "{(origin or site)[:_SHOWN_MAX]}" is not this registry, and cross-origin writes are '
+            f'Origin "{(origin or site)[:_QUOTED_MAX]}" is not this registry, and cross-origin writes are '
             "rejected: to allow them, add the host to the setting allowed-hosts"
         )
 

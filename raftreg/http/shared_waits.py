@@ -105,6 +105,6 @@ class SharedWait:
         members, self._members = deque(self._members), {}
         self._waits.members -= len(members)
         # Release each member once it is served: freeing thousands of closed connections at once would block the loop.
-        answers = (members.popleft()(self) for _ in range(len(members)))
+        responses = (members.popleft()(self) for _ in range(len(members)))
         if members:
-            fan_out(answers, AT_ONCE, BETWEEN_RESTS, self._waits.is_writing)
+            fan_out(responses, AT_ONCE, BETWEEN_RESTS, self._waits.is_writing)

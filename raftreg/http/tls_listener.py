@@ -40,7 +40,7 @@ _ACCEPTED_AT_ONCE: Final = 32
 _NO_FILES_S: Final = 1.0  # pause when the process has no free file descriptor
 _TLS: Final = b"\x16"  # the first byte of a handshake
 _PLAIN: Final = "Client sent an HTTP request to an HTTPS server."
-_ANSWER: Final = (
+_PLAIN_HTTP_RESPONSE: Final = (
     f"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n{_PLAIN}\n"
 ).encode()
 
@@ -56,11 +56,11 @@ class TlsListener:
         self._context = context
         self._connect: Callable[[], asyncio.Protocol] = asyncio.Protocol
         self._listening: list[socket.socket] = []
-        self._beginning: set[asyncio.Task[None]] = set()
+        self._handshakes: set[asyncio.Task[None]] = set()
         self._silent: dict[socket.socket, tuple[asyncio.Task[None], float]] = {}  # with the time of arrival
         self._backlogged_at = math.inf  # since when the backlog has not been empty
         self._paused: asyncio.TimerHandle | None = None
-        self._turns = LoopAdmission(HANDSHAKES_AT_ONCE)
+        self._admission = LoopAdmission(HANDSHAKES_AT_ONCE)
         self._refused = LogDeduplicator()
 
     def start(self, connect: Callable[[], asyncio.Protocol], budget: ConnectionBudget | None = None) -> None:
@@ -97,7 +97,7 @@ class TlsListener:
             asyncio.get_running_loop().remove_reader(listening)
             listening.close()
         self._listening.clear()
-        for task in self._beginning:
+        for task in self._handshakes:
             task.cancel()
 
     def _accept_more(self) -> None:
@@ -116,7 +116,7 @@ class TlsListener:
 
     def _has_room(self) -> bool:
         """Return whether another handshake may begin. Together they take at most half of the free descriptors."""
-        pending = len(self._beginning)
+        pending = len(self._handshakes)
         free = self._budget.limit - self._budget.used
         return pending < PENDING_TLS_MAX and (pending < _PENDING_MIN or pending * _DESCRIPTORS < free)
 
@@ -138,7 +138,7 @@ class TlsListener:
                 return
             connection.setblocking(False)
             task = loop.create_task(self._begin(connection, str(peer[0])))
-            self._beginning.add(task)
+            self._handshakes.add(task)
             self._silent[connection] = task, loop.time()
             self._budget.borrowed += _DESCRIPTORS
             task.add_done_callback(partial(self._ended, connection))
@@ -152,11 +152,11 @@ class TlsListener:
                     task.cancel()
 
     def _ended(self, connection: socket.socket, task: asyncio.Task[None]) -> None:
-        self._beginning.remove(task)
+        self._handshakes.remove(task)
         self._budget.borrowed -= _DESCRIPTORS
         if self._silent.pop(connection, None) is not None:
             connection.close()  # The task may have been cancelled before it began.
-        if not self._beginning and self._paused is None:
+        if not self._handshakes and self._paused is None:
             self._backlogged_at = math.inf
         if self._paused is not None:
             self._accept_more()
@@ -168,12 +168,12 @@ class TlsListener:
                 first = await _first_byte(connection)
             self._silent.pop(connection, None)
             if first == _TLS:
-                await self._turn()
+                await self._wait_for_slot()
                 await self._handshake(connection, client)
                 return
             if first:
                 self._refuse(client, "it speaks plain HTTP here: write https:// in its address")
-                connection.send(_ANSWER)
+                connection.send(_PLAIN_HTTP_RESPONSE)
                 connection.shutdown(socket.SHUT_WR)
                 # Closing with unread bytes would reset the connection before the client reads the response.
                 connection.recv(65536)
@@ -208,11 +208,11 @@ class TlsListener:
                             spare.recv(65536)
                             await asyncio.sleep(0)
 
-    async def _turn(self) -> None:
+    async def _wait_for_slot(self) -> None:
         """Wait for an event loop iteration that has room for another handshake."""
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        if not self._turns.admits(partial(_wake, turn)):
-            await turn
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if not self._admission.admits(partial(_wake, waiter)):
+            await waiter
 
     def _refuse(self, client: str, why: str) -> None:
         """Log a rejected connection, once per client and reason."""
