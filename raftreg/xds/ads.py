@@ -167,9 +167,9 @@ class Subscriptions(MutableStruct):
 
     def on_confirmation(self, request: bytes) -> bool:
         """Handle a plain ACK without parsing it, and return whether it was one. Most requests are ACKs."""
-        for known in self.kinds.values():
-            if not known.is_answered and known.is_confirmed(request):
-                known.is_answered = True
+        for subscription in self.kinds.values():
+            if not subscription.is_answered and subscription.is_confirmed(request):
+                subscription.is_answered = True
                 return True
         return False
 
@@ -178,20 +178,24 @@ class Subscriptions(MutableStruct):
 
         Return whether a response may be needed.
         """
-        known = self.kinds.setdefault(kind, Subscription())
-        is_current = nonce in ("", known.nonce)
-        if asked.names != known.asked.names:
+        subscription = self.kinds.setdefault(kind, Subscription())
+        is_current = nonce in ("", subscription.nonce)
+        if asked.names != subscription.asked.names:
             # Apply the names even with a stale nonce: gRPC clients do not resend them.
-            if known.sent is not None and WILDCARD not in asked.names:
+            if subscription.sent is not None and WILDCARD not in asked.names:
                 # A client forgets what it unsubscribes from, and needs it again if it subscribes again.
-                known.sent = known.sent.without(sorted(known.sent.resources.keys() - asked.names))
-            known.seen = None
-        elif is_current and known.is_answered:
-            known.sent = known.seen = None  # A repeated request: Envoy sends one after replacing a cluster.
-        known.asked = asked
-        known.has_named |= bool(asked.names)
-        known.is_answered |= is_current
-        return known.seen is None
+                subscription.sent = subscription.sent.without(
+                    sorted(subscription.sent.resources.keys() - asked.names)
+                )
+            subscription.seen = None
+        elif is_current and subscription.is_answered:
+            subscription.sent = subscription.seen = (
+                None  # A repeated request: Envoy sends one after replacing a cluster.
+            )
+        subscription.asked = asked
+        subscription.has_named |= bool(asked.names)
+        subscription.is_answered |= is_current
+        return subscription.seen is None
 
     def next(self, kind: Kind, resources: Resources, now: float = 0.0) -> tuple[str, bytes] | None:
         """Return the version and resources to send, or None if there are none or they are held back.
@@ -203,20 +207,29 @@ class Subscriptions(MutableStruct):
 
     def preparing(self, kind: Kind, resources: Resources, now: float) -> Steps[tuple[str, bytes] | None]:
         """Like `next`, in steps. Requests may arrive between them."""
-        known, whole = self.kinds.get(kind), resources.all_of(kind)
-        if kind == "routes" and self._is_warming(resources, now) and known and known.sent is not None:
+        subscription, whole = self.kinds.get(kind), resources.all_of(kind)
+        if (
+            kind == "routes"
+            and self._is_warming(resources, now)
+            and subscription
+            and subscription.sent is not None
+        ):
             return None
-        if known is None or (known.seen is whole and (kind != "listeners" or self.due == math.inf)):
+        if subscription is None or (
+            subscription.seen is whole and (kind != "listeners" or self.due == math.inf)
+        ):
             return None
-        is_unsubscribed = not known.asked.names and (known.has_named or kind == "endpoints")
-        wanted = ResourceRequest(kind, known.asked.names, self.listen)
-        found = NOTHING if is_unsubscribed else (yield from resources.selecting(wanted))
+        is_unsubscribed = not subscription.asked.names and (subscription.has_named or kind == "endpoints")
+        resource_request = ResourceRequest(kind, subscription.asked.names, self.listen)
+        found = NOTHING if is_unsubscribed else (yield from resources.selecting(resource_request))
         if kind == "listeners":
             found = yield from self.listeners.staged(found, resources, now, self._has_endpoints)
-        if known.asked.names != wanted.names:  # The request that changed the names triggers another call.
+        if (
+            subscription.asked.names != resource_request.names
+        ):  # The request that changed the names triggers another call.
             return None
-        sent = known.sent
-        known.sent, known.seen = found, whole
+        sent = subscription.sent
+        subscription.sent, subscription.seen = found, whole
         if found is sent or is_unsubscribed:
             return None
         names, news = found.news(sent or NOTHING)
@@ -229,8 +242,8 @@ class Subscriptions(MutableStruct):
         if kind == "clusters":
             self._on_clusters(names, sent, now)
         self.responses += 1
-        known.nonce, known.is_answered = str(self.responses), False
-        return known.nonce, news
+        subscription.nonce, subscription.is_answered = str(self.responses), False
+        return subscription.nonce, news
 
     def _on_clusters(self, changed: Collection[str], before: Selection | None, now: float) -> None:
         endpoints = self.kinds.get("endpoints")
@@ -258,22 +271,22 @@ class Subscriptions(MutableStruct):
 
     def _has_endpoints(self, clusters: Collection[str]) -> bool:
         """Return whether the client has acknowledged the endpoints of these clusters."""
-        known = self.kinds.get("endpoints")
-        if known is None or known.sent is None:
+        subscription = self.kinds.get("endpoints")
+        if subscription is None or subscription.sent is None:
             return False
-        return known.is_answered and all(name in known.sent.resources for name in clusters)
+        return subscription.is_answered and all(name in subscription.sent.resources for name in clusters)
 
 
 _METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources"
 _KINDS: Final[dict[str, Kind]] = {url: kind for kind, url in TYPE_URLS.items()}
 _REQUEST_BYTES_MAX: Final = 1 << 20
 _HANG_UP_S: Final = 0.2  # delay between sending a stream's error status and closing its connection
-_TURN_AWAY_S: Final = 3.0  # longer than a client's reconnect delay
+_REJECT_FOR_S: Final = 3.0  # longer than a client's reconnect delay
 _HANG_UPS_MAX: Final = 3  # consecutive connections closed per host, if its clients keep reconnecting
 _ID_MAX: Final = 200  # characters
 _HOSTS_MAX: Final = 10_000
 _START_S: Final = 5.0  # On a partitioned node, the time that a new client has for each further request.
-_ASKED: Final[SizedCache[bytes, RequestedNames]] = SizedCache(8 << 20)
+_REQUEST_CACHE: Final[SizedCache[bytes, RequestedNames]] = SizedCache(8 << 20)
 _NO_TOKEN: Final = "a client without a token can read no service here: print its bootstrap again with a token"
 
 
@@ -298,7 +311,7 @@ class _Gate:
         if len(self._until) + len(self._hang_ups) >= _HOSTS_MAX:
             self._until, self._hang_ups = {}, {}
         if was_served:
-            self._until[host] = asyncio.get_running_loop().time() + _TURN_AWAY_S
+            self._until[host] = asyncio.get_running_loop().time() + _REJECT_FOR_S
         else:
             self._hang_ups[host] = min(self._hang_ups.get(host, 0) + 1, _HANG_UPS_MAX)
 
@@ -346,17 +359,17 @@ class _Client:
         error = request.error_detail.message if request.HasField("error_detail") else None
         for other in ("version_info", "node", "response_nonce", "error_detail"):
             request.ClearField(other)
-        asked = _asked(request.SerializeToString())
-        if kind == "listeners" and not {ROUTES, WILDCARD}.issuperset(asked.names):
+        parsed = _requested_names(request.SerializeToString())
+        if kind == "listeners" and not {ROUTES, WILDCARD}.issuperset(parsed.names):
             self.form = PROXYLESS
-        known = self.wanted.kinds.get(kind)
+        subscription = self.wanted.kinds.get(kind)
         if error is not None:
             self._has_rejected.add(kind)
-            self._rejections.add(self, self._id, kind, error, asked.names)
-        elif known is not None and nonce == known.nonce and not known.is_answered:
+            self._rejections.add(self, self._id, kind, error, parsed.names)
+        elif subscription is not None and nonce == subscription.nonce and not subscription.is_answered:
             self._has_rejected.discard(kind)
             self._rejections.clear(self, kind)
-        return self.wanted.on_request(kind, asked, nonce)
+        return self.wanted.on_request(kind, parsed, nonce)
 
     def _note_node(self, node: Any) -> None:
         self._id, self.is_envoy = node.id[:_ID_MAX], node.user_agent_name == "envoy"
@@ -443,7 +456,7 @@ class AdsServer:
         self, stream: IncomingCall, client: _Client, find: Callable[[], Registry], first: bytes
     ) -> None:
         loop = asyncio.get_running_loop()
-        wanted, changed = client.wanted, client.changed
+        subscriptions, changed = client.wanted, client.changed
         find()  # Authorize first, so that a client without read access cannot report a NACK.
         # For a client that has no resources yet, stale ones are better than none.
         start_until = 0.0 if DiscoveryRequest.FromString(first).version_info else loop.time() + _START_S
@@ -460,7 +473,7 @@ class AdsServer:
                 is_cut_off = registry.standing.is_cut_off()
                 if await self._send_updates(stream, client, registry, start_until) and is_cut_off:
                     start_until = loop.time() + _START_S
-                due = min(wanted.due, start_until if is_cut_off else math.inf)
+                due = min(subscriptions.due, start_until if is_cut_off else math.inf)
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(None if due == math.inf else due):
                         await changed.wait()
@@ -475,16 +488,18 @@ class AdsServer:
         self, stream: IncomingCall, client: _Client, registry: Registry, start_until: float
     ) -> bool:
         """Send all pending updates. Return whether there were any."""
-        form, wanted, responses = client.form, client.wanted, client.wanted.responses
+        form, subscriptions, responses = client.form, client.wanted, client.wanted.responses
         is_starting = asyncio.get_running_loop().time() < start_until
         resources = await self._discovery.follow(registry, form, client.changed, is_starting=is_starting)
         for kind in ORDER:
             if form is not client.form:
                 break
-            found = await steps.run(wanted.preparing(kind, resources, asyncio.get_running_loop().time()))
+            found = await steps.run(
+                subscriptions.preparing(kind, resources, asyncio.get_running_loop().time())
+            )
             if found is not None:
                 await stream.send(response(kind, *found))
-        return wanted.responses > responses
+        return subscriptions.responses > responses
 
 
 def _secret_of(metadata: Mapping[str, Any], first: bytes) -> str:
@@ -496,12 +511,12 @@ def _secret_of(metadata: Mapping[str, Any], first: bytes) -> str:
     return secret or str(DiscoveryRequest.FromString(first).node.metadata.fields["token"].string_value)
 
 
-def _asked(request: bytes) -> RequestedNames:
+def _requested_names(request: bytes) -> RequestedNames:
     """Parse and intern a request, so that clients with identical requests share one object."""
-    found = _ASKED.get(request)
+    found = _REQUEST_CACHE.get(request)
     if found is None:
         found = RequestedNames(
             request, tuple(dict.fromkeys(DiscoveryRequest.FromString(request).resource_names))
         )
-        _ASKED.put(request, found, len(request) + size_of(found.names))
+        _REQUEST_CACHE.put(request, found, len(request) + size_of(found.names))
     return found

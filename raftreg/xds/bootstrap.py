@@ -131,11 +131,11 @@ def _tls(trust: ClientTlsFiles) -> Mapping[str, object]:
     checked = {"trusted_ca": {"filename": trust.ca_file}, "match_typed_subject_alt_names": names}
     if trust.certificate is None:
         return {"validation_context": checked}
-    shown = {
+    settings = {
         "certificate_chain": {"filename": trust.certificate},
         "private_key": {"filename": trust.key or trust.certificate},
     }
-    return {"validation_context": checked, "tls_certificates": [shown]}
+    return {"validation_context": checked, "tls_certificates": [settings]}
 
 
 def grpc_client(

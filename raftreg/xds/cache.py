@@ -32,14 +32,14 @@ log = logging.getLogger(__name__)
 
 _LOCAL: Final = ReadOptions("stale")  # Routing must keep working without a leader.
 # Interval for checking that clients still wait, have valid tokens, and should stay on this node.
-_LOOK_S: Final = 1.0
+_POLL_S: Final = 1.0
 # How long to keep watching after the last poll. Envoy spreads its polls over all nodes, and each node must see every
 # change in between to know which subsets have to drain.
 _LINGER_S: Final = 90.0
 _FAULTS_AT_ONCE: Final = 50
-_REST: Final = 10.0  # pause after a rebuild, as a multiple of its duration
+_PAUSE_FACTOR: Final = 10.0  # pause after a rebuild, as a multiple of its duration
 _EACH_S: Final = 0.003  # pause per notified client, so that further changes are coalesced
-_REST_S_MAX: Final = 0.3
+_PAUSE_S_MAX: Final = 0.3
 _STREAMS_AT_ONCE: Final = 4  # streams woken per event loop iteration
 _VIEWS_MAX: Final = 64  # distinct permission sets whose resources are cached
 
@@ -76,7 +76,7 @@ def check_connected(registry: Registry) -> None:
         raise Refused(503, "this node has lost contact with the cluster: use another node")
 
 
-def _circumstances(registry: Registry) -> tuple[object, ...]:
+def _admission_state(registry: Registry) -> tuple[object, ...]:
     """Return the state that decides whether clients may stay: ACL changes, removal and partition.
 
     Any ACL change counts, because different tokens with equal permissions share a view.
@@ -191,12 +191,12 @@ class Discovery:
     async def _renewed(self, view: _View, registry: Registry, form: ResourceEncoding) -> Resources:
         whole = registry.whole
         async with view.making:
-            index, former = whole.local(TrafficChange()).index, view.resources
-            if former is not None and view.remote_changed.is_set():
-                former.until = -math.inf
+            index, previous = whole.local(TrafficChange()).index, view.resources
+            if previous is not None and view.remote_changed.is_set():
+                previous.until = -math.inf
             view.remote_changed.clear()
-            if former is not None and former.index == index and registry.clock.wall() < former.until:
-                return former
+            if previous is not None and previous.index == index and registry.clock.wall() < previous.until:
+                return previous
             view.remote_topics = {}
             for _ in prepare(whole.state):
                 await asyncio.sleep(0)
@@ -209,7 +209,7 @@ class Discovery:
             traffic = Traffic(
                 services, entries, faults, self._choose, self._domains, whole.datacenter, form, now, remote
             )
-            made = await steps.run(make(traffic, former))
+            made = await steps.run(make(traffic, previous))
             made.index, made.until = index, min(made.until, until)
             # A subset that is hidden from the token would be wrongly reported as undefined.
             made.problems = [
@@ -249,25 +249,25 @@ class Discovery:
             view.following = asyncio.create_task(self._follow(view, registry, form, view.resources))
 
     async def _follow(
-        self, view: _View, registry: Registry, form: ResourceEncoding, known: Resources | None
+        self, view: _View, registry: Registry, form: ResourceEncoding, previous: Resources | None
     ) -> None:
         """While clients wait, rebuild the resources after each change and wake the affected clients."""
         clock = registry.clock
         try:
-            rights, seen = registry.rights, _circumstances(registry)
-            while not registry.stopping and registry.rights == rights:
+            permissions, seen = registry.rights, _admission_state(registry)
+            while not registry.stopping and registry.rights == permissions:
                 began = clock.now()
                 if view.is_idle and began > view.polled_at + _LINGER_S:
                     break
                 resources = await self._renewed(view, registry, form)
                 took_s, woken = clock.now() - began, 0
-                if known is None or resources.serial != known.serial:
+                if previous is None or resources.serial != previous.serial:
                     woken = self._wake_streams(view) + await steps.run(self._wake_outdated(view, resources))
-                known = resources
-                if seen != (seen := _circumstances(registry)):
+                previous = resources
+                if seen != (seen := _admission_state(registry)):
                     self._wake_all(view)
-                await asyncio.sleep(min(max(_REST * took_s, woken * _EACH_S), _REST_S_MAX))
-                wait_s = max(0.0, min(_LOOK_S, resources.until - clock.wall()))
+                await asyncio.sleep(min(max(_PAUSE_FACTOR * took_s, woken * _EACH_S), _PAUSE_S_MAX))
+                wait_s = max(0.0, min(_POLL_S, resources.until - clock.wall()))
                 after = ReadOptions("stale", index=resources.index, wait_s=wait_s)
                 await _next_change(view, registry, after)
         except RaftregError as error:  # The token is no longer valid. Clients with other tokens continue.
@@ -278,18 +278,18 @@ class Discovery:
     def _wake_outdated(self, view: _View, resources: Resources) -> steps.Steps[int]:
         """Wake the long polls whose version is outdated, and return their number."""
         woken = 0
-        for wanted, held in tuple(view.held.items()):
-            version, _ = yield from resources.answering(wanted)
-            if version != held.version and view.held.get(wanted) is held:
+        for resource_request, held in tuple(view.held.items()):
+            version, _ = yield from resources.answering(resource_request)
+            if version != held.version and view.held.get(resource_request) is held:
                 woken += held.clients
-                self._wake(view, wanted)
+                self._wake(view, resource_request)
             yield
         return woken
 
     def _wake_all(self, view: _View) -> None:
         self._wake_streams(view)
-        for wanted in tuple(view.held):
-            self._wake(view, wanted)
+        for resource_request in tuple(view.held):
+            self._wake(view, resource_request)
 
     @staticmethod
     def _wake_streams(view: _View) -> int:
@@ -299,7 +299,7 @@ class Discovery:
         return len(streams)
 
     @staticmethod
-    def _wake(view: _View, wanted: ResourceRequest) -> None:
-        held = view.held.pop(wanted)
+    def _wake(view: _View, resource_request: ResourceRequest) -> None:
+        held = view.held.pop(resource_request)
         if not held.changed.done():
             held.changed.set_result(None)

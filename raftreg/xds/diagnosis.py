@@ -18,7 +18,7 @@ from raftreg.xds.rejections import Rejection
 from raftreg.xds.resources import rules_of, services_of
 from raftreg.xds.routing import Problem
 
-_SHOWN_MAX: Final = 20
+_LISTED_MAX: Final = 20
 _HIDDEN: Final = "the client's message needs operator:read"
 
 
@@ -44,7 +44,7 @@ async def diagnose(discovery: Discovery, registry: Registry, service: str = "") 
         for one in discovery.rejections.current()
         if not service or _concerns(one, service.lower())
     )
-    return {"Skipped": list(islice(skipped, _SHOWN_MAX)), "Rejected": list(islice(rejected, _SHOWN_MAX))}
+    return {"Skipped": list(islice(skipped, _LISTED_MAX)), "Rejected": list(islice(rejected, _LISTED_MAX))}
 
 
 def shown(problem: Problem, registry: Registry) -> str:

@@ -8,8 +8,8 @@ from raftreg.formats.lazy_regex import lazy_pattern
 Match = dict[str, Any]
 # Methods with these prefixes are assumed to be read-only, and are retried by default.
 _VERBS: Final = ("Get", "List", "Find", "Search", "Check", "Watch", "Read", "Lookup", "Count")
-_REST: Final = "[A-Za-z0-9]*"
-_READ: Final = f"({'|'.join(_VERBS)}){_REST}"
+_NAME_TAIL: Final = "[A-Za-z0-9]*"
+_READ: Final = f"({'|'.join(_VERBS)}){_NAME_TAIL}"
 _ANY_METHOD: Final = lazy_pattern(r"(.*/)(?:\.|\[\^/\]|\\w)[*+]")
 # A wildcard after the verb needs two slashes before it, or the verb could be the start of the service name.
 _READ_METHOD: Final = lazy_pattern(rf".*/{_READ}|/[^?*{{].*/{_READ}\.[*+]")
@@ -66,7 +66,7 @@ def _reads_under(prefix: str) -> str | None:
     if not slash:
         return f"/{re.escape(service)}[^/]{'*' if service else '+'}/{_READ}"
     verbs = [method] if re.fullmatch(_READ, method) else [verb for verb in _VERBS if verb.startswith(method)]
-    return f"/{re.escape(service)}/({'|'.join(verbs)}){_REST}" if verbs else None
+    return f"/{re.escape(service)}/({'|'.join(verbs)}){_NAME_TAIL}" if verbs else None
 
 
 def _reads_within(regex: str) -> str | None:

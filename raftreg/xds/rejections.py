@@ -15,7 +15,7 @@ _ENTRIES_MAX: Final = 100
 _CLIENT_MAX: Final = 100  # characters
 _MESSAGE_MAX: Final = 500
 _NAMES_BYTES_MAX: Final = 100_000  # A rejection with more names is shown for every service.
-_SHOWN_S: Final = 3600.0
+_RETENTION_S: Final = 3600.0
 
 
 class Rejection(NamedTuple):
@@ -53,5 +53,5 @@ class Rejections:
 
     def current(self) -> list[Rejection]:
         """Return the unresolved NACKs, newest first."""
-        oldest = self._now() - _SHOWN_S
+        oldest = self._now() - _RETENTION_S
         return [one for one in reversed(self._open.values()) if one.at > oldest]

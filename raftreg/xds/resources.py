@@ -56,8 +56,8 @@ class Selection:
         """Return the names and the concatenation of the resources that are new or changed since `former`."""
         found = self._news.get(former)
         if found is None:
-            known = former.resources.get
-            news = {name: one for name, one in self.resources.items() if known(name) != one}
+            previous_of = former.resources.get
+            news = {name: one for name, one in self.resources.items() if previous_of(name) != one}
             found = self._news[former] = tuple(news), b"".join(news.values())
         return found
 
@@ -201,7 +201,7 @@ class Resources:
         self._form = traffic.form
         # Weak, so that a selection lives only while a client refers to it.
         self._selections: WeakValueDictionary[ResourceRequest, Selection] = WeakValueDictionary()
-        self._former: WeakValueDictionary[ResourceRequest, Selection] = self._selections
+        self._previous_selections: WeakValueDictionary[ResourceRequest, Selection] = self._selections
 
     def follows(self, former: "Resources") -> None:
         """Reuse the previous resources' objects and cached responses for each unchanged resource type."""
@@ -211,11 +211,19 @@ class Resources:
             same.add("listeners")
             self.hosts = former.hosts
         self.serial = former.serial + (len(same) < len(envoy.TYPE_URLS))
-        self.answers |= {wanted: kept for wanted, kept in former.answers.items() if wanted.kind in same}
+        self.answers |= {
+            resource_request: cached
+            for resource_request, cached in former.answers.items()
+            if resource_request.kind in same
+        }
         self._named |= {kind: former._named[kind] for kind in same}
-        self._former = former._selections
+        self._previous_selections = former._selections
         self._selections.update(
-            {wanted: kept for wanted, kept in former._selections.items() if wanted.kind in same}
+            {
+                resource_request: cached
+                for resource_request, cached in former._selections.items()
+                if resource_request.kind in same
+            }
         )
 
     def all_of(self, kind: Kind) -> Mapping[str, object]:
@@ -230,63 +238,65 @@ class Resources:
         """Return the version and the JSON DiscoveryResponse for a request."""
         return finish(self.answering(wanted))
 
-    def answering(self, wanted: ResourceRequest) -> Steps[tuple[str, bytes]]:
+    def answering(self, resource_request: ResourceRequest) -> Steps[tuple[str, bytes]]:
         """Like `answer`, in steps."""
-        kind, names, _ = wanted
+        kind, names, _ = resource_request
         is_all = kind != "listeners" and (
             not names or WILDCARD in names or (kind == "routes" and envoy.ROUTES in names)
         )
         if kind != "listeners":
-            wanted = ResourceRequest(kind, () if is_all else names)
-        found = self.answers.get(wanted) if is_all else self._named[kind].get(wanted)
+            resource_request = ResourceRequest(kind, () if is_all else names)
+        found = self.answers.get(resource_request) if is_all else self._named[kind].get(resource_request)
         if found is None:
-            found = yield from _response(kind, (yield from self._choose(wanted)).values())
+            found = yield from _response(kind, (yield from self._choose(resource_request)).values())
             if is_all:
-                self.answers[wanted] = found
+                self.answers[resource_request] = found
             else:
-                self._named[kind].put(wanted, found, len(found[1]) + size_of(names))
+                self._named[kind].put(resource_request, found, len(found[1]) + size_of(names))
         return found
 
     def select(self, wanted: ResourceRequest) -> Selection:
         """Return the requested resources as an object that clients share and that is reused while unchanged."""
         return finish(self.selecting(wanted))
 
-    def selecting(self, wanted: ResourceRequest) -> Steps[Selection]:
+    def selecting(self, resource_request: ResourceRequest) -> Steps[Selection]:
         """Like `select`, in steps."""
-        found = self._selections.get(wanted)
+        found = self._selections.get(resource_request)
         if found is None:
-            chosen = yield from self._choose(wanted)
-            former = self._former.get(wanted)
-            found = former if former is not None and former.resources == chosen else Selection(chosen)
-            found = self._selections.setdefault(wanted, found)
+            chosen = yield from self._choose(resource_request)
+            previous = self._previous_selections.get(resource_request)
+            found = previous if previous is not None and previous.resources == chosen else Selection(chosen)
+            found = self._selections.setdefault(resource_request, found)
         return found
 
-    def _choose(self, wanted: ResourceRequest) -> Steps[Mapping[str, bytes]]:
+    def _choose(self, resource_request: ResourceRequest) -> Steps[Mapping[str, bytes]]:
         """Return the requested resources by name. An unknown cluster gets an empty list of endpoints."""
-        if wanted.kind == "listeners":
-            return (yield from self._listeners(wanted))
-        known = self.encoded[wanted.kind]
-        if not wanted.names or WILDCARD in wanted.names:
-            return known
+        if resource_request.kind == "listeners":
+            return (yield from self._listeners(resource_request))
+        encoded = self.encoded[resource_request.kind]
+        if not resource_request.names or WILDCARD in resource_request.names:
+            return encoded
         found: dict[str, bytes] = {}
-        for batch in batches(wanted.names, _AT_ONCE):
-            found |= {name: known[name] for name in batch if name in known}
+        for batch in batches(resource_request.names, _AT_ONCE):
+            found |= {name: encoded[name] for name in batch if name in encoded}
             yield
-        if wanted.kind == "endpoints" and len(found) < len(wanted.names):
-            for name in islice((name for name in wanted.names if name not in known), _UNKNOWN_MAX):
+        if resource_request.kind == "endpoints" and len(found) < len(resource_request.names):
+            for name in islice(
+                (name for name in resource_request.names if name not in encoded), _UNKNOWN_MAX
+            ):
                 found[name] = self._form.resource("endpoints", envoy.assignment(name, {}, ""))
                 yield
         return found
 
-    def _listeners(self, wanted: ResourceRequest) -> Steps[dict[str, bytes]]:
+    def _listeners(self, resource_request: ResourceRequest) -> Steps[dict[str, bytes]]:
         """Return a sidecar's listener, or the listeners that gRPC clients request by service name."""
         found = {}
-        for name in wanted.names:
+        for name in resource_request.names:
             if host := self.host(name):
                 found[name] = yield from self.listener(name, host)
-        is_named = envoy.ROUTES in wanted.names and not found and self._form.source != "grpc"
-        if not wanted.names or WILDCARD in wanted.names or is_named:
-            sidecar = envoy.listener(wanted.listen, self._form.source)
+        is_named = envoy.ROUTES in resource_request.names and not found and self._form.source != "grpc"
+        if not resource_request.names or WILDCARD in resource_request.names or is_named:
+            sidecar = envoy.listener(resource_request.listen, self._form.source)
             found[envoy.ROUTES] = self._form.resource("listeners", sidecar)
         return found
 
@@ -385,14 +395,14 @@ def _make_clusters(traffic: Traffic, rules: Rules, made: Resources, before: Reso
             its_rules.candidates(target, made.services, traffic.remote),
             its_rules.options(target.service),
         )
-        piece = before.pieces.get(name)
-        if piece is None or piece[0] != made_from:
+        chunk = before.pieces.get(name)
+        if chunk is None or chunk[0] != made_from:
             instances = yield from its_rules.instances(made_from[0])
             found = yield from clusters.encode(
                 traffic.form, traffic.datacenter, name, instances, made_from[1]
             )
-            piece = made_from, found
-        made.pieces[name] = made_from, piece[1]
+            chunk = made_from, found
+        made.pieces[name] = made_from, chunk[1]
         yield
     # The same order on every node, because versions are hashes.
     ordered = sorted(made.pieces)
@@ -419,12 +429,12 @@ def rules_of(
     return Rules(entries, names, choose, datacenter)
 
 
-def _routing(traffic: Traffic, services: Services, former: _Routing | None) -> Steps[_Routing]:
-    """Build the routes of all services, or reuse `former` if only instances changed."""
+def _routing(traffic: Traffic, services: Services, previous: _Routing | None) -> Steps[_Routing]:
+    """Build the routes of all services, or reuse `previous` if only instances changed."""
     datacenter = "" if traffic.remote is None else traffic.datacenter
     made_from = tuple(services), traffic.entries, traffic.faults, traffic.domains, datacenter
-    if former is not None and former.made_from == made_from:
-        return former
+    if previous is not None and previous.made_from == made_from:
+        return previous
     rules = rules_of(traffic.entries, services, traffic.choose, datacenter)
     yield
     hosts: dict[str, ServiceRoutes] = {}
@@ -436,7 +446,7 @@ def _routing(traffic: Traffic, services: Services, former: _Routing | None) -> S
         if domains:
             fault = traffic.faults.get(name.lower())
             fields = None if fault is None else fault.filter_fields()
-            host = None if former is None else former.hosts.get(domains[0])
+            host = None if previous is None else previous.hosts.get(domains[0])
             if host is None or (host.actions, host.fault, host.domains) != (actions, fields, domains):
                 host = yield from _host(traffic.form, name, domains, actions, fields)
             hosts |= dict.fromkeys(domains, host)

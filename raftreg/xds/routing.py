@@ -107,7 +107,7 @@ class Rules:
             (entry.kind, entry.name.lower()): entry.body for entry in entries
         }
         self._names, self._choose = names, choose
-        self._known = frozenset(name for _, name in self._bodies)
+        self._defined_names = frozenset(name for _, name in self._bodies)
         self._routed = dict.fromkeys(name for kind, name in self._bodies if kind in ROUTING)
         shared = self._bodies.get(("proxy-defaults", "global"), {}).get("Config") or {}
         self._usual = ClusterOptions(str(shared.get("protocol", "")).lower() in _HTTP2)
@@ -128,7 +128,7 @@ class Rules:
 
     def options(self, service: str) -> ClusterOptions:
         """Return the connection and load balancing options of a service."""
-        if service.lower() not in self._known:
+        if service.lower() not in self._defined_names:
             return self._usual
         protocol = self._body("defaults", service).get("Protocol")
         resolver = self._body("resolver", service)
@@ -159,7 +159,7 @@ class Rules:
         return self._resolve(service, subset).cluster
 
     def _resolve(self, service: str, subset: str) -> _Resolved:
-        path, wanted = {service.lower(): service}, subset
+        path, subset_name = {service.lower(): service}, subset
         at, datacenter = service, ""
         cluster: Target | None = None
         while True:
@@ -167,8 +167,10 @@ class Rules:
             redirect = resolver.get("Redirect") or {}
             other, datacenter = redirect.get("Service") or at, redirect.get("Datacenter") or datacenter
             if other.lower() == at.lower():
-                wanted = redirect.get("ServiceSubset") or wanted or resolver.get("DefaultSubset", "")
-                source = Target(self._name(at), wanted)
+                subset_name = (
+                    redirect.get("ServiceSubset") or subset_name or resolver.get("DefaultSubset", "")
+                )
+                source = Target(self._name(at), subset_name)
                 return _Resolved(cluster or source, source, datacenter)
             if other.lower() in path:
                 text = f"detected circular resolver redirect: [{' --> '.join((*path.values(), other))}]"
@@ -179,7 +181,7 @@ class Rules:
             if cluster is None and self._is_remote(datacenter):
                 cluster = Target(self._name(at))
             path[other.lower()] = at = other
-            wanted = redirect.get("ServiceSubset", "")
+            subset_name = redirect.get("ServiceSubset", "")
         self._report(service, text, *path.values())
         own = Target(self._name(service), subset or self._body("resolver", service).get("DefaultSubset", ""))
         return _Resolved(own, own)
@@ -245,11 +247,11 @@ class Rules:
     def _filtered(self, members: _Members) -> Steps[Sequence[Instance]]:
         if not members.filter:
             return members.instances
-        is_wanted = self._choose(members.filter)
+        matches = self._choose(members.filter)
         yield
         found: list[Instance] = []
         for instance in members.instances:
-            if is_wanted(instance):
+            if matches(instance):
                 found.append(instance)
             yield
         return found
