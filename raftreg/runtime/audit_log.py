@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 WAITING_MAX: Final = 20_000  # queue size; further events are dropped
 GATHER_S: Final = 0.05  # events within this window are written as one batch
 RETRY_S: Final = 1.0  # after a failed write
-_TOGETHER_MAX: Final = 500  # events per write
+_BATCH_MAX: Final = 500  # events per write
 _STOP_S: Final = 2.0  # time allowed for flushing at shutdown
 _MODE: Final = 0o600
 
@@ -70,7 +70,7 @@ class AuditFile:
         self._thread = threading.Thread(target=self._run, name="audit", daemon=True)
         self._lock = threading.Lock()  # guards the file
         self._file = -1
-        self._told: set[str] = set()  # ongoing problems that were already logged
+        self._logged: set[str] = set()  # ongoing problems that were already logged
         self._dropped_before = 0  # drops that were already logged
 
     @property
@@ -129,7 +129,7 @@ class AuditFile:
         """Drain the queue. Return False on a write error."""
         waiting = self._waiting
         while waiting:
-            lines = [waiting.popleft() for _ in range(min(len(waiting), _TOGETHER_MAX))]
+            lines = [waiting.popleft() for _ in range(min(len(waiting), _BATCH_MAX))]
             written = self._write(lines)
             if written < len(lines):
                 waiting.extendleft(reversed(lines[written:]))
@@ -146,14 +146,14 @@ class AuditFile:
                 while done < len(lines):
                     done += self._append(lines[done:])
         except OSError as error:
-            self._tell(
+            self._log_once(
                 "file",
                 f"the audit log {self._options.file} cannot be written: {error.strerror}; the node keeps running and "
                 f"queues up to {WAITING_MAX} events",
             )
         else:
-            if "file" in self._told:
-                self._told.discard("file")
+            if "file" in self._logged:
+                self._logged.discard("file")
                 log.info("the audit log %s is written again", self._options.file)
         return done
 
@@ -186,11 +186,11 @@ class AuditFile:
             for number in range(self._options.files_max, 0, -1):
                 with suppress(FileNotFoundError):
                     os.replace(f"{path}.{number - 1}" if number > 1 else path, f"{path}.{number}")
-            self._use(_opened(self._options))
+            self._replace_file(_opened(self._options))
         except OSError as error:
-            self._tell("rotation", f"the audit log {path} cannot be rotated, and grows: {error.strerror}")
+            self._log_once("rotation", f"the audit log {path} cannot be rotated, and grows: {error.strerror}")
             return False
-        self._told.discard("rotation")
+        self._logged.discard("rotation")
         return True
 
     def _find_file(self) -> None:
@@ -199,23 +199,23 @@ class AuditFile:
             with suppress(FileNotFoundError):
                 if os.path.samestat(os.fstat(self._file), os.stat(self._options.file)):
                     return
-            self._use(-1)
-        self._use(_opened(self._options))
+            self._replace_file(-1)
+        self._replace_file(_opened(self._options))
 
-    def _use(self, file: int) -> None:
-        former, self._file = self._file, file
-        if former >= 0:
-            os.close(former)
+    def _replace_file(self, file: int) -> None:
+        previous, self._file = self._file, file
+        if previous >= 0:
+            os.close(previous)
 
     def _reopen(self, options: AuditOptions) -> None:
         with self._lock:
-            self._use(_opened(options))
+            self._replace_file(_opened(options))
             self._options = options
 
-    def _tell(self, trouble: str, text: str) -> None:
+    def _log_once(self, trouble: str, text: str) -> None:
         """Log a problem only once while it lasts."""
-        if trouble not in self._told:
-            self._told.add(trouble)
+        if trouble not in self._logged:
+            self._logged.add(trouble)
             log.error(text)
 
     def _log_dropped(self, *, is_over: bool = False) -> None:
@@ -223,9 +223,9 @@ class AuditFile:
         count = self.dropped - self._dropped_before
         if not count:
             return
-        self._tell("drops", "events are missing in the audit log, because writing cannot keep up")
+        self._log_once("drops", "events are missing in the audit log, because writing cannot keep up")
         if is_over:
-            self._told.discard("drops")
+            self._logged.discard("drops")
             self._dropped_before = self.dropped
             log.warning("%d events are missing in the audit log", count)
 
@@ -244,9 +244,9 @@ def _line(event: AuditEvent) -> bytes:
     """Format an event. The layout is fixed, so only its strings need the JSON encoder."""
     second, ms = divmod(int(event.time * 1000), 1000)
     texts = map(_encoded, event[1:-1])
-    return (_FORM % (_second(second), ms, *texts, event.status)).encode("ascii")
+    return (_FORM % (_format_second(second), ms, *texts, event.status)).encode("ascii")
 
 
 @lru_cache(maxsize=1)
-def _second(time: int) -> str:
+def _format_second(time: int) -> str:
     return datetime.fromtimestamp(time, UTC).isoformat().removesuffix("+00:00")

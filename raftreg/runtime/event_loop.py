@@ -11,8 +11,8 @@ from raftreg.clock import stopwatch
 T = TypeVar("T")
 
 _OTHER_WORK_S: Final = 0.0001  # a longer gap between two steps means that the loop has other work
-_REST_S: Final = 0.002
-_RESTS_FOR_S: Final = 0.05
+_PAUSE_S: Final = 0.002
+_PAUSES_FOR_S: Final = 0.05
 ANSWERS: Final = 6  # responses per iteration (under 1 ms)
 REQUESTS: Final = 16  # typical requests per iteration (1 ms)
 WRITTEN: Final = 16  # write responses per iteration (under 1 ms)
@@ -48,16 +48,16 @@ def fan_out(
 
 
 def _fan_out(
-    answers: Iterator[object], at_once: int, between_rests: int, may_rest: Callable[[], bool], unrested: int
+    responses: Iterator[object], at_once: int, between_rests: int, may_rest: Callable[[], bool], unrested: int
 ) -> None:
     # Not a closure: one that schedules itself is a reference cycle.
-    if sum(1 for _ in islice(answers, at_once)) < at_once:
+    if sum(1 for _ in islice(responses, at_once)) < at_once:
         return
     loop, unrested = asyncio.get_running_loop(), unrested + at_once
     if unrested >= between_rests and may_rest():
-        loop.call_later(_REST_S, _fan_out, answers, at_once, between_rests, may_rest, 0)
+        loop.call_later(_PAUSE_S, _fan_out, responses, at_once, between_rests, may_rest, 0)
     else:
-        loop.call_soon(_fan_out, answers, at_once, between_rests, may_rest, unrested)
+        loop.call_soon(_fan_out, responses, at_once, between_rests, may_rest, unrested)
 
 
 class Wake(asyncio.Future[None]):
@@ -81,13 +81,13 @@ class Wake(asyncio.Future[None]):
         else:
             self.set_exception(error)
         # Break the cycle: the callback refers to the coroutine, which refers to this future.
-        go_on, self.go_on = self.go_on, None
-        if go_on is None:
+        resume, self.go_on = self.go_on, None
+        if resume is None:
             return
         if asyncio.current_task() is None:
-            go_on()
+            resume()
         else:
-            self.get_loop().call_soon(go_on)
+            self.get_loop().call_soon(resume)
 
 
 async def paced(items: Iterable[T], at_once: int) -> AsyncIterator[T]:
@@ -113,7 +113,7 @@ class LoopAdmission:
     def admits(self, go_on: Callable[[], None]) -> bool:
         """Return whether the caller may proceed now. If not, `go_on` is called when it may."""
         if not self._admitted:
-            asyncio.get_running_loop().call_soon(self._next_turn)
+            asyncio.get_running_loop().call_soon(self._next_iteration)
             self._began = stopwatch()
         elif self._waiting or not self._has_room():
             self._waiting.append(go_on)
@@ -124,11 +124,11 @@ class LoopAdmission:
     def _has_room(self) -> bool:
         return self._admitted < self._at_once and stopwatch() - self._began < _REQUESTS_S
 
-    def _next_turn(self) -> None:
+    def _next_iteration(self) -> None:
         self._admitted = 0
         if not self._waiting:
             return
-        asyncio.get_running_loop().call_soon(self._next_turn)
+        asyncio.get_running_loop().call_soon(self._next_iteration)
         self._began = stopwatch()
         while self._waiting and (not self._admitted or self._has_room()):
             self._admitted += 1
@@ -143,12 +143,12 @@ class JobScheduler:
     """
 
     def __init__(self, between_rests: int = 1) -> None:
-        self._between_rests = between_rests
+        self._between_pauses = between_rests
         self._steps = 0
         self._jobs: deque[tuple[Callable[[], bool], asyncio.Future[None]]] = deque()
         self._ended = 0.0  # when the latest step ended
-        self._has_rested = True
-        self._rests_until = 0.0
+        self._has_paused = True
+        self._pauses_until = 0.0
 
     def run(self, step: Callable[[], bool]) -> asyncio.Future[None]:
         """Call `step` repeatedly until it returns False. Cancel the returned future to stop."""
@@ -161,14 +161,14 @@ class JobScheduler:
     def _next(self) -> None:
         loop = asyncio.get_running_loop()
         now = loop.time()
-        if not self._has_rested and now - self._ended > _OTHER_WORK_S:
-            self._rests_until = now + _RESTS_FOR_S
+        if not self._has_paused and now - self._ended > _OTHER_WORK_S:
+            self._pauses_until = now + _PAUSES_FOR_S
         self._step()
         self._ended = loop.time()
         self._steps += 1
-        self._has_rested = self._ended < self._rests_until and self._steps % self._between_rests == 0
-        if self._jobs and self._has_rested:
-            loop.call_later(_REST_S, self._next)
+        self._has_paused = self._ended < self._pauses_until and self._steps % self._between_pauses == 0
+        if self._jobs and self._has_paused:
+            loop.call_later(_PAUSE_S, self._next)
         elif self._jobs:
             loop.call_soon(self._next)
 

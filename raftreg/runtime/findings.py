@@ -61,7 +61,7 @@ class NodeReport:
 Reports = Sequence[NodeReport]
 
 
-def _answers(reports: Reports) -> Iterator[tuple[str, Mapping[str, Any]]]:
+def _facts_by_node(reports: Reports) -> Iterator[tuple[str, Mapping[str, Any]]]:
     return ((report.name, report.facts) for report in reports if report.facts is not None)
 
 
@@ -79,7 +79,7 @@ def _unreachable(reports: Reports) -> Iterator[Finding]:
 
 
 def _outside(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _answers(reports):
+    for name, facts in _facts_by_node(reports):
         if text := facts.get("NotMember"):
             yield Finding(
                 "not-member",
@@ -92,7 +92,7 @@ def _outside(reports: Reports) -> Iterator[Finding]:
 
 
 def _not_caught_up(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _answers(reports):
+    for name, facts in _facts_by_node(reports):
         if not facts.get("CaughtUp", True) and not facts.get("NotMember"):
             yield Finding(
                 "not-caught-up",
@@ -105,8 +105,8 @@ def _not_caught_up(reports: Reports) -> Iterator[Finding]:
 
 
 def _leaderless(reports: Reports) -> Iterator[Finding]:
-    answers = [(name, facts) for name, facts in _answers(reports) if not facts.get("NotMember")]
-    if answers and not any(facts["Leader"] for _, facts in answers):
+    facts_by_node = [(name, facts) for name, facts in _facts_by_node(reports) if not facts.get("NotMember")]
+    if facts_by_node and not any(facts["Leader"] for _, facts in facts_by_node):
         yield Finding(
             "no-leader",
             "error",
@@ -118,8 +118,8 @@ def _leaderless(reports: Reports) -> Iterator[Finding]:
 
 
 def _lagging(reports: Reports) -> Iterator[Finding]:
-    committed = max((facts["CommitIndex"] for _, facts in _answers(reports)), default=0)
-    for name, facts in _answers(reports):
+    committed = max((facts["CommitIndex"] for _, facts in _facts_by_node(reports)), default=0)
+    for name, facts in _facts_by_node(reports):
         behind = committed - facts["AppliedIndex"]
         if behind > _LAG_MAX and not facts.get("NotMember"):
             yield Finding(
@@ -133,10 +133,10 @@ def _lagging(reports: Reports) -> Iterator[Finding]:
 
 
 def _skewed(reports: Reports) -> Iterator[Finding]:
-    known = [report for report in reports if report.facts is not None]
-    middle = median(report.offset_s for report in known) if known else 0.0
-    doubt = max((report.doubt_s for report in known), default=0.0)
-    for report in known:
+    reachable = [report for report in reports if report.facts is not None]
+    middle = median(report.offset_s for report in reachable) if reachable else 0.0
+    doubt = max((report.doubt_s for report in reachable), default=0.0)
+    for report in reachable:
         off = report.offset_s - middle
         if abs(off) > _SKEW_S_MAX + 2 * doubt:
             side = "ahead of" if off > 0 else "behind"
@@ -151,7 +151,7 @@ def _skewed(reports: Reports) -> Iterator[Finding]:
 
 
 def _slow_disks(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _answers(reports):
+    for name, facts in _facts_by_node(reports):
         took = facts["SyncSeconds"]
         if took is not None and took > _SYNC_S_MAX:
             yield Finding(
@@ -170,7 +170,7 @@ def _largest(facts: Mapping[str, Any]) -> str:
 
 
 def _full_disks(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _answers(reports):
+    for name, facts in _facts_by_node(reports):
         free, usage = facts["DiskFree"], facts.get("DiskUsage") or 0.0
         if (inodes := facts.get("InodesFree")) is not None and inodes < _INODES_MIN:
             yield Finding(
@@ -193,7 +193,7 @@ def _full_disks(reports: Reports) -> Iterator[Finding]:
 
 
 def _full_state(reports: Reports) -> Iterator[Finding]:
-    limited = [facts for _, facts in _answers(reports) if facts.get("StateQuota")]
+    limited = [facts for _, facts in _facts_by_node(reports) if facts.get("StateQuota")]
     facts = min(limited, key=lambda facts: facts["StateQuota"], default=None)
     if facts is not None and (usage := facts["StateBytes"] / facts["StateQuota"]) >= _USAGE_MAX:
         yield Finding(
@@ -207,7 +207,7 @@ def _full_state(reports: Reports) -> Iterator[Finding]:
 
 
 def _few_files(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _answers(reports):
+    for name, facts in _facts_by_node(reports):
         limit = facts["OpenFilesMax"]
         # Nodes of the previous release report no connections.
         used, allowed = facts.get("ClientConnections", 0), facts.get("ClientConnectionsMax", 1)
@@ -232,10 +232,12 @@ def _few_files(reports: Reports) -> Iterator[Finding]:
 
 
 def _differing_settings(reports: Reports) -> Iterator[Finding]:
-    answers = list(_answers(reports))
-    for setting in sorted({name for _, facts in answers for name in facts["Settings"]}):
+    facts_by_node = list(_facts_by_node(reports))
+    for setting in sorted({name for _, facts in facts_by_node for name in facts["Settings"]}):
         # A node of an older release may not have the setting.
-        values = {name: facts["Settings"][setting] for name, facts in answers if setting in facts["Settings"]}
+        values = {
+            name: facts["Settings"][setting] for name, facts in facts_by_node if setting in facts["Settings"]
+        }
         usual = Counter(values.values()).most_common(1)[0][0]
         for name, value in values.items():
             if value != usual:
@@ -251,21 +253,21 @@ def _differing_settings(reports: Reports) -> Iterator[Finding]:
 
 
 def _differing_versions(reports: Reports) -> Iterator[Finding]:
-    versions = {name: facts["Version"] for name, facts in _answers(reports)}
+    versions = {name: facts["Version"] for name, facts in _facts_by_node(reports)}
     if len(set(versions.values())) > 1:
-        shown = ", ".join(f"{name} runs {version}" for name, version in versions.items())
+        summary = ", ".join(f"{name} runs {version}" for name, version in versions.items())
         yield Finding(
             "version-differs",
             "note",
             "",
-            shown,
+            summary,
             "new features stay disabled until all members support them",
             "finish the rolling upgrade",
         )
 
 
 def _tight_timing(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _answers(reports):
+    for name, facts in _facts_by_node(reports):
         took = (facts["RoundSeconds"] or 0.0) + (facts["SyncSeconds"] or 0.0)
         if facts["ElectionSeconds"] and took > facts["ElectionSeconds"] / 2:
             limit = format_duration(facts["ElectionSeconds"])
@@ -281,7 +283,7 @@ def _tight_timing(reports: Reports) -> Iterator[Finding]:
 
 
 def _keyless(reports: Reports) -> Iterator[Finding]:
-    names = [name for name, facts in _answers(reports) if not facts["HasClusterKey"]]
+    names = [name for name, facts in _facts_by_node(reports) if not facts["HasClusterKey"]]
     if names and len(reports) > 1:
         yield Finding(
             "no-cluster-key",
@@ -307,22 +309,22 @@ def _even_voters(reports: Reports) -> Iterator[Finding]:
 
 
 def _slow_names(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _answers(reports):
+    for name, facts in _facts_by_node(reports):
         for host, found in facts["Names"].items():
             if found["Error"] or found["Seconds"] > _RESOLVING_S_MAX:
-                said = found["Error"] or f"it takes {format_duration(found['Seconds'])}"
+                message = found["Error"] or f"it takes {format_duration(found['Seconds'])}"
                 yield Finding(
                     "name-resolution",
                     "error" if found["Error"] else "warning",
                     name,
-                    f"resolving {host}: {said}",
+                    f"resolving {host}: {message}",
                     "it cannot reconnect to that member",
                     "fix the name server or /etc/hosts on that host",
                 )
 
 
 def _silent_dns(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _answers(reports):
+    for name, facts in _facts_by_node(reports):
         if facts["DNS"] is not None and facts["DNS"]["Error"]:
             yield Finding(
                 "dns-port",
@@ -334,7 +336,7 @@ def _silent_dns(reports: Reports) -> Iterator[Finding]:
             )
 
 
-def _ghosts(reports: Reports, after_s: float) -> Iterator[Finding]:
+def _long_critical(reports: Reports, after_s: float) -> Iterator[Finding]:
     for check in _latest(reports, "Critical"):
         age = check["Now"] - check["Since"]
         if age > after_s:
@@ -350,10 +352,11 @@ def _ghosts(reports: Reports, after_s: float) -> Iterator[Finding]:
 
 def _removals_held(reports: Reports) -> Iterator[Finding]:
     # The leader's setting decides. Older releases do not send the field.
-    answers = sorted(
-        _answers(reports), key=lambda answer: (answer[0] == answer[1]["Leader"], answer[1]["AppliedIndex"])
+    facts_by_node = sorted(
+        _facts_by_node(reports),
+        key=lambda named_facts: (named_facts[0] == named_facts[1]["Leader"], named_facts[1]["AppliedIndex"]),
     )
-    hold = answers[-1][1].get("RemovalsHeld") if answers else None
+    hold = facts_by_node[-1][1].get("RemovalsHeld") if facts_by_node else None
     if hold is not None:
         yield Finding(
             "removals-held",
@@ -381,9 +384,9 @@ def _flapping(reports: Reports) -> Iterator[Finding]:
 
 def _latest(reports: Reports, kind: str) -> Iterator[dict[str, Any]]:
     """Yield the checks reported by the most up-to-date node. The state is replicated, so one node suffices."""
-    answers = [facts for _, facts in _answers(reports)]
-    if answers:
-        latest = max(answers, key=lambda facts: facts["AppliedIndex"])
+    facts_by_node = [facts for _, facts in _facts_by_node(reports)]
+    if facts_by_node:
+        latest = max(facts_by_node, key=lambda facts: facts["AppliedIndex"])
         yield from ({**check, "Now": latest["Time"]} for check in latest[kind])
 
 
@@ -392,7 +395,7 @@ def _name(check: Mapping[str, Any]) -> str:
 
 
 def _busy(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _answers(reports):
+    for name, facts in _facts_by_node(reports):
         late = facts["LateSeconds"]
         if late > _LATE_S_MAX:
             yield Finding(
@@ -406,14 +409,14 @@ def _busy(reports: Reports) -> Iterator[Finding]:
 
 
 def _xds_skipped(reports: Reports) -> Iterator[Finding]:
-    found = (one for _, facts in _answers(reports) for one in facts.get("XDS", {}).get("Skipped", ()))
+    found = (one for _, facts in _facts_by_node(reports) for one in facts.get("XDS", {}).get("Skipped", ()))
     for what in dict.fromkeys(f"service {one['Service']}: {one['Problem']}" for one in found):
         why = "Envoy and gRPC clients do not get this part of the service"
         yield Finding("xds-skipped", "warning", "", what, why, "correct the instance or the config entry")
 
 
 def _xds_rejected(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _answers(reports):
+    for name, facts in _facts_by_node(reports):
         for one in facts.get("XDS", {}).get("Rejected", ()):
             yield Finding(
                 "xds-rejected",
@@ -426,7 +429,7 @@ def _xds_rejected(reports: Reports) -> Iterator[Finding]:
 
 
 def _links_down(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _answers(reports):
+    for name, facts in _facts_by_node(reports):
         for link in facts.get("Datacenters", ()):
             if link["State"] == "down":
                 yield Finding(
@@ -472,5 +475,5 @@ CHECKED: Final = (*CHECKS, "ghosts")
 def examine(reports: Reports, ghosts_after_s: float) -> list[Finding]:
     """Return all findings, most severe first. Checks critical for over `ghosts_after_s` are reported as `ghosts`."""
     found = [finding for check in CHECKS.values() for finding in check(reports)]
-    found += _ghosts(reports, ghosts_after_s)
+    found += _long_critical(reports, ghosts_after_s)
     return sorted(found, key=lambda finding: ("error", "warning", "note").index(finding.level))

@@ -34,20 +34,20 @@ class LogDeduplicator:
 
     def __init__(self, limit: int = REMEMBERED_MAX) -> None:
         self._limit = limit
-        self._said: dict[Hashable, None] = {}
+        self._logged: dict[Hashable, None] = {}
 
     def is_new(self, what: Hashable) -> bool:
         """Record `what`, and return whether it was seen for the first time."""
-        if what in self._said:
+        if what in self._logged:
             return False
-        put_bounded(self._said, what, None, self._limit)
+        put_bounded(self._logged, what, None, self._limit)
         return True
 
 
 _STANDARD = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
 
 # These loggers warn on every request or lost connection, so only their errors are logged.
-_TALKATIVE = ("aiohttp.access", "aiohttp.server", "asyncio")
+_NOISY_LOGGERS = ("aiohttp.access", "aiohttp.server", "asyncio")
 
 
 QUEUE_BYTES: Final = 1 << 20
@@ -142,7 +142,7 @@ def configure(
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)
     _OWN.setLevel(level.upper())
-    for name in _TALKATIVE:
+    for name in _NOISY_LOGGERS:
         logging.getLogger(name).setLevel(logging.ERROR)
 
 
@@ -195,8 +195,8 @@ _UNTAPPED: list[int] = []  # the raftreg logger's configured and effective level
 
 def _open() -> None:
     """Lower the logger's level only as far as the taps need, so that unwanted records cost nothing."""
-    asked, works = _UNTAPPED
-    _OWN.setLevel(min([works, *(tap.level for tap in _TAPS)]) if _TAPS else asked)
+    requested_level, works = _UNTAPPED
+    _OWN.setLevel(min([works, *(tap.level for tap in _TAPS)]) if _TAPS else requested_level)
 
 
 class LineFormatter(logging.Formatter):

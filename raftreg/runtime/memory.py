@@ -113,7 +113,7 @@ def forget(tables: object) -> Iterator[None]:
             large.append(thing)
         for begin in range(0, len(parts), _GC_BATCH):
             some = parts[begin : begin + _GC_BATCH]
-            waiting += filter(_leads_on, some)
+            waiting += filter(_may_refer_to_tracked, some)
             followed += len(some)
             if followed >= _GC_BATCH:
                 followed = 0
@@ -122,7 +122,7 @@ def forget(tables: object) -> Iterator[None]:
         untrack(thing)
 
 
-def _leads_on(thing: object) -> bool:
+def _may_refer_to_tracked(thing: object) -> bool:
     """Return whether `thing` may refer to a tracked object. Other untracked records are immutable."""
     kind = type(thing)
     if kind in _COLLECTIONS or issubclass(kind, TableRow):
@@ -192,29 +192,29 @@ _headers: Final = msgpack.Packer()
 
 def pack_chunks(message: Sequence[object]) -> list[bytes]:
     """Like `msgpack.packb`, but return chunks. Byte strings of `LARGE_BYTES` or more are not copied."""
-    return short_joined(_pieces(message))
+    return short_joined(_packed_parts(message))
 
 
 def short_joined(pieces: Iterable[bytes]) -> list[bytes]:
     """Join adjacent small chunks, leaving those of `LARGE_BYTES` or more uncopied."""
     joined: list[bytes] = []
     short: list[bytes] = []
-    for piece in pieces:
-        if len(piece) < LARGE_BYTES:
-            short.append(piece)
+    for chunk in pieces:
+        if len(chunk) < LARGE_BYTES:
+            short.append(chunk)
             continue
         if short:
             joined.append(b"".join(short))
             short.clear()
-        joined.append(piece)
+        joined.append(chunk)
     return [*joined, b"".join(short)] if short else joined
 
 
-def _pieces(value: object) -> Iterator[bytes]:
+def _packed_parts(value: object) -> Iterator[bytes]:
     if isinstance(value, list | tuple):
         yield _headers.pack_array_header(len(value))
         for each in value:
-            yield from _pieces(each)
+            yield from _packed_parts(each)
     elif isinstance(value, bytes) and len(value) >= LARGE_BYTES:
         yield b"\xc6" + len(value).to_bytes(4)
         yield value
@@ -311,11 +311,11 @@ class FreedInSteps(list[bytes]):
 
     def __del__(self) -> None:
         if len(self) > _AT_ONCE:
-            spread(_emptied(self.copy()), _AT_ONCE)
+            spread(_free_chunks(self.copy()), _AT_ONCE)
 
 
-def _emptied(pieces: list[bytes]) -> Iterator[None]:
+def _free_chunks(chunks: list[bytes]) -> Iterator[None]:
     """Free the chunks from last to first. In the other order, malloc would release them all at the end."""
-    while pieces:
-        pieces.pop()
+    while chunks:
+        chunks.pop()
         yield

@@ -95,15 +95,15 @@ def _masked_jwt(found: re.Match[str]) -> str:
 
 
 def _without_uuids(text: str, hides: Callable[[str], bool] | None) -> str:
-    kept, done, position = [], 0, 0
+    parts, done, position = [], 0, 0
     while found := _UUID.search(text, position):
-        if found[1] is None or _is_known(found[0]) or (hides is not None and hides(found[0])):
-            kept.append(text[done : found.start()])
+        if found[1] is None or _is_secret(found[0]) or (hides is not None and hides(found[0])):
+            parts.append(text[done : found.start()])
             done = found.end()
         # The last digits of one UUID may be the first of the next.
         position = found.end() - 8
-    return MASK.join([*kept, text[done:]])
+    return MASK.join([*parts, text[done:]])
 
 
-def _is_known(uuid: str) -> bool:
+def _is_secret(uuid: str) -> bool:
     return any(is_secret(form) for is_secret in _lookups for form in {uuid, uuid.lower(), uuid.upper()})

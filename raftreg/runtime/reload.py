@@ -89,7 +89,7 @@ class Reloads:
                     self._config = await asyncio.to_thread(self._load)
                 except RaftregError as error:
                     refusals.append(f"the old settings stay in use: {error}")
-            self._seen = await self._look()
+            self._seen = await self._stat_files()
             changes = []
             for part in self._parts:
                 try:
@@ -130,16 +130,16 @@ class Reloads:
 
     async def _has_changed(self) -> bool:
         """Return whether files changed since the last reload, after waiting for them to stop changing."""
-        found = await self._look()
+        found = await self._stat_files()
         if found == self._seen:
             return False
         while True:
             await asyncio.sleep(SETTLE_S)
-            previous, found = found, await self._look()
+            previous, found = found, await self._stat_files()
             if found == previous:
                 return True
 
-    async def _look(self) -> dict[Path, tuple[int, ...]]:
+    async def _stat_files(self) -> dict[Path, tuple[int, ...]]:
         files = {file for part in self._parts for file in part.files(self._config) if file is not None}
         return await asyncio.to_thread(lambda: {file: _state_of(file) for file in files})
 

@@ -31,7 +31,7 @@ class Transfer:
     """
 
     __slots__ = (
-        "_left", "_measured_at", "body", "has_window", "is_too_slow", "read_at", "since", "size", "transport",
+        "_bytes_left", "_measured_at", "body", "has_window", "is_too_slow", "read_at", "since", "size", "transport",
         "waiting",
     )  # fmt: skip
 
@@ -48,11 +48,11 @@ class Transfer:
         self.body = id(self) if body is None else body
         self.since = self.read_at = self._measured_at = asyncio.get_running_loop().time()
         self.is_too_slow = False
-        self._left: int | None = None
+        self._bytes_left: int | None = None
 
     def begin(self, waiting: int) -> None:
         """Start the client's time, if the data was counted before it could be sent."""
-        self.waiting, self._left, self.is_too_slow = waiting, None, False
+        self.waiting, self._bytes_left, self.is_too_slow = waiting, None, False
         self.since = self.read_at = asyncio.get_running_loop().time()
 
     def is_abandoned(self) -> bool:
@@ -62,18 +62,18 @@ class Transfer:
     def measure(self, now: float) -> None:
         """Decide whether the client, at its recent speed, would need more than SENDING_S in total."""
         elapsed_s = now - self._measured_at
-        if self._left is not None and elapsed_s < MEASURED_S:
+        if self._bytes_left is not None and elapsed_s < MEASURED_S:
             return
         unread = _unread(self.transport)
         left = unread + self.waiting
-        if self._left is not None:
+        if self._bytes_left is not None:
             # A client that has read everything is waiting for the node.
-            is_behind, read = unread > 0 or self.has_window, abs(self._left - left)
+            is_behind, read = unread > 0 or self.has_window, abs(self._bytes_left - left)
             if read or not is_behind:
                 self.read_at = now
             needs_s = left * elapsed_s / read if read else math.inf
             self.is_too_slow = is_behind and now + needs_s > self.since + SENDING_S
-        self._left, self._measured_at = left, now
+        self._bytes_left, self._measured_at = left, now
 
 
 def _unread(transport: asyncio.Transport) -> int:

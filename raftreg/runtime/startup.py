@@ -163,9 +163,9 @@ def holder_of(port: int) -> str | None:
         for fields in _rows(Path("/proc/net", table))
         if fields[3] == state and int(fields[1].rpartition(":")[2], 16) == port
     }
-    wanted = {f"socket:[{inode}]" for inode in inodes}
-    for process in Path("/proc").glob("[0-9]*") if wanted else ():
-        if wanted & _links(process / "fd"):
+    link_targets = {f"socket:[{inode}]" for inode in inodes}
+    for process in Path("/proc").glob("[0-9]*") if link_targets else ():
+        if link_targets & _links(process / "fd"):
             return f"process {process.name} ({_name(process)})"
     return None
 
