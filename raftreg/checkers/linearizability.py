@@ -102,8 +102,8 @@ class KeyModel:
             case "read":
                 return _read(state, operation.result)
             case "write":
-                told = operation.result if operation.known else None
-                return self._write(state, operation.argument, told)
+                observed = operation.result if operation.known else None
+                return self._write(state, operation.argument, observed)
             case "cas":
                 return self._cas(state, operation)
             case "delete":
@@ -125,8 +125,10 @@ class KeyModel:
         expected, value = operation.argument
         if _done(operation):
             matched = _bind(cell, expected)
-            told = operation.result[1] if operation.known and isinstance(operation.result, tuple) else None
-            return None if matched is None else self._write(matched, value, told)
+            observed = (
+                operation.result[1] if operation.known and isinstance(operation.result, tuple) else None
+            )
+            return None if matched is None else self._write(matched, value, observed)
         if cell.changed_at is None:
             return cell if expected <= cell.floor else cell._replace(excluded=cell.excluded | {expected})
         return cell if cell.changed_at != expected else None
@@ -162,8 +164,8 @@ class KeyModel:
         assert isinstance(other, Cell)
         if one.changed_at is None and other.changed_at is not None:
             return _bind(one, other.changed_at) is not None
-        known = one.changed_at == other.changed_at and _floor(one) <= _floor(other)
-        return known and one.excluded <= other.excluded
+        same_origin = one.changed_at == other.changed_at and _floor(one) <= _floor(other)
+        return same_origin and one.excluded <= other.excluded
 
 
 def _floor(cell: Cell) -> int:
@@ -231,8 +233,8 @@ def check(
 
 def _relevant(operations: Iterable[Operation]) -> list[Operation]:
     """Drop calls that had no effect, and reads without a response."""
-    kept = [each for each in operations if each.ok is not False and (each.known or each.kind != "read")]
-    return sorted(kept, key=lambda operation: (operation.invoked_s, operation.ended_s))
+    remaining = [each for each in operations if each.ok is not False and (each.known or each.kind != "read")]
+    return sorted(remaining, key=lambda operation: (operation.invoked_s, operation.ended_s))
 
 
 def linearizable(operations: Sequence[Operation], model: Model, steps_max: int = STEPS_MAX) -> bool:
@@ -285,8 +287,8 @@ class _Frontier:
             events.append((operation.invoked_s, 0, number))
             if operation.known:
                 events.append((operation.ended_s, 1, number))
-        for _, answer, number in sorted(events):
-            if not answer:
+        for _, is_return, number in sorted(events):
+            if not is_return:
                 self.open.append(number)
                 continue
             self.ways = self._best(self._finish(number))
@@ -302,7 +304,7 @@ class _Frontier:
         reached: set[tuple[int, Hashable, Hashable]] = set()
         waiting: list[tuple[int, Hashable, Hashable]] = [(*way, None) for way in self.ways]
         while waiting:
-            taken, state, without = self._look(*waiting.pop())
+            taken, state, without = self._apply_reads(*waiting.pop())
             if taken >> number & 1:
                 done.add((taken ^ 1 << number, state))
                 continue
@@ -315,7 +317,7 @@ class _Frontier:
                         waiting.append(place)
         return done
 
-    def _look(self, taken: int, state: Hashable, without: Hashable) -> tuple[int, Hashable, Hashable]:
+    def _apply_reads(self, taken: int, state: Hashable, without: Hashable) -> tuple[int, Hashable, Hashable]:
         """Apply all reads that can take effect now.
 
         `without` is the state before a call of unknown outcome that has just taken effect.
@@ -388,30 +390,30 @@ def _smaller(operations: list[Operation], model: Model, steps_max: int) -> list[
             low = middle + 1
         else:
             high = middle
-    kept = _until(operations, ends[high])
-    size = len(kept)
+    remaining = _until(operations, ends[high])
+    size = len(remaining)
     while size:
-        size = min(size, len(kept))
-        unseen = model.unseen(kept)
+        size = min(size, len(remaining))
+        unseen = model.unseen(remaining)
         for start in range(0, len(unseen), size):
             gone = set(map(id, unseen[start : start + size]))
-            others = [other for other in kept if id(other) not in gone]
+            others = [other for other in remaining if id(other) not in gone]
             if not linearizable(others, model, steps_max):
-                kept = others
+                remaining = others
                 break
         else:
             size //= 2
-    return kept
+    return remaining
 
 
 def _until(operations: Sequence[Operation], end_s: float) -> list[Operation]:
     """Return the history as of `end_s`. Calls in flight at that time get an unknown outcome."""
-    kept = []
+    remaining = []
     for each in operations:
         if each.invoked_s > end_s or (each.ended_s > end_s and each.kind == "read"):
             continue
         if each.ended_s > end_s:
             open_call = (each.client, each.kind, each.key, each.argument, None, each.invoked_s, None, None)
             each = Operation(*open_call)
-        kept.append(each)
-    return kept
+        remaining.append(each)
+    return remaining

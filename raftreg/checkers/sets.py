@@ -26,7 +26,7 @@ class SetFaults:
 
 
 @dataclass(slots=True)
-class _Life:
+class _Lifetime:
     """The times from which a value may and must be present, and from which it may and must be absent."""
 
     may_be_s: float = math.inf
@@ -50,7 +50,7 @@ def check(operations: Iterable[Operation]) -> SetFaults:
             found = Counter(_values(read))
             twice.update(dict.fromkeys(value for value, count in found.items() if count > 1))
             for value in found:
-                life = lives.setdefault(value, _Life())
+                life = lives.setdefault(value, _Lifetime())
                 if life.must_go_s < read.invoked_s:
                     resurrected[value] = None
                 elif life.may_be_s > read.ended_s:
@@ -72,14 +72,14 @@ def _values(read: Operation) -> list[Hashable]:
     return list(read.result)
 
 
-def _lives(operations: Iterable[Operation]) -> dict[Hashable, _Life]:
+def _lives(operations: Iterable[Operation]) -> dict[Hashable, _Lifetime]:
     """Return the times of each value, in the order of the history."""
-    lives: dict[Hashable, _Life] = {}
+    lives: dict[Hashable, _Lifetime] = {}
     for each in operations:
         if each.kind not in ("add", "remove") or each.ok is False:
             continue
         assert isinstance(each.argument, Hashable)
-        life = lives.setdefault(each.argument, _Life())
+        life = lives.setdefault(each.argument, _Lifetime())
         if each.kind == "add":
             life.may_be_s, life.must_be_s = each.invoked_s, each.ended_s
         else:

@@ -21,23 +21,23 @@ def shrink(faulty: Sequence[Operation], known: Iterable[Operation] = ()) -> list
 
     `known` is the key's full history, whose responses reveal more of the write indexes.
     """
-    kept = sorted(faulty, key=lambda each: (each.invoked_s, each.ended_s))
+    remaining = sorted(faulty, key=lambda each: (each.invoked_s, each.ended_s))
     model = KeyModel()
-    if any(each.kind == "delete" for each in kept) or not model.writes_differ(kept):
-        return kept
-    leaning = CallDependencies([*known, *kept])
-    size = len(kept) // 2
+    if any(each.kind == "delete" for each in remaining) or not model.writes_differ(remaining):
+        return remaining
+    leaning = CallDependencies([*known, *remaining])
+    size = len(remaining) // 2
     while size:
         start = 0
-        while start < len(kept):
-            gone = leaning.closure(kept[start : start + size], kept)
-            others = [each for each in kept if id(each) not in gone]
+        while start < len(remaining):
+            gone = leaning.closure(remaining[start : start + size], remaining)
+            others = [each for each in remaining if id(each) not in gone]
             if others and _is_faulty(others, model):
-                kept = others
+                remaining = others
             else:
                 start += size
         size //= 2
-    return kept
+    return remaining
 
 
 def _is_faulty(operations: Sequence[Operation], model: KeyModel) -> bool:

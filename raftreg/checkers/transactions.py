@@ -72,8 +72,8 @@ class _Chains:
         if None in before or not new:
             return []
         depths = {
-            account: max(known[account] for known in before if known is not None)
-            for account in next(known for known in before if known is not None)
+            account: max(versions[account] for versions in before if versions is not None)
+            for account in next(versions for versions in before if versions is not None)
         }
         for account in transfer.written:
             depths[account] += 1
@@ -98,7 +98,7 @@ def check(
     faults = _won_twice(done)
     sound: list[AccountsRead] = []
     for snapshot in sorted(snapshots, key=lambda each: each.call.invoked_s):
-        fault = _look(snapshot, total, chains)
+        fault = _check_snapshot(snapshot, total, chains)
         if fault is None:
             sound.append(snapshot)
         else:
@@ -119,17 +119,17 @@ def _won_twice(transfers: Sequence[AccountsTransfer]) -> list[SnapshotFault]:
     return faults
 
 
-def _look(snapshot: AccountsRead, total: int, chains: _Chains) -> SnapshotFault | None:
+def _check_snapshot(snapshot: AccountsRead, total: int, chains: _Chains) -> SnapshotFault | None:
     """Check one snapshot in isolation."""
-    shown = snapshot.versions
-    for account, version in shown.items():
+    versions = snapshot.versions
+    for account, version in versions.items():
         if version not in chains.depths:
             return SnapshotFault(
                 "unwritten", f"{account} has a version that no transfer can have written", (snapshot.call,)
             )
-    for account, version in shown.items():
+    for account, version in versions.items():
         for other, depth in chains.depths[version].items():
-            if other not in shown or chains.depths[shown[other]][other] < depth:
+            if other not in versions or chains.depths[versions[other]][other] < depth:
                 text = f"a transfer is visible in {account}, but it or an earlier one is missing in {other}"
                 return SnapshotFault("torn", text, (*chains.writer(version), snapshot.call))
     found = sum(snapshot.amounts.values())
@@ -159,23 +159,23 @@ def _stale(
     transfers: Iterable[AccountsTransfer], snapshots: Iterable[AccountsRead], chains: _Chains
 ) -> list[SnapshotFault]:
     """Find snapshots that lack a transfer that was acknowledged or observed before they were requested."""
-    known: list[tuple[float, dict[str, int], Operation]] = []
+    versions: list[tuple[float, dict[str, int], Operation]] = []
     for each in transfers:
         depths = chains.depths.get(next(iter(each.written.values())))
         if each.call.known and depths is not None:
-            known.append(
+            versions.append(
                 (each.call.ended_s, {account: depths[account] for account in each.written}, each.call)
             )
     fresh = [(_place(each, chains), each.call) for each in snapshots if not each.may_lag]
-    known += [(call.ended_s, place, call) for place, call in fresh]
-    known.sort(key=lambda each: each[0])
+    versions += [(call.ended_s, place, call) for place, call in fresh]
+    versions.sort(key=lambda each: each[0])
     floors: dict[str, tuple[int, Operation]] = {}
     faults, position = [], 0
     for place, call in fresh:
-        while position < len(known) and known[position][0] < call.invoked_s:
-            for account, depth in known[position][1].items():
+        while position < len(versions) and versions[position][0] < call.invoked_s:
+            for account, depth in versions[position][1].items():
                 if account not in floors or floors[account][0] < depth:
-                    floors[account] = depth, known[position][2]
+                    floors[account] = depth, versions[position][2]
             position += 1
         for account, depth in place.items():
             if account in floors and floors[account][0] > depth:

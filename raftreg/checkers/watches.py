@@ -37,13 +37,13 @@ def check(
         applied[change.node, change.key].append(change)
     faults = []
     for watch in watches:
-        fault = _judge(watch, applied[watch.node, watch.key], patience_s)
+        fault = _first_violation(watch, applied[watch.node, watch.key], patience_s)
         if fault is not None:
             faults.append(fault)
     return faults
 
 
-def _judge(watch: WatchedRead, changes: list[Change], patience_s: float) -> WatchFault | None:
+def _first_violation(watch: WatchedRead, changes: list[Change], patience_s: float) -> WatchFault | None:
     """Return the first violation of one query. `changes` must be sorted by index and time."""
     next_one = bisect_right(changes, watch.after, key=lambda change: change.index)
     news = changes[next_one] if next_one < len(changes) else None
@@ -54,11 +54,11 @@ def _judge(watch: WatchedRead, changes: list[Change], patience_s: float) -> Watc
             return WatchFault("needless", watch)
         return None
     current = bisect_right(changes, watch.index, key=lambda change: change.index) - 1
-    told = changes[current] if current >= 0 else None
-    if news is None or told is None or told.index <= watch.after:
+    observed = changes[current] if current >= 0 else None
+    if news is None or observed is None or observed.index <= watch.after:
         return WatchFault("needless", watch)
-    if told.value != watch.value or told.at_s > watch.returned_s:
-        return WatchFault("wrong", watch, told)
+    if observed.value != watch.value or observed.at_s > watch.returned_s:
+        return WatchFault("wrong", watch, observed)
     if watch.returned_s > max(news.at_s, watch.invoked_s) + patience_s:
         return WatchFault("late", watch, news)
     return None
