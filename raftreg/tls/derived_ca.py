@@ -24,7 +24,7 @@ from raftreg.structs import FrozenStruct
 NODES = "nodes"  # the CA for mutual TLS between nodes
 CLIENTS = "raftreg clients"  # the CA that HTTPS clients trust
 
-_BEGINNING = datetime(1970, 1, 1, tzinfo=UTC)
+_UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _NEVER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # RFC 5280, 4.1.2.5: no well-defined expiration date
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 _SEED_BYTES = 48  # 16 bytes more than the curve order, to avoid modulo bias
@@ -59,7 +59,7 @@ def derived_ca(secret: bytes, purpose: str) -> Pair:
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{purpose} CA")])
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     certificate = (
-        x509.CertificateBuilder(name, name, key.public_key(), 1, _BEGINNING, _NEVER)
+        x509.CertificateBuilder(name, name, key.public_key(), 1, _UNIX_EPOCH, _NEVER)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(key_usage(ca=True), critical=True)
         .add_extension(identifier, critical=False)
@@ -82,7 +82,7 @@ def issued(
     It is valid for `days` from the Unix time `now`. Without `days` it never expires.
     """
     key = ec.generate_private_key(ec.SECP256R1())
-    begin = _BEGINNING if days is None else datetime.fromtimestamp(now, UTC) - _CLOCKS_DIFFER
+    begin = _UNIX_EPOCH if days is None else datetime.fromtimestamp(now, UTC) - _CLOCKS_DIFFER
     end = _NEVER if days is None else datetime.fromtimestamp(now, UTC) + timedelta(days=days)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     alternatives = [_alternative(name) for name in names]

@@ -73,9 +73,9 @@ def alert_of(error: ssl.SSLError) -> bytes:
 OWN_DAYS: Final = 90.0  # validity of a certificate that the node issues itself
 _RENEWED: Final = timedelta(days=60)  # renew such a certificate this long before it expires
 _ANNOUNCED: Final = timedelta(days=30)
-_LOOK_S: Final = 10.0  # short, because the clock can be corrected at any time
+_POLL_S: Final = 10.0  # short, because the clock can be corrected at any time
 _RETRY_S: Final = 10.0  # between two attempts to load files that are not valid yet
-_SAID_AGAIN: Final = timedelta(days=1)
+_WARNING_INTERVAL: Final = timedelta(days=1)
 
 
 class _Expiry(FrozenStruct, frozen=True):
@@ -176,8 +176,8 @@ class ServedCertificate:
             served = await asyncio.to_thread(self._make, config)
             now = self._now()
             # A fault that the old files have too must not block a change, such as a new client CA.
-            known = self._served.faults(now)
-            faults = [fault for fault in served.faults(now) if fault not in known]
+            previous_faults = self._served.faults(now)
+            faults = [fault for fault in served.faults(now) if fault not in previous_faults]
             faults += lost_parts(self._served.chain, served.chain, now)
             if faults:
                 if served.begins > now:
@@ -191,7 +191,7 @@ class ServedCertificate:
         old = self._served
         is_same = served.chain == old.chain or (served.is_own and old.is_own)
         self._serve(served)
-        self._tell()
+        self._log_warnings()
         return "" if is_same else f"certificate for HTTPS until {self.expires:%Y-%m-%d}"
 
     def _serve(self, served: _Served) -> None:
@@ -222,7 +222,7 @@ class ServedCertificate:
 
     async def _watch(self) -> None:
         """Renew the node's own certificate in time or after the clock was set back, and log warnings once a day."""
-        said, failure = None, ""
+        message, failure = None, ""
         while True:
             now, leaf = self._now(), self._served.chain[0]
             if self._served.is_own and not leaf.not_valid_before_utc <= now <= self.expires - _RENEWED:
@@ -233,12 +233,12 @@ class ServedCertificate:
                     if str(error) != failure:
                         log.error("the certificate for HTTPS could not be renewed, will retry: %s", error)
                     failure = str(error)
-            if said is None or abs(now - said) >= _SAID_AGAIN:
-                said = now
-                self._tell()
-            await asyncio.sleep(_LOOK_S)
+            if message is None or abs(now - message) >= _WARNING_INTERVAL:
+                message = now
+                self._log_warnings()
+            await asyncio.sleep(_POLL_S)
 
-    def _tell(self) -> None:
+    def _log_warnings(self) -> None:
         for warning in self.warnings():
             log.warning(warning)
 

@@ -53,7 +53,7 @@ def clock():
 
 
 async def test_certificate_from_the_cluster_key_is_renewed_automatically(tmp_path, clock, monkeypatch):
-    monkeypatch.setattr(served, "_LOOK_S", 0.001)
+    monkeypatch.setattr(served, "_POLL_S", 0.001)
     certificate = ServedCertificate(_config(tmp_path), clock)
     first = certificate.expires
     clock.time += (OWN_DAYS - 50) * DAY_S
@@ -70,8 +70,8 @@ async def test_certificate_from_the_cluster_key_is_renewed_automatically(tmp_pat
 async def test_certificate_from_the_cluster_key_follows_a_clock_correction(
     wrong_days, tmp_path, clock, monkeypatch
 ):
-    assert served._LOOK_S < 60
-    monkeypatch.setattr(served, "_LOOK_S", 0.001)
+    assert served._POLL_S < 60
+    monkeypatch.setattr(served, "_POLL_S", 0.001)
     clock.time += wrong_days * DAY_S
     certificate = ServedCertificate(_config(tmp_path), clock)
     first = certificate.context
@@ -86,7 +86,7 @@ async def test_certificate_from_the_cluster_key_follows_a_clock_correction(
 
 def test_failed_renewal_is_retried(tmp_path, clock, monkeypatch, caplog):
     """The client CA file may be missing while it is replaced."""
-    monkeypatch.setattr(served, "_LOOK_S", 0.001)
+    monkeypatch.setattr(served, "_POLL_S", 0.001)
     authority = Authority(tmp_path).files.certificate
     text = authority.read_text()
 
