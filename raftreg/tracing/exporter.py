@@ -156,8 +156,8 @@ class SpanSender:
         to, self._retry_after_s = self._collector, None
         request = urllib.request.Request(to.url, body, self._headers)
         try:
-            with urllib.request.urlopen(request, timeout=to.timeout_s, context=to.tls) as answer:
-                answer.read()
+            with urllib.request.urlopen(request, timeout=to.timeout_s, context=to.tls) as response:
+                response.read()
         except urllib.error.HTTPError as error:
             error.close()
             self._retry_after_s = _delay_s(error.headers.get("Retry-After", ""), self._clock.wall())

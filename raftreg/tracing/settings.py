@@ -122,12 +122,14 @@ def _one_of(*options: str) -> Callable[[str], str]:
 def _has_otlp(text: str) -> bool:
     """Return whether a list of exporters includes otlp."""
     names = {name.strip().lower() for name in text.split(",")} - {""}
-    known = names & {"otlp", "none"}
-    if not known:
+    supported = names & {"otlp", "none"}
+    if not supported:
         raise ConfigError("write otlp or none")
-    if names != known:
-        log.warning("OTEL_TRACES_EXPORTER: only otlp is supported, not %s", ", ".join(sorted(names - known)))
-    return "otlp" in known
+    if names != supported:
+        log.warning(
+            "OTEL_TRACES_EXPORTER: only otlp is supported, not %s", ", ".join(sorted(names - supported))
+        )
+    return "otlp" in supported
 
 
 def _url(text: str) -> SplitResult:
