@@ -157,12 +157,12 @@ class Frontends:
         text = "Probes of health checks that run now."
         metrics.add_gauge("checks_in_flight", text, lambda: prober.in_flight)
         self.dns_port = dns.address.port if dns.address is not None else 0
-        _say_hello(config, (self.http_port, self.https_port), dns.address)
+        _log_listeners(config, (self.http_port, self.https_port), dns.address)
 
-    async def _start_links(self, doors: ComponentStack) -> Datacenters:
+    async def _start_links(self, frontends: ComponentStack) -> Datacenters:
         """Start following the other datacenters, without waiting for any of them."""
         datacenters = self.datacenters
-        doors.push_async_callback(datacenters.stop)
+        frontends.push_async_callback(datacenters.stop)
         await datacenters.configure(self._config.links)
         add_link_metrics(self._metrics, datacenters)
         self._access.on_change(datacenters.recheck_blocking_queries)
@@ -302,7 +302,7 @@ def _probe_settings(config: Config) -> ProbeSettings:
     return ProbeSettings(scripts=scripts, ca_file=config.check_ca_file)
 
 
-def _say_hello(config: Config, ports: tuple[int, int], dns: Address | None) -> None:
+def _log_listeners(config: Config, ports: tuple[int, int], dns: Address | None) -> None:
     served = (("HTTP", config.http, ports[0]), ("HTTPS", config.https_address, ports[1]))
     http = ", ".join(f"{name} on {Address(at.host, port)}" for name, at, port in served if at is not None)
     where = "not served" if dns is None else f"on {dns}"

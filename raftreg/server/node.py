@@ -125,7 +125,7 @@ async def _serve(config: Config, load: Callable[[], Config] | None) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
     for number in (signal.SIGUSR1, signal.SIGUSR2):  # each would end the process by default
-        loop.add_signal_handler(number, _go_on, number)
+        loop.add_signal_handler(number, _ignore_signal, number)
     clock = SystemClock()
     server = Server(config, clock, end_process, stop.set, load)
     server.reloads.add("log level", _set_log_level, lambda config: (config.file,))
@@ -144,7 +144,7 @@ async def _serve(config: Config, load: Callable[[], Config] | None) -> None:
     log.info("stopped")
 
 
-def _go_on(number: signal.Signals) -> None:
+def _ignore_signal(number: signal.Signals) -> None:
     """Log and ignore a signal that other servers use for reloads."""
     log.info("%s changes nothing: SIGHUP reads certificates, keys, tokens and settings again", number.name)
 
@@ -240,8 +240,8 @@ class Server:
         registry.quota.configure(config.max_state_bytes, config.data_dir)
         node_id = node_id_of(consensus.status().id) or clock.uuid()
         duties = _make_duties(config, registry, access, node_id, self.reloads)
-        doors = ComponentStack()
-        self._parts.push_async_callback(doors.aclose)  # runs after the duties have stopped
+        frontends = ComponentStack()
+        self._parts.push_async_callback(frontends.aclose)  # runs after the duties have stopped
         await self._parts.start(access.start, access.stop)
         await self._parts.start(duties.start, duties.stop)
         await self._parts.start(compaction.start, compaction.stop)
@@ -257,7 +257,7 @@ class Server:
             tracer=self._traces.tracer,
             compaction=compaction,
         )
-        await front.start(self._parts, doors, node_id, self._on_left)
+        await front.start(self._parts, frontends, node_id, self._on_left)
         self.http_port, self.https_port, self.dns_port = front.http_port, front.https_port, front.dns_port
         self.datacenters = front.datacenters
 

@@ -30,7 +30,7 @@ def hold_level(registry: Registry, config: Config, reloads: Reloads) -> LevelHol
 def follow_reloads(registry: Registry, holds: RemovalHolds, config: Config, reloads: Reloads) -> NodeSetup:
     """Make `max-state-bytes` and `hold-removals-above` reloadable. Return a setup that shows the values in use."""
     setup = setup_of(config)
-    shown = dict(setup.settings)
+    effective = dict(setup.settings)
 
     async def reload_quota(config: Config) -> str:
         limit = await asyncio.to_thread(limit_for, config.max_state_bytes)
@@ -38,9 +38,9 @@ def follow_reloads(registry: Registry, holds: RemovalHolds, config: Config, relo
 
     async def reload_hold(config: Config) -> str:
         is_new, holds.percent = config.hold_removals_above != holds.percent, config.hold_removals_above
-        shown[_HOLD] = setup_of(config).settings[_HOLD]
-        return f"{_HOLD} {shown[_HOLD]}" if is_new else ""
+        effective[_HOLD] = setup_of(config).settings[_HOLD]
+        return f"{_HOLD} {effective[_HOLD]}" if is_new else ""
 
     reloads.add("max-state-bytes", reload_quota)
     reloads.add(_HOLD, reload_hold)
-    return replace(setup, settings=shown)
+    return replace(setup, settings=effective)

@@ -16,7 +16,7 @@ from raftreg.registry import Registry, Status, advice_on, non_member_reason
 
 log = logging.getLogger(__name__)
 
-_LOOK_S: Final = 1.0  # WatchdogSec has to be several times this
+_POLL_S: Final = 1.0  # WatchdogSec has to be several times this
 # After this long without a leader the node reports ready anyway, because the next unit to start may be the one that the
 # quorum needs.
 LONELY_S: Final = 10.0
@@ -38,7 +38,7 @@ class Systemd:
         if self._address:
             self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
             self._socket.setblocking(False)
-            self._task = asyncio.create_task(self._go_on(), name="systemd")
+            self._task = asyncio.create_task(self._notify_loop(), name="systemd")
 
     async def stop(self) -> None:
         """Send STOPPING=1 and close the socket."""
@@ -50,17 +50,17 @@ class Systemd:
         self._send("STOPPING=1", "STATUS=stopping")
         self._socket.close()
 
-    async def _go_on(self) -> None:
-        began, is_ready, told = self._clock.now(), False, [""]
+    async def _notify_loop(self) -> None:
+        began, is_ready, last_status = self._clock.now(), False, [""]
         while True:
             failure = await self._failure_to_serve()
             status = self._registry.consensus.status()
             is_lonely = status.leader_name is None and self._clock.now() - began >= LONELY_S
             is_ready = is_ready or not failure or is_lonely or _is_outside(status)
             lines = [f"STATUS={_words(status, failure)}", *(["READY=1"] if is_ready else [])]
-            if self._send("WATCHDOG=1", *(line for line in lines if line not in told)):
-                told = lines
-            await asyncio.sleep(_LOOK_S)
+            if self._send("WATCHDOG=1", *(line for line in lines if line not in last_status)):
+                last_status = lines
+            await asyncio.sleep(_POLL_S)
 
     async def _failure_to_serve(self) -> str:
         """Return why this node is not ready, or ""."""
