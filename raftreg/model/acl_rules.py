@@ -132,8 +132,8 @@ class _Reader:
         if scope in _SCOPES:
             self._malformed(f"{scope}s are not supported: move the rules out of the {given} block")
         elif given.lower() not in _ABSENT and _denies(value):
-            known = f"use {', '.join(PLAIN)}, or one of {', '.join(NAMED)} with or without {_PREFIX}"
-            self._malformed(f"unknown resource {_quoted(given)}, so its deny rule would be ignored: {known}")
+            advice = f"use {', '.join(PLAIN)}, or one of {', '.join(NAMED)} with or without {_PREFIX}"
+            self._malformed(f"unknown resource {_quoted(given)}, so its deny rule would be ignored: {advice}")
 
     def _malformed(self, why: str) -> None:
         self.errors.append(f"Failed to parse ACL rules: {why}")
@@ -196,8 +196,10 @@ def merge(rules: Iterable[AclRule]) -> Merged:
     levels: dict[tuple[str, str, bool], int] = {}
     for resource, name, is_prefix, level in rules:
         key = resource, name, is_prefix
-        known = levels.get(key)
-        levels[key] = level if known is None else DENY if DENY in (known, level) else max(known, level)
+        existing = levels.get(key)
+        levels[key] = (
+            level if existing is None else DENY if DENY in (existing, level) else max(existing, level)
+        )
     return frozenset(AclRule(*key, level) for key, level in levels.items())
 
 

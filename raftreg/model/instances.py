@@ -132,7 +132,7 @@ def weight(service: Service, checks: Iterable[Check]) -> int:
 def select(query: ServiceQuery, instances: Iterable[Instance]) -> list[Instance]:
     """Return the instances that match a prepared query, preserving their order."""
     tags = [tag.lower() for tag in query.tags or ()]
-    wanted = [tag for tag in tags if not tag.startswith("!")]
+    required = [tag for tag in tags if not tag.startswith("!")]
     unwanted = {tag[1:] for tag in tags if tag.startswith("!")}
     node_meta, service_meta = (query.node_meta or {}).items(), (query.service_meta or {}).items()
     ignored = frozenset(query.ignore_check_ids or ())
@@ -141,7 +141,7 @@ def select(query: ServiceQuery, instances: Iterable[Instance]) -> list[Instance]
         for node, service, checks in instances
         if not is_critical(checks, ignored)
         and (not query.only_passing or is_passing(checks, ignored))
-        and has_tags(service, wanted)
+        and has_tags(service, required)
         and (not unwanted or unwanted.isdisjoint(tag.lower() for tag in service.tags or ()))
         and has_pairs(node.meta, node_meta)
         and has_pairs(service.meta, service_meta)

@@ -66,8 +66,8 @@ def render(query: PreparedQuery, name: str) -> PreparedQuery:
             try:
                 return _filled(text, values)
             except _Wrong as wrong:
-                said = f"Bad {wrong.kind} '{text}' in {field}: {wrong.why}"
-                raise Refused(500, f"failed compiling template: {said}") from None
+                message = f"Bad {wrong.kind} '{text}' in {field}: {wrong.why}"
+                raise Refused(500, f"failed compiling template: {message}") from None
 
         return of
 
