@@ -334,10 +334,10 @@ class Resolver:
 
         An unknown address is NXDOMAIN, unless a recursor knows it. We are not authoritative for other names under arpa.
         """
-        asked, names = reverse_digits(labels), self._overview.reverse
+        queried, names = reverse_digits(labels), self._overview.reverse
         self.topics.update(names.topics)
-        if asked is not None:
-            size, digits = asked
+        if queried is not None:
+            size, digits = queried
             if len(digits) < 2 * size and names.has_below(size, digits):
                 return AnswerPlan(soa="authority", domain=query_name, forward=len(labels) == _TOP)
             name = names.find(bytes.fromhex(digits)) if len(digits) == 2 * size else None

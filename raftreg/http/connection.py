@@ -120,26 +120,9 @@ class HttpConnection(asyncio.Protocol):
     """An HTTP connection. It handles one request at a time."""
 
     __slots__ = (
-        "_active",
-        "_address",
-        "_aiohttp",
-        "_held",
-        "_is_late",
-        "_joined",
-        "_loop",
-        "_options",
-        "_owned",
-        "_pending_response",
-        "_request",
-        "_requested_at",
-        "_scope",
-        "_server",
-        "_transport",
-        "_unread",
-        "_writable",
-        "is_closing",
-        "is_in_reserve",
-        "is_surplus",
+        "_active", "_address", "_aiohttp", "_held", "_is_late", "_joined", "_loop", "_options", "_owned",
+        "_pending_response", "_request", "_requested_at", "_scope", "_server", "_transport", "_unread",
+        "_writable", "is_closing", "is_in_reserve", "is_surplus",
     )  # fmt: skip
     _transport: asyncio.Transport
 
@@ -149,7 +132,7 @@ class HttpConnection(asyncio.Protocol):
         self._aiohttp: AiohttpProtocol | None = None
         self._request = _NO_REQUEST  # the latest request on the fast path
         self._active = loop.time()  # when the connection was last in use
-        self._pending_response: Pending[Answer] | asyncio.Task[None] | None = None  # the pending response
+        self._pending_response: Pending[Answer] | asyncio.Task[None] | None = None
         self._held: list[bytes] = []  # input that arrived while a request was pending
         self._is_late = False  # input is deferred to a later event loop iteration
         self._joined: SharedWait | None = None  # another client's blocking query that this one joined

@@ -123,12 +123,13 @@ def common_protocol(name: str, theirs: versions.Range) -> int:
     peer_is_older = theirs[1] < mine[0]
     whom = f"raftreg on {name}" if peer_is_older else f"the raftreg that does not talk to {name}"
     raise HandshakeRefused(
-        f"{TOO_OLD if peer_is_older else ''}{name} speaks {_common_protocol(theirs)}, this node {_common_protocol(mine)}: upgrade {whom}"
+        f"{TOO_OLD if peer_is_older else ''}{name} speaks {_describe_range(theirs)}, "
+        f"this node {_describe_range(mine)}: upgrade {whom}"
     )
 
 
-def _common_protocol(spoken: versions.Range) -> str:
-    least, greatest = spoken
+def _describe_range(protocols: versions.Range) -> str:
+    least, greatest = protocols
     return f"protocol version {least}" if least == greatest else f"protocol versions {least} to {greatest}"
 
 

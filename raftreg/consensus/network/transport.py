@@ -132,10 +132,10 @@ class TcpTransport:
         self._targets = [target for target in targets if not same_name(target.name, self._name)]
         if self._server is None or self._exchange.stopping:
             return
-        wanted = {target.key: target for target in self._targets}
-        for key in set(self._dialers) - set(wanted):
+        by_key = {target.key: target for target in self._targets}
+        for key in set(self._dialers) - set(by_key):
             self._dialers.pop(key)[1].cancel()
-        for key, target in wanted.items():
+        for key, target in by_key.items():
             existing = self._dialers.get(key)
             if existing is None:
                 dialer = Dialer(self, target, self._factory, lesser=self._name < target.name)
