@@ -47,6 +47,7 @@ def test_a_seed_replays_exactly(profile: str) -> None:
     first, second, other = run(3, of(profile), 8.0), run(3, of(profile), 8.0), run(4, of(profile), 8.0)
     assert first == second
     assert first.digest != other.digest
+    assert max(first.elections, other.elections) > 1
 
 
 def test_random_seeds_violate_nothing() -> None:
