@@ -1,15 +1,13 @@
 """`raftreg demo`: a local cluster with sample services, whose leader is killed periodically."""
 
+import asyncio
 import http.client
 import json
-import os
 import signal
-import subprocess
-import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Final
@@ -23,11 +21,11 @@ from raftreg.cli.transport import Client, CommandFailed, Timeouts
 from raftreg.clock import SystemClock
 from raftreg.formats.addresses import Address
 from raftreg.runtime.startup import check_free
+from raftreg.testing.process import CannotAct, local_nodes
 
 # The demo's three node processes, with their data in one directory.
 
 NODES: Final = ("n1", "n2", "n3")
-_STOP_S: Final = 20.0
 _RAFT_OFFSET: Final = 10  # Raft port minus HTTP port
 
 
@@ -36,8 +34,8 @@ class DemoNodes:
 
     def __init__(self, folder: Path, base_port: int) -> None:
         self.ports = {name: base_port + number for number, name in enumerate(NODES)}
-        self._folder = folder
-        self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        both = {name: (port, port + _RAFT_OFFSET) for name, port in self.ports.items()}
+        self._nodes = local_nodes(folder, both)
 
     def __enter__(self) -> "DemoNodes":
         for name in NODES:
@@ -45,53 +43,25 @@ class DemoNodes:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for process in self._processes.values():
-            process.terminate()
-        for process in self._processes.values():
-            try:
-                process.wait(_STOP_S)
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
+        for node in self._nodes.values():
+            node.signal(signal.SIGTERM)
+        for node in self._nodes.values():
+            # A node that does not stop in time has been killed.
+            with suppress(CannotAct):
+                asyncio.run(node.wait())
 
     def start(self, name: str) -> None:
         """Start or restart a node. The user's RAFTREG_ variables are ignored."""
-        peers = ",".join(f"{one}=127.0.0.1:{port + _RAFT_OFFSET}" for one, port in self.ports.items())
-        flags = {
-            "node": name,
-            "data-dir": str(self._folder / name),
-            "peers": peers,
-            "http": f"127.0.0.1:{self.ports[name]}",
-            "raft": f"127.0.0.1:{self.ports[name] + _RAFT_OFFSET}",
-            "dns": "off",
-        }
-        environ = {key: value for key, value in os.environ.items() if not key.startswith("RAFTREG_")}
-        words = [word for flag, value in flags.items() for word in (f"--{flag}", value)]
-        with self._log(name).open("ab") as log:
-            self._processes[name] = subprocess.Popen(
-                [sys.executable, "-m", "raftreg", "agent", *words],
-                env=environ,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,  # Ctrl-C must reach only the demo, which then stops the nodes.
-            )
+        self._nodes[name].start()
 
     def kill(self, name: str) -> None:
-        """Kill a node with SIGKILL."""
-        process = self._processes.pop(name)
-        process.kill()
-        process.wait()
+        self._nodes[name].end()
 
     def check(self) -> None:
         """Raise CommandFailed, with the node's last log line, if a node has exited unexpectedly."""
-        for name, process in self._processes.items():
-            if process.poll() is not None:
-                last = self._log(name).read_text("utf-8", "replace").strip().rpartition("\n")[2]
-                raise CommandFailed(f"{name} exited: {last}; try another --base-port")
-
-    def _log(self, name: str) -> Path:
-        return self._folder / f"{name}.log"
+        for name, node in self._nodes.items():
+            if node.death():
+                raise CommandFailed(f"{name} exited: {node.last_line()}; try another --base-port")
 
 
 # The services that really run: two instances each of `user` and `order`. `order` discovers and calls `user`.

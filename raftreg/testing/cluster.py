@@ -17,8 +17,7 @@ from typing import Final, Self, TypeVar
 
 from raftreg.checkers.randomness import RandomStreams
 from raftreg.clock import SystemClock
-from raftreg.formats.addresses import Address
-from raftreg.testing.process import Process, free_ports
+from raftreg.testing.process import as_flags, free_ports, local_nodes
 
 T = TypeVar("T")
 
@@ -40,19 +39,8 @@ class ThrowAwayCluster:
         self._clock = SystemClock()
         chance = RandomStreams(int.from_bytes(self._clock.token(8))).stream("ports")
         ports = free_ports(2 * size, chance)
-        names = [f"n{number}" for number in range(1, size + 1)]
-        rafts = dict(zip(names, ports, strict=False))
-        peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in rafts.items())
-        flags = {"peers": peers, "dns": "off"} | {
-            name.replace("_", "-"): text for name, text in settings.items()
-        }
-        more = [text for name, value in flags.items() for text in (f"--{name}", value)]
-        self._nodes = {
-            name: Process(
-                name, self._folder, ["--raft", f"127.0.0.1:{rafts[name]}", *more], Address("127.0.0.1", port)
-            )
-            for name, port in zip(names, ports[size:], strict=True)
-        }
+        by_name = {f"n{number + 1}": (ports[size + number], ports[number]) for number in range(size)}
+        self._nodes = local_nodes(self._folder, by_name, *as_flags(**settings))
         self._running: set[str] = set()
 
     @property

@@ -7,7 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from raftreg.checkers.randomness import Stream
@@ -29,6 +29,27 @@ class CannotAct(RaftregError):
     """An action on a node failed or is not supported."""
 
 
+def launch(
+    arguments: Sequence[str],
+    log: Path,
+    environ: Mapping[str, str],
+    module: str = "raftreg",
+    *,
+    detach: bool = True,
+) -> "subprocess.Popen[bytes]":
+    """Start `MODULE agent`. With `detach`, Ctrl-C reaches only the parent, which then stops its nodes."""
+    command = [sys.executable, "-m", module, "agent", *arguments]
+    environ = {"PYTHONPATH": os.pathsep.join(path for path in sys.path if path), **environ}
+    with log.open("ab") as file:
+        return subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, env=environ, start_new_session=detach
+        )
+
+
+def as_flags(**settings: str) -> list[str]:
+    return [word for name, value in settings.items() for word in (f"--{name.replace('_', '-')}", value)]
+
+
 class Process:
     """One node and its process."""
 
@@ -44,21 +65,10 @@ class Process:
 
     def start(self) -> None:
         """Start the process unless it is running. Does not wait until the node is ready."""
-        if self._process is not None:
-            return
-        command = [sys.executable, "-m", "raftreg", "agent", *self._arguments]
-        environ = {key: text for key, text in os.environ.items() if not key.startswith("RAFTREG_")}
-        environ["PYTHONPATH"] = os.pathsep.join(path for path in sys.path if path)
-        with self.log.open("ab") as log:
-            # In a new session, Ctrl-C reaches only the parent, which then stops its nodes.
-            self._process = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env=environ,
-                start_new_session=True,
-            )
+        if self._process is None:
+            environ = {key: text for key, text in os.environ.items() if not key.startswith("RAFTREG_")}
+            environ.pop("PYTHONPATH", None)  # `sys.path` includes it
+            self._process = launch(self._arguments, self.log, environ)
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal if the process is running."""
@@ -111,6 +121,16 @@ class Process:
         _, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
         soft = max([*sizes, 4096]) if is_full else hard
         resource.prlimit(self._process.pid, resource.RLIMIT_FSIZE, (soft, hard))
+
+
+def local_nodes(folder: Path, ports: Mapping[str, tuple[int, int]], *flags: str) -> dict[str, Process]:
+    """Return the unstarted nodes of one cluster. `ports` has the HTTP and the Raft port of each, by name."""
+    peers = ",".join(f"{name}=127.0.0.1:{raft}" for name, (_, raft) in ports.items())
+    shared = [*as_flags(peers=peers, dns="off"), *flags]
+    return {
+        name: Process(name, folder, ["--raft", f"127.0.0.1:{raft}", *shared], Address("127.0.0.1", http))
+        for name, (http, raft) in ports.items()
+    }
 
 
 def free_ports(count: int, chance: Stream, among: Sequence[int] = PORTS) -> list[int]:

@@ -180,9 +180,7 @@ def test_four_workers_of_gunicorn_are_one_instance(registry, port, tmp_path, pre
     finally:
         server.send_signal(signal.SIGTERM)
         server.wait(30)
-    wait_until(
-        "the deregistration", lambda: not registry.lookup("gunicorn").all, 5
-    )  # by deregistration, not by TTL expiry
+    wait_until("the deregistration, before the TTL expires", lambda: not registry.lookup("gunicorn").all, 5)
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from raftreg.testing.process import PORTS
+from raftreg.testing.process import PORTS, as_flags, launch
 from raftreg.testing.process import free_ports as find_free_ports
 
 T = TypeVar("T")
@@ -126,13 +126,9 @@ class Node:
     def start(self) -> None:
         """Start the process; it is not ready yet when this returns."""
         assert self.process is None
-        command = [sys.executable, "-m", self.module, "agent", *self.arguments]
-        environ = {"PATH": os.environ["PATH"], "PYTHONPATH": os.pathsep.join(sys.path)} | self.environ
-        with self.log.open("ab") as log:
-            self.log_bytes = log.tell()
-            self.process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environ
-            )
+        self.log_bytes = self.log.stat().st_size if self.log.exists() else 0
+        environ = {"PATH": os.environ["PATH"]} | self.environ
+        self.process = launch(self.arguments, self.log, environ, self.module, detach=False)
         if self.open_files_max is not None:
             resource.prlimit(self.process.pid, resource.RLIMIT_NOFILE, (self.open_files_max,) * 2)
 
@@ -202,6 +198,10 @@ class Node:
         return "\n".join(self.log.read_text("utf-8", "replace").splitlines()[-lines:])
 
 
+def _places(data: Path, http_port: int, raft_port: int) -> dict[str, str]:
+    return {"data_dir": str(data), "http": f"127.0.0.1:{http_port}", "raft": f"127.0.0.1:{raft_port}"}
+
+
 class Cluster:
     """Some nodes that know each other. As a context manager it ends all processes that it started."""
 
@@ -215,15 +215,9 @@ class Cluster:
         self.guests: list[Node] = []  # extra processes that are not members
         for name, raft, http_port in zip(names, ports, ports[size:], strict=False):
             data = folder / name
-            flags = {
-                "node": name,
-                "data-dir": str(data),
-                "peers": self.peers,
-                "http": f"127.0.0.1:{http_port}",
-                "raft": f"127.0.0.1:{raft}",
-                "dns": "off",
-            } | {key.replace("_", "-"): value for key, value in settings.items()}
-            arguments = [text for key, value in flags.items() for text in (f"--{key}", value)]
+            # The first three flags are those of `raftreg init`.
+            flags = {"node": name, "data_dir": str(data), "peers": self.peers, "dns": "off"}
+            arguments = as_flags(**flags | _places(data, http_port, raft) | settings)
             self.nodes[name] = Node(name, http_port, raft, data, folder / f"{name}.log", arguments)
 
     def __enter__(self) -> Self:
@@ -250,12 +244,7 @@ class Cluster:
         """Another process under the name of a node, on ports and in a data directory of its own; not started."""
         node, (http_port, raft) = self.nodes[name], free_ports(2)
         data = node.data.with_name(label)
-        flags = {
-            "data-dir": str(data),
-            "http": f"127.0.0.1:{http_port}",
-            "raft": f"127.0.0.1:{raft}",
-        } | settings
-        more = [text for key, value in flags.items() for text in (f"--{key.replace('_', '-')}", value)]
+        more = as_flags(**_places(data, http_port, raft) | settings)
         guest = Node(name, http_port, raft, data, data.with_suffix(".log"), node.arguments + more)
         self.guests.append(guest)
         return guest
