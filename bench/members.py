@@ -4,7 +4,7 @@
     bench/run.sh members --only life --rounds 3 --seed 7
     bench/run.sh members --list                the scenarios and their goals
 
-A write starts every 5 ms, at the members in turn, and reads run in all modes (`tests/e2e/traffic.py`). The exit code
+A write starts every 5 ms, at the members in turn, and reads run in all modes (`tests/e2e/witness.py`). The exit code
 is 1 if an acknowledged write was lost or applied twice, a default or consistent read was stale, a client saw an error,
 or a goal was missed. "Retried" counts requests to a killed node. "Stall" is the longest scheduling delay of this
 process: if it is high, the machine was too busy for the results to mean much.

@@ -10,8 +10,7 @@ from tests.deploy.engine import Engine, needs_engine
 from tests.deploy.pods import Pods
 from tests.deploy.test_chart import EVERYTHING, TO_JSON, render
 from tests.e2e.cluster import wait_until
-from tests.e2e.traffic import judged
-from tests.e2e.witness import acks_again, witnessed
+from tests.e2e.witness import acks_again, under_traffic, witnessed
 
 FIVE = [f"raftreg-{number}" for number in range(5)]
 
@@ -69,6 +68,6 @@ def test_scaling_and_rolling_update_cause_no_client_errors(pods):
         pods.start(*three)
         acks_again(witness)
 
-    traffic = judged(pods, scale_and_roll)
+    traffic = under_traffic(pods, scale_and_roll)
     witnessed(pods, lose_all)
     traffic.check(pods)

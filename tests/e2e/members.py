@@ -12,8 +12,7 @@ from pathlib import Path
 
 from tests.e2e.cluster import Node, wait_until
 from tests.e2e.fleet import Fleet, run
-from tests.e2e.traffic import Traffic, judged
-from tests.e2e.witness import acks_again
+from tests.e2e.witness import Witness, acks_again, under_traffic
 
 # A busy machine may take long; then latency is what there is, and no error.
 PATIENT = {"write_timeout": "60s", "read_timeout": "60s"}
@@ -30,7 +29,7 @@ class Outcome:
 
     seconds: float
     gap_s: float = 0.0
-    traffic: Traffic | None = None
+    traffic: Witness | None = None
     figures: dict[str, float] = field(default_factory=dict)
 
 
@@ -38,7 +37,7 @@ class Outcome:
 class Killer:
     """kill -9 of the leader at moments that a seed decides, of one node at a time, never of one of two."""
 
-    def __init__(self, fleet: Fleet, traffic: Traffic, chance: random.Random) -> None:
+    def __init__(self, fleet: Fleet, traffic: Witness, chance: random.Random) -> None:
         self.kills = 0
         self._fleet, self._traffic, self._chance = fleet, traffic, chance
         self._over = threading.Event()
@@ -99,7 +98,7 @@ def life(folder: Path, seed: int, *, size: int = 5, kills: bool = True) -> Outco
     with Fleet(folder, 0, snapshot_entries="2000", **PATIENT) as fleet:
         fleet.found("n1")
 
-        def work(traffic: Traffic) -> None:
+        def work(traffic: Witness) -> None:
             for name in ("n2", "n3"):
                 traffic.comes(fleet.join(name))
             killer = Killer(fleet, traffic, chance)
@@ -110,7 +109,7 @@ def life(folder: Path, seed: int, *, size: int = 5, kills: bool = True) -> Outco
                 _live_on(fleet, traffic, size)
             figures["kills"] = killer.kills
 
-        traffic = judged(fleet, work)
+        traffic = under_traffic(fleet, work)
         assert 3 == len(fleet.nodes)
         wait_until("three voters", lambda: sorted(fleet.nodes) == fleet.voters())
     moments = traffic.acks_at
@@ -118,7 +117,7 @@ def life(folder: Path, seed: int, *, size: int = 5, kills: bool = True) -> Outco
     return Outcome(time.monotonic() - began, gap_s, traffic, figures)
 
 
-def _live_on(fleet: Fleet, traffic: Traffic, size: int) -> None:
+def _live_on(fleet: Fleet, traffic: Witness, size: int) -> None:
     """From three to `size`; all replaced, one after the other; back to three, the leader first."""
     for number in range(4, size + 1):
         traffic.comes(fleet.join(f"n{number}"))
@@ -129,7 +128,7 @@ def _live_on(fleet: Fleet, traffic: Traffic, size: int) -> None:
         _part(fleet, traffic, fleet.leader().name)
 
 
-def _part(fleet: Fleet, traffic: Traffic, name: str) -> None:
+def _part(fleet: Fleet, traffic: Witness, name: str) -> None:
     traffic.leaves(fleet[name].http)
     fleet.part(name)
 
@@ -146,7 +145,7 @@ def admission(folder: Path, load_s: float = 1.0) -> Outcome:
         fleet.start(*three)
         assert 200 == fleet["n1"].put("/v1/operator/autopilot/configuration", STABLE_SOON).status
 
-        def grow(traffic: Traffic) -> None:
+        def grow(traffic: Witness) -> None:
             for node in late:
                 node.start()
             wait_until("five voters", lambda: five == fleet.voters())
@@ -155,7 +154,7 @@ def admission(folder: Path, load_s: float = 1.0) -> Outcome:
                 traffic.comes(node)
             threading.Event().wait(load_s)
 
-        def work(traffic: Traffic) -> None:
+        def work(traffic: Witness) -> None:
             grow(traffic)
             for node in reversed(late):
                 traffic.leaves(node.http)
@@ -172,7 +171,7 @@ def admission(folder: Path, load_s: float = 1.0) -> Outcome:
                 node.kill()
             grow(traffic)
 
-        traffic = judged(fleet, work)
+        traffic = under_traffic(fleet, work)
     return Outcome(time.monotonic() - began, traffic=traffic)
 
 
@@ -187,7 +186,7 @@ def wipe(folder: Path, keys: int, window_s: float, *, module: str = "raftreg") -
         fleet.start()
         fill(fleet.leader(), keys)
 
-        def work(traffic: Traffic) -> None:
+        def work(traffic: Witness) -> None:
             for label in ("while it runs", "after kill -9"):
                 since = time.monotonic()
                 threading.Event().wait(window_s)
@@ -213,13 +212,13 @@ def wipe(folder: Path, keys: int, window_s: float, *, module: str = "raftreg") -
                 ):
                     figures[f"p99 ms {when}, {label}"] = p99_s * 1000
 
-        traffic = judged(fleet, work)
+        traffic = under_traffic(fleet, work)
     moments = traffic.acks_at
     gap_s = traffic.longest_gap_s(min(moments), max(moments))
     return Outcome(time.monotonic() - began, gap_s, traffic, figures)
 
 
-def _lose_disk(traffic: Traffic, fleet: Fleet, node: Node, *, runs: bool) -> None:
+def _lose_disk(traffic: Witness, fleet: Fleet, node: Node, *, runs: bool) -> None:
     """The data goes, before or after the process."""
     traffic.ends(node)
     if runs:
@@ -250,14 +249,14 @@ def three_wrecks(folder: Path, load_s: float = 1.0) -> Outcome:
         names = list(fleet.nodes)
         lagging, wiped, third = (fleet[name] for name in names)
 
-        def work(traffic: Traffic) -> None:
+        def work(traffic: Witness) -> None:
             threading.Event().wait(load_s)
             traffic.ends(lagging)
             lagging.kill()
             acks_again(traffic)
             threading.Event().wait(load_s)
 
-        traffic = judged(fleet, work)
+        traffic = under_traffic(fleet, work)
         wiped.kill()
         fleet.wipe(wiped)
         third.kill()
@@ -276,11 +275,11 @@ def three_wrecks(folder: Path, load_s: float = 1.0) -> Outcome:
         for node in fleet.nodes.values():
             wait_until(f"{node.name} is ready", node.is_ready)
         traffic.check(fleet)
-        judged(fleet, _write_again)
+        under_traffic(fleet, _write_again)
     return Outcome(time.monotonic() - began, traffic=traffic)
 
 
-def _write_again(traffic: Traffic) -> None:
+def _write_again(traffic: Witness) -> None:
     """It serves."""
     acks_again(traffic)
 
@@ -302,7 +301,7 @@ def moves(folder: Path, load_s: float = 1.0) -> Outcome:
             fleet.join(name)
         ids = {name: node.status()["NodeID"] for name, node in fleet.nodes.items()}
 
-        def work(traffic: Traffic) -> None:
+        def work(traffic: Witness) -> None:
             for node in list(fleet.nodes.values()):
                 threading.Event().wait(load_s)
                 traffic.ends(node)
@@ -316,7 +315,7 @@ def moves(folder: Path, load_s: float = 1.0) -> Outcome:
                 traffic.comes(node)
             acks_again(traffic)
 
-        traffic = judged(fleet, work)
+        traffic = under_traffic(fleet, work)
         assert ids == {name: node.status()["NodeID"] for name, node in fleet.nodes.items()}
         for node in fleet.nodes.values():
             node.kill()
@@ -338,7 +337,7 @@ def recover(folder: Path, load_s: float = 1.0) -> Outcome:
     began = time.monotonic()
     with Fleet(folder, 3, **PATIENT) as fleet:
         fleet.start()
-        traffic = judged(fleet, lambda traffic: time.sleep(load_s))
+        traffic = under_traffic(fleet, lambda traffic: time.sleep(load_s))
         former = fleet["n1"].status()["ClusterID"]
         for node in fleet.running():
             node.kill()
@@ -365,7 +364,7 @@ def recover(folder: Path, load_s: float = 1.0) -> Outcome:
             fleet.join(node.name)
         assert ["n1", "n2", "n3"] == fleet.voters()
         traffic.check(fleet)
-        judged(fleet, _write_again)
+        under_traffic(fleet, _write_again)
     return Outcome(time.monotonic() - began, traffic=traffic)
 
 

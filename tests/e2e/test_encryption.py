@@ -18,8 +18,8 @@ from raftreg.verify import proxies
 from raftreg.verify.proxies import FaultProxies, Gate
 from raftreg.versions import ENCRYPTION
 from tests.e2e.cluster import Cluster, Node, wait_until
-from tests.e2e.load import Load
 from tests.e2e.proxies import lay
+from tests.e2e.witness import acks_again, under_writes
 
 WRITES = 50
 OLD, NEW = (base64.b64encode(bytes([number]) * 32).decode() for number in (7, 8))
@@ -118,7 +118,8 @@ def test_peer_without_the_key_gets_no_response(cluster, who, reason):
 
 def test_cluster_key_is_rotated_under_load(cluster):
     key = Path(cluster["n1"].arguments[cluster["n1"].arguments.index("--cluster-key-file") + 1])
-    with Load([node.http for node in cluster.nodes.values()]) as record:
+
+    def rotate(witness):
         for step, lines in enumerate(([OLD, NEW], [f"{NEW}  # größer", "", OLD], [NEW]), 1):
             key.write_text("\n".join(lines))
             for node in cluster.running():
@@ -127,9 +128,9 @@ def test_cluster_key_is_rotated_under_load(cluster):
                 wait_until(
                     "the change", lambda node=node, step=step: step == node.said().count(": cluster keys, ")
                 )
-        enough = len(record.acks_at) + 300
-        wait_until("writes with the new key", lambda: len(record.acks_at) > enough)
-    assert ([], 0) == (record.errors, record.resent)
+        acks_again(witness, 60, count=300)
+
+    assert not under_writes(cluster, rotate).failures
     old = ClusterKeys([parse_cluster_key(OLD)]).context(accepts=False)
     old.verify_mode = ssl.CERT_NONE
     assert b"" == answer(cluster["n1"], old, hello())

@@ -3,11 +3,13 @@
 import asyncio
 import json
 import time
+from collections import Counter
+from functools import partial
 
 import aiohttp
 
 from tests.e2e.cluster import Cluster, wait_until
-from tests.e2e.load import Record, write_for
+from tests.e2e.witness import Witness, under_writes
 
 LOAD_S = 9.0
 KILL_AT_S = (2.0, 5.0)
@@ -45,38 +47,36 @@ async def _read(ports: list[int], since: int, until: asyncio.Future[int]) -> lis
     return found
 
 
-async def _load(cluster: Cluster, record: Record) -> list[tuple[int, str, int]]:
-    ports = [node.http for node in cluster.nodes.values()]
-    done: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-    reading = asyncio.create_task(_read(ports, 1, done))
-    writing = asyncio.create_task(write_for(LOAD_S, WRITERS, ports, record))
+def _kill_leaders(cluster: Cluster, witness: Witness) -> None:
     begin = time.monotonic()
     for moment in KILL_AT_S:
-        await asyncio.sleep(begin + moment - time.monotonic())
-        leader = await asyncio.to_thread(cluster.leader)
+        time.sleep(max(0.0, begin + moment - time.monotonic()))
+        leader = cluster.leader()
         leader.kill()
         leader.start()
-    await writing
+    time.sleep(max(0.0, begin + LOAD_S - time.monotonic()))
+    wait_until("all are ready", lambda: all(one.is_ready() for one in cluster.running()))
+
+
+async def _load(cluster: Cluster) -> tuple[Witness, list[tuple[int, str, int]]]:
+    done: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+    reading = asyncio.create_task(_read([node.http for node in cluster.running()], 1, done))
+    record = await asyncio.to_thread(under_writes, cluster, partial(_kill_leaders, cluster), writers=WRITERS)
     done.set_result(record.index)
-    async with asyncio.timeout(30):
-        return await reading
+    return record, await asyncio.wait_for(reading, 30)
 
 
 def test_each_acknowledged_write_is_in_the_stream_once_and_in_order(cluster: Cluster) -> None:
     """Six writers, two killed leaders, and a reader that changes the node every 1.5 s."""
-    record = Record()
-    found = asyncio.run(_load(cluster, record))
-    assert [] == record.errors
+    record, found = asyncio.run(_load(cluster))
     indexes = [index for index, _, _ in found]
     assert indexes == sorted(set(indexes))
-    seen: dict[str, int] = {}
-    for _, key, _ in found:
-        seen[key] = seen.get(key, 0) + 1
-    created = [key for key in record.acknowledged if key.startswith("log/")]
+    seen = Counter(key for _, key, _ in found)
+    created = [key for key in record.acknowledged if key.startswith(record.steps)]
     assert len(created) > 100
     assert dict.fromkeys(created, 1) == {key: seen.get(key) for key in created}
     for key, value in record.acknowledged.items():  # Each acknowledged value of a counter was one write.
-        if key.startswith("counter/"):
+        if key.startswith(record.registers):
             assert seen[key] == value
 
     service = {
@@ -85,7 +85,6 @@ def test_each_acknowledged_write_is_in_the_stream_once_and_in_order(cluster: Clu
         "Check": {"TTL": "1s", "DeregisterCriticalServiceAfter": "9m"},
     }
     node = next(iter(cluster.nodes.values()))
-    wait_until("all are ready", lambda: all(one.is_ready() for one in cluster.nodes.values()))
     assert 200 == node.put("/v1/agent/service/register", json.dumps(service).encode()).status
     told = wait_until("the heartbeat is missed", lambda: _explained(cluster, "missed-heartbeat"))
     assert told[0]["Instances"][0]["Since"]

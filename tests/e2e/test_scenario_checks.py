@@ -14,7 +14,6 @@ import pytest
 from tests.e2e import members
 from tests.e2e.cluster import Cluster, Node, free_ports
 from tests.e2e.power import LossyDisk, LossyDisks
-from tests.e2e.traffic import Traffic
 from tests.e2e.witness import Witness, reads_again
 
 REFUSAL = "refused this node: not admitted: n1 has the data of cluster {}, but n3 is in cluster {}\n"
@@ -51,10 +50,10 @@ def test_exit_for_another_reason_is_not_a_rejection(mute: Node) -> None:
         members.is_refused(mute, "ours")
 
 
-async def write_for(traffic: Traffic, seconds: float) -> None:
+async def write_for(traffic: Witness, seconds: float) -> None:
     """What the writers of a scene do, without readers."""
     async with aiohttp.ClientSession() as session:
-        writing = asyncio.create_task(traffic._write_on(session))
+        writing = asyncio.create_task(traffic._write_steadily(session))
         await asyncio.sleep(seconds)
         traffic.stopping = True
         await writing
@@ -63,15 +62,12 @@ async def write_for(traffic: Traffic, seconds: float) -> None:
 def test_failed_write_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     seen = []
 
-    async def breaks(
-        self: Traffic, session: aiohttp.ClientSession, number: int, target: str, value: int
-    ) -> None:
+    async def breaks(self, session, turn, target, value):
         seen.append(target)
         raise ValueError("no index")
 
-    monkeypatch.setattr(Traffic, "_write", breaks)
-    traffic = Traffic(free_ports(1))
-    traffic.acknowledged = {f"{traffic.registers}{number}": 1 for number in range(8)}
+    monkeypatch.setattr(Witness, "_write", breaks)
+    traffic = Witness(free_ports(1), writers=8)
     asyncio.run(write_for(traffic, 0.5))
     assert ["a write: ValueError no index"] * len(seen) == traffic.violations
     assert seen.count(f"{traffic.registers}0") > 1
@@ -94,7 +90,7 @@ class Slow(list[int]):
 def test_member_is_not_removed_while_a_client_is_choosing_it() -> None:
     ports = Slow(free_ports(2))
     last = ports[-1]
-    traffic = Traffic(ports)
+    traffic = Witness(ports)
     left = threading.Event()
 
     def leave() -> None:
@@ -104,7 +100,7 @@ def test_member_is_not_removed_while_a_client_is_choosing_it() -> None:
 
     thread = threading.Thread(target=leave)
     thread.start()
-    with traffic._asking(1) as port:
+    with traffic._choose(1) as port:
         assert last == port
         assert not left.wait(0.3)
     thread.join()

@@ -1,16 +1,14 @@
 """Graceful shutdown: a node transfers leadership and finishes its requests."""
 
-import asyncio
 import os
 import signal
 import socket
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 from tests.e2e.cluster import Cluster, finish_get, start_get, start_put, wait_until
-from tests.e2e.load import Record, Writer
+from tests.e2e.witness import Witness, acks_again, under_writes
 
 
 def test_sigterm_transfers_leadership_and_exits_0(cluster: Cluster) -> None:
@@ -52,22 +50,14 @@ def test_sighup_does_not_kill_a_starting_node(tmp_path: Path) -> None:
 
 def test_writers_of_the_other_nodes_see_no_error_while_the_leader_stops(cluster: Cluster) -> None:
     leader = cluster.leader()
-    ports = [node.http for node in cluster.followers()]
-    record = Record()
 
-    async def load() -> None:
-        until = time.monotonic() + 2.0
-        async with asyncio.TaskGroup() as group:
-            for number in range(8):
-                group.create_task(Writer(number, ports, record).run(until))
-            await asyncio.sleep(0.5)
-            leader.signal(signal.SIGTERM)
+    def stop_leader(witness: Witness) -> None:
+        acks_again(witness, count=20)
+        leader.signal(signal.SIGTERM)
+        assert 0 == leader.wait()
+        acks_again(witness, count=20)
 
-    asyncio.run(load())
-    assert 0 == leader.wait()
-    assert [] == record.errors
-    assert 0 == record.resent
-    assert len(record.acks_at) > 20
+    assert not under_writes(cluster, stop_leader, cluster.followers(), writers=8).failures
 
 
 def test_blocking_queries_get_a_response_before_shutdown(cluster: Cluster) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from raftreg.versions import LEVEL_MAX
 from tests.e2e.cluster import Cluster, Node, wait_until
-from tests.e2e.load import Load
+from tests.e2e.witness import under_writes
 
 FORMER, NEXT = {"RELEASE": "former"}, {"RELEASE": str(LEVEL_MAX + 1)}
 DATA = Path(__file__).with_name("former.tar.gz")
@@ -33,6 +33,15 @@ def restart(node: Node, environ: dict[str, str] | None) -> None:
     node.start()
 
 
+def upgrade_all(cluster: Cluster) -> None:
+    nodes = cluster.nodes.values()
+    for node in nodes:
+        assert {1} == {level_of(other) for other in nodes}
+        restart(node, None)
+        wait_until(f"{node.name} is ready", node.is_ready)
+    wait_until("the level", lambda: {LEVEL_MAX} == {level_of(node) for node in nodes})
+
+
 def refusal(node: Node, part: str) -> str | None:
     """Why a node is not ready, if that is for the reason that is expected."""
     assert node.process is not None
@@ -49,15 +58,7 @@ def test_rolling_upgrade_under_writes_loses_nothing(tmp_path: Path) -> None:
         for node in cluster.nodes.values():
             as_release(node, FORMER)
         cluster.start()
-        with Load([node.http for node in cluster.nodes.values()]) as record:
-            for node in cluster.nodes.values():
-                assert {1} == {level_of(other) for other in cluster.nodes.values()}
-                restart(node, None)
-                wait_until(f"{node.name} is ready", node.is_ready)
-            wait_until(
-                "the level", lambda: {LEVEL_MAX} == {level_of(node) for node in cluster.nodes.values()}
-            )
-        assert [] == record.errors
+        record = under_writes(cluster, lambda _: upgrade_all(cluster))
         assert len(record.acknowledged) > 5
         n1, n2, n3 = cluster.nodes.values()
         for key, value in record.acknowledged.items():
@@ -85,14 +86,7 @@ def test_nodes_with_a_key_encrypt_once_all_are_upgraded(tmp_path: Path) -> None:
         for node in cluster.nodes.values():
             as_release(node, FORMER)
         cluster.start()
-        with Load([node.http for node in cluster.nodes.values()]) as record:
-            for node in cluster.nodes.values():
-                restart(node, None)
-                wait_until(f"{node.name} is ready", node.is_ready)
-            wait_until(
-                "the level", lambda: {LEVEL_MAX} == {level_of(node) for node in cluster.nodes.values()}
-            )
-        assert [] == record.errors
+        under_writes(cluster, lambda _: upgrade_all(cluster))
         n1, _, n3 = cluster.nodes.values()
         n3.kill()
         as_release(n3, FORMER)
