@@ -121,6 +121,25 @@ def select(wanted: Filter | None, rows: list[Json]) -> list[Json]:
     return rows if wanted is None else wanted.select(rows)
 
 
+class Agenda(dict[T, float]):
+    """Unique items with their due times. The prober now uses `duties.deadlines`."""
+
+    def add(self, thing: T, due: float) -> None:
+        self[thing] = due
+
+    def discard(self, thing: T) -> None:
+        self.pop(thing, None)
+
+    def take(self, now: float) -> T | None:
+        if (due := self.next_due()) is None or due > now:
+            return None
+        del self[thing := min(self, key=self.__getitem__)]
+        return thing
+
+    def next_due(self) -> float | None:
+        return min(self.values(), default=None)
+
+
 def _shapes(*numbers: int) -> tuple[Any, ...]:
     return tuple(COMMAND_TYPES[number] for number in numbers)
 

@@ -1,358 +1,30 @@
-"""Schedules and runs the probes that are assigned to this node, with bounded concurrency, and reports their results."""
+"""Schedules and runs the probes that are assigned to this node, with bounded concurrency."""
 
 import asyncio
-import itertools
 import logging
 import math
 import resource
-from collections import deque
-from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
-from itertools import islice
-from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+from collections.abc import Sequence
+from typing import Final, Protocol
 
 from msgspec.structs import replace
-from sortedcontainers import SortedList
 
 from raftreg.checks.assignment import Assignment, probe_from
 from raftreg.checks.dial import RESOURCE_ERRNOS, NotProbed, ProbeFailed
 from raftreg.checks.factory import KINDS, Ask
+from raftreg.checks.reports import NoteOutput, Reports
 from raftreg.checks.result import CheckOutcome
-from raftreg.errors import NoLeader, NotApplied, OutcomeUnknown, RaftregError
+from raftreg.checks.schedule import SLOW_S, Slots, next_time
+from raftreg.checks.thresholds import Thresholds
+from raftreg.duties.check_changes import ChangedChecks
+from raftreg.duties.deadlines import Deadlines, Key
+from raftreg.errors import NotApplied
 from raftreg.model import SERVER_SERVICE, Check, Probe, Status
 from raftreg.registry import EVERYTHING, Registry
 from raftreg.state import Topic
 from raftreg.state.changes import fold
-from raftreg.state.commands import CheckUpdate
-from raftreg.state.outages import is_first_pass_in_outage
-from raftreg.state.queries import CheckById, ChecksAfter, ChecksSince
-from raftreg.versions import REMOVAL_HOLDS
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
-
-# --- New, changed and removed checks. Unchanged ones cost nothing.
-
-_NOTHING: Final = -1  # an index lower than any real one
-
-
-class ChangedChecks:
-    """Returns checks in batches: first all existing ones, then those that change.
-
-    After a restore, or too many changes at once, it lists all checks again and reports those in `known` that are gone.
-    """
-
-    def __init__(self, registry: Registry, known: Collection[str], node: str | None = None) -> None:
-        """`known` is a live view of the check ids that the caller tracks. `node` defaults to this node."""
-        self._registry = registry
-        self._node = node or registry.node_name
-        self._topic: Topic = ("node", fold(self._node))
-        self._known = known
-        self._since = _NOTHING
-        self._is_behind = True
-        self._listed: str | None = None  # cursor of the full listing, if one is in progress
-        self._unlisted: dict[str, None] = {}  # known ids that the listing has not reached yet
-        self._waiting: dict[str, Check | None] = {}
-
-    @property
-    def pending(self) -> bool:
-        """Whether `take` would return a check."""
-        return self._is_behind or self._listed is not None or bool(self._waiting)
-
-    def on_topics(self, topics: Sequence[Topic]) -> None:
-        """Note a change of the node's checks."""
-        if EVERYTHING in topics:
-            self.list_again()
-        elif not self._is_behind:
-            self._is_behind = self._topic in topics
-
-    def list_again(self) -> None:
-        """Return all checks once more."""
-        self._since = _NOTHING
-        self._is_behind = True
-
-    def take(self, count: int) -> list[tuple[str, Check | None]]:
-        """Return up to `count` ids, each with its current check, or None if it was removed."""
-        if self._is_behind:
-            self._catch_up()
-        if self._listed is not None and len(self._waiting) < count:
-            self._list(self._listed, count)
-        taken = list(islice(self._waiting.items(), count))
-        for check_id, _ in taken:
-            del self._waiting[check_id]
-        return taken
-
-    def _catch_up(self) -> None:
-        self._is_behind = False
-        found = self._registry.local(ChecksSince(self._node, self._since))
-        if self._since == _NOTHING or found.value is None:
-            self._listed, self._unlisted = "", dict.fromkeys(self._known)
-            self._waiting.clear()
-        else:
-            self._put(found.value)
-        self._since = found.index
-
-    def _list(self, last: str, count: int) -> None:
-        page = self._registry.local(ChecksAfter(self._node, last, count)).value
-        self._put({check.id: check for check in page})
-        self._listed = page[-1].id if page else None
-        if not page:
-            self._waiting.update(self._unlisted)
-            self._unlisted = {}
-
-    def _put(self, checks: dict[str, Check | None]) -> None:
-        self._waiting.update(checks)
-        if self._unlisted:
-            for check_id in checks:
-                self._unlisted.pop(check_id, None)
-
-
-# --- Reporting: status changes are replicated; output changes stay on this node
-
-RETRY_S: Final = 0.5
-NoteOutput = Callable[[Check, str], None]
-CheckKey = tuple[str, str]  # the folded name of a node, and a check ID
-
-
-class _Result(NamedTuple):
-    probe: Probe
-    outcome: CheckOutcome
-    began: float  # -inf if this node was absent or had no leader then
-
-
-class Reports:
-    """Writes results, at most one at a time for each check. A newer result replaces one that is not written yet.
-
-    If this node was paused or cut off since a probe began, its result may be outdated, or say more about this node than
-    about the target. Such a result changes no status, and the probe is repeated.
-    """
-
-    def __init__(
-        self, registry: Registry, note: NoteOutput, repeat: Callable[[CheckKey], None] = lambda key: None
-    ) -> None:
-        """`note` stores output locally, without writing it to the Raft log."""
-        self._registry = registry
-        self._note, self._repeat = note, repeat
-        self._newest: dict[CheckKey, _Result] = {}  # for checks with a write under way
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._cut_off_at = -math.inf
-
-    def report(
-        self,
-        check_id: str,
-        probe: Probe,
-        outcome: CheckOutcome,
-        node: str | None = None,
-        began: float = math.inf,
-    ) -> None:
-        """Report a check's status. The result is discarded if the check's definition changes."""
-        key, result = (fold(node or self._registry.node_name), check_id), _Result(probe, outcome, began)
-        if key in self._newest:
-            self._newest[key] = result
-        elif self._update(key, result) is not None:
-            self._newest[key] = result
-            task = asyncio.get_running_loop().create_task(self._write(key))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
-
-    def note_cut_off(self) -> None:
-        """Distrust the probes that began until now."""
-        self._cut_off_at = self._registry.clock.now()
-
-    async def stop(self) -> None:
-        """Cancel all writes."""
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-
-    def _update(self, key: CheckKey, result: _Result) -> CheckUpdate | None:
-        """Return the write for a result, or None if the check has that status already, or another definition.
-
-        Two results are written even without a status change: the first failure of a new check, so that every node can
-        show the reason, and the first success while the registration node is down (see `state.outages`).
-        """
-        check, state, outcome = (
-            self._registry.local(CheckById(*key)).value,
-            self._registry.state,
-            result.outcome,
-        )
-        if check is None or check.probe != result.probe:
-            return None
-        # The index keeps this from overwriting a newer registration or move.
-        if check.status != outcome.status or (
-            not check.output and outcome.status != "passing" and outcome.output
-        ):
-            return CheckUpdate(check.node, check.id, outcome.status, outcome.output, check.modify_index)
-        self._note(check, outcome.output)
-        if state.level >= REMOVAL_HOLDS and is_first_pass_in_outage(state.catalog, check, outcome.status):
-            return CheckUpdate(check.node, check.id, check.status, check.output, check.modify_index)
-        return None
-
-    async def _wait_for_contact(self) -> None:
-        """Wait until a leader responds. A write cannot be withdrawn, so none may start while this node is cut off."""
-        was_cut_off = False
-        while True:
-            try:
-                index = await self._registry.consensus.read_index(confirm=True)
-                break
-            except NoLeader as error:
-                log.debug("results of probes wait for a leader: %s", error)
-                was_cut_off = True
-                await asyncio.sleep(RETRY_S)
-        if was_cut_off:
-            self.note_cut_off()
-        # The missed entries may show that this node was absent. One that cannot apply them still has to report.
-        with suppress(TimeoutError):
-            async with asyncio.timeout(RETRY_S):
-                await self._registry.consensus.wait_applied(index)
-
-    def _is_trusted(self, result: _Result) -> bool:
-        return result.began > max(self._cut_off_at, self._registry.standing.pauses.resumed_at())
-
-    async def _write(self, key: CheckKey) -> None:
-        """Write the newest result, retrying until the registry reflects it."""
-        try:
-            while self._update(key, self._newest[key]) is not None:
-                await self._wait_for_contact()
-                result = self._newest[key]
-                if (update := self._update(key, result)) is None:
-                    return
-                if not self._is_trusted(result):
-                    self._repeat(key)
-                    return
-                try:
-                    await self._registry.write(update)
-                except (NotApplied, OutcomeUnknown) as error:
-                    log.debug("the status of check %s will be retried: %s", key[1], error)
-                    await asyncio.sleep(RETRY_S)
-        except RaftregError as error:
-            log.warning("the status of check %s could not be written: %s", key[1], error)
-        finally:
-            del self._newest[key]
-
-
-# --- Scheduling and concurrency limits. Pure: the time is passed in.
-
-SLOW_S: Final = 1.0  # a check is slow if its last probe took longer
-
-
-class DueQueue(Generic[T]):
-    """A priority queue of unique items, ordered by due time."""
-
-    def __init__(self) -> None:
-        self._entries = SortedList()  # (due, number, item)
-        self._entry_of: dict[T, tuple[float, int, T]] = {}
-        self._numbers = itertools.count()
-
-    def __len__(self) -> int:
-        return len(self._entries)
-
-    def __contains__(self, thing: T) -> bool:
-        return thing in self._entry_of
-
-    def add(self, thing: T, due: float) -> None:
-        """Add an item, or reschedule it."""
-        self.discard(thing)
-        entry = self._entry_of[thing] = (due, next(self._numbers), thing)
-        self._entries.add(entry)
-
-    def discard(self, thing: T) -> None:
-        entry = self._entry_of.pop(thing, None)
-        if entry is not None:
-            self._entries.remove(entry)
-
-    def take(self, now: float) -> T | None:
-        """Remove and return the item with the earliest due time, or None if none is due."""
-        due = self.next_due()
-        if due is None or due > now:
-            return None
-        thing: T = self._entries.pop(0)[2]
-        del self._entry_of[thing]
-        return thing
-
-    def next_due(self) -> float | None:
-        """Return the earliest due time; None without items."""
-        return self._entries[0][0] if self._entries else None
-
-
-class Slots(Generic[T]):
-    """Limits how many probes run at once. Slow checks get half of the slots, so they delay only each other."""
-
-    def __init__(self, size: int) -> None:
-        self._size = self._free = size
-        self._free_for_slow = max(1, size // 2)
-        self._waiting: tuple[deque[T], deque[T]] = (deque(), deque())  # quick checks, slow checks
-
-    @property
-    def taken(self) -> int:
-        """The number of slots in use."""
-        return self._size - self._free
-
-    def enter(self, thing: T, *, slow: bool) -> bool:
-        """Take a slot and return True, or join the queue and return False."""
-        if self._free > 0 and (not slow or self._free_for_slow > 0):
-            self._free -= 1
-            self._free_for_slow -= slow
-            return True
-        self._waiting[slow].append(thing)
-        return False
-
-    def leave(self, *, slow: bool) -> tuple[T, bool] | None:
-        """Free a slot and pass it on. Return the next eligible waiter and whether it is slow, or None."""
-        self._free += 1
-        self._free_for_slow += slow
-        for next_slow in (False, True):
-            if self._waiting[next_slow] and (not next_slow or self._free_for_slow > 0):
-                self._free -= 1
-                self._free_for_slow -= next_slow
-                return self._waiting[next_slow].popleft(), next_slow
-        return None
-
-
-def next_time(due: float, interval_s: float, now: float) -> float:
-    """Return the next due time after `due`, in step with the interval. Missed times are skipped."""
-    steps = max(1, int((now - due) // interval_s) + 1)
-    return due + steps * interval_s
-
-
-# --- Thresholds: how many consecutive results change a status
-
-
-class Thresholds:
-    """Counts a check's consecutive successes and failures. A warning counts as a success, as in Consul."""
-
-    __slots__ = ("_failures", "_failures_needed", "_failures_to_warn", "_successes", "_successes_needed")
-
-    def __init__(self, probe: Probe, *, settled: bool) -> None:
-        """`settled` means that the status came from an earlier probe.
-
-        Otherwise the first result applies immediately.
-        """
-        self._successes_needed = probe.success_before_passing
-        self._failures_needed = probe.failures_before_critical
-        to_warn = (probe.options or {}).get("FailuresBeforeWarning")
-        self._failures_to_warn = (
-            to_warn if isinstance(to_warn, int) and to_warn > 0 else self._failures_needed
-        )
-        self._successes = 0 if settled else self._successes_needed
-        self._failures = 0 if settled else self._failures_needed
-
-    def count(self, status: Status) -> bool:
-        """Count a result. Return whether it has reached its threshold and so becomes the check's status."""
-        if status == "critical":
-            self._failures += 1
-            self._successes = 0
-            return self._failures >= self._failures_needed
-        self._successes += 1
-        self._failures = 0
-        return self._successes >= self._successes_needed
-
-    @property
-    def warns(self) -> bool:
-        """Whether the failures are enough for a warning, but too few for critical."""
-        return self._failures_to_warn <= self._failures < self._failures_needed
-
 
 INTERVAL_S_MIN: Final = 1.0
 FIRST_PART: Final = 0.1  # a check with no known status is first probed within this fraction of its interval
@@ -391,11 +63,11 @@ class ProbedCheck:
     """The probing state of one check. It is replaced when the check's definition changes."""
 
     __slots__ = (
-        "ask", "check", "due", "interval_s", "is_slow", "repeats", "spreads", "task", "thresholds", "wanted",
+        "ask", "check", "due", "interval_s", "is_slow", "key", "repeats", "spreads", "task", "thresholds", "wanted",
     )  # fmt: skip
 
     def __init__(self, check: Check, probe: Probe, ask: Ask, *, settled: bool) -> None:
-        self.check = check
+        self.check, self.key = check, (fold(check.node), check.id)
         self.ask = ask
         self.interval_s = max(probe.interval_s, INTERVAL_S_MIN)
         self.thresholds = Thresholds(probe, settled=settled)
@@ -427,7 +99,7 @@ class Prober:
         self._watched: dict[str, dict[str, ProbedCheck]] = {}  # by folded node name and check id
         self._changed: dict[str, ChangedChecks] = {}  # for the same nodes
         self._follow(self._assignment.node)
-        self._agenda: DueQueue[ProbedCheck] = DueQueue()
+        self._agenda = Deadlines()
         self._slots: Slots[ProbedCheck] = Slots(_slots_max())
         self._first_look = True
         self._moved = 0  # checks in the current burst that moved here from another node
@@ -521,7 +193,7 @@ class Prober:
         except Exception:
             log.exception("checks: scheduling failed; retrying in %.1f s", INTERVAL_S_MIN)
             self._next_look = now + INTERVAL_S_MIN
-        due = self._agenda.next_due()
+        due = self._agenda.earliest()
         if due is not None:
             self._wake_at(due)
         if self._has_changes:
@@ -572,12 +244,12 @@ class Prober:
             probe = probe_from(self._registry.state.catalog, self._assignment.node, check)
             self._watch(check, probe or check.probe, now, changed=watched is not None)
 
-    def _repeat(self, key: CheckKey) -> None:
+    def _repeat(self, key: Key) -> None:
         """Probe a check again soon, or when its running probe has ended."""
         watched = self._watched.get(key[0], {}).get(key[1])
         if watched is not None:
             watched.repeats = True
-            if watched in self._agenda:
+            if key in self._agenda:
                 self._schedule(watched, watched.due)
 
     def _schedule(self, watched: ProbedCheck, due: float) -> None:
@@ -585,13 +257,13 @@ class Prober:
         if watched.repeats:
             due, watched.spreads = min(due, now + self._clock.uniform(0.0, PROMPT_S)), True
         watched.due = max(due, now)
-        self._agenda.add(watched, watched.due)
+        self._agenda.set(watched.key, watched.due)
         self._wake_at(watched.due)
 
     def _drop(self, watched: ProbedCheck) -> None:
         """Stop probing a check."""
         watched.wanted = False
-        self._agenda.discard(watched)
+        self._agenda.drop(watched.key)
         if watched.task is not None:
             watched.task.cancel()
         del self._watched[fold(watched.check.node)][watched.check.id]
@@ -618,15 +290,14 @@ class Prober:
             watched.spreads = True
         watched.due = now + self._clock.uniform(start_s, end_s)
         self._watched[fold(check.node)][check.id] = watched
-        self._agenda.add(watched, watched.due)
+        self._agenda.set(watched.key, watched.due)
 
     # Probes.
 
     def _start_due(self, now: float) -> None:
         """Start up to _STARTS_MAX due probes."""
-        started = 0
-        while started < _STARTS_MAX and (watched := self._agenda.take(now)) is not None:
-            started += 1
+        for node, check_id in self._agenda.take_due(now, _STARTS_MAX):
+            watched = self._watched[node][check_id]
             if self._slots.enter(watched, slow=watched.is_slow):
                 self._start(watched, slow=watched.is_slow)
 

@@ -1,6 +1,6 @@
 """Finds changed checks incrementally from change notifications (topics), without a full scan."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -15,6 +15,61 @@ from raftreg.state.queries import ChecksAfter, ChecksSince, Nodes
 from raftreg.structs import MutableStruct
 
 CHANGED_MAX: Final = 250  # checks to compare per event loop iteration
+_Change = tuple[str, Check | None]  # an ID, and None if its check was removed
+
+
+def _changes(registry: Registry, node: str, since: int | None, tracked: Iterable[str]) -> Iterator[_Change]:
+    """Yield the node's checks that changed after an index. If those are unknown, yield all, then the removed ones."""
+    latest = None if since is None else registry.local(ChecksSince(node, since)).value
+    if latest is not None:
+        yield from latest.items()
+        return
+    unlisted, last = dict.fromkeys(tracked), ""
+    while page := registry.local(ChecksAfter(node, last, CHANGED_MAX)).value:
+        for check in page:
+            unlisted.pop(check.id, None)
+            yield check.id, check
+        last = page[-1].id
+    yield from unlisted.items()
+
+
+class ChangedChecks:
+    """Follows one node for the prober: returns all its checks in batches, then those that change."""
+
+    def __init__(self, registry: Registry, known: Collection[str], node: str | None = None) -> None:
+        """`known` is a live view of the check IDs that the caller tracks. `node` defaults to this node."""
+        self._registry, self._tracked, self._node = registry, known, fold(node or registry.node_name)
+        self.list_again()
+
+    @property
+    def pending(self) -> bool:
+        """Whether `take` may return a check."""
+        return self._is_behind or self._changes is not None
+
+    def on_topics(self, topics: Sequence[Topic]) -> None:
+        if EVERYTHING in topics:
+            self.list_again()
+        elif not self._is_behind:
+            self._is_behind = ("node", self._node) in topics
+
+    def list_again(self) -> None:
+        """Return all checks once more."""
+        self._since: int | None = None
+        self._changes: Iterator[_Change] | None = None
+        self._is_behind: bool = True
+
+    def take(self, count: int) -> list[_Change]:
+        """Return up to `count` IDs, each with its current check."""
+        taken, is_listing = list(islice(self._changes or (), count)), self._since is None
+        if not taken and self._is_behind:
+            self._changes = _changes(self._registry, self._node, self._since, self._tracked)
+            self._since, self._is_behind = self._registry.state.index, False
+            taken = list(islice(self._changes, count))
+        # A new listing stays pending until a call finds nothing more.
+        if len(taken) < (1 if is_listing else count):
+            self._changes = None
+        host = self._registry.state.catalog.host(self._node)
+        return [(check_id, None if host is None else host.checks.get(check_id)) for check_id, _ in taken]
 
 
 class Differences(MutableStruct):
@@ -83,8 +138,7 @@ class CheckChangeTracker:
             yield Differences(node)
             return
         since, now = self._since.get(node), self._registry.state.index
-        latest = None if since is None else self._registry.local(ChecksSince(node, since)).value
-        checks = iter(self._all(node) if latest is None else latest.items())
+        checks = _changes(self._registry, node, since, self._seen.get(node, ()))
         while True:
             found = self._take(node, islice(checks, CHANGED_MAX))
             yield found
@@ -95,17 +149,7 @@ class CheckChangeTracker:
         else:
             self._since.pop(node, None)
 
-    def _all(self, node: str) -> Iterator[tuple[str, Check | None]]:
-        """Yield all checks of the node, then (id, None) for those removed since the last scan."""
-        unlisted, last = dict.fromkeys(self._seen.get(node, ())), ""
-        while page := self._registry.local(ChecksAfter(node, last, CHANGED_MAX)).value:
-            for check in page:
-                unlisted.pop(check.id, None)
-                yield check.id, check
-            last = page[-1].id
-        yield from unlisted.items()
-
-    def _take(self, node: str, checks: Iterable[tuple[str, Check | None]]) -> Differences:
+    def _take(self, node: str, checks: Iterable[_Change]) -> Differences:
         found, seen = Differences(node), self._seen.setdefault(node, {})
         for check_id, check in checks:
             found.looked_at += 1

@@ -1,6 +1,7 @@
 """A priority queue of deadlines by key, in which extending a deadline is O(1)."""
 
 import heapq
+import math
 from typing import Final
 
 Key = tuple[str, str]  # for example, a case-folded node name and a check id
@@ -44,24 +45,34 @@ class Deadlines:
     def take_due(self, now: float, count_max: int | None = None) -> list[Key]:
         """Remove and return the due keys, earliest first, at most `count_max`."""
         taken: list[Key] = []
-        while self._heap and self._heap[0][0] <= now and len(taken) != count_max:
-            at, key = heapq.heappop(self._heap)
-            if self._earliest.get(key) != at:
-                continue
-            del self._earliest[key]
-            due = self._due.get(key)
-            if due is None:
-                continue
-            if due > now:
-                self._push(key, due)
-                continue
-            del self._due[key]
+        while len(taken) != count_max and self._skip_outdated(now) <= now and self._heap:
+            key = heapq.heappop(self._heap)[1]
+            del self._earliest[key], self._due[key]
             taken.append(key)
         return taken
 
     def next_due(self) -> float | None:
         """Return a lower bound on the next deadline, or None if there are none."""
         return self._heap[0][0] if self._heap else None
+
+    def earliest(self) -> float | None:
+        """Like `next_due`, but exact and slower."""
+        self._skip_outdated(math.inf)
+        return self.next_due()
+
+    def _skip_outdated(self, until: float) -> float:
+        """Pop the entries of dropped and extended deadlines, up to a time. Return the time of the next entry."""
+        while self._heap:
+            at, key = self._heap[0]
+            is_valid = self._earliest.get(key) == at
+            if at > until or (is_valid and self._due.get(key) == at):
+                return at
+            heapq.heappop(self._heap)
+            if is_valid:
+                del self._earliest[key]
+                if key in self._due:
+                    self._push(key, self._due[key])
+        return math.inf
 
     def _push(self, key: Key, due: float) -> None:
         self._earliest[key] = due

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from raftreg.checks.prober import ChangedChecks
+from raftreg.duties.check_changes import ChangedChecks
 from raftreg.model import Check
 from raftreg.state.commands import Deregister, Register, Rehome
 from raftreg.state.queries import NodeChecks

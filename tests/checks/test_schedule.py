@@ -2,12 +2,13 @@
 
 import pytest
 
-from raftreg.checks.prober import DueQueue, Slots, Thresholds, next_time
+from raftreg.checks.schedule import Agenda, Slots, next_time
+from raftreg.checks.thresholds import Thresholds
 from raftreg.model import Probe, Status
 
 
 def test_agenda_returns_due_checks_in_order() -> None:
-    agenda: DueQueue[str] = DueQueue()
+    agenda: Agenda[str] = Agenda()
     for name, due in (("c", 3.0), ("a", 1.5), ("b", 2.0), ("a", 1.0)):
         agenda.add(name, due)
     assert (None, 1.0) == (agenda.take(0.9), agenda.next_due())

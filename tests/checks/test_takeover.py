@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from raftreg.checks import prober
+from raftreg.checks import reports
 from raftreg.checks.assignment import Assignment, probe_from
 from raftreg.checks.result import CheckOutcome
 from raftreg.errors import NoLeader
@@ -105,7 +105,7 @@ async def test_failure_during_a_disturbance_is_probed_again_first(
             return await read_index(**options)
 
         monkeypatch.setattr(scene.consensus, "read_index", fail_once)
-        monkeypatch.setattr(prober, "RETRY_S", 0)
+        monkeypatch.setattr(reports, "RETRY_S", 0)
     scene.hold.set()
     await scene.at(403)
     assert "passing" == scene.check("n1", "web").status

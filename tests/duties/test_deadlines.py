@@ -32,6 +32,7 @@ def test_deadlines_match_a_dict_model(steps: list[tuple[str, Key, int]]) -> None
         assert len(expected) == len(deadlines)
         following = deadlines.next_due()
         assert not expected or (following is not None and following <= min(expected.values()))
+    assert min(expected.values(), default=None) == deadlines.earliest()
 
 
 def test_postponing_a_deadline_does_not_grow_the_queue() -> None:

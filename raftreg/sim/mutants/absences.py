@@ -4,7 +4,7 @@ import math
 from collections.abc import Sequence
 
 from raftreg.checks.assignment import Assignment
-from raftreg.checks.prober import Reports
+from raftreg.checks.reports import Reports
 from raftreg.duties import moves, node_health
 from raftreg.duties.node_health import LivenessDuty
 from raftreg.duties.sessions import SessionDuty
