@@ -1,10 +1,24 @@
 """Filter expressions: grammar, schema and evaluation."""
 
+import hashlib
+import json
+
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.api.filter import BOOL, INT, STRING, FilterError, ListField, MapField, Struct, compile_filter
+from raftreg.api.filter import (
+    BOOL,
+    INT,
+    STRING,
+    FilterError,
+    ListField,
+    MapField,
+    Struct,
+    compile_filter,
+    selectors,
+)
 from raftreg.api.filter.syntax import And, Expression, Match, Not, Or, parse
 
 CHECK = Struct({"Status": STRING, "Name": STRING})
@@ -281,3 +295,9 @@ def test_not_binds_tighter_than_and_which_binds_tighter_than_or(a: bool, b: bool
     row = {"Name": "n", "Meta": {"a": str(a), "b": str(b), "c": str(c)}}
     text = "Meta.a == True or not Meta.b == True and Meta.c == True"
     assert (a or ((not b) and c)) == compile_filter(text, SCHEMA).matches(row)
+
+
+def test_selectors_do_not_change_with_the_shapes_of_requests():
+    """A new field of a service or check becomes a selector. Pin it here, or add it to `_WITHOUT_SELECTOR`."""
+    kinds = msgspec.to_builtins((selectors.HEALTH, selectors.FLAT_SERVICE, selectors.MEMBER))
+    assert "a86f08aa8b070b76" == hashlib.sha256(json.dumps(kinds, sort_keys=True).encode()).hexdigest()[:16]
