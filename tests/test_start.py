@@ -18,6 +18,7 @@ NEEDLESS = {
     "difflib",
     "h2",
     "http.server",
+    "jwt",
     "matplotlib",
     "prometheus_client",
     "raftreg.bench",

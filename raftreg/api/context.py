@@ -130,7 +130,7 @@ class ApiContext(FrozenStruct, Generic[View], frozen=True):
     hints: Hints = field(default_factory=Hints)
     discovery: Discovery = field(default_factory=lambda: Discovery(choose))
     event_views: EventViews = field(default_factory=EventViews)
-    cluster_view: Callable[[], dict[str, object]] | None = None  # see `duties.cluster_view`
+    cluster_view: Callable[[], dict[str, object]] | None = None  # see `duties.cluster_history`
     access: AclResolver | None = None  # None disables authorization
     reload: Callable[[str], Awaitable[Sequence[str]]] | None = None  # reloads files, returns errors
     certificate: "ServedCertificate | None" = None  # for HTTPS

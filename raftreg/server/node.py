@@ -1,6 +1,6 @@
 """The composition root: builds a node from its configuration, runs it, and stops it on a signal.
 
-    State -> Replica -> RaftNode or LocalConsensus -> Registry -> Access -> Duties -> Front
+    State -> Replica -> RaftNode or LocalConsensus -> Registry -> AclResolver -> Duties -> Frontends
 
 Components start from left to right. SIGTERM and SIGINT shut down gracefully with exit code 0: duties stop, blocking
 queries return, requests in flight finish, and a leader transfers leadership. SIGHUP reloads the configuration. An error

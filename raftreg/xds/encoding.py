@@ -1,6 +1,6 @@
 """The encoding interface for xDS resources, and its JSON implementation for REST.
 
-`messages` has the protobuf implementation for gRPC.
+`protobuf` has the protobuf implementation for gRPC.
 """
 
 from collections.abc import Iterable, Sequence

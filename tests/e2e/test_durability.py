@@ -32,7 +32,7 @@ def test_acknowledged_writes_survive_killed_leaders_and_a_killed_cluster(
     gap_s = record.longest_gap_s(min(record.acks_at), max(record.acks_at))
     with capsys.disabled():
         print(
-            f"\n{len(record.acks_at)} writes acknowledged, {record.failures.total()} sent again, leaders killed: {killed}, "
+            f"\n{len(record.acks_at)} writes acknowledged, {record.failures.total()} resent, killed: {killed}, "
             f"longest gap between acknowledged writes: {gap_s * 1000:.0f} ms"
         )
     assert all(record.acknowledged == record.held_by(node) for node in cluster.running())

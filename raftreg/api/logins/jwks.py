@@ -7,9 +7,8 @@ import asyncio
 import json
 import logging
 import ssl
-from importlib import import_module
 from math import inf
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import ClientError, ClientSession, DummyCookieJar, TCPConnector
 from msgspec.structs import replace
@@ -21,7 +20,9 @@ from raftreg.clock import Clock
 from raftreg.errors import Refused
 from raftreg.runtime.lru_cache import put_bounded
 from raftreg.tls.client import trust_like_go
-from raftreg.tls.jwks import SigningKey, parse_key_set
+
+if TYPE_CHECKING:
+    from raftreg.tls.jwks import SigningKey
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +36,7 @@ _DISCOVERY: Final = "/.well-known/openid-configuration"
 _HEADERS: Final = {"Accept": "application/json, */*", "Accept-Encoding": "identity"}
 
 
-async def download(source: KeySource) -> tuple[str, tuple[SigningKey, ...]]:
+async def download(source: KeySource) -> tuple[str, tuple["SigningKey", ...]]:
     """Return the issuer that discovery names, or "", and the keys. Raises ValueError with the reason."""
     try:
         connector = TCPConnector(ssl=await asyncio.to_thread(_trust, source.ca))
@@ -53,7 +54,14 @@ async def download(source: KeySource) -> tuple[str, tuple[SigningKey, ...]]:
         raise ValueError(f"no complete response within {TIMEOUT_S:g} s") from None
     except (ClientError, OSError) as error:
         raise ValueError(str(error) or type(error).__name__) from None
-    return issuer, await asyncio.to_thread(parse_key_set, document)
+    return issuer, await asyncio.to_thread(_parse, document)
+
+
+def _parse(document: bytes) -> tuple["SigningKey", ...]:
+    """Call it in a worker thread: the first import of `jwt` is slow."""
+    from raftreg.tls.jwks import parse_key_set
+
+    return parse_key_set(document)
 
 
 def _trust(ca: str) -> ssl.SSLContext:
@@ -138,8 +146,7 @@ class _CachedKeys:
 
     async def _load(self) -> None:
         try:
-            module = await asyncio.to_thread(import_module, "raftreg.api.logins.jwks")
-            self.issuer, self.keys = await module.download(self._source)
+            self.issuer, self.keys = await download(self._source)
         except ValueError as error:
             if str(error) != self.failure:
                 log.warning("the keys for logins cannot be downloaded from %s: %s", self._source.url, error)
