@@ -153,15 +153,19 @@ def _subjects_in(catalog: Catalog) -> Iterator[Subject]:
 def _subjects_of(catalog: Catalog, change: Change) -> Iterator[Subject]:
     """Yield the units that a change concerns, also under the previous name of a service or owner of a check."""
     kind = change[0]
+    if kind not in _KINDS:
+        return
+    fields = dict(zip(FIELDS[kind], change[2:], strict=False))
     if kind == "node":
-        yield change[2], "", ""
-    elif kind in _KINDS:
+        yield fields["Node"], "", ""
+    else:
         # A moved check may still have an earlier name of its service.
-        host = catalog.host(change[2]) if kind == "check" else None
-        current, previous = change[3:5] if kind == "service" else change[4:6], change[2 + len(FIELDS[kind]) :]
+        host = catalog.host(fields["Node"]) if kind == "check" else None
+        current = fields["ServiceID" if kind == "check" else "ID"], fields["Service"]
+        previous = change[2 + len(FIELDS[kind]) :]
         for service_id, name in filter(None, (current, previous)):
             owner = None if host is None else host.services.get(service_id)
-            yield change[2], service_id, name if owner is None else owner.name
+            yield fields["Node"], service_id, name if owner is None else owner.name
 
 
 def _public(checks: tuple[Check, ...]) -> tuple[Check, ...]:
