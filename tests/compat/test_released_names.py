@@ -23,6 +23,7 @@ from tests.compat.released import call_difference, differences
 
 HERE = Path(__file__).parent
 # Names of a release that no default value or short adapter could repair. This list may only shrink.
+# `State.check_archive` is listed because it takes `data` as a keyword beside the `pieces` of the next release.
 BROKEN = {"7ae5135": set((HERE / "broken-7ae5135.txt").read_text("utf-8").split())}
 
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from raftreg import model as m
 from raftreg.model.acl import MANAGEMENT, AclIdentity, AclPolicy, AclRole, AclToken, AuthMethod, BindingRule
 from raftreg.model.instances import SOURCE
-from raftreg.state import State, commands
+from raftreg.state import State, commands, machine
 from raftreg.state import commands as c
 from raftreg.state.commands import KVOperand, Precondition, Transaction, TxnOperation
 from raftreg.state.compaction import Compact
@@ -249,7 +249,9 @@ def _records(dump, section):
 
 
 @pytest.mark.parametrize("section", LAYOUT.sections.values(), ids=lambda one: f"{one.number} {one.feature}")
-def test_every_section_survives_a_snapshot_and_a_restore(section):
+def test_every_section_survives_a_snapshot_and_a_restore(section, monkeypatch):
+    """Apart from what a feature changes on purpose, in `on_restore`."""
+    monkeypatch.setattr(machine, "FEATURES", [replace(one, on_restore=None) for one in machine.FEATURES])
     state, loaded = _state(*REQUESTS, time_ms=1000), State()
     records = _records(state.dump(), section)
     assert records, "add a command to REQUESTS that leaves a row in this section"
