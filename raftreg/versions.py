@@ -39,6 +39,8 @@ REMOVAL_HOLDS = (
     6  # Records store why a check is critical, and through which node a moved instance was registered.
 )
 KEY_RULES = 7  # rules for key prefixes, with histories, rollbacks and rollouts
+# Changes under a lock get versions, lost histories are remembered by name, and histories can be trimmed and evicted.
+HISTORY_GAPS = 9
 # An absent member keeps its instances and sessions for a grace period, and an instance is replaced through any node.
 MEMBER_GRACE = 8
 LEVEL_HOLDS = 8  # Releases that support this level report their `max-feature-level` to the leader.

@@ -80,7 +80,7 @@ from raftreg.state.features.autopilot import AutopilotConfig, AutopilotSet
 from raftreg.state.features.config_entries import ConfigDelete, ConfigGet, ConfigList, ConfigSet
 from raftreg.state.features.coordinates import AllCoordinates, CoordinatesUpdate, NodeCoordinates
 from raftreg.state.features.events import FireEvent, RecentEvents
-from raftreg.state.features.kv_history import HistoryPurge
+from raftreg.state.features.kv_history import HistoryEvict, HistoryPurge, HistoryTrim
 from raftreg.state.features.kv_rollouts import (
     Rollout,
     RolloutAdvance,
@@ -285,6 +285,8 @@ COMMANDS: Final[Mapping[type, Rule]] = {
     RuleSet: _needs("operator", "write"),
     RuleDelete: _needs("operator", "write"),
     HistoryPurge: _needs("operator", "write"),
+    HistoryTrim: _needs("operator", "write"),
+    HistoryEvict: _needs("operator", "write"),
     KVRollback: _roll_back,
     RolloutStart: _change_rollout,
     RolloutEnd: _change_rollout,

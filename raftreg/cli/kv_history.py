@@ -2,6 +2,7 @@
 
 import base64
 import json
+import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -19,12 +20,22 @@ from raftreg.cli.options import (
     read_given,
     why_option,
 )
-from raftreg.cli.transport import Client, CommandFailed
+from raftreg.cli.transport import Client, CommandFailed, CommandResponse
 from raftreg.cli.typos import warn_about_keys
 from raftreg.errors import ConfigError, RaftregError
 from raftreg.formats.documents import FORMATS, InvalidDocument, check_schema_text
 
 _RULES: Final = "/v1/raftreg/kv/rules"
+_ROLLBACK: Final = "/v1/raftreg/kv/rollback"
+_PREVIEW: Final = f"{_ROLLBACK}/preview"
+_STATUSES: Final = (200, 409, 410)  # of a rollback, which `_result` explains
+_POINT: Final = "INDEX|TIME|AGE"
+_OMISSIONS: Final = {
+    "no-history": '"{}": its history does not go back that far',
+    "deleted-keys": 'deleted keys under "{}": their histories are no longer kept',
+    "no-rule": '"{}": it has no rule, so it has no history',
+    "locked": '"{}": it is in use as a lock',
+}
 _PREVIEW_MAX: Final = 40  # characters of a value in the table of versions
 _LISTED_MAX: Final = 10  # keys in an error message
 
@@ -141,43 +152,79 @@ def delete_rule(prefix: str, why: str | None, http_addr: str | None) -> None:
 
 
 @click.command()
-@click.argument("key")
+@click.argument("key", metavar="KEY|PREFIX/")
 @click.option(
     "--purge", is_flag=True, help="Permanently delete the earlier versions, such as a leaked secret."
 )
+@click.option("--since", metavar=_POINT, help="List only versions after this index, time or age, such as 1h.")
+@click.option("--limit", type=click.IntRange(1, 10_000), metavar="N", help="List at most N versions.  [1000]")
 @output
 @datacenter
 @http_address
-def history(key: str, purge: bool, as_json: bool, http_addr: str | None) -> None:
-    """List the versions of KEY, newest first: who wrote each, when and why.
+def history(
+    key: str,
+    purge: bool,
+    as_json: bool,
+    http_addr: str | None,
+    since: str | None = None,
+    limit: int | None = None,
+) -> None:
+    """List the versions of KEY, or of all keys with a prefix that ends in /: who wrote each, when and why.
 
     \b
       raftreg kv history app/timeout
+      raftreg kv history app/ --since 1h        (includes deleted keys)
       raftreg kv get app/timeout --at 42        (prints one version in full)
     """
-    client = client_for(http_addr)
-    versions = _versions(client, key)
+    if purge and (since is not None or limit is not None):
+        raise ConfigError(
+            "--purge deletes all earlier versions, so it cannot be used with --since or --limit"
+        )
+    if purge and not key:
+        raise ConfigError("--purge needs a key, or a prefix that ends in /")
+    client, recurse = client_for(http_addr), _is_prefix(key)
+    path, parameters = f"/v1/raftreg/kv/history/{key}", {"recurse": recurse, "since": since, "limit": limit}
     if purge:
-        client.call("DELETE", f"/v1/raftreg/kv/history/{key}")
+        if not _history(client, key, path, {"recurse": recurse, "limit": 1})["Versions"]:
+            raise client.not_found(f'no history under "{key}"')
+        client.call("DELETE", path, {"recurse": recurse})
         if not as_json:
-            table.say(f"purged the earlier versions of {key}")
+            table.say(f"purged the earlier versions of {f'all keys under {key}' if recurse else key}")
             return
-        versions = versions[:1]
+    result = _history(client, key, path, parameters)
+    versions = result["Versions"]
     if as_json:
         table.show_json(versions)
-        return
-    columns = ("Index", "Time", "Kind", "Who", "From", "Why")
-    rows = [(*(one[column] for column in columns), _preview(one)) for one in versions]
-    table.show((*columns, "Value"), rows)
+    else:
+        columns = ("Index", "Time", *(("Key",) if recurse else ()), "Kind", "Who", "From", "Why")
+        table.show(
+            (*columns, "Value"), [(*(one[name] for name in columns), _preview(one)) for one in versions]
+        )
+    if result.get("Total", 0) > len(versions):
+        table.warn(f"only the newest {len(versions)} of {result['Total']} versions are listed; see --limit")
+    _warn_omitted(result, "Incomplete", "changes may be missing for")
 
 
-def _versions(client: Client, key: str) -> list[Version]:
-    response = client.call("GET", f"/v1/raftreg/kv/history/{key}", accept=(200, 404))
+def _is_prefix(target: str) -> bool:
+    return target.endswith("/") or not target
+
+
+def _history(client: Client, key: str, path: str, parameters: dict[str, Any]) -> dict[str, Any]:
+    response = client.call("GET", path, parameters, accept=(200, 404))
     if response.status == 404:
         raise client.not_found(
             f'no history of "{key}"', "only keys with a rule have one: see raftreg kv rule"
         )
-    return response.rows()
+    return response.table("Versions") if _is_prefix(key) else {"Versions": response.rows()}
+
+
+def _warn_omitted(result: dict[str, Any], field: str, consequence: str) -> None:
+    """Print a warning for each key in a list of omissions, such as `Skipped`."""
+    rows = result.get(field, ())
+    for row in rows:
+        table.warn(f"{consequence} {_OMISSIONS.get(row['Reason'], '{}').format(row['Key'])}")
+    if (more := result.get(f"{field}Count", 0) - len(rows)) > 0:
+        table.warn(f"{consequence} {more} more keys")
 
 
 def _content(version: Version) -> bytes:
@@ -199,52 +246,46 @@ def _preview(version: Version) -> str:
 
 
 @click.command()
-@click.argument("key")
+@click.argument("key", metavar="KEY|PREFIX/")
 @click.option(
-    "--from",
-    "old",
-    type=click.IntRange(min=1),
-    metavar="INDEX",
-    help="The old side.  [the version before --to]",
+    "--from", "--since", "old", metavar=_POINT, help="The old side.  [before the last change up to --to]"
 )
-@click.option(
-    "--to", "new", type=click.IntRange(min=1), metavar="INDEX", help="The new side.  [the current one]"
-)
+@click.option("--to", "new", metavar=_POINT, help="The new side.  [now]")
 @datacenter
 @http_address
 @click.pass_context
-def diff(context: click.Context, key: str, old: int | None, new: int | None, http_addr: str | None) -> None:
-    """Compare two versions of KEY. Like diff, exits with 1 if they differ and with 2 after an error.
+def diff(context: click.Context, key: str, old: str | None, new: str | None, http_addr: str | None) -> None:
+    """Compare two versions of KEY, or of all keys with a prefix that ends in /.
+
+    Like diff, exits with 1 if they differ, and with 2 after an error or if some keys cannot be compared.
 
     \b
       raftreg kv diff app/config                (shows the last change)
       raftreg kv diff app/config --from 42 --to 57
+      raftreg kv diff app/ --since 1h
     """
     try:
-        client = client_for(http_addr)
-        versions = _versions(client, key)
-        after = _version_at(client, key, versions, new or versions[0]["Index"])
-        before = _version_at(client, key, versions, old or max(after["Index"] - 1, 1))
-        lines = list(_differences(before, after))
-        for mark, version in (("---", before), ("+++", after)) if lines else ():
-            table.say(f"{mark} {key} at index {version['Index']}{' (absent)' if version['Deleted'] else ''}")
-        for line in lines:
-            table.show_bytes(line)
+        parameters = {"recurse": _is_prefix(key), "from": old, "to": new}
+        response = client_for(http_addr).call("GET", f"/v1/raftreg/kv/diff/{key}", parameters)
+        result = response.table("Changes", "From", "To")
+        for change in result["Changes"]:
+            _show_change(change, result["From"], result["To"])
     except RaftregError as error:
         table.warn(str(error))
         context.exit(2)
-    if lines:
-        context.exit(1)
+    _warn_omitted(result, "Incomplete", "cannot compare")
+    context.exit(2 if result.get("Incomplete") else 1 if result["Changes"] else 0)
 
 
-def _version_at(client: Client, key: str, versions: list[Version], index: int) -> Version:
-    """Return the version that was current at an index. Raises CommandFailed if it is no longer kept."""
-    for version in versions:
-        if version["Index"] <= index:
-            return version
-    # Only the node knows whether the key did not exist yet (404) or older versions were dropped (410).
-    client.call("GET", f"/v1/raftreg/kv/value/{key}", {"at": index}, accept=(404,))
-    return {"Index": index, "Deleted": True, "Value": None, "Flags": 0}
+def _show_change(change: dict[str, Any], old: int, new: int | None) -> None:
+    """Print a unified diff. `old` and `new` are the indexes to name for a key that had not been created."""
+    absent = {"Deleted": True, "Value": None, "Flags": 0}
+    before, after = change["Before"] or {"Index": old, **absent}, change["After"] or {"Index": new, **absent}
+    for mark, version in (("---", before), ("+++", after)):
+        index = "" if version["Index"] is None else f" at index {version['Index']}"
+        table.say(f"{mark} {change['Key']}{index}{' (absent)' if version['Deleted'] else ''}")
+    for line in _differences(before, after):
+        table.show_bytes(line)
 
 
 def _differences(before: Version, after: Version) -> Iterator[bytes]:
@@ -274,8 +315,8 @@ def _lines(content: bytes) -> list[bytes]:
 @click.argument("target", metavar="KEY|PREFIX/")
 @click.option(
     "--to",
-    metavar="INDEX|TIME",
-    help="Restore the values at this index or RFC 3339 time.  [for a key, its previous version]",
+    metavar=_POINT,
+    help="Restore the values at this index, RFC 3339 time or age.  [for a key, its previous version]",
 )
 @click.option(
     "--undo",
@@ -284,6 +325,9 @@ def _lines(content: bytes) -> list[bytes]:
     help="Revert only the write or transaction at this index.",
 )
 @click.option("--force", is_flag=True, help="Skip validation, and let --undo overwrite later changes.")
+@click.option("--dry-run", is_flag=True, help="Validate and print the changes without making them.")
+@click.option("--skip-missing", is_flag=True, help="Leave out the keys whose history is too short.")
+@click.option("--yes", is_flag=True, help="Delete keys without the prompt, which appears only on a terminal.")
 @why_option
 @output
 @datacenter
@@ -296,36 +340,44 @@ def rollback(
     why: str | None,
     as_json: bool,
     http_addr: str | None,
+    dry_run: bool = False,
+    skip_missing: bool = False,
+    yes: bool = False,
 ) -> None:
     """Restore earlier values of a key, or of all keys with a prefix that ends in /.
 
-    A rollback is one new change, so it can be rolled back too. Keys that did not exist then are deleted.
+    A rollback is one new change, so it can be rolled back too. Keys that did not exist then are deleted. Under
+    a prefix, keys that a session holds are listed and left alone.
 
     \b
       raftreg kv rollback app/timeout --why "requests time out"
       raftreg kv rollback app/ --to 2030-01-15T09:00:00Z
+      raftreg kv rollback app/ --to 1h --dry-run
       raftreg kv rollback app/ --undo 57
     """
-    is_prefix = target.endswith("/") or not target
+    is_prefix = _is_prefix(target)
     if to is not None and undo is not None:
         raise ConfigError("--to and --undo cannot be used together")
     if is_prefix and to is None and undo is None:
         raise ConfigError("a prefix needs --to INDEX, --to TIME or --undo INDEX")
     if undo is not None and not is_prefix:
         raise ConfigError("--undo needs a prefix that ends in /; for one key, use --to INDEX")
-    fields = {"Prefix" if is_prefix else "Key": target, "To": to, "Undo": undo, "Force": force or None}
+    if skip_missing and not is_prefix:
+        raise ConfigError("--skip-missing needs a prefix that ends in /")
+    fields = {"Prefix" if is_prefix else "Key": target, "To": to, "Undo": undo}
     body = {name: value for name, value in fields.items() if value is not None}
+    body |= {name: True for name, is_set in (("Force", force), ("SkipMissing", skip_missing)) if is_set}
     client = client_for(http_addr)
-    response = client.post("/v1/raftreg/kv/rollback", body, accept=(200, 409), headers=author(why))
-    if response.status == 409:
-        if not response.body.startswith(b"{"):
-            raise client.failure(response)
-        raise CommandFailed(_describe_stale(response.table("Stale")["Stale"], None if force else undo))
-    result = response.table("Index", "Keys")
+    if dry_run:
+        _show_preview(_result(client, client.post(_PREVIEW, body, accept=_STATUSES), body), as_json)
+        return
+    if not yes and _is_terminal():
+        body = _confirmed(client, body)
+    result = _result(client, client.post(_ROLLBACK, body, accept=_STATUSES, headers=author(why)), body)
     if as_json:
         table.show_json(result)
     elif not result["Keys"]:
-        table.say("nothing to roll back: the values are the same")
+        table.say(f"nothing to roll back: the {'other ' if 'Skipped' in result else ''}values are the same")
     elif not is_prefix:
         table.say(f"rolled back {target} at index {result['Index']}")
     else:
@@ -334,6 +386,65 @@ def rollback(
             table.say(f"  {key}")
     for rollout_id in () if as_json else result.get("AbortedRollouts", ()):
         table.say(f"aborted rollout {rollout_id}")
+    _warn_omitted(result, "Skipped", "did not roll back")
+
+
+def _is_terminal() -> bool:
+    return sys.stdin is not None and sys.stdin.isatty()
+
+
+def _result(client: Client, response: CommandResponse, body: dict[str, Any]) -> dict[str, Any]:
+    """Return the body of a successful rollback or preview. Raises CommandFailed for any other response."""
+    if response.status == 200:
+        return response.table("Index")
+    if response.status == 409 and response.body.startswith(b"{"):
+        undo = None if "Force" in body or "UnchangedSince" in body else body.get("Undo")
+        raise CommandFailed(_describe_stale(response.table("Stale")["Stale"], undo))
+    if response.status == 410 and "Prefix" in body:
+        advice = "Nothing was rolled back. To roll back the other keys, add `--skip-missing`."
+        raise CommandFailed(f"{response.table('Error')['Error']}. {advice}")
+    raise client.failure(response)
+
+
+def _show_preview(preview: dict[str, Any], as_json: bool) -> None:
+    if as_json:
+        table.show_json(preview)
+    else:
+        for change in preview["Changes"]:
+            _show_change(change, preview["Index"], None)
+        for rollout_id in preview["AbortedRollouts"]:
+            table.say(f"would abort rollout {rollout_id}")
+        changed, deleted = len(preview["Changes"]), len(_deleted_keys(preview))
+        table.say(f"dry run: {count_keys(changed)} would change, of which {deleted} would be deleted")
+    _warn_omitted(preview, "Skipped", "would not roll back")
+
+
+def _deleted_keys(preview: dict[str, Any]) -> list[str]:
+    return [one["Key"] for one in preview["Changes"] if one["After"] is None or one["After"]["Deleted"]]
+
+
+def _confirmed(client: Client, body: dict[str, Any]) -> dict[str, Any]:
+    """Prompt before keys are left out or deleted. Return the request for exactly what the user has confirmed."""
+    response = client.post(_PREVIEW, body, accept=(*_STATUSES, 404))
+    # Either the rollback gets the same error, or the node is too old for a preview.
+    if response.status == 404:
+        return body
+    if response.status == 410 and "Prefix" in body:
+        _warn_omitted(response.table("Missing"), "Missing", "cannot roll back")
+        _confirm("roll back the other keys?")
+        body = {**body, "SkipMissing": True}
+        response = client.post(_PREVIEW, body, accept=_STATUSES)
+    preview = _result(client, response, body)
+    if deleted := _deleted_keys(preview):
+        for key in deleted:
+            click.echo(f"  {table.plain(key)}", err=True)
+        _confirm(f"the rollback deletes the {count_keys(len(deleted))} above; continue?")
+    return {**body, "UnchangedSince": preview["Index"]}
+
+
+def _confirm(question: str) -> None:
+    if not click.confirm(question, err=True):
+        raise CommandFailed("nothing was rolled back")
 
 
 def _describe_stale(keys: list[str], undo: int | None) -> str:

@@ -24,6 +24,7 @@ from raftreg.client.lock_keys import (
     VALID_PART,
     WATCH_S,
     WATCH_TIMEOUT_S,
+    acquire_error,
     acquire_operations,
     semaphore_conflict,
 )
@@ -147,7 +148,7 @@ class SessionLock:
     def acquire(self, timeout_s: float | None) -> None:
         """Wait for the lock, then watch its key in a thread.
 
-        Raises LockTaken at the timeout, and CommandFailed if the session is lost or the key belongs to a semaphore.
+        Raises LockTaken at the timeout, and CommandFailed if the session is lost or the key cannot be used as a lock.
         """
         deadline = None if timeout_s is None else self._clock.now() + timeout_s
         while not self.is_lost:
@@ -179,7 +180,12 @@ class SessionLock:
             raise CommandFailed(semaphore_conflict(self._key))
         if entry is not None and "Session" in entry:
             return entry, index
-        self._client.put("/v1/txn", acquire_operations(self._key, self._session, index), accept=(200, 409))
+        operations = acquire_operations(self._key, self._session, index)
+        response = self._client.put("/v1/txn", operations, accept=(200, 409))
+        if response.status == 409 and (
+            problem := acquire_error(self._key, response.table("Errors")["Errors"])
+        ):
+            raise CommandFailed(problem)
         return self._entry()
 
     def run(self, command: Sequence[str]) -> int:

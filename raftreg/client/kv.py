@@ -107,12 +107,14 @@ class AsyncKeyValues:
         undo: int | None = None,
         force: bool = False,
         why: str | None = None,
+        skip_missing: bool = False,
     ) -> RolledBack:
         """Restore earlier values of a key, or of all keys with a prefix that ends in `/`, as one new change.
 
         `to` is an index or a time; for a key, it defaults to the previous version. For a prefix, `undo` instead reverts
         only the change at that index. Raises StaleRollback if a key has changed since, and Refused if an old value is
         invalid now or no longer kept. `force` skips validation, and lets `undo` overwrite later changes.
+        `skip_missing` leaves out the keys of a prefix whose history is too short. Locked keys are always left out.
         """
         fields = {
             "Prefix" if key.endswith("/") or not key else "Key": key,
@@ -120,13 +122,15 @@ class AsyncKeyValues:
             "Undo": undo,
             "Force": force,
             "Why": why,
+            "SkipMissing": skip_missing or None,
         }
         body = json.dumps({name: value for name, value in fields.items() if value is not None}).encode()
         request = RegistryRequest("POST", "/v1/raftreg/kv/rollback", body=body, accept=(200, 409))
         reply = await self._requests.send(request, self._timeout_s)
         if reply.status == 200:
             result = reply.json()
-            return RolledBack(result["Index"], tuple(result["Keys"]))
+            skipped = tuple(row["Key"] for row in result.get("Skipped", ()))
+            return RolledBack(result["Index"], tuple(result["Keys"]), skipped)
         if reply.body.startswith(b"{"):
             raise StaleRollback(key, 0 if force else undo or 0, tuple(reply.json()["Stale"]))
         raise Refused(reply.status, f"{request.what}: {error_text(reply.body)}")

@@ -2,12 +2,13 @@
 
 import base64
 import os
+import shlex
 import socket
-from typing import Final
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
 
-# The `Flags` of a key. Consul's clients reject a key whose value is not the one that they expect.
-LOCK_FLAG: Final = 0x2DDCCBC058A50C18
-SEMAPHORE_FLAG: Final = 0xE0F69A2BAA414DE0
+from raftreg.model.keys import LOCK_FLAG as LOCK_FLAG
+from raftreg.model.keys import SEMAPHORE_FLAG as SEMAPHORE_FLAG
 
 RENEWALS_PER_TTL: Final = 4
 VALID_PART: Final = 0.9  # of the TTL; the rest allows for clock drift and for the holder to stop
@@ -27,6 +28,18 @@ def acquire_operations(key: str, session: str, modify_index: int) -> list[object
     holder = base64.b64encode(f"{socket.gethostname()} {os.getpid()}".encode()).decode()
     lock = {"Verb": "lock", "Session": session, "Flags": LOCK_FLAG, "Value": holder}
     return [{"KV": {"Key": key, **operation}} for operation in (unchanged, lock)]
+
+
+def acquire_error(key: str, errors: Sequence[Mapping[str, Any]]) -> str | None:
+    """Return the message for errors of `acquire_operations` that waiting cannot fix, or None if there is none."""
+    for error in errors:
+        what = str(error["What"])
+        if what.startswith("invalid value for key"):
+            advice = f"Choose another key, or exempt this one with `raftreg kv rule set {shlex.quote(key)}`."
+            return f"a rule does not allow a lock here ({what}). {advice}"
+        if what.startswith("Permission denied"):
+            return f'cannot lock "{key}": {what}'
+    return None
 
 
 def semaphore_conflict(key: str) -> str:

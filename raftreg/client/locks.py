@@ -22,6 +22,7 @@ from raftreg.client.lock_keys import (
     VALID_PART,
     WATCH_S,
     WATCH_TIMEOUT_S,
+    acquire_error,
     acquire_operations,
     semaphore_conflict,
 )
@@ -127,7 +128,7 @@ class Lock:
     async def _try(self) -> Entry | None:
         """Try once to acquire the lock. Return None on success, otherwise the key's entry.
 
-        Raises Refused if the key belongs to a semaphore.
+        Raises Refused if the key belongs to a semaphore, or if a rule or the ACLs do not allow the lock.
         """
         # The session may have ended while this program waited, for example while no node responded.
         if self._clock.now() >= self._valid_until:
@@ -139,7 +140,10 @@ class Lock:
             body = json.dumps(acquire_operations(self.key, self._session, entry.modify_index)).encode()
             asked = RegistryRequest("PUT", "/v1/txn", body=body, accept=(200, 409))
             reply = await self._requests.send(asked, self._timeout_s)
-            if reply.status == 409 and reply.json()["Errors"][0]["What"].startswith(_NO_SESSION):
+            errors = reply.json()["Errors"] if reply.status == 409 else []
+            if problem := acquire_error(self.key, errors):
+                raise Refused(409, problem)
+            if errors and errors[0]["What"].startswith(_NO_SESSION):
                 self._valid_until = 0.0
                 return await self._try()
             entry = await self._read()

@@ -103,10 +103,11 @@ class HistoryEntry:
 
 @dataclass(frozen=True, slots=True)
 class RolledBack:
-    """The result of a rollback: its index, and the keys that it changed."""
+    """The result of a rollback: its index, the keys that it changed, and up to 1,000 that it left out."""
 
     index: int
     keys: tuple[str, ...]
+    skipped: tuple[str, ...] = ()
 
 
 def instances_of(body: bytes) -> tuple[ServiceInstance, ...]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import logging
 from collections.abc import Callable, Collection, Hashable, Sequence
 from typing import TypeVar, cast
 
@@ -39,6 +40,7 @@ from raftreg.state.commands import (
     precondition_of,
     request_pieces,
 )
+from raftreg.state.features.kv_history import HistoryEvict
 from raftreg.state.features.kv_rules import NOBODY, Author
 from raftreg.state.preconditions import holds
 from raftreg.state.queries import Nothing
@@ -46,6 +48,8 @@ from raftreg.state.transactions import writes
 from raftreg.tracing import Span, Tracer
 from raftreg.tracing.spans import TRACED, unpack_traced
 from raftreg.versions import PRECONDITIONS, TIMES
+
+log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -56,6 +60,12 @@ _REQUEST_ID_BYTES = 16
 _VALIDATIONS_MAX = 8
 _DEFAULT_READ = ReadOptions()
 _CONDITIONAL_CALL = "if"  # a message to the leader that wraps another: [precondition, kind, payload]
+
+
+class _EvictionListener:
+    def end(self, error: BaseException | None = None) -> None:
+        if error is not None:
+            log.debug("histories were not evicted, so the next write tries again: %s", error)
 
 
 class Registry:
@@ -86,6 +96,7 @@ class Registry:
         self.write_timeout_s = write_timeout_s
         self.recent = replica.recent
         self.quota = Quota(self.state, consensus, node_name, clock.now)
+        self.quota.evict_histories = self._evict_histories
         self.validator = ValueValidator()
         # Views for a token share this object, so it writes without their permissions.
         self.fetches = FetchReporter(self.state, self.write)
@@ -219,6 +230,9 @@ class Registry:
             raise Refused(413, text)
         admitted = self.quota.admit(command, identity, size)
         return pieces if admitted is command else self._encode(admitted, identity, precondition)
+
+    def _evict_histories(self, bytes_max: int) -> None:
+        self._writer.begin(b"".join(self._encode(HistoryEvict(bytes_max), None, None)), _EvictionListener())
 
     def _has_role_of_leader(self) -> bool:
         return self.consensus.status().role == "leader"

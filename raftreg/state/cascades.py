@@ -21,14 +21,14 @@ from raftreg.state.commands import (
     decode_request,
     kind_of,
 )
-from raftreg.state.features.kv_history import DELETED_MAX
+from raftreg.state.features.kv_history import DELETED_MAX, HistoryTrim
 from raftreg.state.features.kv_rollouts import RolloutEnd
 from raftreg.state.features.kv_rules import RuleDelete
 from raftreg.state.host import NODE_LEVEL, Host
 from raftreg.state.ruled_writes import RuledWrite, targets_of
 
 _KINDS: Final = frozenset(
-    {Register, Deregister, CheckUpdate, Transaction, RuledWrite, RolloutEnd, RuleDelete}
+    {Register, Deregister, CheckUpdate, Transaction, RuledWrite, RolloutEnd, RuleDelete, HistoryTrim}
 )
 _EXAMINED_BYTES_MAX: Final = 4096  # Only a few larger commands fit into one entry anyway.
 # In the unit of `commands.effort`: for changing a record, and for raising the index of a service.
@@ -68,6 +68,8 @@ def command_effort(catalog: Catalog, command: Command) -> int:
             names, prefixes = targets_of(command.command)
             versions = len(names) + (DELETED_MAX if prefixes else 0)
             return _RECORD * versions + command_effort(catalog, command.command)
+        case HistoryTrim():
+            return _RECORD * len(command.keys)
         case RolloutEnd() | RuleDelete():
             return _RECORD * DELETED_MAX
     return 0

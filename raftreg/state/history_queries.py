@@ -3,15 +3,16 @@
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
-from itertools import groupby
+from itertools import accumulate, groupby
 from operator import itemgetter
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from raftreg.model import KVEntry
 from raftreg.state.changes import Topic
-from raftreg.state.features.kv_history import PURGES, KeyHistory, KeyVersion
+from raftreg.state.features.kv_history import PURGES, KeyHistory, KeyVersion, is_lock, unwritten_history
 from raftreg.state.features.kv_rollouts import ROLLOUTS
 from raftreg.state.features.kv_rules import RULES
+from raftreg.state.history_gaps import NAME_BYTES_MAX, Gap
 from raftreg.state.machine import State
 from raftreg.state.queries import KVGet, KVList
 from raftreg.state.query_base import QueryResult
@@ -20,21 +21,7 @@ from raftreg.state.tombstones import as_name, as_text
 from raftreg.structs import FrozenStruct
 
 T = TypeVar("T")
-
-
-class PointInTime(FrozenStruct, frozen=True):
-    """An index, or a time in milliseconds with the approximate index at that time."""
-
-    index: int
-    time: int | None = None
-
-    @classmethod
-    def of_time(cls, state: State, time: int) -> "PointInTime":
-        indexes = range(1, state.index + 1)
-        return cls(bisect_right(indexes, time, key=lambda index: state.times.of(index) or 0), time)
-
-    def includes(self, version: KeyVersion) -> bool:
-        return version.index <= self.index if self.time is None else version.time <= self.time
+NOW: Final = 2**64  # after every index
 
 
 class KeyTimeline(FrozenStruct, frozen=True):
@@ -45,19 +32,22 @@ class KeyTimeline(FrozenStruct, frozen=True):
     since: int  # as in `KeyHistory`
     versions: tuple[KeyVersion, ...]
     has_rule: bool
-    # Whether the current value was written under a lock, so that the last version is not part of the history.
+    # Whether the key is a lock, so that the last version is not part of the history.
     is_lock: bool = False
 
-    def reaches(self, point: PointInTime) -> bool:
-        """Return whether the state of the key at that point is known."""
-        if not self.versions:
-            return self.since <= point.index
-        first = self.versions[0]
-        return point.includes(first) or self.since <= min(point.index, first.index - 1)
+    def reaches(self, index: int) -> bool:
+        """Return whether the versions show the state of the key at that index. See also `HistoryGaps.covers`."""
+        if self.versions and self.versions[0].index <= index:
+            return True
+        return self.since <= index and not (self.entry is not None and self.entry.create_index <= index)
 
-    def version_at(self, point: PointInTime) -> KeyVersion | None:
-        """Return the version at a point that the timeline reaches, or None if the key did not exist."""
-        found = next((version for version in reversed(self.versions) if point.includes(version)), None)
+    def last_version(self, index: int) -> KeyVersion | None:
+        """Return the last version up to an index, which may be a deletion."""
+        return next((version for version in reversed(self.versions) if version.index <= index), None)
+
+    def version_at(self, index: int) -> KeyVersion | None:
+        """Return the version at an index that the timeline reaches, or None if the key did not exist."""
+        found = self.last_version(index)
         return None if found is None or found.value is None else found
 
     @property
@@ -102,13 +92,17 @@ class KeyTimelines(_KeyQuery, frozen=True):
     def run(self, state: State) -> QueryResult[Iterable[KeyTimeline]]:
         name, table, rules, times = as_name(self.key), state.kv_history, state.kv_rules.index, state.times
         current = self._current(state)
-        index = max(current.index, state.kv_rules.changed, table.purged)
+        index, floor = max(current.index, state.kv_rules.changed, table.purged), table.floor
 
         def timeline(name: bytes, entry: KVEntry | None, stored: KeyHistory) -> KeyTimeline:
-            rule, history = rules.find(name), stored.with_entry(entry, times)
-            is_lock = history is not stored and entry is not None and bool(entry.session or entry.lock_index)
-            history = history.trimmed((rule.history if rule else 0) + is_lock)
-            return KeyTimeline(history.key, entry, history.since, history.versions, rule is not None, is_lock)
+            rule = rules.find(name)
+            if entry is None or stored.versions:
+                history = stored.with_entry(entry, times)
+            else:
+                history = unwritten_history(entry, rule, floor, times)
+            locked = history is not stored and entry is not None and is_lock(entry)
+            history = history.trimmed((rule.history if rule else 0) + locked)
+            return KeyTimeline(history.key, entry, history.since, history.versions, rule is not None, locked)
 
         if not self.recurse:
             entry = state.kv.entries.get(name)
@@ -131,18 +125,51 @@ class KeyTimelines(_KeyQuery, frozen=True):
         return QueryResult(index, Regenerated(timelines))
 
 
-def has_lost_keys(state: State, prefix: str, index: int) -> bool:
-    """Return whether a key with a rule under the prefix may have been deleted after the index, without a history."""
-    name, rules = as_name(prefix), state.kv_rules.index
-    if index >= max(state.kv_history.floor, rules.recorded_since(name)):
-        return False
-    return state.kv.gone.floor > index or any(
-        deleted_at > index
-        and one.startswith(name)
-        and one not in state.kv_history.deleted
-        and rules.find(one)
-        for one, deleted_at in state.kv.gone.hold()
-    )
+class HistoryGaps:
+    """The deleted keys with a rule under a prefix that may have existed between two indexes, and have no history."""
+
+    def __init__(self, state: State, prefix: str, begin: int, end: int) -> None:
+        self._prefix = name = as_name(prefix)
+        table, rules, gone = state.kv_history, state.kv_rules.index, state.kv.gone
+        self._begin = begin
+        self._gaps = [
+            gap for gap in table.gaps if gap.created <= end and begin < gap.deleted and gap.overlaps(name)
+        ]
+        self._firsts = [gap.first for gap in self._gaps]
+        self._lasts = list(accumulate([gap.last for gap in self._gaps], max))
+        # Before a rule began, only tombstones show deletions. `KeyTimeline.since` covers these for other keys.
+        self._unrecorded: Iterable[tuple[bytes, int]] = ()
+        self._has_unnamed = False
+        if begin < max(table.floor, rules.recorded_since(name)):
+            self._has_unnamed, self._unrecorded = gone.floor > begin, gone.hold()
+        self._has_rule, self._deleted = rules.find, table.deleted
+
+    def covers(self, timeline: KeyTimeline) -> bool:
+        """Return whether the state of a key at the first index is recorded."""
+        if timeline.versions and timeline.versions[0].index <= self._begin:
+            return True
+        name = as_name(timeline.key)[:NAME_BYTES_MAX]
+        place = bisect_right(self._firsts, name)
+        return timeline.reaches(self._begin) and not (place and name <= self._lasts[place - 1])
+
+    def names(self) -> Iterator[tuple[str, bool] | None]:
+        """Yield each key with True, or its prefix with False if the name is lost too. Call this only once.
+
+        None stands for a step without a result, so that the caller can yield to the event loop.
+        """
+        prefix = self._prefix
+        if self._has_unnamed:
+            yield as_text(prefix), False
+        yield from map(self._name, self._gaps)
+        for name, index in self._unrecorded:
+            is_lost = index > self._begin and name.startswith(prefix) and name not in self._deleted
+            yield (as_text(name), True) if is_lost and self._has_rule(name) else None
+
+    def _name(self, gap: Gap) -> tuple[str, bool]:
+        if gap.is_one_key:
+            return as_text(gap.first), True
+        # A common prefix may end within a character.
+        return max(gap.prefix.decode("utf-8", "ignore"), as_text(self._prefix), key=len), False
 
 
 class InstanceValues(_KeyQuery, frozen=True):

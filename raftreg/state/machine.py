@@ -46,7 +46,7 @@ from raftreg.state.compaction import Compact, compact
 from raftreg.state.deferred_free import free_some
 from raftreg.state.feature import FEATURES, HANDLERS
 from raftreg.state.features.kv_rollouts import RolloutEnd, RolloutStart
-from raftreg.state.features.kv_rules import RuleDelete
+from raftreg.state.features.kv_rules import RuleDelete, RuleSet
 from raftreg.state.preconditions import holds
 from raftreg.state.restore import RESERVE, PendingRestore, check_current, staged_again
 from raftreg.state.results import RESULTS_MAX
@@ -334,6 +334,7 @@ _CORE_COMMANDS: Final[dict[type, Callable[[State, Changes, Any], object]]] = {
     LockDelaysEnd: lambda state, changes, command: locks.end_delays(state.core, changes, command),
     Transaction: lambda state, changes, command: transactions.transact(state.core, changes, command),
     RuledWrite: State._write_with_rule,
+    RuleSet: ruled_writes.set_rule,
     RuleDelete: ruled_writes.delete_rule,
     KVRollback: ruled_writes.roll_back,
     RolloutStart: ruled_writes.start_rollout,

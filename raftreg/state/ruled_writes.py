@@ -29,16 +29,19 @@ from raftreg.state.features.kv_history import (
     KeyHistory,
     KeyVersion,
     VersionKind,
+    is_lock,
     shared_author,
+    unwritten_history,
 )
 from raftreg.state.features.kv_rollouts import KeyChange, RolloutEnd, RolloutStart
-from raftreg.state.features.kv_rules import NOBODY, Author, RuleDelete, RuleIndex, outermost
+from raftreg.state.features.kv_rules import NOBODY, Author, RuleDelete, RuleIndex, RuleSet, outermost
+from raftreg.state.history_gaps import gap_of
 from raftreg.state.ordered_table import Range, end_of
 from raftreg.state.tables import StateTables
 from raftreg.state.tombstones import as_name, as_text
 from raftreg.state.transactions import KV_WRITES
 from raftreg.structs import LATER
-from raftreg.versions import KEY_RULES, ROLLOUT_EVIDENCE
+from raftreg.versions import HISTORY_GAPS, KEY_RULES, ROLLOUT_EVIDENCE
 
 _FIELD_OF: Final[dict[type, str]] = {
     KVSet: "set",
@@ -136,6 +139,46 @@ def history_of(state: StateTables, name: bytes, entry: KVEntry | None) -> KeyHis
     return KeyHistory(as_text(name), since)
 
 
+def _with_old_entry(state: StateTables, history: KeyHistory, name: bytes, old: KVEntry | None) -> KeyHistory:
+    """Add the entry that a write replaces to the history, if that lacks it. From the feature level HISTORY_GAPS on."""
+    if old is None or (is_lock(old) and not history.exists):
+        return history
+    if history.versions:
+        return history.with_entry(old, state.times)
+    return unwritten_history(old, state.kv_rules.index.find(name), state.kv_history.floor, state.times)
+
+
+def _versions_before_gaps(
+    state: StateTables, history: KeyHistory, old: KVEntry | None, new: KVEntry | None
+) -> tuple[KeyHistory, bool]:
+    """Like `_versions`, below the feature level HISTORY_GAPS: no change under a lock gets a version."""
+    was_held = old is not None and old.session is not None
+    is_held = new is not None and new.session is not None
+    if not was_held and not (is_held and old is not None and old.lock_index):
+        history = history.with_entry(old, state.times)
+    return history, not was_held and not is_held
+
+
+def _versions(
+    state: StateTables, history: KeyHistory, name: bytes, old: KVEntry | None, new: KVEntry | None
+) -> tuple[KeyHistory, bool]:
+    """Return the history up to the old entry, and whether the new entry gets a version."""
+    if state.level < HISTORY_GAPS:
+        return _versions_before_gaps(state, history, old, new)
+    history = _with_old_entry(state, history, name, old)
+    if new is None:
+        return history, False
+    if history.exists:
+        is_locking = new.session is not None or (old is not None and old.session is not None)
+        return history, not (is_locking and history.versions[-1].matches(new))
+    if old is not None and not history.versions:
+        since = unwritten_history(
+            old, state.kv_rules.index.find(name), state.kv_history.floor, state.times
+        ).since
+        history = KeyHistory(history.key, since)
+    return history, not is_lock(new)
+
+
 class _Recorder:
     """Captures keys before a command changes them, and afterwards creates one version for each changed key."""
 
@@ -162,11 +205,8 @@ class _Recorder:
         if self._trees:
             self._delete_trees(changes, deletion)
         for name, new, old, history, earlier_max in changed:
-            was_held = old is not None and old.session is not None
-            is_held = new is not None and new.session is not None
-            if not was_held and not (is_held and old is not None and old.lock_index):
-                history = history.with_entry(old, state.times)
-            if new is not None and not was_held and not is_held:
+            history, gets_version = _versions(state, history, name, old, new)
+            if new is not None and gets_version:
                 version = KeyVersion(
                     index, changes.time, kind or "set", author, new.flags, new.value, together
                 )
@@ -176,7 +216,7 @@ class _Recorder:
             if new is None:
                 if name in table.live:
                     table.live.remove(name)
-                table.put_deleted(name, history.with_version(deletion).trimmed(earlier_max))
+                table.put_deleted(name, history.with_version(deletion).trimmed(earlier_max), state.level)
             else:
                 table.put(name, history.trimmed(earlier_max))
         changes.records[:] = [
@@ -193,21 +233,28 @@ class _Recorder:
         state, table = self._state, self._state.kv_history
         last: list[tuple[bytes, KVEntry]] = []
         stored: dict[bytes, KeyHistory] = {}
+        gaps = []
         for prefix, found in reversed(self._trees):
             room, removed = DELETED_MAX - len(last), table.remove_between(changes, prefix, end_of(prefix))
             first, first_stored = max(0, len(found.rows) - room), max(0, len(removed.rows) - room)
             last[:0] = zip(found.names[first:], found.rows[first:], strict=True)
             stored.update(zip(removed.names[first_stored:], removed.rows[first_stored:], strict=True))
-            if first:
+            if first and state.level >= HISTORY_GAPS:
+                gaps.append(gap_of(found.names[0], found.names[first - 1], 0, changes.index))
+            elif first:
                 table.floor = changes.index
+        if gaps:
+            table.add_gaps(gaps)
         closed, size, find_rule = {}, deletion.size(), state.kv_rules.index.find
         for name, entry in last:
             history = stored.get(name) or table.deleted.get(name) or KeyHistory(entry.key, entry.modify_index)
-            if entry.session is None:
+            if state.level >= HISTORY_GAPS:
+                history = _with_old_entry(state, history, name, entry)
+            elif entry.session is None:
                 history = history.with_entry(entry, state.times)
             if (rule := find_rule(name)) is not None and name not in self._before and history.exists:
                 closed[name] = history.closed(deletion, size, rule.history)
-        table.put_all_deleted(changes, closed)
+        table.put_all_deleted(changes, closed, state.level)
 
 
 def write(
@@ -306,6 +353,14 @@ def end_rollout(state: StateTables, changes: Changes, command: RolloutEnd) -> bo
     reason = command.reason or (f"{by_hand}: {author.why}" if author.why else by_hand)
     state.kv_rollouts.end(changes, rollout, reason, promoted=command.promote)
     return True
+
+
+def set_rule(state: StateTables, changes: Changes, command: RuleSet) -> bool:
+    prefix, gone, unrecorded = as_name(command.rule.prefix), state.kv.gone, changes.index
+    if state.level >= HISTORY_GAPS and state.kv_rules.index.find(prefix) is None:
+        # Tombstones and the indexes of entries do not outlast other deletions and a restore, so note what they show.
+        unrecorded = gone.newest_since(prefix, max(gone.floor, state.kv.entries.under(prefix).newest))
+    return state.kv_rules.set(changes, command, unrecorded)
 
 
 def delete_rule(state: StateTables, changes: Changes, command: RuleDelete) -> bool:

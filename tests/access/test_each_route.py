@@ -51,6 +51,8 @@ ROWS = {
     "POST /v1/raftreg/kv/validate": Row(
         "", (read("key", "r/a"),), {"Changes": [{"Key": "r/a", "Base64": ""}]}
     ),
+    "POST /v1/raftreg/kv/rollback/preview": Row("", (rule("key", "r/a"),), {"Key": "r/a"}),
+    "GET /v1/raftreg/kv/diff/{key...}": Row("r/a", (read("key", "r/a"),)),
     "GET /v1/raftreg/kv/rollouts": Row("", (read("key", "r/a"), WEB)),
     "POST /v1/raftreg/kv/rollouts": Row(
         "",

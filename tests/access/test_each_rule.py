@@ -28,7 +28,7 @@ from raftreg.state.features.autopilot import AutopilotConfig, AutopilotSet
 from raftreg.state.features.config_entries import ConfigDelete, ConfigGet, ConfigList, ConfigSet
 from raftreg.state.features.coordinates import AllCoordinates, CoordinatesUpdate, NodeCoordinates
 from raftreg.state.features.events import FireEvent, RecentEvents
-from raftreg.state.features.kv_history import HistoryPurge
+from raftreg.state.features.kv_history import HistoryEvict, HistoryPurge, HistoryTrim
 from raftreg.state.features.kv_rollouts import (
     KeyChange,
     Rollout,
@@ -99,6 +99,8 @@ WRITTEN = {
     RuleSet: Case(('operator = "write"',)),
     RuleDelete: Case(('operator = "write"',)),
     HistoryPurge: Case(('operator = "write"',)),
+    HistoryTrim: Case(('operator = "write"',), ((),)),
+    HistoryEvict: Case(('operator = "write"',), (0,)),
     SilenceAccept: Case(('operator = "write"',), ((), 0)),
     KVRollback: Case((KEY,), ((KeyChange("a/b", None),),)),
     RolloutStart: Case((KEY, WEB), (Rollout("x", "web", (KeyChange("a/b", None),)),)),

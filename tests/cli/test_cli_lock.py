@@ -213,6 +213,14 @@ def test_key_gets_the_flag_of_consul_and_a_semaphore_is_left_alone(node: DevNode
     assert before == entry(node, "shared/.lock")
 
 
+def test_a_lock_that_a_rule_rejects_fails_at_once(node: DevNode) -> None:
+    request(node.port, "PUT", "/v1/raftreg/kv/rules/ruled/", b'{"Format": "json"}')
+    result = invoke(node, "lock", "ruled/job", "--timeout", "1s", "--", "true")
+    assert (1, True) == (result.exit_code, "`raftreg kv rule set ruled/job/.lock`" in result.stderr)
+    request(node.port, "PUT", "/v1/raftreg/kv/rules/ruled/job/.lock", b"{}")
+    assert 0 == invoke(node, "lock", "ruled/job", "--", "true").exit_code
+
+
 def _children(pid: int) -> str:
     with open(f"/proc/{pid}/task/{pid}/children", encoding="ascii") as children:
         return children.read()

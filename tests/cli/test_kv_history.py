@@ -142,6 +142,62 @@ def test_undo_overwrites_a_later_change_only_with_force(cli):
     assert "1\n" == cli.output("kv", "get", "undo/a")
 
 
+def test_history_and_diff_of_a_prefix_include_deleted_keys(cli):
+    write(cli, "hour/a", b"1")
+    (index,) = write(cli, "hour/b", b"old")
+    cli.output("kv", "put", "hour/a", "2")
+    cli.output("kv", "delete", "hour/b")
+    rows = [
+        row.split()[2:4] for row in cli.output("kv", "history", "hour/", "--since", str(index)).splitlines()
+    ]
+    assert [["Key", "Kind"], ["hour/b", "delete"], ["hour/a", "set"]] == rows
+    assert (
+        "newest 1 of 4 versions" in cli.run("kv", "history", "hour/", "--since", "1h", "--limit", "1").stderr
+    )
+    result = cli.run("kv", "diff", "hour/", "--since", str(index))
+    lines = [line for line in result.stdout.splitlines() if not line.startswith(("---", "+++", "@@"))]
+    assert (1, ["-1", "+2", "-old"]) == (result.exit_code, lines)
+    assert "hour/a" not in cli.run("kv", "diff", "hour/").stdout
+    assert "all keys under hour/" in cli.output("kv", "history", "hour/", "--purge")
+    assert 2 == len(versions(cli, "hour/"))
+    result = cli.run("kv", "diff", "hour/", "--since", str(index))
+    assert (2, True) == (result.exit_code, 'cannot compare "hour/a"' in result.stderr)
+
+
+def test_a_dry_run_prints_the_changes_and_makes_none(cli):
+    first, _ = write(cli, "dry/a", b"1", b"2")
+    write(cli, "dry/b", b"new")
+    lines = cli.output("kv", "rollback", "dry/", "--to", str(first), "--dry-run").splitlines()
+    assert {"-2", "+1", "-new", "+++ dry/b (absent)"} <= set(lines)
+    assert "dry run: 2 keys would change, of which 1 would be deleted" == lines[-1]
+    assert {"dry/a": (b"2", 0), "dry/b": (b"new", 0)} == kept(cli, "dry/")
+    assert "Unix time, use 2030-03-17T17:46:40.000Z" in cli.failure(
+        "kv", "rollback", "dry/a", "--to", "1900000000"
+    )
+
+
+def test_a_terminal_gets_a_prompt_before_keys_are_deleted_or_left_out(cli, monkeypatch):
+    write(cli, "prompt/short", b"1")
+    first, _ = write(cli, "prompt/a", b"1", b"2")
+    write(cli, "prompt/short", b"2")
+    write(cli, "prompt/new", b"1")
+    cli.output("kv", "history", "prompt/short", "--purge")
+    command, before = ("kv", "rollback", "prompt/", "--to", str(first)), kept(cli, "prompt/")
+    message = cli.failure(*command)
+    assert ('"prompt/short"' in message, "--skip-missing" in message) == (True, True)
+    monkeypatch.setattr("raftreg.cli.kv_history._is_terminal", lambda: True)
+    for replies in (b"n\n", b"y\nn\n"):
+        assert (1, before) == (cli.run(*command, given=replies).exit_code, kept(cli, "prompt/"))
+    result = cli.run(*command, given=b"y\ny\n")
+    assert ("  prompt/new\n" in result.stderr, 'did not roll back "prompt/short"' in result.stderr) == (
+        True,
+        True,
+    )
+    assert {"prompt/a": (b"1", 0), "prompt/short": (b"2", 0)} == kept(cli, "prompt/")
+    write(cli, "prompt/new", b"1")
+    assert "  prompt/new\n" in cli.run(*command, "--skip-missing", "--yes").stdout
+
+
 def test_rollback_reports_a_cluster_that_is_too_old():
     with Stranger(b"needs feature level 7", status=409) as old:
         assert "needs feature level 7" in Runner(old.address).failure("kv", "rollback", "a")

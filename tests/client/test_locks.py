@@ -9,7 +9,7 @@ import pytest
 from raftreg.client import AsyncClient, Busy, Client, LockLost
 from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG
 from raftreg.errors import Refused
-from tests.e2e.cluster import wait_until
+from tests.e2e.cluster import request, wait_until
 
 
 def end_session(node, key):
@@ -118,6 +118,19 @@ def test_the_key_has_the_flag_of_consul_and_a_semaphore_is_left_alone(node):
         with pytest.raises(Refused, match="belongs to a semaphore"), registry.lock("lock/semaphore"):
             raise AssertionError("it must not be held")
         assert index == registry.kv.get("lock/semaphore").modify_index
+
+
+def test_a_lock_that_a_rule_rejects_fails_at_once(node):
+    request(node.port, "PUT", "/v1/raftreg/kv/rules/ruled/", b'{"Format": "json"}')
+    with Client(node.address) as registry:
+        with (
+            pytest.raises(Refused, match="raftreg kv rule set ruled/job"),
+            registry.lock("ruled/job", wait=1),
+        ):
+            raise AssertionError("it must not be held")
+        request(node.port, "PUT", "/v1/raftreg/kv/rules/ruled/job", b"{}")
+        with registry.lock("ruled/job") as lock:
+            assert lock.held
 
 
 def test_a_lock_that_is_not_renewed_in_time_is_lost(node):

@@ -65,7 +65,7 @@ async def test_versions_are_limited_in_number_and_size(center, *, history, size,
 
 
 @async_test(run)
-async def test_held_keys_get_no_versions(center):
+async def test_a_key_that_was_only_ever_held_gets_no_versions(center):
     await center.rule()
     await center.set("app/known", b"plain")
     session = await center.session(Behavior="delete")
@@ -74,10 +74,10 @@ async def test_held_keys_get_no_versions(center):
         await center.set(f"app/{key}", b"2")
     await center.set(f"app/lock?acquire={session}", b"3")
     assert 404 == (await center.call("GET", "history/app/lock")).status
-    assert [b"plain"] == await center.versions("app/known")
+    assert [b"2", b"1", b"plain"] == await center.versions("app/known")
     await center.ok("PUT", f"/v1/session/destroy/{session}")
     assert 404 == (await center.call("GET", "history/app/lock")).status
-    assert [None, b"plain"] == await center.versions("app/known")
+    assert [None, b"2", b"1", b"plain"] == await center.versions("app/known")
 
 
 @async_test(run)
@@ -291,13 +291,17 @@ async def test_keys_is_rejected_with_at_or_instance(center):
 
 
 @async_test(run)
-async def test_a_recursive_delete_displaces_the_oldest_histories(center):
-    preload(center, 4095)
+async def test_a_recursive_delete_displaces_histories_of_its_own_rule_first(center):
+    preload(center, 4400)
     await center.rule()
     await center.rule("old/", History=1)
     for key, value in (("old/a", b"1"), ("old/b", b"1"), ("old/b", b"2")):
         index = await center.set(key, value)
     await center.ok("DELETE", "/v1/kv/old/?recurse")
     await center.ok("DELETE", "/v1/kv/app/?recurse")
+    for verb in ("set", "delete"):
+        for batch in range(3):
+            await center.txn(*[(verb, f"app/new/{batch}-{n}", b"") for n in range(100)])
     assert [None, b"2"] == await center.versions("old/b")
-    assert 410 == (await center.call("GET", f"value/old/a?at={index}")).status
+    assert 404 == (await center.call("GET", "history/app/00304")).status
+    assert ["old/a", "old/b"] == await roll_back(center, Prefix="old/", To=index)

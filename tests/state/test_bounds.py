@@ -27,7 +27,7 @@ from raftreg.state.features.autopilot import AutopilotSet
 from raftreg.state.features.config_entries import ConfigDelete, ConfigSet
 from raftreg.state.features.coordinates import CoordinatesUpdate
 from raftreg.state.features.events import FireEvent
-from raftreg.state.features.kv_history import HistoryPurge
+from raftreg.state.features.kv_history import HistoryEvict, HistoryPurge, HistoryTrim
 from raftreg.state.features.kv_rollouts import (
     FETCHES_MAX,
     KeyChange,
@@ -184,11 +184,20 @@ BOUNDS: dict[str, Bound] = {
         _txn(*[TxnOperation("delete", node=_node(f"n{n}")) for n in range(OPERATIONS)]), 3 * OPERATIONS
     ),
     "set checks of a wide node": Bound(_txn(*[TxnOperation("set", check=one) for one in _NODE_CHECKS]), 300),
-    "set a rule over many keys": Bound(_RULES[0]),
+    # Only the keys in the first and the last block are visited.
+    "set a rule over many keys": Bound(_RULES[0], KEYS // 200),
     "delete a rule": Bound(RuleDelete("tree/"), 2, before=_RULES),
     "set with a rule": Bound(RuledWrite.of(c.KVSet("tree/1", b"1"), 0, Author()), before=_RULES),
     "delete trees with a rule": Bound(RuledWrite.of(_TREE_DELETIONS, 0, Author()), KEYS, before=_RULES),
     "purge a history": Bound(HistoryPurge("tree/1"), before=_RULES),
+    "trim histories": Bound(
+        HistoryTrim(tuple(change.key for change in _CHANGES)),
+        OPERATIONS,
+        before=(*_RULES, KVRollback(_CHANGES)),
+    ),
+    "evict histories": Bound(
+        HistoryEvict(0), KEYS, before=(*_RULES, RuledWrite.of(_TREE_DELETIONS, 0, Author()))
+    ),
     "roll back keys": Bound(KVRollback(_CHANGES), OPERATIONS, before=_RULES),
     "start a rollout": Bound(_ROLLOUT, OPERATIONS, before=_RULES),
     "advance a rollout": Bound(RolloutAdvance("r", 0), OPERATIONS, before=(*_RULES, _ROLLOUT)),

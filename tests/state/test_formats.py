@@ -24,7 +24,7 @@ from raftreg.state.features.autopilot import AutopilotSet
 from raftreg.state.features.config_entries import ConfigDelete, ConfigSet
 from raftreg.state.features.coordinates import CoordinatesUpdate
 from raftreg.state.features.events import FireEvent
-from raftreg.state.features.kv_history import HistoryPurge
+from raftreg.state.features.kv_history import HistoryEvict, HistoryPurge, HistoryTrim
 from raftreg.state.features.kv_rollouts import (
     KeyChange,
     Rollout,
@@ -171,6 +171,10 @@ REQUESTS["fetch rollout"] = c.WriteRequest(
     b"9.f", 1, RolloutFetch((TargetFetch("id", "web1", b"\1", "web1~h", "192.0.2.7", 900, True),))
 )
 REQUESTS["overrule rollouts"] = c.WriteRequest(b"9.o", 1, KVRollback((CHANGE,), True, 2, AUTHOR, ("r/c",)))
+REQUESTS["trim histories"] = c.WriteRequest(b"9.t", 1, HistoryTrim(("r/a",)))
+REQUESTS["rollback of a deletion"] = c.WriteRequest(b"9.d", 1, KVRollback((KeyChange("r/d", b""),), True, 52))
+REQUESTS["second deletion"] = c.WriteRequest(b"9.g", 1, RuledWrite.of(c.KVDelete("r/d"), 52, AUTHOR))
+REQUESTS["evict histories"] = c.WriteRequest(b"9.e", 1, HistoryEvict(1000))
 
 
 def _state(*names, time_ms=None):

@@ -10,8 +10,10 @@ from raftreg.errors import Refused
 from raftreg.formats.json_text import json_bytes
 from raftreg.http.message import QueryString
 from raftreg.registry import Registry
+from raftreg.state import State
 from raftreg.state.changes import FIELDS, SET, Change
 from raftreg.state.features.kv_rules import Author
+from raftreg.state.tombstones import as_name
 from raftreg.structs import FrozenStruct
 
 KINDS: Final = tuple(kind for kind in FIELDS if kind != "tree")
@@ -110,9 +112,12 @@ class EventView:
     def __init__(self, wanted: EventFilter) -> None:
         self._wanted = wanted
         self._chunks: dict[int, Chunk] = {}
+        self._purged = 0  # Chunks from before a purge may hold its values.
 
     def after(self, registry: Registry, index: int) -> Chunk:
         """Return the next chunk of events after `index`. Its `end` equals `index` if nothing has changed."""
+        if self._purged != registry.state.kv_history.purged:
+            self._purged, self._chunks = registry.state.kv_history.purged, {}
         kept = self._chunks.get(index)
         if kept is None:
             kept = self._make(registry, index)
@@ -131,17 +136,29 @@ class EventView:
             visible, missing = registry.visible([one for one in changes if self._wanted.wants(one)])
             lacks.update(dict.fromkeys(missing))
             if visible:
-                pieces.append(self._message(number, time_ms, visible))
+                pieces.append(self._message(registry.state, number, time_ms, visible))
                 size += len(pieces[-1])
             if count == _ROWS_MAX or size >= _BYTES_MAX:
                 break
         return Chunk(b"".join(pieces), index, tuple(lacks))
 
-    def _message(self, index: int, time_ms: int, changes: Sequence[Change]) -> bytes:
+    def _message(self, state: State, index: int, time_ms: int, changes: Sequence[Change]) -> bytes:
         if changes[0][0] == "reset":
             return message("reset", index, {"Index": index})
-        rows = [change_json(change, with_value=self._wanted.values) for change in changes]
+        values = self._wanted.values
+        rows = [change_json(one, with_value=values and not _is_purged(state, index, one)) for one in changes]
         return message("change", index, {"Index": index, "Changes": rows, "Time": time_text(time_ms)})
+
+
+def _is_purged(state: State, index: int, change: Change) -> bool:
+    """Return whether the change set a value that a later purge or a shorter history has removed."""
+    if state.kv_history.purged <= index or change[:2] != ("key", SET):
+        return False
+    name = as_name(change[2])
+    if (history := state.kv_history.get(name)) is not None:
+        return history.versions[0].index > index
+    entry = state.kv.entries.get(name)
+    return state.kv_rules.index.find(name) is not None and (entry is None or entry.value != change[6])
 
 
 def change_json(change: Change, *, with_value: bool) -> dict[str, object]:

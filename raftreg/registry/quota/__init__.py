@@ -33,6 +33,7 @@ from raftreg.state.instance_lookup import services_called
 from raftreg.state.ruled_writes import unwrapped
 from raftreg.state.sizes import HEALTH_BYTES
 from raftreg.state.tables import size_of
+from raftreg.versions import HISTORY_GAPS
 
 log = logging.getLogger(__name__)
 
@@ -46,6 +47,7 @@ _TRACKED_BYTES: Final = 4096  # Growth above this counts while its write is in f
 _IN_FLIGHT_S: Final = 10.0
 _DISK_MARGIN_BYTES: Final = 64 << 20  # one segment of the Raft log
 _REFRESH_EVERY_BYTES: Final = 1 << 20
+_EVICTED_SHARE: Final = 0.01  # of the quota, which an eviction frees beyond what its write needs
 _REPORT_VALID_S: Final = 10.0
 _SAVED_AGE_S: Final = 1e9  # of a report from before this node started, so that any other replaces it
 
@@ -63,6 +65,8 @@ class Quota:
         self.limit: int | None = None  # bytes: the smallest quota of all members
         self.limited_by = node_name
         self.rejected = 0
+        # Proposes that the histories of deleted keys shrink to this many bytes.
+        self.evict_histories: Callable[[int], None] | None = None
         self.peak = 0  # the highest value of `used` since the last compaction
         self.usage = SpaceUsage(state, lambda: self.used, now)
         self._own_limit: int | None = None
@@ -132,7 +136,11 @@ class Quota:
         ):
             return command
         growth = growth_of(self._state, command)
-        if not self._has_room(command, growth, size) and not self._state.remembers(request_id):
+        if not (
+            self._has_room(command, growth, size)
+            or self._state.remembers(request_id)
+            or self._make_room(command, growth)
+        ):
             if isinstance(command, CheckUpdate):
                 output = _shortened(command.output)
                 return command if output == command.output else replace(command, output=output)
@@ -156,6 +164,18 @@ class Quota:
         if growth <= 0 or self.limit is None:
             return True
         return self.used + self._in_flight_bytes + growth <= self.limit * (HEADROOM if is_upkeep else 1)
+
+    def _make_room(self, command: Command, growth: int) -> bool:
+        """Evict histories of deleted keys ahead of the command, if that is enough for it. Return whether it is."""
+        if self._low_disks or self.limit is None or self.evict_histories is None:
+            return False
+        limit = int(self.limit * (HEADROOM if _is_upkeep(self._state, command) else 1))
+        others = self.used - self._state.kv_history.deleted_bytes
+        room = limit - others - self._in_flight_bytes - growth
+        if room < 0 or self._state.level < HISTORY_GAPS:
+            return False
+        self.evict_histories(max(0, room - int(limit * _EVICTED_SHARE)))
+        return True
 
     def _forget_finished(self) -> None:
         while self._in_flight:

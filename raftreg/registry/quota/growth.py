@@ -37,7 +37,7 @@ from raftreg.state.compaction import Compact
 from raftreg.state.feature import HANDLERS
 from raftreg.state.features.kv_history import VERSION_BYTES, KeyVersion
 from raftreg.state.features.kv_rollouts import RolloutEnd, RolloutStart
-from raftreg.state.features.kv_rules import RuleDelete
+from raftreg.state.features.kv_rules import RuleDelete, RuleSet
 from raftreg.state.host import Host
 from raftreg.state.machine import State
 from raftreg.state.ruled_writes import KVRollback, RuledWrite
@@ -50,6 +50,7 @@ from raftreg.state.sizes import (
     label_size,
     node_size,
     record_size,
+    replacement_growth,
     service_size,
     text_size,
 )
@@ -150,7 +151,11 @@ def _version(state: State, key: str, value: bytes | None) -> int:
 
 
 def _ruled(state: State, command: RuledWrite) -> int:
-    stored: list[KVSet | KVOperand] = [command.set] if command.set else []
+    stored: list[KVSet | KVLock | KVUnlock | KVOperand] = [command.set] if command.set else []
+    if (locking := command.lock or command.unlock) is not None:
+        entry = state.kv.get(locking.key)
+        if entry is not None and entry.value != locking.value:
+            stored.append(locking)
     if command.transaction is not None:
         stored += [
             step.kv for step in command.transaction.operations if step.kv and step.verb in _STORING_VERBS
@@ -171,6 +176,9 @@ _GROWTH: Final[dict[type, Callable[[State, Any], int]]] = {
     Register: _register,
     CheckUpdate: _check_update,
     Transaction: _transaction,
+    RuleSet: lambda state, put: replacement_growth(
+        put.rule, state.kv_rules.rules.get(as_name(put.rule.prefix))
+    ),
     RuledWrite: _ruled,
     KVRollback: _rollback,
     # A promotion stores each value twice: as the entry, and as a version.

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from raftreg.errors import Refused
 from raftreg.state.changes import DELETE, SET, Changes, Topic
 from raftreg.state.commands import Command, command_type
-from raftreg.state.feature import CommandHandler, Feature
+from raftreg.state.feature import Feature
 from raftreg.state.ordered_table import end_of
 from raftreg.state.query_base import FeatureQuery, QueryResult
 from raftreg.state.sections import HeaderCounter, record_section
-from raftreg.state.sizes import SizedDict, replacement_growth
+from raftreg.state.sizes import SizedDict
 from raftreg.state.tombstones import as_name
 from raftreg.structs import TableRow
 from raftreg.versions import KEY_RULES, RULE_FORMATS
@@ -24,7 +24,7 @@ RULES_MAX: Final = 1000
 class KeyRule(TableRow, frozen=True):
     """`history` is the number of earlier versions to keep. `schema` is a JSON Schema as text, or "".
 
-    Versions of the rule's keys have been recorded without interruption from the index `since`.
+    All changes to the rule's keys after the index `since` have been recorded.
     """
 
     prefix: str
@@ -128,12 +128,13 @@ class RuleTable:
         self.rules.put_all((as_name(rule.prefix), rule) for rule in rules)
         self.index = RuleIndex(dict(self.rules))
 
-    def set(self, changes: Changes, command: RuleSet) -> bool:
+    def set(self, changes: Changes, command: RuleSet, unrecorded: int) -> bool:
+        """`unrecorded` is at least the index of the last change to a key under the prefix that has no rule yet."""
         rule = command.rule
         if as_name(rule.prefix) not in self.rules and len(self.rules) >= RULES_MAX:
             raise Refused(413, f"Too many rules (limit: {RULES_MAX}). Use shorter prefixes.")
         previous = self.index.find(as_name(rule.prefix))
-        since = changes.index if previous is None else previous.since
+        since = unrecorded if previous is None else previous.since
         self.restore([replace(rule, since=since, modify_index=changes.index)])
         self._touch(changes, SET, rule.prefix, command.author)
         return True
@@ -160,10 +161,6 @@ class RuleList(FeatureQuery[RuleTable, tuple[KeyRule, ...]], frozen=True):
         return QueryResult(max(1, table.changed), tuple(table.rules[name] for name in sorted(table.rules)))
 
 
-def _growth(table: RuleTable, command: RuleSet) -> int:
-    return replacement_growth(command.rule, table.rules.get(as_name(command.rule.prefix)))
-
-
 def _needed_levels(table: RuleTable) -> Iterator[tuple[str, int]]:
     if table.changed:
         yield "rules for keys", KEY_RULES
@@ -174,7 +171,7 @@ def _needed_levels(table: RuleTable) -> Iterator[tuple[str, int]]:
 FEATURE: Final = Feature[RuleTable](
     name="kv_rules",
     empty=RuleTable,
-    commands={RuleSet: CommandHandler(RuleTable.set, _growth)},
+    commands={},
     topic=RULES,
     queries=(RuleList,),
     sections=(record_section(27, KeyRule, "rules", RuleTable.restore),),

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from raftreg.api.context import ApiContext, Handler
-from raftreg.api.endpoints.configuration import history, rollouts, rules
+from raftreg.api.endpoints.configuration import history, rollback, rollouts, rules
 from raftreg.errors import Refused
 from raftreg.http.message import Request, Response
 from raftreg.versions import KEY_RULES, level_required_text
@@ -27,7 +27,9 @@ _HANDLERS: Final[Mapping[str, Mapping[str, Handler]]] = {
     "rules/{prefix...}": {"GET": rules.get_rules, "PUT": rules.put_rule, "DELETE": rules.delete_rule},
     "history/{key...}": {"GET": history.get_history, "DELETE": history.delete_history},
     "value/{key...}": {"GET": history.get_value},
-    "rollback": {"POST": history.post_rollback},
+    "diff/{key...}": {"GET": history.get_diff},
+    "rollback": {"POST": rollback.post_rollback},
+    "rollback/preview": {"POST": rollback.post_preview},
     "rollouts": {"GET": rollouts.get_rollouts, "POST": rollouts.post_rollout},
     "rollouts/{id...}": {"GET": rollouts.get_rollout},
     "rollouts/{id...}/promote": {"POST": rollouts.post_promote},

@@ -13,6 +13,7 @@ from raftreg.formats.documents import FORMATS, InvalidDocument, check_schema_tex
 from raftreg.http.message import Request, Response
 from raftreg.model.limits import VALUE_MAX, check_length
 from raftreg.registry import Registry
+from raftreg.registry.history_cleanup import trim_histories
 from raftreg.registry.validation import Candidate, check_rule
 from raftreg.runtime.event_loop import paced
 from raftreg.state.features.kv_rules import KeyRule, RuleDelete, RuleList, RuleSet
@@ -47,7 +48,11 @@ async def put_rule(context: ApiContext, request: Request) -> Response:
     except InvalidDocument as error:
         raise Refused(400, f"Invalid Schema: {error}") from None
     await check_rule(rule)
+    check_datacenter(context, request.query.get("dc"))
+    # Versions that an interrupted request left hidden must not return with a longer history.
+    await trim_histories(context.registry, rule.prefix)
     written = await write(context, request, RuleSet(rule), author=parse_author(request))
+    await trim_histories(context.registry, rule.prefix)
     failing = await _failing(context.registry, rule) if rule.format else []
     response = json_response({"Failing": failing}, pretty="pretty" in request.query)
     response.headers["X-Consul-Index"] = str(written.index)

@@ -1,0 +1,11 @@
+"""Conventions and limits of the key-value store that nodes and clients share."""
+
+from typing import Final
+
+# The `Flags` of a lock key. Consul's clients reject a key whose value is not the one that they expect.
+LOCK_FLAG: Final = 0x2DDCCBC058A50C18
+SEMAPHORE_FLAG: Final = 0xE0F69A2BAA414DE0
+
+# A rollback is one command, which changes all of its keys or none. The bytes are those of keys and restored values.
+ROLLBACK_KEYS_MAX: Final = 1000
+ROLLBACK_BYTES_MAX: Final = 4 * 1024 * 1024
