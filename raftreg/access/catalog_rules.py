@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from raftreg.access.authorizer import Authorizer, RequiredPermission
 from raftreg.errors import Refused
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, Service
-from raftreg.model.instances import SERVICE_MAINTENANCE, SOURCE, fold_address, service_source
+from raftreg.model.instances import SERVICE_MAINTENANCE, SOURCE, ZERO_WEIGHT, fold_address, service_source
 from raftreg.state import State
 from raftreg.state.aliases import HIDES_NODE, allowed_services, option
 from raftreg.state.catalog import Catalog, destinations
@@ -258,8 +258,8 @@ def _is_reserved(check: Check) -> bool:
     """Return whether a service check has an ID that would block the maintenance mode or health of something else."""
     if check.id.startswith(SERVICE_MAINTENANCE):
         # The ID has the address as a suffix if another check has taken the plain one.
-        own = SERVICE_MAINTENANCE + check.service_id
-        return check.id != own and check.id.rpartition(MARK)[0] != own
+        own = SERVICE_MAINTENANCE + check.service_id, ZERO_WEIGHT + check.service_id
+        return check.id not in own and check.id.rpartition(MARK)[0] not in own
     return check.id in _NODE_CHECKS
 
 

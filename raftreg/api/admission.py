@@ -15,7 +15,8 @@ from raftreg.api.context import ApiContext, Handler
 from raftreg.api.routes import NAMED, OPEN, REGISTRY, Route
 from raftreg.clock import stopwatch
 from raftreg.errors import Denied, NoLeader, Refused
-from raftreg.http.message import DISCOVERY, Request, Response
+from raftreg.http.body_limits import UNCOUNTED
+from raftreg.http.message import DISCOVERY, NACOS_LISTENER, Request, Response
 
 # Envoy's node metadata takes up to about 60 KiB. Without read permission, Envoy is served an empty configuration.
 _ANONYMOUS_DISCOVERY_MAX: Final = 128 * 1024
@@ -33,6 +34,7 @@ _WRITTEN: Final = (
     ("/v1/raftreg/kv/rules", ("operator",)),
     ("/v1/raftreg/kv/", ("key",)),
     ("/v1/config", ("service", "operator", "mesh")),
+    ("/nacos/", ("key", "service")),
 )
 
 
@@ -76,11 +78,17 @@ async def admit(context: ApiContext, request: Request, route: Route, size: int) 
     access = context.access
     if access is None or route.guard == OPEN:
         return
+    # Nacos clients may send their token in the body. Such small bodies cannot exhaust the budget.
+    is_token_unread = route.path.startswith("/nacos/") and not request.secret and not request.body
+    if is_token_unread and size <= UNCOUNTED:
+        return
     # After a restart, the node may not know yet that ACLs were enabled.
     if not access.is_settled and (access.is_in_doubt or not request.is_read):
         await access.catch_up()
     if access.mode == "off":
         return
+    if is_token_unread:
+        request.advice = f"Above {UNCOUNTED} bytes, send the token as the query parameter accessToken."
     secret = request.secret
     if secret and secret not in access.acl.accessors:
         await access.find_token(secret)
@@ -113,6 +121,9 @@ def _check(context: ApiContext, access: AclResolver, request: Request, route: Ro
     if path.startswith(DISCOVERY):
         if size > _ANONYMOUS_DISCOVERY_MAX and not rights.reads_any("service"):
             _deny(guard, "service", "read")
+    elif path == NACOS_LISTENER:
+        if not rights.reads_any("key"):
+            _deny(guard, "key", "read")
     elif request.method not in ("PUT", "POST"):
         return  # No handler parses such a body, and the listener accepts only a small one.
     elif route.guard not in (REGISTRY, NAMED):

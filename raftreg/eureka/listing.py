@@ -64,8 +64,12 @@ class Listing:
         self.status = own if own == "DOWN" else self._override or ("DOWN" if is_failing else own)
 
     def has_vip(self, field: str, vip: str) -> bool:
-        """Return whether `vipAddress` or `secureVipAddress`, which are comma-separated lists, contain `vip`."""
-        return vip in (stored_fields(self.service) or self._derived_fields()).get(field, "").split(",")
+        """Return whether `vipAddress` or `secureVipAddress`, which are comma-separated lists, contain `vip`.
+
+        The VIP of another protocol's instance is its name in any case.
+        """
+        stored = stored_fields(self.service)
+        return vip in stored.get(field, "").split(",") if stored else app_name(vip) == self.app
 
     def json(self, action: str) -> bytes:
         if not self._json:

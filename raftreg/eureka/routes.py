@@ -1,6 +1,5 @@
 """Maps the paths below /eureka to reads and writes, and takes the token from Basic authentication."""
 
-from base64 import b64decode
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
@@ -9,7 +8,7 @@ from msgspec.structs import replace
 
 from raftreg.access.guard import UNKNOWN
 from raftreg.api.context import ApiContext
-from raftreg.api.protocols import HttpProtocol
+from raftreg.api.protocols import HttpProtocol, basic_password
 from raftreg.api.routes import REGISTRY, Route
 from raftreg.errors import Refused
 from raftreg.eureka import writes
@@ -34,7 +33,7 @@ def create_protocol(mirror: CatalogMirror) -> HttpProtocol:
     route = Route(
         "/eureka/{path...}", REGISTRY, handlers, body_max=SMALL_BODY_MAX, unknown_token=401, is_consul=False
     )
-    return HttpProtocol("eureka", (route,), _basic_password, _is_heartbeat, is_eager=True)
+    return HttpProtocol("eureka", (route,), basic_password, _is_heartbeat, is_eager=True)
 
 
 def _parse_path(request: Request) -> tuple[str, str, str]:
@@ -84,14 +83,3 @@ async def _handle(reads: EurekaReads, context: ApiContext, request: Request) -> 
 
 def _is_heartbeat(request: Request) -> bool:
     return request.method == "PUT" and _parse_path(request)[0] == "instance"
-
-
-def _basic_password(request: Request) -> str:
-    """Return the password of Basic authentication. Malformed credentials count as an unknown token."""
-    scheme, _, encoded = request.headers.get("Authorization", "").strip().partition(" ")
-    if scheme.lower() != "basic":
-        return ""
-    try:
-        return b64decode(encoded.strip(), validate=True).decode().partition(":")[2]
-    except ValueError:
-        return "(malformed)"

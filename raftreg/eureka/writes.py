@@ -20,7 +20,7 @@ from raftreg.model import Check, Service
 from raftreg.model.instances import SERVICE_MAINTENANCE, fold_address
 from raftreg.state.changes import fold
 from raftreg.state.commands import Deregister, Register, Transaction, TxnOperation, decode_outcome
-from raftreg.state.instance_lookup import services_called
+from raftreg.state.instance_lookup import id_for_protocol, services_called
 from raftreg.versions import HOSTS
 
 _ATTEMPTS_MAX: Final = 8
@@ -43,10 +43,15 @@ class _Registered(NamedTuple):
         return [check for check in self.checks if check.id.startswith(prefix)]
 
 
+def _catalog_id(context: ApiContext, app: str, instance_id: str) -> str:
+    catalog = context.registry.state.catalog
+    return id_for_protocol(catalog, service_id_of(app, instance_id), registration.EUREKA)
+
+
 def _records(context: ApiContext, app: str, instance_id: str) -> list[_Registered]:
     """Return the records of an instance in the local state, the current one last."""
     catalog, found = context.registry.state.catalog, []
-    for _, service in services_called(catalog, service_id_of(app, instance_id)):
+    for _, service in services_called(catalog, _catalog_id(context, app, instance_id)):
         fields = registration.stored_fields(service)
         if fields is not None and (service.name, fields["instanceId"]) == (app.lower(), instance_id):
             found.append(
@@ -71,6 +76,7 @@ async def register(context: ApiContext, request: Request, target: InstancePath) 
     assert fields is not None
     await read_barrier(context)
     _require_vips(context, fields)
+    service = replace(service, id=_catalog_id(context, target.app, fields["instanceId"]))
     known, place = _records(context, target.app, fields["instanceId"]), fold_address(service.address)
     if known:
         old = known[-1]
@@ -86,16 +92,16 @@ async def register(context: ApiContext, request: Request, target: InstancePath) 
     checks: tuple[Check, ...] = registration.checks_for(service, fields)
     if override:
         checks += (registration.override_check(service, override),)
-    await agent.register(
-        HttpCaller(context, request), Register(service.node, service=service, checks=checks, moves=True)
-    )
+    # If a simultaneous Nacos registration gets the same ID first, its lease must not stay behind.
+    command = Register(service.node, service=service, checks=checks, replace_checks=not known, moves=True)
+    await agent.register(HttpCaller(context, request), command)
     if known:
         await reset_check_timers(context, place, checks)
     # Another node may have registered the same ID at another address.
     for attempt, other in enumerate(_records(context, target.app, fields["instanceId"])[:-1], 1):
         expected = other.service.modify_index if context.registry.state.level >= HOSTS else None
-        command = Deregister(other.service.node, other.service.id, expected_modify_index=expected)
-        await HttpCaller(context, request).write(command, attempt)
+        removal = Deregister(other.service.node, other.service.id, expected_modify_index=expected)
+        await HttpCaller(context, request).write(removal, attempt)
 
 
 def _require_vips(context: ApiContext, fields: Fields) -> None:
@@ -126,7 +132,9 @@ async def _renew(context: ApiContext, found: list[_Registered], dirty: int) -> N
 
 async def cancel(context: ApiContext, request: Request, target: InstancePath) -> None:
     for one in await _find(context, target):
-        await remove_service(HttpCaller(context, request), one.service, service_id_of(target.app, target.id))
+        await remove_service(
+            HttpCaller(context, request), one.service, _catalog_id(context, target.app, target.id)
+        )
 
 
 async def set_override(context: ApiContext, request: Request, target: InstancePath) -> None:

@@ -5,6 +5,8 @@ import re
 from collections.abc import Callable
 from typing import Final, Literal
 
+from raftreg.http.message import NACOS_LISTENER
+
 # aiohttp's parser rejects a second one of these. It still rejects a second Content-Length, Transfer-Encoding or Host.
 _SINGLE: Final = re.compile(
     rb"\n(content-(?:type|location|range)|etag|max-forwards|server|user-agent):", re.IGNORECASE
@@ -17,7 +19,7 @@ _SUFFIX: Final = b"-Repeated"
 # Grace period after EOF. A closed connection looks the same as a half-closed one, so both get it.
 RESPONSE_S = 5.0
 BLOCKING_S = 2.0  # for blocking queries, which clients often abandon
-_ENDLESS: Final = ("/v1/agent/monitor", "/v1/raftreg/catalog", "/v1/raftreg/events", "/v3/")
+_ENDLESS: Final = ("/v1/agent/monitor", "/v1/raftreg/catalog", "/v1/raftreg/events", "/v3/", NACOS_LISTENER)
 _POLL_S_MIN: Final = 0.001
 _POLL_S_MAX: Final = 0.25
 

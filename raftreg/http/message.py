@@ -30,6 +30,8 @@ _TOKEN, _AUTHORIZATION = istr("X-Consul-Token"), istr("Authorization")
 REQUEST_ID = istr("X-Request-Id")
 _READING = frozenset({"GET", "HEAD", "OPTIONS"})
 DISCOVERY = "/v3/discovery:"  # path prefix of Envoy's long-polling REST xDS requests
+NACOS_LISTENER = "/nacos/v1/cs/configs/listener"
+LONG_POLLS = DISCOVERY, NACOS_LISTENER  # reads that use POST and may wait
 ID_PATTERN = r"[A-Za-z0-9._:/+=@-]{1,128}"  # request IDs that are safe in logs and headers
 _ID = re.compile(ID_PATTERN)
 _BAD_ESCAPE = re.compile(r"%(?![0-9a-fA-F]{2})")
@@ -171,6 +173,7 @@ class Request(MutableStruct):
         is_proxied: Whether the connection comes from a trusted proxy. Such a request never counts as local.
         forwarded_for: The client's address according to that proxy, or "" if it names none.
         advice: A sentence that is appended to the error text if the request fails.
+        subject: The key or service that the parameters name. The audit log appends it to the path.
     """
 
     method: str
@@ -192,11 +195,12 @@ class Request(MutableStruct):
     is_proxied: bool = False
     forwarded_for: str = ""
     advice: str = ""
+    subject: str = ""
 
     @property
     def is_read(self) -> bool:
-        """Whether the request is read-only. This includes Envoy's discovery requests, which use POST."""
-        return self.method in _READING or self.path.startswith(DISCOVERY)
+        """Whether the request is read-only. This includes the long polls of Envoy and Nacos, which use POST."""
+        return self.method in _READING or self.path.startswith(LONG_POLLS)
 
     @property
     def secret(self) -> str:

@@ -34,6 +34,8 @@ UNKNOWN_HOST = "proxy"  # the source of all clients behind trusted proxies that 
 NOMAD_PREFIX = "_nomad-"  # Nomad removes every record with this ID prefix that it sees and does not know.
 NODE_MAINTENANCE = "_node_maintenance"  # a check ID
 SERVICE_MAINTENANCE = "_service_maintenance:"  # followed by the service ID
+# Followed by the service ID: the maintenance of an instance whose Nacos weight is 0.
+ZERO_WEIGHT = SERVICE_MAINTENANCE + "nacos:weight:"
 
 
 def fold_address(address: str) -> str:

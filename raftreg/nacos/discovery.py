@@ -9,7 +9,7 @@ import msgspec
 from raftreg.model import SERVER_SERVICE
 from raftreg.model.instances import Instance
 from raftreg.nacos.connections import NacosCall, NacosSubscription, NacosSubscriptions
-from raftreg.nacos.instances import host_json
+from raftreg.nacos.instances import host_json, is_listed
 from raftreg.nacos.messages import Json, NacosNamingRequest
 from raftreg.nacos.names import NacosName, checked
 from raftreg.registry import ReadOptions, Registry
@@ -114,14 +114,14 @@ async def _encode_hosts(
     registry: Registry, name: NacosName, instances: Iterable[Instance], clusters: str, healthy_only: bool
 ) -> bytes:
     wanted, rows = set(clusters.split(",")), []
-    async for node, service, checks in paced(instances, _AT_ONCE):
-        # The catalog ignores case. An instance without an address reveals that of its node.
-        if service.name != name.in_catalog or not (
-            service.address or registry.may("node", "read", node.name)
-        ):
+    async for instance in paced(instances, _AT_ONCE):
+        if not is_listed(registry, name, instance):
             continue
-        host = host_json(name, (node, service, checks))
-        if host and (not clusters or host["clusterName"] in wanted) and (host["healthy"] or not healthy_only):
+        host = host_json(name, instance)
+        is_selected = (not clusters or host["clusterName"] in wanted) and (
+            host["healthy"] or not healthy_only
+        )
+        if host["enabled"] and is_selected:
             rows.append(msgspec.json.encode(host))
     return b"[" + b",".join(rows) + b"]"
 

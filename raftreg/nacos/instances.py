@@ -1,10 +1,11 @@
 """Converts between Nacos instances and catalog records.
 
-`Service.extra["Nacos"]` has what Consul's fields cannot hold: the exact weight, the cluster, and for an ephemeral
-instance the connection that registered it last.
+`Service.extra["Nacos"]` has what Consul's fields cannot hold: the exact weight, the cluster, for an ephemeral
+instance the connection that registered it last, and which fields an operator has changed (see `overrides`).
 """
 
-from collections.abc import Mapping
+import math
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, cast
 
 from raftreg.errors import Refused
@@ -14,6 +15,7 @@ from raftreg.model.instances import (
     NODE_MAINTENANCE,
     SERVICE_MAINTENANCE,
     WEIGHT_MAX,
+    ZERO_WEIGHT,
     Instance,
     fair_weights,
     state_of,
@@ -21,17 +23,26 @@ from raftreg.model.instances import (
 from raftreg.nacos.connections import NacosConnection
 from raftreg.nacos.messages import Json, NacosInstance
 from raftreg.nacos.names import NacosName, checked
+from raftreg.registry import Registry
+from raftreg.state.catalog import Catalog
+from raftreg.state.changes import fold
 from raftreg.state.commands import Register
+from raftreg.state.instance_lookup import id_for_protocol, services_called
 
 NACOS: Final = "Nacos"
 LEASE: Final = "nacos:lease:"  # check ID prefixes
 _STATUS: Final = "nacos:status:"
+_MAINTENANCE: Final = SERVICE_MAINTENANCE, NODE_MAINTENANCE
 # A client needs up to 26 s to leave a frozen node. The Python client then waits up to 30 s to register again.
 TTL_S: Final = 30.0
 _PYTHON_TTL_S: Final = 60.0
 _DEREGISTER_S: Final = 60.0
 _DEFAULT_CLUSTER: Final = "DEFAULT"
-_DISABLED: Final = "The Nacos client registered this instance as not enabled."
+BY_BEATS: Final = "http"  # stands for the connection of an instance that sends beats
+# Notes of checks
+DISABLED: Final = "The Nacos client registered this instance as not enabled."
+CLOSED: Final = "The client has disconnected. The record stays for a minute, with the changes of an operator."
+_NO_WEIGHT: Final = "The weight is 0. Set another weight through the Nacos API."
 _METADATA_MAX: Final = 64 * 1024  # characters
 _PAIRS_MAX: Final = 1024
 
@@ -44,13 +55,23 @@ def instance_id(name: NacosName, instance: NacosInstance) -> str:
 
 
 def registration_of(
-    node: str, name: NacosName, instance: NacosInstance, connection: NacosConnection | None
+    node: str,
+    name: NacosName,
+    instance: NacosInstance,
+    connection: NacosConnection | None,
+    *,
+    by_beats: bool = False,
 ) -> Register:
-    """Return the command that registers an instance, persistent without a connection. Raises Refused (400, 413)."""
-    if not 0 <= instance.port <= 65535 or instance.weight < 0:
+    """Return the command that registers an instance, persistent without a connection or beats.
+
+    Raises Refused (400, 413).
+    """
+    if not 0 <= instance.port <= 65535 or not 0 <= instance.weight < math.inf:
         raise Refused(400, "the port must be between 0 and 65535, and the weight must not be negative")
     service_id, cluster = instance_id(name, instance), instance.cluster_name or _DEFAULT_CLUSTER
-    own = {"Weight": instance.weight, "Cluster": cluster, "Connection": connection.id if connection else ""}
+    owner = connection.id if connection else BY_BEATS if by_beats else ""
+    own: Json = {"Weight": instance.weight, "Cluster": cluster, "Connection": owner}
+    meta = checked_meta(instance.metadata or {})
     service = Service(
         node,
         service_id,
@@ -58,31 +79,64 @@ def registration_of(
         tags=(),
         address=instance.ip,
         port=instance.port,
-        meta=_meta(instance.metadata or {}),
-        weights=Weights(max(1, round(min(instance.weight, WEIGHT_MAX)))),
-        extra={PROTOCOL: NACOS, NACOS: own},
+        meta=meta,
+        weights=weights_of(instance.weight),
+        extra={PROTOCOL: NACOS, NACOS: own if instance.enabled else own | {"Disabled": True}},
     )
-
-    def check(prefix: str, title: str, **fields: Any) -> Check:
-        return Check(node, prefix + service_id, title, service_id=service_id, **fields)
-
     checks = []
     if connection:
         ttl_s = _PYTHON_TTL_S if "Python" in connection.client_version else TTL_S
         probe = Probe("ttl", ttl_s=ttl_s, deregister_after_s=_DEREGISTER_S)
-        checks.append(check(LEASE, "Nacos connection", status="passing", type="ttl", probe=probe))
-    if not instance.healthy:
+        checks.append(_check(service, LEASE, "Nacos connection", status="passing", type="ttl", probe=probe))
+    if by_beats:
+        status = "passing" if instance.healthy else "critical"
         checks.append(
-            check(_STATUS, "Nacos health", output="The client registered this instance as unhealthy.")
+            _check(service, LEASE, "Nacos beats", status=status, type="ttl", probe=_beat_probe(meta))
         )
+    elif not instance.healthy:
+        output = "The client registered this instance as unhealthy."
+        checks.append(_check(service, _STATUS, "Nacos health", output=output))
     if not instance.enabled:
-        checks.append(
-            check(SERVICE_MAINTENANCE, "Service Maintenance Mode", type="maintenance", notes=_DISABLED)
-        )
+        checks.append(maintenance_check(service, DISABLED))
+    if not instance.weight:
+        checks.append(zero_weight_check(service))
     return Register(node, service=service, checks=tuple(checks), moves=True)
 
 
-def _meta(given: Mapping[str, str | float | None]) -> dict[str, str]:
+def _check(service: Service, prefix: str, title: str, **fields: Any) -> Check:
+    return Check(service.node, prefix + service.id, title, service_id=service.id, **fields)
+
+
+def maintenance_check(service: Service, notes: str) -> Check:
+    return _check(service, SERVICE_MAINTENANCE, "Service Maintenance Mode", type="maintenance", notes=notes)
+
+
+def zero_weight_check(service: Service) -> Check:
+    """Return the check that keeps the clients of other protocols away. They have no weight of 0, or no weights."""
+    return _check(service, ZERO_WEIGHT, "Nacos weight", type="maintenance", notes=_NO_WEIGHT)
+
+
+def weights_of(weight: float) -> Weights:
+    return Weights(max(1, round(min(weight, WEIGHT_MAX))))
+
+
+def _milliseconds(meta: Mapping[str, str | float | None], key: str, default: int) -> int:
+    text = str(meta.get(f"preserved.{key}", ""))
+    return max(int(text), 500) if text.isascii() and text.isdecimal() and len(text) <= 9 else default
+
+
+def beat_interval_ms(meta: Mapping[str, str | float | None]) -> int:
+    return _milliseconds(meta, "heart.beat.interval", 5000)
+
+
+def _beat_probe(meta: Mapping[str, str]) -> Probe:
+    """Return the TTL with Nacos's timeouts, which both count from the last beat."""
+    ttl_s = _milliseconds(meta, "heart.beat.timeout", 15_000) / 1000
+    delete_s = _milliseconds(meta, "ip.delete.timeout", 30_000) / 1000
+    return Probe("ttl", ttl_s=ttl_s, deregister_after_s=max(delete_s - ttl_s, 1.0))
+
+
+def checked_meta(given: Mapping[str, str | float | None]) -> dict[str, str]:
     """Return the metadata with numbers and booleans as text, as Nacos stores them."""
     if len(given) > _PAIRS_MAX:
         raise Refused(413, f"the metadata of an instance may have up to {_PAIRS_MAX} pairs")
@@ -97,34 +151,77 @@ def _meta(given: Mapping[str, str | float | None]) -> dict[str, str]:
 
 
 def is_own_check(check: Check) -> bool:
-    """Return whether a registration created the check, and not an operator."""
-    return check.id.startswith((LEASE, _STATUS)) or check.notes == _DISABLED
+    """Return whether the check follows from a registration, and is not an operator's."""
+    return check.id.startswith((LEASE, _STATUS, ZERO_WEIGHT)) or check.notes == DISABLED
 
 
-def _stored(service: Service) -> Mapping[str, Any]:
+def stored_fields(service: Service) -> Mapping[str, Any]:
     return cast("Mapping[str, Any]", (service.extra or {}).get(NACOS, {}))
 
 
 def connection_of(service: Service) -> str | None:
     """Return the connection of an ephemeral instance, "" for a persistent one, and None for other protocols."""
-    return _stored(service).get("Connection")
+    return stored_fields(service).get("Connection")
 
 
-def host_json(name: NacosName, instance: Instance) -> Json | None:
-    """Return an instance of any protocol as Nacos clients see it, or None if it is in maintenance."""
+def cluster_of(service: Service) -> str:
+    return str(stored_fields(service).get("Cluster", _DEFAULT_CLUSTER))
+
+
+def exact_weight(service: Service) -> float | None:
+    """Return the weight that was set through Nacos, or None if there is none or Consul's API has changed it."""
+    weight = stored_fields(service).get("Weight")
+    is_current = weight is not None and weights_of(weight).passing == service.weights.passing
+    return float(cast("float", weight)) if is_current else None
+
+
+def find_record(catalog: Catalog, service_id: str) -> tuple[Service | None, tuple[Check, ...]]:
+    """Return the record of a Nacos client's instance and its checks, whichever node has it."""
+    for _, service in reversed(services_called(catalog, id_for_protocol(catalog, service_id, NACOS))):
+        if connection_of(service) is not None:
+            return service, tuple(catalog.hosts[fold(service.node)].checks_of(service.id))
+    return None, ()
+
+
+def is_closed(checks: Iterable[Check]) -> bool:
+    return any(check.notes == CLOSED for check in checks)
+
+
+def is_listed(registry: Registry, name: NacosName, instance: Instance) -> bool:
+    """Return whether a record of the catalog is an instance of the Nacos service, and the token may read it.
+
+    Only Nacos distinguishes names by case. A process that has also registered through another protocol counts once.
+    """
     node, service, checks = instance
-    if any(check.id.startswith((SERVICE_MAINTENANCE, NODE_MAINTENANCE)) for check in checks):
-        return None
-    stored, state, weights = _stored(service), state_of(checks), fair_weights(service.weights)
-    ip, cluster = service.address or node.address, stored.get("Cluster", _DEFAULT_CLUSTER)
+    if connection_of(service) is not None:
+        return service.name == name.in_catalog and not is_closed(checks)
+    # An instance without an address reveals that of its node.
+    if not service.address and not registry.may("node", "read", node.name):
+        return False
+    address = Address(service.address or node.address, service.port)
+    twin, its_checks = find_record(registry.state.catalog, f"{name.in_catalog}/{address}")
+    return twin is None or is_closed(its_checks)
+
+
+def host_json(name: NacosName, instance: Instance) -> Json:
+    """Return an instance of any protocol as Nacos clients see it."""
+    node, service, all_checks = instance
+    checks = [check for check in all_checks if not check.id.startswith(_MAINTENANCE)]
+    maintenance = [check.id for check in all_checks if check.id.startswith(_MAINTENANCE)]
+    zero_weights = sum(check_id.startswith(ZERO_WEIGHT) for check_id in maintenance)
+    state, weights = state_of(checks), fair_weights(service.weights)
+    weight = 0.0 if zero_weights else exact_weight(service)
+    if weight is None:
+        weight = float(weights.warning if state == "warning" else weights.passing)
+    ip, cluster = service.address or node.address, cluster_of(service)
     grouped = f"{name.group}@@{name.name}"
     return {
         "instanceId": f"{ip}#{service.port}#{cluster}#{grouped}",
         "ip": ip,
         "port": service.port,
-        "weight": float(stored.get("Weight", weights.warning if state == "warning" else weights.passing)),
+        "weight": weight,
         "healthy": state != "critical",
-        "enabled": True,
+        "enabled": len(maintenance) == zero_weights,
         "ephemeral": connection_of(service) != "",
         "clusterName": cluster,
         "serviceName": grouped,

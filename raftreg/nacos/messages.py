@@ -111,6 +111,16 @@ class NacosInstance(_Message, frozen=True):
     metadata: dict[str, str | int | float | bool | None] | None = None
 
 
+class NacosBeat(_Message, frozen=True):
+    """The parameter `beat` of the HTTP API."""
+
+    ip: str
+    port: int
+    weight: float = 1.0
+    cluster: str | None = None
+    metadata: dict[str, str | int | float | bool | None] | None = None
+
+
 class NacosNamingRequest(_Message, frozen=True):
     """Any request about services."""
 

@@ -8,11 +8,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.access import AclResolver
+from raftreg.agent.heartbeats import ttl_message
 from raftreg.agent.registration import wait_for_own_node
 from raftreg.api.context import ApiContext
-from raftreg.duties.messages import AGAIN_CALL
+from raftreg.duties.messages import AGAIN_CALL, TTL_CALL
 from raftreg.errors import Overloaded, RaftregError, Refused
 from raftreg.model import SERVER_SERVICE, Check, Service
+from raftreg.model.instances import Instance, fold_address
 from raftreg.nacos.connections import (
     ENTRIES_MAX,
     NacosCall,
@@ -21,14 +23,25 @@ from raftreg.nacos.connections import (
     registry_for,
     registry_if_valid,
 )
-from raftreg.nacos.instances import LEASE, connection_of, instance_id, is_own_check, registration_of
+from raftreg.nacos.instances import (
+    BY_BEATS,
+    LEASE,
+    NACOS,
+    connection_of,
+    find_record,
+    instance_id,
+    is_own_check,
+    registration_of,
+)
 from raftreg.nacos.messages import Json, NacosInstance, NacosNamingRequest
 from raftreg.nacos.names import NacosName
+from raftreg.nacos.overrides import InstanceUpdate, close_steps, has_overrides, update_steps, with_overrides
 from raftreg.registry import Registry
 from raftreg.runtime.event_loop import paced
 from raftreg.state.changes import fold
-from raftreg.state.commands import Deregister, Register
-from raftreg.state.instance_lookup import services_called
+from raftreg.state.commands import Deregister, Register, Transaction, TxnOperation, decode_outcome
+from raftreg.state.instance_lookup import id_for_protocol
+from raftreg.state.queries import ServiceHealth
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +53,7 @@ _ATTEMPTS: Final = 5
 
 
 class NacosRegistrations:
-    """The writes to the catalog for the connections of one node."""
+    """The writes to the catalog for the clients of one node."""
 
     def __init__(self, context: ApiContext, access: AclResolver) -> None:
         self._context, self._access, self._registry = context, access, access.registry
@@ -67,12 +80,81 @@ class NacosRegistrations:
         """PersistentInstanceRequest."""
         name, instance = _writable(call, request), _instance_of(request)
         if request.type == _REGISTER:
-            await self._register(
-                call.registry, registration_of(self._context.node_name, name, instance, None)
-            )
+            await self.register(call.registry, name, replace(instance, ephemeral=False))
         else:
             await self._deregister(call.registry, instance_id(name, instance), "")
         return {"type": request.type}
+
+    async def register(self, registry: Registry, name: NacosName, instance: NacosInstance) -> None:
+        """Register an instance without a connection. An ephemeral one then has to send beats."""
+        if instance.ephemeral:
+            self._reject_persistent(instance_id(name, instance))
+        command = registration_of(self._context.node_name, name, instance, None, by_beats=instance.ephemeral)
+        await self._register(registry, command)
+
+    def takes_beats(self, service_id: str) -> bool:
+        service, _ = self._find(service_id)
+        return service is not None and connection_of(service) in (BY_BEATS, "")
+
+    async def beat(self, registry: Registry, name: NacosName, instance: NacosInstance) -> Service | None:
+        """Restart the TTL of an instance and return it, or return None if the client must register it."""
+        service_id = instance_id(name, instance)
+        if not self.takes_beats(service_id):
+            return None
+        service, checks = self._find(service_id)
+        lease = next((check for check in checks if check.id.startswith(LEASE)), None)
+        if lease is not None:
+            await registry.tell_leader(TTL_CALL, ttl_message(registry, lease, "passing", ""))
+        return service
+
+    async def deregister(self, registry: Registry, name: NacosName, instance: NacosInstance) -> None:
+        """Remove an instance that has no connection. Raises Refused (409) for one that its client would restore."""
+        service_id = instance_id(name, instance)
+        service, checks = self._find(service_id)
+        if service is not None and (self.takes_beats(service_id) or not _has_live_lease(checks)):
+            await self._deregister(registry, service_id, connection_of(service) or "")
+        elif await self.at_address(name, instance):
+            text = (
+                "this instance belongs to a gRPC client or to another protocol: update it with enabled=false"
+            )
+            raise Refused(409, text)
+
+    async def update(
+        self, registry: Registry, name: NacosName, instance: NacosInstance, update: InstanceUpdate
+    ) -> None:
+        """Apply an operator's change to each record of an instance. Raises Refused (400) if there is none."""
+        for _ in range(_ATTEMPTS):
+            found = await self.at_address(name, instance)
+            if not found:
+                raise Refused(400, f"the instance {instance_id(name, instance)} is not registered")
+            first = found[0][1]
+            if update.metadata and connection_of(first) is None and update.metadata != first.meta:
+                raise Refused(400, "this instance belongs to another protocol: change its metadata there")
+            steps = [
+                step
+                for _, service, checks in found
+                for step in update_steps(service, [one for one in checks if one.service_id], update)
+            ]
+            if await _transact(registry, steps):
+                return
+        raise Overloaded("the instance kept changing: try again")
+
+    async def at_address(self, name: NacosName, instance: NacosInstance) -> list[Instance]:
+        """Return the records of all protocols with the instance's address and port, that of a Nacos client first."""
+        own, _ = self._find(instance_id(name, instance))
+        address, found = fold_address(instance.ip), list[Instance]()
+        async for row in paced(self._registry.local(ServiceHealth(name.in_catalog)).value, 10 * _AT_ONCE):
+            node, service, _ = row
+            if own is not None and (service.node, service.id) == (own.node, own.id):
+                found.insert(0, row)
+            elif service.port == instance.port and connection_of(service) is None:
+                found += [row] if fold_address(service.address or node.address) == address else []
+        return found
+
+    def _reject_persistent(self, service_id: str) -> None:
+        stored, _ = self._find(service_id)
+        if stored is not None and not connection_of(stored):
+            raise Refused(400, f"the instance {service_id} is persistent: deregister it first")
 
     async def _replace(self, call: NacosCall, name: NacosName, instances: list[NacosInstance]) -> None:
         """Make these the connection's instances of a service. The new ones are added first, so there is no gap."""
@@ -80,9 +162,7 @@ class NacosRegistrations:
         wanted = {}
         async for instance in paced(instances, _AT_ONCE):
             service_id = instance_id(name, instance)
-            stored, _ = self._find(service_id)
-            if stored is not None and not connection_of(stored):
-                raise Refused(400, f"the instance {service_id} is persistent: deregister it first")
+            self._reject_persistent(service_id)
             wanted[service_id] = registration_of(node, name, instance, connection)
         async with connection.writing:
             known = connection.registrations
@@ -101,37 +181,45 @@ class NacosRegistrations:
                 del known[name.in_catalog]
 
     def _find(self, service_id: str) -> tuple[Service | None, tuple[Check, ...]]:
-        """Return an instance and its own checks from the local state, whichever node has it."""
-        catalog = self._registry.state.catalog
-        for _, service in reversed(services_called(catalog, service_id)):
-            if connection_of(service) is not None:
-                return service, tuple(catalog.hosts[fold(service.node)].checks_of(service.id))
-        return None, ()
+        return find_record(self._registry.state.catalog, service_id)
 
     async def _register(self, registry: Registry, command: Register) -> None:
-        """Register an instance. Checks that an operator has added, such as maintenance, stay as they are."""
+        """Register an instance. The changes and checks of an operator, such as maintenance, stay as they are."""
         assert command.service is not None
         await wait_for_own_node(self._context)
-        _, before = self._find(command.service.id)
-        foreign = {check.id for check in before if not is_own_check(check)}
-        checks = tuple(check for check in command.checks if check.id not in foreign)
-        await registry.write(replace(command, checks=checks))
-        ids = tuple(check.id for check in checks)
-        for check in self._find(command.service.id)[1]:
+        service_id = command.service.id
+        previous, before = self._find(service_id)
+        command = _with_id(command, id_for_protocol(self._registry.state.catalog, service_id, NACOS))
+        if previous is None:
+            # If a simultaneous Eureka registration gets the same ID first, its lease must not stay behind.
+            command = replace(command, replace_checks=True)
+        else:
+            command = with_overrides(command, previous, before)
+        await registry.write(command)
+        ids = tuple(check.id for check in command.checks)
+        for check in self._find(service_id)[1]:
             if is_own_check(check) and not check.id.startswith(ids):
                 await registry.write(Deregister(check.node, None, check.id, check.id, check.modify_index))
             elif check.id.startswith(LEASE) and check in before:
                 # Registering an unchanged check does not restart its TTL.
                 await self._extend([check])
 
-    async def _deregister(self, registry: Registry, service_id: str, connection_id: str) -> None:
-        """Remove an instance, unless another connection has registered it since."""
+    async def _deregister(
+        self, registry: Registry, service_id: str, connection_id: str, *, may_return: bool = False
+    ) -> None:
+        """Remove an instance, unless another connection has registered it since.
+
+        If its client may return, an instance that an operator has changed is only hidden.
+        """
         for _ in range(_ATTEMPTS):
-            service, _ = self._find(service_id)
+            service, checks = self._find(service_id)
             if service is None or connection_of(service) != connection_id:
                 return
             command = Deregister(service.node, service.id, expected_modify_index=service.modify_index)
-            if (await registry.write(command)).value:
+            if may_return and has_overrides(service, checks):
+                if await _transact(registry, close_steps(service, checks)):
+                    return
+            elif (await registry.write(command)).value:
                 return
         raise Overloaded(f"the instance {service_id} kept changing: try again")
 
@@ -140,7 +228,9 @@ class NacosRegistrations:
         async with connection.writing:
             ids = [one for registration in connection.registrations.values() for one in registration.written]
             try:
-                await _run_all(self._deregister(self._registry, one, connection.id) for one in ids)
+                await _run_all(
+                    self._deregister(self._registry, one, connection.id, may_return=True) for one in ids
+                )
             except RaftregError as error:
                 log.info(
                     "the instances of the Nacos client at %s are left to expire: %s", connection.peer, error
@@ -187,12 +277,34 @@ class NacosRegistrations:
 
 def _writable(call: NacosCall, request: NacosNamingRequest) -> NacosName:
     name = NacosName.of(request.namespace, request.group_name, request.service_name)
-    call.registry.require("service", "write", name.in_catalog)
+    require_writable(call.registry, name)
+    return name
+
+
+def require_writable(registry: Registry, name: NacosName) -> None:
+    registry.require("service", "write", name.in_catalog)
     if fold(name.in_catalog) == SERVER_SERVICE:
         raise Refused(
             400, f'"{SERVER_SERVICE}" is reserved for the nodes of the cluster: choose another name'
         )
-    return name
+
+
+def _with_id(command: Register, service_id: str) -> Register:
+    assert command.service is not None
+    suffix = service_id.removeprefix(command.service.id)
+    checks = tuple(replace(check, id=check.id + suffix, service_id=service_id) for check in command.checks)
+    return replace(command, service=replace(command.service, id=service_id), checks=checks)
+
+
+def _has_live_lease(checks: Iterable[Check]) -> bool:
+    return any(check.id.startswith(LEASE) and check.status == "passing" for check in checks)
+
+
+async def _transact(registry: Registry, steps: Iterable[TxnOperation]) -> bool:
+    """Return False if a record has changed meanwhile."""
+    outcome = (await registry.write(Transaction(tuple(steps)))).value
+    assert isinstance(outcome, bytes)
+    return not decode_outcome(outcome).errors
 
 
 def _instance_of(request: NacosNamingRequest) -> NacosInstance:

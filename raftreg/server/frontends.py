@@ -24,7 +24,7 @@ from raftreg.api.errors import error_response
 from raftreg.api.filter.subsets import choose
 from raftreg.api.forwarding import may_stream
 from raftreg.api.middleware import ListenerCalls, listener_calls
-from raftreg.api.protocols import HttpProtocol, all_routes
+from raftreg.api.protocols import HttpProtocol, all_routes, not_implemented
 from raftreg.api.routes import EAGER
 from raftreg.checks import ProbeFactory, Prober, ProbeSettings
 from raftreg.checks.dial import make_context
@@ -129,8 +129,7 @@ class Frontends:
             if certificate is None or config.https is None
             else TlsListener(config.https.address, lambda: certificate.context)
         )
-        protocols = [create_protocol(mirror)]
-        protocols += _nacos_login(config)
+        protocols = [create_protocol(mirror), _nacos_protocol(config, context, access)]
         calls = listener_calls(context, metrics, config.limits, self._audit, self._tracer, protocols)
         listener = _make_listener(config, calls, access, https, protocols, self._budgets)
         listener.may_stream, listener.proxies = partial(may_stream, config.dc), context.proxies
@@ -187,13 +186,14 @@ class Frontends:
         await parts.start(server.start, server.stop)
 
 
-def _nacos_login(config: Config) -> list[HttpProtocol]:
+def _nacos_protocol(config: Config, context: ApiContext, access: AclResolver) -> HttpProtocol:
     """Return the HTTP part of Nacos. A node without the setting does not import the package."""
     if config.nacos is None:
-        return []
-    from raftreg.nacos.login import LOGIN
+        text = "The Nacos API is disabled on this node. Enable it with the setting nacos."
+        return HttpProtocol("nacos", (not_implemented("nacos", text),))
+    from raftreg.nacos import http_api
 
-    return [LOGIN]
+    return http_api.create_protocol(context, access)
 
 
 async def _listen(config: Config, listener: Listener) -> None:

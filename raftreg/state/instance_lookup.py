@@ -9,7 +9,15 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftreg.model import OWN_HOST, SERVER_SERVICE, Check, Service, moved_from
-from raftreg.model.instances import LOOPBACK, SOURCE, UNKNOWN_HOST, check_source, fold_address, service_source
+from raftreg.model.instances import (
+    LOOPBACK,
+    SOURCE,
+    UNKNOWN_HOST,
+    check_source,
+    fold_address,
+    protocol_of,
+    service_source,
+)
 from raftreg.state.catalog import Catalog, Host, destinations
 from raftreg.state.catalog_indexes import MARK, IdIndex
 from raftreg.state.changes import Changes, fold
@@ -152,6 +160,13 @@ def services_called(catalog: Catalog, name: str) -> list[tuple[str, Service]]:
     if not found and head:
         found = [one for one in _services(catalog, head) if one[0] == fold_address(address)]
     return sorted(found, key=lambda one: one[1].modify_index)
+
+
+def id_for_protocol(catalog: Catalog, service_id: str, protocol: str) -> str:
+    """Return the ID for an instance of Eureka or Nacos. It gets a suffix if the other protocol has the same ID."""
+    own = f"{service_id}+{protocol.lower()}"
+    is_taken = any(protocol_of(one) not in ("", protocol) for _, one in _services(catalog, service_id))
+    return own if is_taken or _services(catalog, own) else service_id
 
 
 def checks_called(catalog: Catalog, name: str) -> list[tuple[str, Check]]:

@@ -147,6 +147,10 @@ nacos_java() {
 install_nacos-3.2.1() { nacos_java nacos-3.2.1 client -Dnacos.version=3.2.1; }
 install_nacos-2.5.1() { nacos_java nacos-2.5.1 client -Dnacos.version=2.5.1; }
 install_nacos-2.0.4() { nacos_java nacos-2.0.4 client -Dnacos.version=2.0.4; }
+install_nacos-1.4.2() { nacos_java nacos-1.4.2 client -Dnacos.version=1.4.2; }
+install_nacos-node() {
+    mkdir -p "$root/nacos-node" && npm install --silent --no-audit --no-fund --prefix "$root/nacos-node" nacos@2.6.3
+}
 install_nacos-spring() { nacos_java nacos-spring spring; }
 install_nacos-dubbo() { nacos_java nacos-dubbo dubbo; }
 install_nacos-python() { venv nacos-python nacos-sdk-python==3.2.0; }
@@ -154,6 +158,7 @@ install_nacos-python() { venv nacos-python nacos-sdk-python==3.2.0; }
 slow=(nomad spring-2025 spring-2026)
 slow+=(eureka-2025 eureka-2026 eureka-python eureka-js)
 slow+=(nacos-3.2.1 nacos-2.5.1 nacos-2.0.4 nacos-spring nacos-dubbo nacos-python)
+slow+=(nacos-1.4.2 nacos-node)
 names=("$@")
 if [[ $* == --all ]]; then names=(); else slow=(); fi
 ((${#names[@]})) || names=(py-consul python-consul node consul prometheus haproxy patroni traefik vault terraform envoy images

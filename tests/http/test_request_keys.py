@@ -34,6 +34,8 @@ NOT_IN_THE_KEY = {
     "if-none-match",  # these three by routes that are not eager
     "last-event-id",
     "x-envoy-expected-rq-timeout-ms",
+    # by Nacos's routes, which are not eager either
+    *("accesstoken", "betaips", "casmd5", "long-pulling-timeout", "long-pulling-timeout-no-hangup"),
 }
 
 

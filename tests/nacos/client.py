@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from urllib.parse import urlencode
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, text_format
 from grpclib.client import Channel, StreamStreamMethod, UnaryUnaryMethod
@@ -117,6 +118,13 @@ class NacosNode:
         data = json.dumps(body).encode() if isinstance(body, dict) else body
         return await asyncio.to_thread(request, self.server.http_port, method, path, data, **headers)
 
+    async def form(self, method, path, headers=None, **fields):
+        """Send a request to Nacos's HTTP API, with the fields in the body of a POST or else in the query string."""
+        text = urlencode(fields)
+        if method == "POST":
+            return await self.http(method, f"/nacos/{path}", text.encode(), **(headers or {}))
+        return await self.http(method, f"/nacos/{path}?{text}", **(headers or {}))
+
     async def api(self, method, path, body=None):
         """Send a request to Consul's API with the management token."""
         reply = await self.http(method, f"/v1/{path}", body, X_Consul_Token=MANAGEMENT)
@@ -138,7 +146,7 @@ class NacosNode:
 async def nacos_node(**settings):
     [port], fatal = free_ports(1), []
     flags = {"http": "127.0.0.1:0", "dns": "off", "nacos": f"127.0.0.1:{port}"}
-    flags |= {name.replace("_", "-"): str(value) for name, value in settings.items()}
+    flags = {name.replace("_", "-"): str(one) for name, one in (flags | settings).items() if one is not None}
     environ = {"RAFTREG_ACL_MANAGEMENT_TOKEN": MANAGEMENT} if "acl" in settings else {}
     async with (
         Server(load(flags, environ, in_dev=True), SystemClock(), fatal.append) as server,

@@ -19,7 +19,7 @@ async def test_instance_comes_back_exactly_and_is_a_consul_service():
         client = await node.connect()
         for weight, rounded in ((0, 1), (0.25, 1), (2.6, 3), (99999, 65535)):
             await client.register("web", 80, weight=weight, metadata=metadata, clusterName="A")
-            [host], [row] = await client.hosts("web"), await node.api("GET", "health/service/web?passing")
+            [host], [row] = await client.hosts("web"), await node.api("GET", "health/service/web")
             assert (weight, rounded) == (host["weight"], row["Service"]["Weights"]["Passing"])
         assert metadata == host["metadata"] == row["Service"]["Meta"]
         assert ("A", "DEFAULT_GROUP@@web", True) == (

@@ -93,6 +93,9 @@ class Auditor:
         if FORWARDED in request.headers:
             origin = request.headers[FORWARDED][:_LABEL_MAX]
             forwarded["forwarded_from"] = masked(origin, request.secret, self._context.registry.state)
+        path = facts.path
+        if request.subject:
+            path += "/" + masked(request.subject, request.secret, self._context.registry.state)
         self._file.note(
             AuditEvent(
                 self._context.clock.wall(),
@@ -101,7 +104,7 @@ class Auditor:
                 facts.accessor,
                 request.peer or "",
                 request.method,
-                facts.path,
+                path,
                 masked(needs, request.secret, self._context.registry.state) if needs else "",
                 "deny" if is_denied else "allow",
                 status,

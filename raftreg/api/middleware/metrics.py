@@ -6,7 +6,7 @@ from functools import lru_cache, partial
 from raftreg.api.dispatch import HttpHandler
 from raftreg.api.routes import ROUTES
 from raftreg.clock import Clock
-from raftreg.http.message import DISCOVERY, Request, Response
+from raftreg.http.message import LONG_POLLS, Request, Response
 from raftreg.runtime.metrics import Metrics
 
 OTHER = "other"
@@ -33,7 +33,7 @@ def measured(
 
     async def answer_and_count(request: Request) -> Response:
         began, path, query = now(), request.path, request.query
-        waits = "index" in query or "hash" in query or path.startswith(DISCOVERY)
+        waits = "index" in query or "hash" in query or path.startswith(LONG_POLLS)
         metrics.waiting += waits
         try:
             response = await answer(request)

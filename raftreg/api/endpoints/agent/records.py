@@ -11,12 +11,14 @@ from raftreg.agent.registration import catch_up
 from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
 from raftreg.api.responses import FILTERED
-from raftreg.api.schema.catalog import Body, main_port
+from raftreg.api.schema.catalog import Body, main_port, service_weights
+from raftreg.errors import Refused
 from raftreg.http.message import Request, Response
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Service
 from raftreg.model.acl import ANONYMOUS
-from raftreg.model.instances import protocol_of
+from raftreg.model.instances import ZERO_WEIGHT, protocol_of
 from raftreg.state import StateQuery
+from raftreg.state.changes import fold
 from raftreg.state.instance_lookup import services_called
 from raftreg.state.queries import (
     ChecksCalled,
@@ -57,6 +59,7 @@ def foreign_instance(context: ApiContext, node: str, body: Body) -> Service | No
     """Return the Eureka or Nacos instance that a Consul registration on `node` ("" for any) updates.
 
     Name, address and port must be unchanged. Otherwise the registration replaces the instance with an ordinary one.
+    Raises Refused (409) for new weights that would have no effect.
     """
     name, catalog = body.get("Service") or body.get("Name", ""), context.registry.state.catalog
     service_id = body.get("ID") or name
@@ -71,7 +74,14 @@ def foreign_instance(context: ApiContext, node: str, body: Body) -> Service | No
             body.get("Address"),
             main_port(body),
         ):
-            return one if context.registry.may("service", "write", name) else None
+            if not context.registry.may("service", "write", name):
+                return None
+            checks = catalog.hosts[fold(one.node)].checks_of(one.id)
+            if service_weights(body) != one.weights and any(c.id.startswith(ZERO_WEIGHT) for c in checks):
+                raise Refused(
+                    409, "this instance has the Nacos weight 0: set its weight through the Nacos API"
+                )
+            return one
     return None
 
 
