@@ -281,9 +281,9 @@ def write(
     return result
 
 
-def _content(state: StateTables, name: bytes) -> tuple[bytes, int] | None:
+def _content(state: StateTables, name: bytes) -> tuple[bytes, int, str | None] | None:
     entry = state.kv.entries.get(name)
-    return None if entry is None else (entry.value, entry.flags)
+    return None if entry is None else (entry.value, entry.flags, entry.session)
 
 
 def _staged(state: StateTables, names: Iterable[bytes], prefixes: tuple[bytes, ...] = ()) -> Iterator[bytes]:
