@@ -110,12 +110,13 @@ def batches(changes: Sequence[PlannedChange]) -> list[list[PlannedChange]]:
 
 def fail_on(problems: Sequence[str], outcome: str = "nothing was changed") -> None:
     """If there are problems, print them and raise CommandFailed."""
+    if len(problems) == 1:
+        raise CommandFailed(f"{problems[0].removesuffix('.')}; {outcome}")
     for problem in problems[:_PROBLEMS_MAX]:
         warn(problem)
     if problems:
-        count = "1 problem" if len(problems) == 1 else f"{len(problems)} problems"
         listed = f", of which the first {_PROBLEMS_MAX} are listed" if len(problems) > _PROBLEMS_MAX else ""
-        raise CommandFailed(f"found {count}{listed}; {outcome}")
+        raise CommandFailed(f"found {len(problems)} problems{listed}; {outcome}")
 
 
 @dataclass(slots=True)

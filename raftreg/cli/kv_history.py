@@ -22,6 +22,7 @@ from raftreg.cli.options import (
 )
 from raftreg.cli.transport import Client, CommandFailed, CommandResponse
 from raftreg.cli.typos import warn_about_keys
+from raftreg.cli.value_diff import is_text, value_differences
 from raftreg.errors import ConfigError, RaftregError
 from raftreg.formats.documents import FORMATS, InvalidDocument, check_schema_text
 
@@ -231,15 +232,11 @@ def _content(version: Version) -> bytes:
     return base64.b64decode(version["Value"] or "")
 
 
-def _is_text(content: bytes) -> bool:
-    return b"\0" not in content and content.decode("utf-8", "ignore").encode() == content
-
-
 def _preview(version: Version) -> str:
     content = _content(version)
     if version["Deleted"]:
         return "(deleted)"
-    if not _is_text(content):
+    if not is_text(content):
         return f"({len(content)} bytes)"
     text = " ".join(content.decode().split())
     return text if len(text) <= _PREVIEW_MAX else f"{text[: _PREVIEW_MAX - 3]}..."
@@ -290,25 +287,9 @@ def _show_change(change: dict[str, Any], old: int, new: int | None) -> None:
 
 def _differences(before: Version, after: Version) -> Iterator[bytes]:
     """Yield the hunks of a unified diff, and a line for each difference that hunks cannot show."""
-    import difflib  # imported late for faster startup
-
-    old, new = _content(before), _content(after)
-    if old == new:
-        if before["Deleted"] != after["Deleted"]:
-            yield b"the key was deleted" if after["Deleted"] else b"the key was created with an empty value"
-    elif not _is_text(old) or not _is_text(new):
-        yield b"binary values differ: %d and %d bytes" % (len(old), len(new))
-    else:
-        hunks = difflib.diff_bytes(difflib.unified_diff, _lines(old), _lines(new), lineterm=b"")
-        yield from list(hunks)[2:]
-        if old and new and old.endswith(b"\n") != new.endswith(b"\n"):
-            yield b"the final newline was " + (b"added" if new.endswith(b"\n") else b"removed")
+    yield from value_differences(*(None if one["Deleted"] else _content(one) for one in (before, after)))
     if before["Flags"] != after["Flags"] and not (before["Deleted"] or after["Deleted"]):
         yield b"the flags changed from %d to %d" % (before["Flags"], after["Flags"])
-
-
-def _lines(content: bytes) -> list[bytes]:
-    return content.removesuffix(b"\n").split(b"\n") if content else []
 
 
 @click.command()

@@ -1,13 +1,12 @@
 """`raftreg kv sync` makes the keys below a prefix equal to a directory of plain files."""
 
-import base64
 import json
 import shlex
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 
@@ -31,11 +30,12 @@ from raftreg.cli.kv_changes import (
     validate_changes,
 )
 from raftreg.cli.kv_files import folder_prefix, is_folder_key, path_problem, read_directory
-from raftreg.cli.kv_history import _differences, count_keys
+from raftreg.cli.kv_history import count_keys
 from raftreg.cli.options import author, datacenter, http_address, output, why_option
 from raftreg.cli.output import say, show_bytes, show_json, warn
 from raftreg.cli.transport import Client, CommandFailed
 from raftreg.cli.typos import warn_about_keys
+from raftreg.cli.value_diff import value_differences
 from raftreg.errors import ConfigError
 
 _ROLLOUTS: Final = "/v1/raftreg/kv/rollouts"
@@ -151,6 +151,7 @@ def sync(
         _apply(client, prefix, changes, obstacle, why, as_json)
 
 
+# The options of the schedule are those of `kv rollout start`. They follow --rollout in the help.
 sync.params[6:6] = [one for one in kv_rollout.start.params if one.name in ("steps", "wait", "grace")]
 
 
@@ -169,17 +170,13 @@ def _print_dry_run(changes: Sequence[PlannedChange], obstacle: str) -> None:
         old = None if change.before is None else change.before.value
         say(f"--- {change.key}{' (absent)' if old is None else ''}")
         say(f"+++ {change.key}{' (absent)' if change.value is None else ''}")
-        for line in _differences(_version(old), _version(change.value)):
+        for line in value_differences(old, change.value):
             show_bytes(line)
     say(f"dry run: {count_keys(len(changes))} would change ({_summary(changes)})")
     if obstacle:
         say(f"a rollback could not revert this, because {obstacle}")
     elif not fits_one_rollback(changes):
         say(f"this is too large for one rollback: reverting it would take {len(batches(changes))} commands")
-
-
-def _version(value: bytes | None) -> dict[str, Any]:
-    return {"Deleted": value is None, "Value": base64.b64encode(value or b""), "Flags": 0}
 
 
 def _apply(

@@ -19,6 +19,9 @@ _KEY_PART: Final = r"""\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]
 _DOTTED: Final = lazy_pattern(f"(?:{_KEY_PART}){{1,{2 * DEPTH_MAX}}}({_KEY_PART})?")
 _EMPTY: Final = object()  # a YAML document without content
 _TOML_ERROR: Final = lazy_pattern(r"(?s)(.*) \(at (.*)\)")
+# A comment of a properties file, or an entry with its continuation lines.
+_LOGICAL_LINE: Final = lazy_pattern(r"(?s)[ \t\f]*+[#!][^\r\n]*+|(?:[^\\\r\n]++|\\\r\n|\\.?)++")
+_CONTINUATION: Final = lazy_pattern(r"\\(?:\r\n?|\n)[ \t\f]*+|(\\.)")
 _SPRING_SEPARATOR: Final = lazy_pattern(r"[#!]---\s*")  # a comment that begins the next document
 _SCALAR: Final = lazy_pattern(r"true|false|-?(?:0|[1-9][0-9]{0,99})(?:\.[0-9]+)?(?:[eE][-+]?[0-9]+)?")
 _TYPE_KEYWORDS: Final = ("type", "enum", "const", "anyOf", "oneOf")
@@ -212,21 +215,20 @@ def _properties(text: str) -> Sequence[object]:
 
     _reject_bom(text, "properties")
     documents: list[dict[str, str]] = [{}]
-    offset = 0
-    try:
-        for element in javaproperties.parse(text):
-            if isinstance(element, javaproperties.KeyValue):
-                if element.key in documents[-1]:
-                    raise InvalidDocument(_position(text, offset), f'duplicate name "{element.key}"')
-                # Java accepts this, but it is usually the ======= of a merge conflict.
-                if not element.key:
-                    raise InvalidDocument(_position(text, offset), "the property has no name")
-                documents[-1][element.key] = element.value
-            elif _SPRING_SEPARATOR.fullmatch(element.source):
-                documents.append({})
-            offset += len(element.source)
-    except javaproperties.InvalidUEscapeError as error:
-        raise InvalidDocument(_position(text, offset), f"not valid properties: {error}") from None
+    for line in _LOGICAL_LINE.finditer(text):
+        if _SPRING_SEPARATOR.fullmatch(line[0]):
+            documents.append({})
+        try:
+            # The library needs quadratic time to join continuation lines.
+            entry = javaproperties.loads(_CONTINUATION.sub(r"\1", line[0]))
+        except javaproperties.InvalidUEscapeError as error:
+            raise InvalidDocument(_position(text, line.start()), f"not valid properties: {error}") from None
+        for name, value in entry.items():
+            # Java accepts an empty name, but that is usually the ======= of a merge conflict.
+            if not name or name in documents[-1]:
+                reason = f'duplicate name "{name}"' if name else "the property has no name"
+                raise InvalidDocument(_position(text, line.start()), reason)
+            documents[-1][name] = value
     return [one for one in documents if one] or [{}]
 
 

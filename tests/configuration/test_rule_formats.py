@@ -1,7 +1,9 @@
 """The formats `properties` and `auto`, numbers that are not finite, and the route that validates without writing."""
 
 import json
+import random
 
+import javaproperties
 import pytest
 
 from raftreg.formats.documents import DocumentValidator, InvalidDocument
@@ -71,6 +73,22 @@ def test_invalid_properties_are_rejected(text, error):
 def test_no_number_escapes_a_range(kind, text):
     with pytest.raises(InvalidDocument, match="at /"):
         DocumentValidator(kind, '{"properties": {"a": {"minimum": 0, "maximum": 1}}}').check(text.encode())
+
+
+def test_continuation_lines_are_joined_as_the_library_would():
+    rng, parts = random.Random(1), ["a", "=", " ", "#", "\\\\", "x\\\n", "x\\\r\n  ", "\\t", ":"]
+    for _ in range(300):
+        text = "".join(
+            rng.choice([f"k{number}.", "#", " !"])
+            + "".join(rng.choices(parts, k=5))
+            + "z"
+            + rng.choice(["\n", "\r\n", "\r"])
+            for number in range(3)
+        )
+        # After a comment, the next line is an entry whose name may be empty or repeated.
+        pairs = javaproperties.loads(text, object_pairs_hook=list)
+        if all(name for name, _ in pairs) and len(dict(pairs)) == len(pairs):
+            assert [dict(pairs)] == DocumentValidator("properties").parse(text.encode())
 
 
 def test_without_a_schema_only_json_lacks_infinity():
