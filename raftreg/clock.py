@@ -38,23 +38,18 @@ class Clock(Protocol):
 
     def now(self) -> float:
         """Return monotonic seconds, including time spent suspended. Used for leases and timers."""
-        ...
 
     def wall(self) -> float:
         """Return seconds since the Unix epoch. Never use this for ordering."""
-        ...
 
     def uniform(self, low: float, high: float) -> float:
         """Return a random float between low and high."""
-        ...
 
     def token(self, size: int) -> bytes:
         """Return `size` cryptographically random bytes."""
-        ...
 
     def uuid(self) -> str:
         """Return a random UUID in its usual text form."""
-        ...
 
 
 class SystemClock:

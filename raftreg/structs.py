@@ -42,6 +42,4 @@ class TableRow(FrozenStruct, frozen=True, gc=False):
 
 
 class MutableStruct(Struct):
-    """A mutable record."""
-
     __dataclass_fields__: ClassVar[dict[str, Field[Any]]] = _Fields()  # type: ignore[assignment]

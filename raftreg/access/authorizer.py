@@ -201,7 +201,6 @@ def _tell(need: RequiredPermission) -> None:
 
 
 def refusal(need: RequiredPermission, shown: str | None = None) -> Denied:
-    """Return the error for a missing permission."""
     if need.resource == "keyring":
         return Denied(str(need), status=500, text=_KEYRING[need.access])
     return Denied(str(need), f"{need.resource}:{need.access} on {need.name if shown is None else shown}")

@@ -148,9 +148,8 @@ _RIGHTS_MAX: Final = 1024  # cached rule sets
 _STARTS_S: Final = 2.0  # how long a starting node waits for a leader before it uses its local ACLs
 _ELECTION_S: Final = 1.0  # how long a request with an unknown token waits for a leader
 _FIRST_TOKEN_S: Final = 5.0  # how long to wait for the leader to create the initial management token
-_NOTHING: Final = tuple(
-    AclRule(word, "", word in NAMED, DENY) for word in (*NAMED, *PLAIN)
-)  # Denies everything. Used in place of rules that cannot be parsed.
+# Denies everything. Used in place of rules that cannot be parsed.
+_NOTHING: Final = tuple(AclRule(word, "", word in NAMED, DENY) for word in (*NAMED, *PLAIN))
 
 
 class AclResolver:

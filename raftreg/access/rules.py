@@ -389,7 +389,6 @@ def _second(row: Row) -> Row:
 
 
 def _host(judge: Authorizer, found: tuple[Node, tuple[Service, ...]]) -> object:
-    """Filter a node and each of its services."""
     node, services = found
     if not judge.may("node", "read", node.name):
         return None

@@ -30,7 +30,6 @@ class HttpProtocol(FrozenStruct, frozen=True):
 
 
 def all_routes(protocols: Iterable[HttpProtocol]) -> tuple[Route, ...]:
-    """Return the routes of Consul's API and of the protocols."""
     return (*ROUTES, *(route for protocol in protocols for route in protocol.routes))
 
 

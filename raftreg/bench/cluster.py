@@ -67,7 +67,6 @@ class BenchCluster:
         return expect_ok(await connection.request("GET", "/v1/status/leader?stale")).text.strip('"')
 
     async def is_leader(self, connection: NodeConnection) -> bool:
-        """Return whether the node considers itself the leader."""
         response = await connection.request("GET", "/v1/raftreg/status")
         if response.status == 404:
             response = await connection.request("GET", "/v1/agent/self")

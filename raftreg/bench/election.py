@@ -40,7 +40,6 @@ class Failover:
 
     @property
     def outage_s(self) -> float:
-        """The write outage."""
         return self.gap[1] - self.gap[0]
 
 

@@ -265,7 +265,6 @@ class _Runner:
                         warn(f"skipped the other {fault} rounds after {FAILURES_IN_A_ROW} failures in a row")
 
     async def _round(self, cluster: BenchCluster, fault: str, number: int) -> bool:
-        """Return whether the round succeeded."""
         with self._attempt(f"election, {fault} round {number}"):
             self._results.failovers.append(await election.failover(cluster, fault))
             return True

@@ -16,38 +16,30 @@ class Model(Protocol):
 
     def informed(self, operations: Sequence[Operation]) -> "Model":
         """Return a model that uses facts from the whole history to shorten the search."""
-        ...
 
     def initial(self) -> Hashable:
         """Return the state before any call."""
-        ...
 
     def step(self, state: Hashable, operation: Operation) -> Hashable | None:
         """Return the state after a call, None if the call cannot have had its result in `state`.
 
         For a call of unknown outcome, the caller assumes that it had an effect.
         """
-        ...
 
     def unseen(self, operations: Sequence[Operation]) -> list[Operation]:
         """Return calls that no other call can have observed. Removing any of them preserves linearizability."""
-        ...
 
     def looks(self, operation: Operation) -> bool:
         """Return whether a call is read-only. It may still reveal an unknown part of the state."""
-        ...
 
     def writes_differ(self, operations: Sequence[Operation]) -> bool:
         """Return whether every written value is unique."""
-        ...
 
     def group(self, state: Hashable) -> Hashable:
         """Return the group of a state. States of different groups never cover one another."""
-        ...
 
     def covers(self, one: Hashable, other: Hashable) -> bool:
         """Return whether state `one` allows every history that `other`, of the same group, allows."""
-        ...
 
 
 class Cell(NamedTuple):

@@ -10,8 +10,6 @@ Stream = random.Random
 
 
 class RandomStreams:
-    """The random streams of one seed."""
-
     def __init__(self, seed: int) -> None:
         self.seed = seed
 

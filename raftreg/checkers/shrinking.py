@@ -53,8 +53,6 @@ def value_of(operation: Operation) -> object:
 
 
 class CallDependencies:
-    """The dependencies between calls."""
-
     def __init__(self, operations: Iterable[Operation]) -> None:
         every = list(operations)
         self._index_of: dict[object, int] = {}

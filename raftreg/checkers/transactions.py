@@ -120,7 +120,6 @@ def _won_twice(transfers: Sequence[AccountsTransfer]) -> list[SnapshotFault]:
 
 
 def _check_snapshot(snapshot: AccountsRead, total: int, chains: _Chains) -> SnapshotFault | None:
-    """Check one snapshot in isolation."""
     versions = snapshot.versions
     for account, version in versions.items():
         if version not in chains.depths:

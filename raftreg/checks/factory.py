@@ -55,5 +55,4 @@ class ProbeFactory:
         raise ValueError(f"there is no probe for checks of kind {probe.kind!r}")
 
     def close(self) -> None:
-        """Close the shared resolver."""
         self._resolver.close()

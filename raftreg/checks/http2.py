@@ -16,21 +16,16 @@ _INTERNAL = 13
 
 
 class Receiver(Protocol):
-    """Receives the response."""
-
     done: "asyncio.Future[None]"  # done after `end`
 
     def add(self, data: bytes) -> None:
         """Receive a chunk of the body."""
-        ...
 
     def headers(self, pairs: list[tuple[bytes, bytes]]) -> None:
         """Receive headers or trailers."""
-        ...
 
     def end(self, code: int = 0, message: str = "") -> None:
         """Finish the response. A failure has a gRPC code."""
-        ...
 
 
 class Http2Connection(asyncio.Protocol):

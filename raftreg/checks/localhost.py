@@ -16,7 +16,6 @@ Options = Mapping[str, object]
 
 
 def targets_localhost(check: Check) -> bool:
-    """Return whether the check targets localhost."""
     return bool(_aimed(check, "client"))
 
 

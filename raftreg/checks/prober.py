@@ -44,7 +44,6 @@ class Observer(Protocol):
 
     def count_probe(self, kind: str, status: Status, lateness_s: float) -> None:
         """Count a probe with its result. It began `lateness_s` after it was due."""
-        ...
 
 
 class Maker(Protocol):
@@ -52,11 +51,9 @@ class Maker(Protocol):
 
     def make(self, probe: Probe) -> Ask:
         """Return the function that probes a check of that definition once."""
-        ...
 
     def close(self) -> None:
         """Release shared resources. No more probes are made."""
-        ...
 
 
 class ProbedCheck:
@@ -124,7 +121,6 @@ class Prober:
         self._beginning = asyncio.create_task(self._begin(), name="prober")
 
     async def stop(self) -> None:
-        """Cancel all probes."""
         self._running = False
         if self._timer is not None:
             self._timer.cancel()
@@ -261,7 +257,6 @@ class Prober:
         self._wake_at(watched.due)
 
     def _drop(self, watched: ProbedCheck) -> None:
-        """Stop probing a check."""
         watched.wanted = False
         self._agenda.drop(watched.key)
         if watched.task is not None:

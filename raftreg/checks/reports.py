@@ -71,7 +71,6 @@ class Reports:
         self._cut_off_at = self._registry.clock.now()
 
     async def stop(self) -> None:
-        """Cancel all writes."""
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()

@@ -19,7 +19,6 @@ class Slots(Generic[T]):
 
     @property
     def taken(self) -> int:
-        """The number of slots in use."""
         return self._size - self._free
 
     def enter(self, thing: T, *, slow: bool) -> bool:

@@ -135,7 +135,6 @@ def _print_links(links: list[dict[str, Any]]) -> None:
 
 
 def _ask(peer: dict[str, Any], own: dict[str, Any], client: Client) -> _Row:
-    """Fetch one peer's status."""
     return replace(_asked(peer, own, client), voter=bool(peer["Voter"]))
 
 

@@ -99,7 +99,6 @@ def as_list(value: Any) -> list[Any]:
 
 
 def describe(value: Any) -> str:
-    """Describe a value for an error message."""
     if isinstance(value, tuple | list):
         return "an object" if isinstance(value, tuple) else "a list"
     return json.dumps(value, ensure_ascii=False)[:60]

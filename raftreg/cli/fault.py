@@ -119,7 +119,6 @@ def _faults(client: Client) -> tuple[float, dict[str, dict[str, Any]]]:
 
 
 def describe_fault(service: str, shown: dict[str, Any]) -> str:
-    """Describe a fault in one sentence."""
     effects = []
     if shown["Delay"]:
         effects.append(f"wait {shown['Delay']}")

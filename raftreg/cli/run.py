@@ -505,7 +505,6 @@ def run(
 
 
 def _run(command: tuple[str, ...], environ: dict[str, str], keeper: InstanceReporter, drain_s: float) -> int:
-    """Run COMMAND and return its exit code."""
     try:
         process = ServiceProcess(command, environ, partial(keeper.leave, drain_s), keeper.keep)
     except OSError as error:

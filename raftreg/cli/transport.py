@@ -109,7 +109,6 @@ class CommandAttempt:
 
     @property
     def is_done(self) -> bool:
-        """Whether the attempt has finished."""
         return self._result is not None or self._error is not None
 
     def result(self) -> Reply | NodeFailure:
@@ -159,7 +158,6 @@ class CommandRequests(Sender[CommandAttempt]):
         return tuple(self._by_url[node.url] for node in self.nodes.in_order())
 
     def address_of(self, url: str) -> Address:
-        """Return the address for a node's URL."""
         return self._by_url[url]
 
     def ask(self, asked: RegistryRequest) -> Reply:

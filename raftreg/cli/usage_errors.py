@@ -120,9 +120,8 @@ def _on_option(where: click.Context, name: str, words: Sequence[str]) -> str:
     known = [option for parameter in where.command.params for option in parameter.opts]
     # click parses -recurse as -r -e ..., and reports only the first unknown letter.
     given = next((word for word in words if word[:1] == "-" and word[1:2] != "-" and len(word) > 2), "")
-    typed = (name if name.startswith("--") or not given else given).partition("=")[
-        0
-    ]  # The value may be secret.
+    # The value may be secret.
+    typed = (name if name.startswith("--") or not given else given).partition("=")[0]
     bare = typed.lstrip("-")
     said = f'{where.command_path} has no option "{typed}"'
     if f"--{bare}" in known and typed != f"--{bare}":

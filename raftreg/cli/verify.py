@@ -74,7 +74,6 @@ class ProgressLine:
         self._stage = stage
 
     def end(self) -> None:
-        """Clear the line."""
         if self._is_terminal and self._width:
             click.echo(f"\r{'':{self._width}}\r", nl=False, err=True)
             self._width = 0

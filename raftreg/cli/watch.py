@@ -100,10 +100,8 @@ def _changes(client: Client, path: str, what: str, instance: str | None) -> Iter
             threading.Event().wait(_PAUSE_S)
             continue
         new_index = answer.index
-        index, failure = (
-            (new_index if new_index >= index else 0),
-            "",
-        )  # A restored cluster may have a lower index.
+        # A restored cluster may have a lower index.
+        index, failure = (new_index if new_index >= index else 0), ""
         found = answer.json() if answer.status == 200 else []
         if what == "key":
             found = answer.rows()[0] if found else None

@@ -157,11 +157,9 @@ class NodeAttempt(Protocol):
 
     def result(self) -> Reply | NodeFailure:
         """Return the result of a finished attempt."""
-        ...
 
     def cancel(self) -> bool:
         """Cancel the attempt."""
-        ...
 
 
 A = TypeVar("A", bound=NodeAttempt)

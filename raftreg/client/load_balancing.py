@@ -36,9 +36,8 @@ class Calls:
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
         self._seen: dict[Place, _Seen] = {}
-        self._turn = int(
-            clock.uniform(0, 1_000_000)
-        )  # A random start, so that programs do not all pick the same instance first.
+        # A random start, so that programs do not all pick the same instance first.
+        self._turn = int(clock.uniform(0, 1_000_000))
 
     def next_turn(self) -> int:
         """Advance and return the round-robin counter."""
@@ -69,10 +68,11 @@ class Calls:
         seen.failures += 1
         if seen.failures >= _FAILURES_MAX:
             seen.out_until = self.clock.now() + min(_OUT_S * 2**seen.outs, _OUT_MAX_S)
+            # One more failure ejects it again.
             seen.outs, seen.failures = (
                 min(seen.outs + 1, 10),
                 _FAILURES_MAX - 1,
-            )  # One more failure ejects it again.
+            )
 
     def usable(self, instances: Sequence[ServiceInstance]) -> Sequence[ServiceInstance]:
         """Return the instances that are not ejected. At most half of them are left out."""

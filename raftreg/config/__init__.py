@@ -106,8 +106,6 @@ class Config(FrozenStruct, frozen=True):
 
 
 class _Dns(TypedDict):
-    """The DNS fields of `Config`."""
-
     dns: Address | None
     dns_is_given: bool
     dns_options: DnsOptions

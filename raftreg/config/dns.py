@@ -36,8 +36,6 @@ class ZoneAnswers(FrozenStruct, frozen=True):
 
 
 class DnsOptions(ZoneAnswers, frozen=True):
-    """The DNS settings of a node."""
-
     domain: str | None = None
     recursors: tuple[Address, ...] = ()
 
@@ -51,7 +49,6 @@ class ZoneSettings(ZoneAnswers, frozen=True):
     recurses: bool = False
 
     def service_ttl(self, name: str) -> int:
-        """Return the TTL for a service's records."""
         ttls, name = self.service_ttls, name.lower()
         if not ttls:
             return 0

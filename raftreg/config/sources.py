@@ -80,8 +80,6 @@ def given_values(
 
 
 class SettingValues:
-    """Parsed values by setting name."""
-
     def __init__(self, given: Mapping[str, GivenValue]) -> None:
         self._given = given
         self._parsed = {setting.name: self.parse(setting, given.get(setting.name)) for setting in SETTINGS}

@@ -42,7 +42,6 @@ class StateMachine(Protocol):
         The exception is NewerFormat, raised without changing anything for an entry written by a newer release; no later
         entry is applied. For a large entry, `data` is a view into the log, because a copy would take milliseconds.
         """
-        ...
 
     def prepare(self, index: int, data: memoryview) -> None:
         """Decode a large entry ahead of `apply`, which runs in a later event loop iteration. Each step takes
@@ -50,33 +49,27 @@ class StateMachine(Protocol):
 
         Never raises: `apply` reports invalid entries.
         """
-        ...
 
     def level(self) -> int:
         """Return the cluster's feature level as of the last applied entry (see `raftreg.versions`)."""
-        ...
 
     def freeze(self) -> Callable[[], Iterator[bytes]]:
         """Take a cheap copy of the state.
 
         Return a function that encodes it in small chunks, for use in another thread.
         """
-        ...
 
     def effort(self) -> int:
         """Return the number of commands applied so far, a measure of the cost of replaying the log. Never decreases."""
-        ...
 
     def decode(self, pieces: Iterable[bytes]) -> Any:
         """Decode a snapshot that `freeze` produced on any node, from chunks of any size, for use with `become`.
 
         Runs in another thread and changes nothing. Raises NewerFormat for a snapshot written by a newer release.
         """
-        ...
 
     def become(self, decoded: Any) -> None:
         """Replace the whole state by a decoded one."""
-        ...
 
 
 class PeerStatus(FrozenStruct, frozen=True):
@@ -147,11 +140,9 @@ class Compactable(Protocol):
 
     async def drop_fallback(self) -> None:
         """Delete the older of the two snapshots, and the log that only it needs. Works on a full disk."""
-        ...
 
     async def compact(self, append: Callable[[], Awaitable[object]]) -> None:
         """Replace all snapshots and the log by a new snapshot. `append` commits an entry without effect."""
-        ...
 
 
 class Consensus(Protocol):
@@ -162,11 +153,9 @@ class Consensus(Protocol):
 
         Raises StartRefused for problems that an operator must fix.
         """
-        ...
 
     async def stop(self) -> None:
         """Transfer leadership if another voter can take over, finish what is in flight, close everything."""
-        ...
 
     async def propose(self, data: bytes) -> tuple[int, object]:
         """Append one entry (leader only), wait until it is committed and applied here.
@@ -174,11 +163,9 @@ class Consensus(Protocol):
         Returns (raft index, what apply returned). Raises NotLeader or Overloaded (nothing was appended) or
         OutcomeUnknown (leadership was lost meanwhile). Has no timeout of its own: callers bound it.
         """
-        ...
 
     def read_index_now(self) -> int | None:
         """The read index if this node leads, holds its lease and has applied all that it committed, else None."""
-        ...
 
     async def read_index(self, *, confirm: bool = False) -> int:
         """Return a ReadIndex: once the local state has applied it, a local read is linearizable. Works on any node.
@@ -186,11 +173,9 @@ class Consensus(Protocol):
         With `confirm`, the leader sends a round of heartbeats even while its lease is valid. Raises NoLeader if no
         leader responds within the election timeout; callers retry, with their own deadline.
         """
-        ...
 
     async def wait_applied(self, index: int) -> None:
         """Return once this node has applied raft index `index`. No timeout of its own."""
-        ...
 
     async def call_leader(self, data: bytes) -> bytes:
         """Send opaque bytes to the handler that the leader set with `serve_calls` (also when this node leads).
@@ -198,7 +183,6 @@ class Consensus(Protocol):
         Raises NoLeader (nothing was sent, or the leader said that it is not the leader) or OutcomeUnknown (the
         connection broke after it was sent).
         """
-        ...
 
     def serve_calls(self, handler: Callable[[str, bytes], Awaitable[bytes]]) -> None:
         """Set the handler for `call_leader`: (caller's node name, data) -> response.
@@ -206,7 +190,6 @@ class Consensus(Protocol):
         It runs only on the leader. It may raise NotLeader (the caller gets NoLeader) or any other error in
         raftreg.errors except Fatal (the caller gets the same class and message).
         """
-        ...
 
     async def change_members(self, change: MemberChange) -> int:
         """Apply one membership change (leader only). Return the Raft index of the committed entry.
@@ -215,7 +198,6 @@ class Consensus(Protocol):
         has started a leadership transfer (retry at the next leader), or NotLeader. In these cases nothing changed.
         Raises OutcomeUnknown if leadership was lost; read the members before retrying. Has no timeout of its own.
         """
-        ...
 
     async def transfer_leadership(self, to: str | None = None) -> str:
         """Transfer leadership (leader only) to the most advanced voter or to a named one, and wait until it leads.
@@ -223,31 +205,24 @@ class Consensus(Protocol):
         Returns the id of the new leader. Raises Refused (409) if no voter can take over or it did not do so in time,
         NotLeader.
         """
-        ...
 
     def join(self, address: tuple[str, int]) -> None:
         """Dial (host, port) to join that node's cluster. Only for a node that has no cluster yet.
 
         Raises Refused (500) if that node has no cluster either.
         """
-        ...
 
     def unapplied(self) -> Iterator[bytes]:
         """The proposals in this node's log that it has not applied. A leader may still replace them by others."""
-        ...
 
     def on_change(self, callback: Callable[[], None]) -> None:
         """Call back (without arguments) after the role or the leader changed. Must not raise."""
-        ...
 
     def has_leader(self) -> bool:
         """Return whether a leader is known. Much cheaper than `status`."""
-        ...
 
     def is_removed(self) -> bool:
         """Return whether this node was removed. Much cheaper than `status`."""
-        ...
 
     def status(self) -> Status:
         """Return this node's current view of the cluster."""
-        ...

@@ -72,7 +72,6 @@ class Transport(Protocol):
 
     def send(self, member_id: str, message: Sequence[Any]) -> bool:
         """Return False if the member is disconnected or its send buffer is full."""
-        ...
 
     def flush(self) -> None: ...
 
@@ -84,11 +83,9 @@ class Transport(Protocol):
 
     def aim(self, targets: Iterable[DialTarget]) -> None:
         """Set the peers to dial."""
-        ...
 
     def reset(self, member_id: str) -> None:
         """Close the connection to a member and redial."""
-        ...
 
 
 MakeTransport = Callable[[Delegate, Clock, str, Address, ClusterKeys], Transport]

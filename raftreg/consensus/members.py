@@ -26,7 +26,6 @@ _CONFLICT = 409
 
 
 def name_of(member_id: str) -> str:
-    """Return the name part of `name.incarnation`."""
     return member_id.rpartition(".")[0] or member_id
 
 

@@ -113,7 +113,6 @@ class LockedDataDir:
         self.close()
 
     def close(self) -> None:
-        """Release the lock."""
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None

@@ -78,7 +78,6 @@ class CatalogCopy:
             _free(debris)
 
     def drop(self) -> None:
-        """Discard the copy."""
         self.interrupt()
         if self.epoch is not None:
             self._replace(State(), None)

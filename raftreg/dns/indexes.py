@@ -26,7 +26,6 @@ class CachedValue(Generic[T]):
 
     @property
     def is_built(self) -> bool:
-        """Whether the value is cached."""
         return self._value is not None
 
     @property
@@ -122,7 +121,6 @@ class NameIndexes:
 
     @property
     def is_built(self) -> bool:
-        """Whether any index has been built."""
         return self.reverse.is_built or self.nodes.is_built or self.queries.is_built
 
     def forget(self, changed: Collection[Topic] | None = None) -> None:

@@ -154,7 +154,6 @@ class HostAddress(FrozenStruct, frozen=True):
 
     @property
     def record_type(self) -> int:
-        """A or AAAA."""
         return _RECORD[4 if len(self.address) == 4 else 6]
 
     def serves(self, question_type: int) -> bool:

@@ -132,7 +132,6 @@ class Resolver:
         return ZoneQuery(kind, name, domain, self._settings.datacenter, level)
 
     def _zone(self, labels: list[bytes], within: ZoneQuery) -> AnswerPlan:
-        """Return the plan for a name of the zone."""
         before = labels[: -1 - within.domain.count(".")]
         if not before:
             return self._apex(within)

@@ -88,14 +88,10 @@ class ServiceDnsName(FrozenStruct, frozen=True):
 
 
 class NodeDnsName(FrozenStruct, frozen=True):
-    """A node lookup."""
-
     name: str
 
 
 class QueryDnsName(FrozenStruct, frozen=True):
-    """A prepared query lookup."""
-
     name: str
 
 

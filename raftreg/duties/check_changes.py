@@ -53,7 +53,6 @@ class ChangedChecks:
             self._is_behind = ("node", self._node) in topics
 
     def list_again(self) -> None:
-        """Return all checks once more."""
         self._since: int | None = None
         self._changes: Iterator[_Change] | None = None
         self._is_behind: bool = True

@@ -28,7 +28,6 @@ class Deadlines:
         return self._due.get(key)
 
     def set(self, key: Key, due: float) -> None:
-        """Set or replace the deadline of a key."""
         self._due[key] = due
         pushed = self._earliest.get(key)
         if pushed is None or due < pushed:

@@ -36,16 +36,12 @@ class Duty(Protocol):
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         """Handle a state change. Not called if only KV keys changed. Must not raise."""
-        ...
 
     async def step(self) -> float:
         """Do all due work. Return the seconds until the next step, unless the duty is woken before."""
-        ...
 
 
 class DutyWorker:
-    """Runs one duty in a loop."""
-
     def __init__(self) -> None:
         self._woken = asyncio.Event()
 

@@ -22,8 +22,6 @@ class _Watched(MutableStruct):
 
 
 class TTLChecks:
-    """The deadlines of all TTL checks."""
-
     def __init__(self) -> None:
         self._watched: dict[Key, _Watched] = {}
         self._deadlines = Deadlines()

@@ -66,8 +66,6 @@ class Address(NamedTuple):
 
 
 class HttpsAddress(Address):
-    """The address of an HTTPS server."""
-
     __slots__ = ()
 
     @property
@@ -166,7 +164,6 @@ def likely_address() -> str:
 
 
 def is_here(host: str) -> bool:
-    """Return whether all addresses of the host are local."""
     try:
         found = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)
         for family, kind, protocol, _, where in found:

@@ -92,7 +92,6 @@ class HttpConnections(Server):
         self._sweep: asyncio.TimerHandle | None = None
 
     def connect(self) -> "HttpConnection":
-        """Return the protocol for a new connection."""
         loop = asyncio.get_running_loop()
         if self._sweep is None:
             self._sweep = loop.call_later(_SWEEP_S, self._close_idle)

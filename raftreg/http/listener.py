@@ -70,7 +70,6 @@ class WriteShortcut(Protocol):
 
     def is_usual(self, headers: Mapping[str, str]) -> bool:
         """Return whether a write with these headers may take the shortcut."""
-        ...
 
     def begin(
         self,
@@ -79,7 +78,6 @@ class WriteShortcut(Protocol):
         connection: ClientConnection,
     ) -> Pending[Answer] | None:
         """Start the write, or return None if it needs its handler. `fail` builds the response to a failed write."""
-        ...
 
 
 def _default_error_response(request: Request, error: Exception) -> Response:
@@ -195,7 +193,6 @@ class Listener:
             self._https.start(self.connect, self._budgets.connections)
 
     def connect(self) -> asyncio.Protocol:
-        """Return the protocol for a new connection."""
         assert self._web is not None
         return self._web.connect()
 

@@ -141,11 +141,9 @@ class ClientConnection(Protocol):
 
     def get_extra_info(self, name: str, default: object = None) -> object:
         """Return `peername` or `sockname`, as asyncio's transports do."""
-        ...
 
     def abort(self) -> None:
         """Close the connection immediately, discarding buffered data."""
-        ...
 
 
 def remote_address(connection: ClientConnection | None) -> str | None:

@@ -111,6 +111,5 @@ def _is_same(origin: str, host: str, site: str) -> bool:
 
 
 def is_loopback(connection: ClientConnection | None) -> bool:
-    """Return whether the connection's local address is a loopback address."""
     address = None if connection is None else connection.get_extra_info("sockname")
     return isinstance(address, tuple) and (address[0] == "::1" or str(address[0]).startswith("127."))

@@ -34,11 +34,9 @@ class TrustedProxies:
         return bool(self._networks)
 
     def trusts(self, address: str | None) -> bool:
-        """Return whether an IP address belongs to a trusted proxy."""
         return bool(self._networks and address and self._classify(address.partition("%")[0])[1])
 
     def is_proxy(self, connection: ClientConnection | None) -> bool:
-        """Return whether a connection comes from a trusted proxy."""
         return bool(self._networks) and self.trusts(remote_address(connection))
 
     def identify(self, request: Request) -> None:

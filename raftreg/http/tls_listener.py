@@ -46,8 +46,6 @@ _PLAIN_HTTP_RESPONSE: Final = (
 
 
 class TlsListener:
-    """A TLS listener on one address."""
-
     def __init__(self, address: Address, context: Callable[[], ssl.SSLContext], name: str = "HTTPS") -> None:
         """`context` is called for each new connection, and existing ones keep theirs. `name` is for the log."""
         self._name = name

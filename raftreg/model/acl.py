@@ -178,7 +178,6 @@ def policy_rules(policy: AclPolicy) -> str:
 
 
 def needs_name(template: str) -> bool:
-    """Return whether the template takes a name."""
     return "{name}" in TEMPLATES[template]
 
 

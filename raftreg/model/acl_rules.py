@@ -242,7 +242,6 @@ class PermissionSet:
         self.all_writable = frozenset(one for one in NAMED if self._at_prefix(one, "") == WRITE) - limited
 
     def _level(self, resource: str, name: str) -> int:
-        """Return the access level for the named resource."""
         if resource not in _CASED:
             name = name.lower()
         exact = self._exact.get((resource, name))

@@ -109,7 +109,6 @@ def has_tags(service: Service, wanted: Sequence[str]) -> bool:
 
 
 def has_pairs(meta: Mapping[str, str] | None, wanted: Iterable[tuple[str, str]]) -> bool:
-    """Return whether the metadata has all wanted pairs."""
     given = meta or {}
     return all(given.get(key) == value for key, value in wanted)
 

@@ -88,9 +88,8 @@ class LeaderChanges:
 BATCH_MESSAGES_MAX = 256
 BATCH_BYTES_MAX = 1024 * 1024
 MESSAGES = b"\x02"  # first byte of a leader call that carries messages
-_DONE, _REFUSED, _OVERLOADED, _NOT_APPLIED, _UNKNOWN = range(
-    5
-)  # Outcome codes. The sender retries after the last two.
+# Outcome codes. The sender retries after the last two.
+_DONE, _REFUSED, _OVERLOADED, _NOT_APPLIED, _UNKNOWN = range(5)
 
 # `msgpack.packb` allocates a large buffer for each call. Only the event loop's thread uses this one.
 _PACKER = msgpack.Packer(unicode_errors="surrogateescape")

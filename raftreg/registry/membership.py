@@ -49,8 +49,6 @@ class MemberChangeResult(FrozenStruct, frozen=True):
 
 
 class MembersView(FrozenStruct, frozen=True):
-    """The members in the leader's view."""
-
     status: Status  # the leader's, since only it knows each follower's progress
     warnings: tuple[str, ...]
 

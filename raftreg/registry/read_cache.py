@@ -24,15 +24,12 @@ class Freshness(Protocol):
 
     def is_fresh(self, mode: ReadMode) -> bool:
         """Return whether a read in this mode can be served locally without contacting the leader."""
-        ...
 
     def when_fresh(self, mode: ReadMode, go_on: Callable[[bool], None]) -> None:
         """Call back once: with True when the state is fresh enough, or with False if the first attempt fails."""
-        ...
 
     def contact(self, mode: ReadMode) -> tuple[bool, int]:
         """Return whether a leader is known, and the milliseconds since its last message."""
-        ...
 
 
 class Sharing(Protocol):
@@ -40,11 +37,9 @@ class Sharing(Protocol):
 
     def begin(self, freshness: Freshness, mode: ReadMode, deadline: float) -> None:
         """Called when the query starts blocking. `deadline` is in loop time."""
-        ...
 
     def end(self) -> None:
         """Called when the query stops blocking."""
-        ...
 
 
 class CachedRead(MutableStruct, gc=False, eq=False):
@@ -109,11 +104,9 @@ class Permit(Protocol):
     @property
     def topic(self) -> Topic | None:
         """The topic that fires when the permissions change. See also `Registry.recheck_blocking_queries`."""
-        ...
 
     def is_current(self) -> bool:
         """Return whether the permissions are unchanged since the query started."""
-        ...
 
 
 class ReadOptions(FrozenStruct, frozen=True):

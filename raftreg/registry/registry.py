@@ -346,7 +346,6 @@ class Registry:
 
     @property
     def is_guarded(self) -> bool:
-        """Whether ACLs are enforced."""
         return False
 
     @property
@@ -372,7 +371,6 @@ class Registry:
         return self._writer.refused
 
     def may(self, resource: str, access: str, name: str = "") -> bool:
-        """Return whether the token has the permission."""
         return True
 
     def has_permission(self, resource: str, access: str, name: str = "") -> bool:

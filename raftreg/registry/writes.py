@@ -64,7 +64,6 @@ class WriteListener(Protocol):
 
     def end(self, error: BaseException | None = None) -> None:
         """Called on completion, with the error if the write failed."""
-        ...
 
 
 class PendingWrite:

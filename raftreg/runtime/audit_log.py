@@ -75,7 +75,6 @@ class AuditFile:
 
     @property
     def has_reads(self) -> bool:
-        """Whether read requests are audited too."""
         return self._options.has_reads
 
     async def start(self) -> None:

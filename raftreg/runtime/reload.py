@@ -109,7 +109,6 @@ class Reloads:
         return refusals
 
     async def start(self) -> None:
-        """Start watching the files."""
         self._watching = asyncio.create_task(self._watch())
 
     async def stop(self) -> None:

@@ -197,7 +197,6 @@ class Server:
         return self
 
     def leads(self) -> bool:
-        """Return whether this node is the leader."""
         return self._consensus is not None and self._consensus.status().role == "leader"
 
     def tables(self) -> list[object]:

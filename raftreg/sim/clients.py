@@ -174,7 +174,6 @@ class SimulatedClient:
         self.loop.spawn(self._ledger(host, registry))
 
     def read_now(self, registry: Registry, mode: ReadMode) -> None:
-        """Make an additional read."""
         self.probing += 1
         self.loop.spawn(self._look(registry, KVGet(REGISTERS[0]), mode)).add_done_callback(self._probed)
 

@@ -65,7 +65,6 @@ class SimEnvironment(ABC):
         return len(self.operations) - 1
 
     def close_call(self, slot: int, operation: Operation) -> None:
-        """Record the outcome of a call."""
         self.operations[slot] = operation
 
     def log(self, name: str, text: str) -> None:

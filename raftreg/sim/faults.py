@@ -46,8 +46,6 @@ def schedule(profile: Profile, chance: Stream, seconds: float) -> list[Simulated
 
 
 class FaultInjector:
-    """Applies faults to a cluster."""
-
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.loop, self.network = cluster.loop, cluster.network

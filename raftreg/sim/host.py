@@ -68,7 +68,6 @@ class SimulatedHost:
 
     @property
     def up(self) -> bool:
-        """Whether a process runs."""
         return self.life.alive
 
     @property
@@ -332,7 +331,6 @@ class HostGroup(SimEnvironment):
         return host.journal if host.media is media else media.journal
 
     def host_of(self, member: str) -> SimulatedHost | None:
-        """Return the host that has the disk of a member."""
         host, media = self.places.get(member, (None, None))
         return host if host is not None and host.media is media else None
 

@@ -61,7 +61,6 @@ class Checks:
 
     # -- state machines --
     def applied(self, replica: "WatchedReplica", index: int, data: bytes, before: int) -> None:
-        """Check an entry that a node applied."""
         name, state = replica.host.name, replica.state
         known = self.entries.get(index)
         if known is None:

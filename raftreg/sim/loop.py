@@ -184,7 +184,6 @@ class SimLoop(asyncio.AbstractEventLoop):
             self.fail(error if error is not None else RuntimeError(context.get("message")))
 
     def fail(self, error: BaseException) -> None:
-        """End the run with this error."""
         if self.failure is None:
             self.failure = error
 

@@ -37,7 +37,6 @@ class MemberChecks:
 
     @property
     def newest(self) -> Members | None:
-        """The newest committed configuration."""
         return self.committed[self.newest_index][0] if self.committed else None
 
     def live(self) -> list[Members]:

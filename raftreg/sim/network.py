@@ -129,7 +129,6 @@ class Network:
                 send()
 
     def mend_all(self) -> None:
-        """End all network faults."""
         for path in self.paths.values():
             path.stalled_until = path.duplicating_until = path.slow_s = 0.0
             path.cuts = 1
@@ -333,7 +332,6 @@ class End:
         self.deliver(packet)
 
     def deliver(self, packet: Packet) -> None:
-        """Deliver the messages of a packet to the node."""
         wires = self.wires
         self.heard_at = self.loop.now
         if self.other.packet is packet:

@@ -291,5 +291,4 @@ GROUPS: dict[str, tuple[str, ...]] = {  # each seed takes the next profile of it
 
 
 def of(name: str, **changes: object) -> Profile:
-    """Return a profile by name, with these changes."""
     return replace(PROFILES[name], **changes)  # type: ignore[arg-type]  # named fields

@@ -179,7 +179,6 @@ def _strike(cluster: Cluster, harm: FaultInjector, fault: SimulatedFault) -> Non
 
 
 def _heal(cluster: Cluster, harm: FaultInjector) -> None:
-    """End all faults."""
     cluster.log("", "healing")
     harm.heal()
     cluster.network.mend_all()

@@ -69,7 +69,6 @@ class Script:
 
     # -- hosts --
     def raft(self, name: str) -> Raft:
-        """Return the `Raft` of a running host."""
         raft = self.cluster.hosts[name].raft
         assert raft is not None
         return raft

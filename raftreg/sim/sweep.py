@@ -33,7 +33,6 @@ class SweepPlan:
         return group[seed % len(group)]
 
     def run(self, seed: int) -> RunOutcome:
-        """Run one seed."""
         name = self.profile_of(seed)
         if name in SCHEDULES:
             outcome = run_schedule(name, self.mutant, seed)

@@ -91,7 +91,6 @@ class TokenClient:
                 self.tokens[secret] = True
 
     async def _write(self, registry: Registry, command: Command) -> bool:
-        """Return whether the write was acknowledged."""
         try:
             await in_time(self.cluster, registry, registry.write(command), TIMEOUT_S)
         except (NotApplied, OutcomeUnknown, Refused):

@@ -423,7 +423,6 @@ class Catalog:
 
 
 def services_of(found: Iterable[tuple[Host, list[str]]]) -> Sequence[tuple[Node, Service]]:
-    """Return the services with these ids on each node."""
     places = list(found)
     if _are_few(places):
         return tuple([(host.node, host.services[one]) for host, ids in places for one in ids])
@@ -431,7 +430,6 @@ def services_of(found: Iterable[tuple[Host, list[str]]]) -> Sequence[tuple[Node,
 
 
 def instances_of(found: Iterable[tuple[Host, list[str]]]) -> Sequence[Instance]:
-    """Return the instances with these ids on each node."""
     places = list(found)
     if _are_few(places):
         return tuple([host.instance(one) for host, ids in places for one in ids])

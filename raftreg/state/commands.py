@@ -493,9 +493,8 @@ class Ok(FrozenStruct, frozen=True, gc=False):
     """The command was applied at `index`, now or earlier under the same request ID."""
 
     index: int
-    value: Annotated[
-        object, _value
-    ]  # bool, int, str, None, or a list or map of these; bytes for a transaction
+    # bool, int, str, None, or a list or map of these; bytes for a transaction
+    value: Annotated[object, _value]
 
 
 class Failed(FrozenStruct, frozen=True, gc=False):
@@ -712,7 +711,6 @@ def decode_record(data: bytes) -> Record:
 
 
 def encode_outcome(outcome: TxnOutcome) -> bytes:
-    """Encode an outcome as the result of a command."""
     return codec.pack((tuple(map(record_row, outcome.results)), outcome.errors))
 
 

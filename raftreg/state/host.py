@@ -34,9 +34,8 @@ class Host(MutableStruct):
     # The time of each check's last status change, in milliseconds since the epoch, if known.
     since: dict[str, int] = field(default_factory=dict)
     is_held: bool = False  # whether a reader may hold the two lists of records, and `since`
-    session_checks: dict[str, set[str]] = field(
-        default_factory=dict
-    )  # check IDs by the session name they follow
+    # check IDs by the session name they follow
+    session_checks: dict[str, set[str]] = field(default_factory=dict)
 
     def hold(self) -> tuple[Node, list[Service], list[Check], dict[str, int]]:
         """Return the current records and times. They stay unchanged, because the next write copies them first."""

@@ -217,7 +217,6 @@ def _is_settled(core: Core, host: Host, service: Service, checks: Sequence[Check
 
 
 def _is_at(record: Service, host: Host, service: Service) -> bool:
-    """Return whether a record is that of the service on the node."""
     return (fold(record.node), record.id) == (fold(host.node.name), service.id)
 
 

@@ -50,11 +50,9 @@ class StateQuery(Protocol[T_co]):
 
     def topics(self) -> tuple[Topic, ...]:
         """Return the topics to wait on. Whenever the result or its index changes, one of them is notified."""
-        ...
 
     def run(self, state: State) -> QueryResult[T_co]:
         """Return the current result."""
-        ...
 
 
 class KVGet(Indexed, frozen=True):
@@ -103,8 +101,6 @@ class KVKeys(FrozenStruct, frozen=True):
 
 
 class Nodes(CacheableQuery, frozen=True):
-    """All nodes."""
-
     def topics(self) -> tuple[Topic, ...]:
         return (NODES,)
 
@@ -260,8 +256,6 @@ class CheckById(FrozenStruct, frozen=True):
 
 
 class AllChecks(CacheableQuery, frozen=True):
-    """All checks of all nodes."""
-
     def topics(self) -> tuple[Topic, ...]:
         return (CHECKS,)
 
@@ -616,8 +610,6 @@ class SessionById(FrozenStruct, frozen=True):
 
 
 class Sessions(CacheableQuery, frozen=True):
-    """All sessions."""
-
     def topics(self) -> tuple[Topic, ...]:
         return (SESSIONS,)
 
@@ -629,8 +621,6 @@ class Sessions(CacheableQuery, frozen=True):
 
 
 class NodeSessions(FrozenStruct, frozen=True):
-    """The sessions of a node."""
-
     node: str
 
     def topics(self) -> tuple[Topic, ...]:

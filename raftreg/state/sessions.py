@@ -87,7 +87,6 @@ class SessionTable:
         return self._of(self._on_check.get((fold(node_name), check_id), ()))
 
     def put(self, changes: Changes, session: Session) -> None:
-        """Add a new session."""
         self._add(session)
         changes.records.append(("session", SET, session.id, session.name, session.node))
         self._touch(changes, session.id)

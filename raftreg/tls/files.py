@@ -84,7 +84,6 @@ def certificates_in(file: Path, text: str) -> list[x509.Certificate]:
 
 
 def is_authority(certificate: x509.Certificate) -> bool:
-    """Return whether the certificate is a CA."""
     try:
         return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
     except (x509.ExtensionNotFound, ValueError):

@@ -123,7 +123,6 @@ class ServedCertificate:
 
     @property
     def context(self) -> ssl.SSLContext:
-        """The context for new connections."""
         return self._served.context
 
     def lasting_context(self) -> ssl.SSLContext:

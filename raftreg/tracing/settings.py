@@ -71,7 +71,6 @@ def read_collector(environ: Mapping[str, str]) -> Collector:
 
 
 def read_resource(environ: Mapping[str, str], node: str, version: str) -> Attributes:
-    """Return the resource attributes of this node."""
     own = {"service.name": "raftreg", "service.instance.id": node, "service.version": version}
     given: dict[str, str] = _read(environ, ("OTEL_RESOURCE_ATTRIBUTES",), _pairs, {})
     if name := _read(environ, ("OTEL_SERVICE_NAME",), str, ""):

@@ -81,7 +81,6 @@ class TracedWrite(Protocol):
 
     def spans(self, tracer: "Tracer", above: Context, ended: float) -> Iterable[EndedSpan]:
         """Return one span per step. `ended` is the parent span's end time."""
-        ...
 
 
 class Span:

@@ -171,7 +171,6 @@ class CallOutcome:
     answer: NodeResponse | None
 
     def operation(self, kind: str, key: str, argument: object = None, result: object = None) -> Operation:
-        """Return the request as an operation for the history."""
         end = None if self.ok is None else self.returned_s
         return Operation(self.client, kind, key, argument, result, self.invoked_s, end, self.ok)
 
@@ -238,7 +237,6 @@ class RecordingClient:
         self._node = self.chance.choice(list(self.world.nodes))
 
     async def read(self, path: str, node: str | None = None) -> CallOutcome:
-        """Send a GET request."""
         return await self._call("GET", path, b"", node, is_write=False)
 
     async def ask(self, method: str, path: str, body: bytes) -> CallOutcome:

@@ -62,7 +62,6 @@ class LocalCluster:
         return self._folder
 
     async def open(self) -> None:
-        """Start all nodes."""
         self._wires = wires = FaultProxies()
         wires.__enter__()
         every = [*self._names, SPARE]

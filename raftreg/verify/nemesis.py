@@ -127,7 +127,6 @@ class Monitor:
             self.note(sample)
 
     def note(self, sample: NodeSample) -> None:
-        """Record a sample."""
         self._latest[sample.node] = sample
         self._world.record.samples.append(sample)
 

@@ -158,7 +158,6 @@ async def _why_absent(world: SharedRun, target: VerifyTarget, node: str, may_be_
 
 
 async def serves(connection: NodeConnection) -> bool:
-    """Return whether a node serves a consistent read."""
     try:
         answer = await connection.request("GET", PROBE)
     except (NotSent, NoResponse):

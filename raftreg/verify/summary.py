@@ -21,7 +21,6 @@ def verdict_word(verdicts: Sequence[Verdict]) -> VerdictKind:
 
 
 def headline(run: Run, verdicts: Sequence[Verdict]) -> str:
-    """Return the verdict in one sentence."""
     count = Counter(verdict.outcome for verdict in verdicts)
     match verdict_word(verdicts):
         case VerdictKind.FAIL:

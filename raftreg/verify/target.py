@@ -21,16 +21,13 @@ class VerifyTarget(Protocol):
     @property
     def nodes(self) -> Mapping[str, Address]:
         """The HTTP address of each node."""
-        ...
 
     @property
     def abilities(self) -> frozenset[str]:
         """The supported subset of kill, stop, pause, cut, slow, fill and members."""
-        ...
 
     async def open(self) -> None:
         """Start the nodes if needed. Raises CannotVerify if that fails."""
-        ...
 
     async def act(self, action: str, node: str) -> None:
         """Apply an action to a node, and return once it has taken effect.
@@ -45,24 +42,18 @@ class VerifyTarget(Protocol):
 
         A membership change that the cluster cannot make at that moment is skipped.
         """
-        ...
 
     async def cut(self, pairs: Iterable[Pair], *, silently: bool) -> None:
         """Block traffic from the first to the second node of each pair. With `silently`, connections stay open."""
-        ...
 
     async def slow(self, pairs: Iterable[Pair], delay_s: float) -> None:
         """Delay data from the first to the second node of each pair."""
-        ...
 
     async def heal(self) -> None:
         """Undo all cuts and delays."""
-        ...
 
     def deaths(self) -> list[str]:
         """Describe each node that has exited unexpectedly since the last call."""
-        ...
 
     async def close(self) -> None:
         """Stop and delete whatever `open` started."""
-        ...

@@ -224,9 +224,8 @@ class Subscriptions(MutableStruct):
         found = NOTHING if is_unsubscribed else (yield from resources.selecting(resource_request))
         if kind == "listeners":
             found = yield from self.listeners.staged(found, resources, now, self._has_endpoints)
-        if (
-            subscription.asked.names != resource_request.names
-        ):  # The request that changed the names triggers another call.
+        # The request that changed the names triggers another call.
+        if subscription.asked.names != resource_request.names:
             return None
         sent = subscription.sent
         subscription.sent, subscription.seen = found, whole
@@ -328,8 +327,6 @@ class _Gate:
 
 
 class _Client:
-    """The state of one stream."""
-
     def __init__(self, rejections: Rejections) -> None:
         self.wanted, self.changed = Subscriptions(), asyncio.Event()
         self.form = WIRE

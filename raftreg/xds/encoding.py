@@ -57,8 +57,6 @@ class ResourceEncoding(Protocol):
 
 
 class JsonEncoding(ResourceEncoding):
-    """The JSON encoding, for REST."""
-
     source: Source = "rest"
     endpoints_at_once = 500
     separator = b","

@@ -171,7 +171,6 @@ def locality(zone: str, endpoints: object, sub_zone: str = "", share: int = 1) -
 
 
 def assignment(name: str, places: Mapping[Address, int], zone: str) -> Json:
-    """Return a ClusterLoadAssignment."""
     return {
         "cluster_name": name,
         "endpoints": [locality(zone, endpoints_of(places.items()))] if places else [],

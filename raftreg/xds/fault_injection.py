@@ -40,7 +40,6 @@ class Fault(FrozenStruct, frozen=True):
         }
 
     def filter_fields(self) -> dict[str, object]:
-        """Return the fields of Envoy's fault filter."""
         percentage = {"numerator": round(self.percent * _MILLIONTHS), "denominator": "MILLION"}
         fields: dict[str, object] = {}
         if self.delay_s:

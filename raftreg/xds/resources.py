@@ -49,7 +49,6 @@ class Selection:
 
     @cached_property
     def whole(self) -> bytes:
-        """All resources, concatenated."""
         return b"".join(self.resources.values())
 
     def news(self, former: "Selection") -> tuple[Collection[str], bytes]:
@@ -62,7 +61,6 @@ class Selection:
         return found
 
     def without(self, names: Collection[str]) -> "Selection":
-        """Return the selection without these resources."""
         key = tuple(name for name in names if name in self.resources)
         if not key:
             return self

@@ -145,7 +145,6 @@ class Rules:
         return self._body("resolver", service).get("Subsets") or {}
 
     def defines(self, target: Target) -> bool:
-        """Return whether a resolver defines the subset."""
         return target.subset in self._subsets(target.service)
 
     def clusters(self, service: str, services: Services) -> Iterator[tuple[str, Sequence[Instance]]]:
@@ -301,7 +300,6 @@ class Rules:
         return _Split(shares, depth + 1)
 
     def _destination(self, owner: str, service: str, subset: str = "") -> Steps[Action]:
-        """Return a catch-all route to a destination."""
         split = yield from self._split(owner, service, subset)
         self.targets |= dict.fromkeys(target for target, _ in split.shares)
         shares = {key: weight for key, share in split.shares.items() if (weight := round(share * _WHOLE))}

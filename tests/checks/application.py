@@ -17,9 +17,8 @@ class Application(http.server.ThreadingHTTPServer):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self.asked: Counter[str] = Counter()  # by path
-        self.times: defaultdict[str, list[float]] = defaultdict(
-            list
-        )  # of requests by path, on time.monotonic
+        # of requests by path, on time.monotonic
+        self.times: defaultdict[str, list[float]] = defaultdict(list)
 
 
 class Handler(http.server.BaseHTTPRequestHandler):

@@ -200,7 +200,6 @@ def test_a_uvicorn_worker_that_is_replaced_leaves_no_gap(node, tmp_path, monkeyp
     finally:
         server.process.send_signal(signal.SIGTERM)
         server.process.wait(30)
-        with contextlib.suppress(
-            AssertionError
-        ):  # It is gone already, unless its new workers have just begun.
+        # It is gone already, unless its new workers have just begun.
+        with contextlib.suppress(AssertionError):
             node.put(f"/v1/agent/service/deregister/order-127.0.0.1-{server.port}")

@@ -193,9 +193,8 @@ def wipe(folder: Path, keys: int, window_s: float, *, module: str = "raftreg") -
                 lost = fleet.followers()[0]
                 struck = time.monotonic()
                 _lose_disk(traffic, fleet, lost, runs=label == "while it runs")
-                traffic.leaves(
-                    lost.http
-                )  # Load balancers use /readyz, which reports that it is not a member.
+                # Load balancers use /readyz, which reports that it is not a member.
+                traffic.leaves(lost.http)
                 started = time.monotonic()
                 lost.start()
                 wait_until("it is a voter again", lambda: fleet.voters() == sorted(fleet.nodes), 300.0)

@@ -167,9 +167,8 @@ async def test_instance_of_a_live_connection_is_restored(monkeypatch):
 
 async def test_subscriptions_do_not_keep_their_responses(monkeypatch):
     monkeypatch.setattr("raftreg.nacos.discovery._FIRST_PUSH_S", 3600)
-    monkeypatch.setattr(
-        "raftreg.registry.read_cache.Encodings.keep", lambda *_: None
-    )  # That cache has its own limit.
+    # That cache has its own limit.
+    monkeypatch.setattr("raftreg.registry.read_cache.Encodings.keep", lambda *_: None)
     async with nacos_node() as node:
         client = await node.connect()
         await client.register("web", 1, metadata={"a": "b" * 60_000})

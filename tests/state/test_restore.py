@@ -76,9 +76,8 @@ def test_restored_state_returns_the_saved_results_with_higher_indexes(
     assert all(isinstance(result, Ok) for result in apply_all(state, restore))
     for query in QUERIES:
         found = query.run(state)
-        if isinstance(
-            query, RecentEvents | AclList | AclGet
-        ):  # These may come from the time before the restore.
+        # These may come from the time before the restore.
+        if isinstance(query, RecentEvents | AclList | AclGet):
             continue
         assert archived[query] == content(found.value)
         assert found.index > handed_out

@@ -362,7 +362,6 @@ def _freshness(options: RequestOptions, answer: ReadResult[Any]) -> Json:
 
 
 def _non_blocking(options: RequestOptions) -> RequestOptions:
-    """Return the options with blocking disabled."""
     return replace(options, read=replace(options.read, index=0)) if options.read.index else options
 
 

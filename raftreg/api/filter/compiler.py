@@ -88,8 +88,6 @@ class FilterCost:
 
 
 class Filter(FrozenStruct, frozen=True):
-    """A compiled filter expression."""
-
     text: str
     predicate: Predicate
     cost: FilterCost = field(default_factory=FilterCost)
@@ -104,7 +102,6 @@ class Filter(FrozenStruct, frozen=True):
         return is_accepted
 
     def select(self, rows: Sequence[dict[str, object]]) -> list[dict[str, object]]:
-        """Return the rows that the filter accepts, in their order."""
         return [row for row in rows if self.matches(row)]
 
 
@@ -157,7 +154,6 @@ def _compile_match(match: Match, schema: Struct, cost: FilterCost) -> Predicate:
 
 
 def _resolve(selector: tuple[str, ...], schema: Struct) -> Kind:
-    """Return the kind of the selected value."""
     kind: Kind = schema
     for depth, name in enumerate(selector, start=1):
         inner = subfield(kind, name)

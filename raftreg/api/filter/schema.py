@@ -53,7 +53,6 @@ _NONE: frozenset[Operator] = frozenset()
 
 
 def operators_of(kind: Kind) -> frozenset[Operator]:
-    """Return the operators that a value of this kind supports."""
     match kind:
         case ScalarField("string"):
             return _TEXT

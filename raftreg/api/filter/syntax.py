@@ -90,8 +90,6 @@ class Match(FrozenStruct, frozen=True):
 
 
 class Not(FrozenStruct, frozen=True):
-    """Negates `operand`."""
-
     operand: "Expression"
 
 

@@ -145,7 +145,6 @@ def _invalid(text: str) -> Refused:
 
 
 def _duplicate(names: Iterable[str]) -> str | None:
-    """Return the first duplicate name, or None."""
     seen: set[str] = set()
     for name in names:
         if name in seen:

@@ -120,8 +120,6 @@ _UNAVAILABLE: Final = "the keys of the issuer cannot be downloaded: the node's l
 
 
 class _CachedKeys:
-    """The cached key set of one source."""
-
     def __init__(self, source: KeySource, clock: Clock) -> None:
         self._source, self._clock = source, clock
         self.issuer = ""

@@ -32,8 +32,6 @@ class ScalarShape(FrozenStruct, frozen=True):
 
 
 class ListShape(FrozenStruct, frozen=True):
-    """A list."""
-
     element: "FieldShape"
 
 

@@ -42,7 +42,6 @@ class _Mismatch(Exception):
         self.path: list[str] = []
 
     def error(self) -> DecodeError:
-        """Return the error for the client."""
         field_name = ".".join([self.struct, *reversed(self.path)])
         where = f"struct field {field_name} of type" if self.path else "value of type"
         return DecodeError(f"json: cannot unmarshal {self.given} into Go {where} {self.target}")
@@ -221,7 +220,6 @@ def _is_ascii(value: object) -> bool:
 
 
 def _value(value: object, shape: Shape) -> object:
-    """Convert `value` to the type of the shape."""
     # Class patterns of `match` would take several times as long.
     if isinstance(shape, Object):
         return _object({} if value is None else value, shape)

@@ -94,7 +94,6 @@ def flat_service_json(node: Node, service: Service, datacenter: str) -> Json:
 
 
 def check_json(check: Check) -> Json:
-    """Return a check as the catalog shows it."""
     # If the check has a probe, its definition holds only internal markers.
     definition = _copy(check.definition if check.probe is None else None) or {}
     if definition:
@@ -144,7 +143,6 @@ def health_json(node: Node, service: Service, checks: Sequence[Check], datacente
 
 
 def agent_service_json(service: Service, datacenter: str) -> Json:
-    """Return an instance as its agent shows it."""
     extra = service.extra or _NOTHING
     shown: Json = {
         "ID": service.id,

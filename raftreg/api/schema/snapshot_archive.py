@@ -274,7 +274,6 @@ class _File:
 
     @property
     def content(self) -> bytes:
-        """The whole content, for small files."""
         return b"".join(self.pieces)
 
 

@@ -74,8 +74,6 @@ template_variables = click.option(
 
 @dataclass(frozen=True, slots=True)
 class OutputFormat:
-    """The output format of an ACL command."""
-
     as_json: bool
     with_meta: bool = False
     as_table: bool = False  # for lists

@@ -25,9 +25,8 @@ def registered(
     worker = registered_worker(behind, service, port, options)
     portal().run(worker.__aenter__())
     stopping.come_first(without_handler=True)
-    os.register_at_fork(
-        after_in_parent=stopping.come_first
-    )  # With `--preload`, gunicorn has installed its signal handlers by the first fork.
+    # With `--preload`, gunicorn has installed its signal handlers by the first fork.
+    os.register_at_fork(after_in_parent=stopping.come_first)
     process = os.getpid()
 
     def leave() -> None:

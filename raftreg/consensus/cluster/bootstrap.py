@@ -39,7 +39,6 @@ class PeerIdentity(Protocol):
     @property
     def cluster_id(self) -> str | None:
         """The peer's cluster ID, or None if it has none yet."""
-        ...
 
     @property
     def name(self) -> str: ...
@@ -47,7 +46,6 @@ class PeerIdentity(Protocol):
     @property
     def member_id(self) -> str:
         """The id, name.incarnation."""
-        ...
 
 
 class Bootstrap:

@@ -50,7 +50,6 @@ class Member(SyncObjCore):
 
     @property
     def alone(self) -> bool:
-        """Whether this member is the only voter."""
         return self.members.voters == {self.id}
 
     def match_index(self, member: str) -> int | None:

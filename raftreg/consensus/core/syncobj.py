@@ -246,7 +246,6 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
         self._SyncObj__lastResponseTime[node] = monotonic()
 
     def leave(self, member: str) -> None:
-        """Remove a member's progress."""
         for table in (
             self._SyncObj__raftNextIndex,
             self._SyncObj__raftMatchIndex,

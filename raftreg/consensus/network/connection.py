@@ -47,56 +47,44 @@ class ConnectionOwner(Protocol):
 
     def connection_opened(self, connection: "Connection") -> None:
         """Register a connection whose handshake is starting."""
-        ...
 
     def accept(self, connection: "Connection", data: bytes) -> SecureChannel | None:
         """Given the first bytes of an inbound connection, return a TLS channel, or None for plaintext.
 
         Raises PeerRefused.
         """
-        ...
 
     def begin_handshake(self, connection: "Connection") -> Handshake: ...
 
     def connection_proved(self, connection: "Connection") -> bool:
         """Called when this side has completed the handshake. Return whether to keep the connection."""
-        ...
 
     def use_number(self, connection: "Connection") -> int | None:
         """Return a number for the connection if this node assigns them (see `handshake`), else None."""
-        ...
 
     def connection_live(self, connection: "Connection") -> str | None:
         """Start using the connection. Return None, or the reason for rejecting it."""
-        ...
 
     def connection_refused(self, connection: "Connection", text: str) -> None:
         """This node rejected the peer."""
-        ...
 
     def connection_told(self, connection: "Connection", text: str, *, authentic: bool) -> None:
         """The peer rejected this node. `authentic` means that the peer holds the cluster key."""
-        ...
 
     def connection_failed(self, connection: "Connection", text: str) -> None:
         """The peer violated the protocol or timed out."""
-        ...
 
     def connection_message(self, connection: "Connection", message: list[Any]) -> None:
         """Handle a message on a live connection."""
-        ...
 
     def turn_done(self) -> None:
         """Called after all messages of one read were delivered."""
-        ...
 
     def connection_closed(self, connection: "Connection", *, by_peer: bool) -> None:
         """Forget a closed or closing connection. May be called more than once."""
-        ...
 
     def flush_soon(self, connection: "Connection") -> None:
         """Schedule `connection.flush` for the end of this event loop iteration."""
-        ...
 
 
 HANDSHAKE_TIMEOUT_S = 3.0

@@ -90,32 +90,26 @@ class Delegate(Protocol):
 
     def own_hello(self) -> Hello:
         """Return this node's hello. Called for each new connection."""
-        ...
 
     def judge(self, hello: Hello) -> str | None:
         """Return None to accept an authenticated peer, or a one-line reason for rejecting it."""
-        ...
 
     def connected(self, hello: Hello) -> None:
         """A peer connected. If it advertised no host, `hello` contains the connection's remote host."""
-        ...
 
     def disconnected(self, member_id: str, refused_by_kernel: bool) -> None:
         """The connection is gone. `refused_by_kernel` means that the peer closed it, so it has probably exited."""
-        ...
 
     def received(self, member_id: str, message: list[Any]) -> None: ...
 
     def turn_done(self) -> None:
         """Called after all messages of one read were delivered."""
-        ...
 
     def told_refused(self, name: str, text: str, address: tuple[str, int] | None = None) -> None:
         """A peer rejected this node. `address` is the dialed address, or None for an inbound connection.
 
         `text` starts with "unproved: " if the peer did not authenticate with the cluster key.
         """
-        ...
 
 
 class Connections:
@@ -177,7 +171,6 @@ class Connections:
         return self._last_message_at.get(member_id) if connection is None else connection.heard
 
     def retire(self, connection: Connection, *, by_peer: bool) -> None:
-        """Stop using a connection."""
         connection.drop()
         hello = connection.peer
         if hello is None or self.live.get(hello.member_id) is not connection:

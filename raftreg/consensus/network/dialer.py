@@ -21,23 +21,18 @@ class DialerHost(Protocol):
 
     def is_up(self, target: DialTarget) -> bool:
         """Return whether the peer is connected."""
-        ...
 
     def jitter(self) -> float:
         """Return a random factor near 1 for the retry delay."""
-        ...
 
     async def goes_plain(self, target: DialTarget) -> bool:
         """Return whether that peer has to be dialed without TLS. Raises OSError if it cannot be reached."""
-        ...
 
     def not_answered(self, target: DialTarget) -> None:
         """Report that the peer closes connections without responding."""
-        ...
 
     def dial_failed(self, target: DialTarget, text: str) -> None:
         """Log once that the peer could not be reached."""
-        ...
 
 
 class Dialer:

@@ -73,7 +73,6 @@ class Hello(FrozenStruct, frozen=True):
 
     @property
     def protocols(self) -> versions.Range:
-        """The supported protocol versions."""
         return versions.parse_range(self.advertise.get(PROTOCOL, ""), (self.version, self.version))
 
     def encode(self) -> list[Any]:

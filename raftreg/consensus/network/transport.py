@@ -33,8 +33,6 @@ STOP_S = 0.5
 
 
 class TcpTransport:
-    """The connections of one node."""
-
     def __init__(
         self,
         delegate: Delegate,

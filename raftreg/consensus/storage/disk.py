@@ -41,56 +41,45 @@ class Disk(Protocol):
 
     def open(self, path: Path, *, create: bool = False) -> int:
         """Open for reading and writing. With `create`, create the file or truncate an existing one."""
-        ...
 
     def close(self, handle: int) -> None:
         """Close without syncing."""
-        ...
 
     def read_file(self, path: Path) -> bytes: ...
 
     def read(self, handle: int, offset: int, size: int) -> bytes:
         """Return up to `size` bytes from `offset`; fewer only at the end of the file."""
-        ...
 
     def size(self, handle: int) -> int: ...
 
     def write(self, handle: int, offset: int, data: bytes) -> None:
         """Write all of `data` at `offset`. After an error any part of it may have been written."""
-        ...
 
     def allocate(self, handle: int, offset: int, length: int) -> bool:
         """Make the file at least `offset + length` long, with durable zeros from `offset` on.
 
         Returns False where the platform or the file system does not support that.
         """
-        ...
 
     def truncate(self, handle: int, size: int) -> None:
         """Set the size. Bytes that the file gains are zeros."""
-        ...
 
     def fdatasync(self, handle: int) -> None:
         """Return when content and size are durable, else raise SyncFailed."""
-        ...
 
     def rename(self, source: Path, target: Path) -> None:
         """Rename within one file system, atomically replacing the target."""
-        ...
 
     def unlink(self, path: Path) -> None: ...
 
     def listdir(self, path: Path) -> list[str]:
         """Return the names in a directory, in any order."""
-        ...
 
     def make_directory(self, path: Path) -> None:
         """Create a directory with mode 0700, and its parents, unless it exists."""
-        ...
 
     def sync_directory(self, path: Path) -> None:
         """Return when the entries of the directory are durable, else raise SyncFailed."""
-        ...
 
 
 class RealDisk:

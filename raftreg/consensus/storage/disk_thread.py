@@ -15,19 +15,15 @@ class DiskThread(Protocol):
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
         """Start, before the first job. Called once."""
-        ...
 
     def submit(self, job: Callable[[], None]) -> None:
         """Run `job` after all earlier ones. The job reports its own result and does not raise."""
-        ...
 
     def rest(self) -> None:
         """Pause briefly. Long jobs call this between chunks, so that other threads can run."""
-        ...
 
     async def stop(self) -> None:
         """Return when all jobs are done."""
-        ...
 
 
 class RealDiskThread:

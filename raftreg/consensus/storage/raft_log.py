@@ -50,11 +50,9 @@ class LogRecords(Protocol):
 
     def append(self, record: bytes | LargeRecord, entry_index: int | None = None) -> int:
         """Buffer a record. It is durable once `synced` reaches the returned number."""
-        ...
 
     def drop_through(self, entry_index: int) -> None:
         """Delete segments whose entries are all at or below the index."""
-        ...
 
 
 class MembersEntry(FrozenStruct, frozen=True):

@@ -72,7 +72,6 @@ class SegmentHeader(FrozenStruct, frozen=True):
     first_entry_index: int  # 0 if its first batch has no entry
 
     def encode(self) -> bytes:
-        """Return the bytes at the beginning of the segment."""
         body: bytes = msgpack.packb(
             [self.cluster_id, self.member_id, self.number, self.first_batch, self.first_entry_index]
         )

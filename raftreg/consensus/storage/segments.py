@@ -211,7 +211,6 @@ class Segments:
 
     @property
     def oldest(self) -> int:
-        """The number of the oldest segment."""
         return self._older[0].number if self._older else self._number
 
     def begin(self, first_entry_index: int) -> bool:

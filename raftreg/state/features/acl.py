@@ -281,7 +281,6 @@ class AclTable:
         return self.changed > 1
 
     def find(self, secret: str) -> AclToken | None:
-        """Return the token with that secret, or None."""
         accessor = self.accessors.get(secret)
         return None if accessor is None else self.tokens[accessor]
 

@@ -48,8 +48,6 @@ class AutopilotTable:
 
 
 class AutopilotConfig(FeatureQuery[AutopilotTable, Autopilot], frozen=True):
-    """The autopilot configuration."""
-
     def read(self, table: AutopilotTable) -> QueryResult[Autopilot]:
         return QueryResult(table.record.modify_index, table.record)
 

@@ -46,7 +46,6 @@ class Coordinates:
         return len(known)
 
     def forget(self, changes: Changes, node: str) -> None:
-        """Remove the coordinates of a deleted node."""
         name = fold(node)
         gone = self._segments.pop(name, ())
         for segment in gone:
@@ -59,7 +58,6 @@ class Coordinates:
         changes.touch(COORDINATES)
 
     def of(self, node: str) -> list[Coordinate]:
-        """Return the coordinates of a node, by segment."""
         name = fold(node)
         return [self.places[name, segment] for segment in sorted(self._segments.get(name, ()))]
 

@@ -89,7 +89,6 @@ def html_table(
 
 
 def checks_table(verdicts: Sequence[Verdict]) -> str:
-    """Return a table with the result and the evidence of each check."""
     rows = [
         (f'<span class="badge {each.outcome}">{each.outcome}</span>', _safe(each.title), _safe(each.text))
         for each in verdicts

@@ -120,7 +120,6 @@ class Axis:
     is_log: bool = False
 
     def scale(self, values: Sequence[float], start: float, end: float) -> Scale:
-        """Return a scale that covers the values."""
         if self.is_log:
             positive = [value for value in values if value > 0] or [1.0]
             return Scale(min(positive) / 1.5, max(positive) * 1.5, start, end, is_log=True)

@@ -15,7 +15,6 @@ LATENCIES_S = (0.0003, 10.0)
 
 
 def quantile(ordered: list[float], share: float) -> float:
-    """Return a quantile of a sorted list."""
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))]
 
 
@@ -37,7 +36,6 @@ class Timeline:
                 self._buckets[at].append(call)
 
     def draw(self) -> str:
-        """Return the SVG."""
         labels, rows = self._fault_labels()
         top = rows * LABEL_ROW + 14.0
         calls_top = top + 14.0

@@ -92,9 +92,8 @@ def test_recompressed_archive_is_accepted() -> None:
 
 
 def test_every_truncation_is_detected() -> None:
-    for size in range(
-        len(PACKED) - 8
-    ):  # the last eight bytes are the gzip trailer; without it the error is EOF
+    # the last eight bytes are the gzip trailer; without it the error is EOF
+    for size in range(len(PACKED) - 8):
         assert refusal(PACKED[:size])
 
 

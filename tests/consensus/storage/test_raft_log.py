@@ -96,10 +96,8 @@ def test_replay_drops_entries_that_a_snapshot_covers() -> None:
     before = journal(log)
     for index in range(2, 5001):
         before.add(b"x", index, 1)
-    for position, end in (
-        (3990, 5001),
-        (4500, 4600),
-    ):  # An unfinished tail is replaced, below and above the snapshot.
+    # An unfinished tail is replaced, below and above the snapshot.
+    for position, end in ((3990, 5001), (4500, 4600)):
         before.deleteEntriesFrom(position - before.first)
         for index in range(position, end):
             before.add(b"y", index, 2)

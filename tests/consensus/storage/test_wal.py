@@ -145,9 +145,8 @@ async def test_covered_segments_are_deleted_oldest_first(tmp_path: Path, restart
     journal.disk.done.clear()
     journal.wal.drop_through(8)
     await journal.write(b"y")
-    done = [
-        what for what in journal.disk.done if what != "write"
-    ]  # The mark of the last batch may come late.
+    # The mark of the last batch may come late.
+    done = [what for what in journal.disk.done if what != "write"]
     assert [f"unlink {segment_name(1)}", f"sync {tmp_path.name}/"] == done[:2]
     assert f"unlink {segment_name(2)}" not in journal.disk.done
     journal.wal.drop_through(100)

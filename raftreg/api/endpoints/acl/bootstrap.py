@@ -44,9 +44,8 @@ async def put_bootstrap(context: ApiContext, request: Request) -> Response:
     reset = await asyncio.to_thread(_take_reset, access)
     await access.catch_up()
     done_at = context.registry.state.acl.bootstrapped
-    if (
-        done_at and reset != done_at
-    ):  # Reject it here, so that clients without a token cannot fill the Raft log.
+    # Reject it here, so that clients without a token cannot fill the Raft log.
+    if done_at and reset != done_at:
         raise Refused(403, f"Permission denied: ACL bootstrap no longer allowed (reset index: {done_at})")
     command = AclBootstrap(token, reset, "allow" if wanted == "allow" else "off")
     written = await context.registry.whole.write(command)

@@ -61,7 +61,6 @@ class _Listing(Generic[Record]):
 
 
 async def visible_services(context: ApiContext, request: Request) -> list[Service]:
-    """Return the services for /v1/agent/services."""
     source, listing = source_address(context, request), _Listing[Service]()
     async for host, (service, _) in paced(_entries(context, source), _BATCH):
         if service.id != SERVER_SERVICE:
