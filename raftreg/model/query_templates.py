@@ -16,7 +16,6 @@ from raftreg.model import PreparedQuery, ServiceQuery
 from raftreg.structs import FrozenStruct
 
 NAME_PREFIX_MATCH = "name_prefix_match"
-_NAMES = ("name.full", "name.prefix", "name.suffix", "agent.segment")
 _PLACE = lazy_pattern(r"\$\$\{|\$\{")
 _VARIABLE = lazy_pattern(r"\s*([A-Za-z_][A-Za-z0-9_.]*)\s*")
 _CALL = lazy_pattern(r"\s*([A-Za-z_][A-Za-z0-9_.]*)\(\s*([A-Za-z0-9_.]*)\s*\)\s*")

@@ -30,7 +30,6 @@ class SimEnvironment(ABC):
         self.ledger: list[tuple[str, bool]] = []  # (key, whether its write was acknowledged)
         self.acknowledged = self.reads = 0
         self.busy = True  # clients may start calls
-        self.reviving = True
         self.wiped: str | None = None
         self.trapped: str | None = None  # the host that crashes when it next acknowledges a write
         self.when_elected: list[Callable[[str], None]] = []  # each is called once

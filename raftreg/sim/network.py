@@ -104,7 +104,6 @@ class Network:
         self.silence_s = SILENCE_S
         self.when_sent: list[tuple[str, str, Callable[[], None]]] = []  # (kind, sender, callback), used once
         self.trace = 0
-        self.delivered = 0
         self.connections = 0
         self._dialing: set[frozenset[str]] = set()
         loop.at(SWEEP_S, loop.world, self._sweep)
@@ -246,7 +245,6 @@ class Network:
 
     def note(self, end: "End", messages: list[Any]) -> None:
         """Count a delivery, and add it to the trace."""
-        self.delivered += len(messages)
         self.trace = hash((self.trace, self.loop.now, self.numbers[end.wires.name], len(messages)))
 
 

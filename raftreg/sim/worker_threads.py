@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from raftreg.checkers.randomness import Stream
 from raftreg.sim.disk import Op, SimDisk
-from raftreg.sim.loop import SimHandle, SimLoop, SimProcess
+from raftreg.sim.loop import SimHandle, SimLoop
 
 
 class DiskLatency:
@@ -39,7 +39,6 @@ class SimWriter:
 
     def __init__(self, loop: SimLoop, disk: SimDisk, pace: DiskLatency) -> None:
         self._loop, self._disk, self._pace = loop, disk, pace
-        self._life: SimProcess = loop.life
         self._jobs: deque[Callable[[], None]] = deque()
         self._busy = False
         self._idle: list[asyncio.Future[None]] = []

@@ -55,6 +55,56 @@ class StateQuery(Protocol[T_co]):
         """Return the current result."""
 
 
+# --- What a query on the catalog depends on. Services without an address have that of their node.
+
+
+class _OnNode:
+    __slots__ = ()
+    node: str
+
+    def topics(self) -> tuple[Topic, ...]:
+        return (("node", fold(self.node)),)
+
+    def index(self, state: State) -> int:
+        return state.catalog.node_index(self.node)
+
+
+class _OnService:
+    __slots__ = ()
+    name: str
+
+    def topics(self) -> tuple[Topic, ...]:
+        return (("service", fold(self.name)),)
+
+    def index(self, state: State) -> int:
+        return state.catalog.service_index(self.name)
+
+
+class _OnInstances:
+    __slots__ = ()
+
+    def topics(self) -> tuple[Topic, ...]:
+        return (SERVICES, NODES)
+
+    def index(self, state: State) -> int:
+        counters = state.catalog.counters
+        return max(counters.services, counters.nodes)
+
+
+class _OnCatalog:
+    __slots__ = ()
+
+    def topics(self) -> tuple[Topic, ...]:
+        return (SERVICES, NODES, CHECKS)
+
+    def index(self, state: State) -> int:
+        counters = state.catalog.counters
+        return max(counters.services, counters.nodes, counters.checks)
+
+
+# --- Queries
+
+
 class KVGet(Indexed, frozen=True):
     """One key. An absent key has the index of the whole table, but only its creation is notified."""
 
@@ -111,16 +161,10 @@ class Nodes(CacheableQuery, frozen=True):
         return QueryResult(self.index(state), tuple(host.node for host in state.catalog.all_hosts()))
 
 
-class NodeServices(CacheableQuery, frozen=True):
+class NodeServices(_OnNode, CacheableQuery, frozen=True):
     """A node and its services, or None."""
 
     node: str
-
-    def topics(self) -> tuple[Topic, ...]:
-        return (("node", fold(self.node)),)
-
-    def index(self, state: State) -> int:
-        return state.catalog.node_index(self.node)
 
     def run(self, state: State) -> QueryResult[tuple[Node, tuple[Service, ...]] | None]:
         host, index = state.catalog.host(self.node), self.index(state)
@@ -154,62 +198,38 @@ class ServiceTags(CacheableQuery, frozen=True):
         return QueryResult(self.index(state), {name: tuple(sorted(tags[name])) for name in sorted(tags)})
 
 
-class ServiceNodes(CacheableQuery, frozen=True):
+class ServiceNodes(_OnService, CacheableQuery, frozen=True):
     """The instances of a service, each with its node."""
 
     name: str
-
-    def topics(self) -> tuple[Topic, ...]:
-        return (("service", fold(self.name)),)
-
-    def index(self, state: State) -> int:
-        return state.catalog.service_index(self.name)
 
     def run(self, state: State) -> QueryResult[Sequence[tuple[Node, Service]]]:
         return QueryResult(self.index(state), services_of(state.catalog.instances(self.name)))
 
 
-class ServiceHealth(CacheableQuery, frozen=True):
+class ServiceHealth(_OnService, CacheableQuery, frozen=True):
     """The instances of a service, each with its node and its checks: the node's, then its own."""
 
     name: str
-
-    def topics(self) -> tuple[Topic, ...]:
-        return (("service", fold(self.name)),)
-
-    def index(self, state: State) -> int:
-        return state.catalog.service_index(self.name)
 
     def run(self, state: State) -> QueryResult[Sequence[Instance]]:
         return QueryResult(self.index(state), instances_of(state.catalog.instances(self.name)))
 
 
-class NodeChecks(CacheableQuery, frozen=True):
+class NodeChecks(_OnNode, CacheableQuery, frozen=True):
     """All checks on a node, including those of its services, each with the node."""
 
     node: str
-
-    def topics(self) -> tuple[Topic, ...]:
-        return (("node", fold(self.node)),)
-
-    def index(self, state: State) -> int:
-        return state.catalog.node_index(self.node)
 
     def run(self, state: State) -> QueryResult[Sequence[tuple[Node, Check]]]:
         host, index = state.catalog.host(self.node), self.index(state)
         return QueryResult(index, PairRows([] if host is None else [(host.node, host.listed_checks.copy())]))
 
 
-class ServiceChecks(CacheableQuery, frozen=True):
+class ServiceChecks(_OnService, CacheableQuery, frozen=True):
     """The checks of a service's instances, without those of their nodes, each with the node."""
 
     name: str
-
-    def topics(self) -> tuple[Topic, ...]:
-        return (("service", fold(self.name)),)
-
-    def index(self, state: State) -> int:
-        return state.catalog.service_index(self.name)
 
     def run(self, state: State) -> QueryResult[Sequence[tuple[Node, Check]]]:
         parts = []
@@ -241,17 +261,14 @@ class StateChecks(CacheableQuery, frozen=True):
         )
 
 
-class CheckById(FrozenStruct, frozen=True):
+class CheckById(_OnNode, FrozenStruct, frozen=True):
     """One check of a node, or None."""
 
     node: str
     check_id: str
 
-    def topics(self) -> tuple[Topic, ...]:
-        return (("node", fold(self.node)),)
-
     def run(self, state: State) -> QueryResult[Check | None]:
-        host, index = state.catalog.host(self.node), state.catalog.node_index(self.node)
+        host, index = state.catalog.host(self.node), self.index(state)
         return QueryResult(index, None if host is None else host.checks.get(self.check_id))
 
 
@@ -297,30 +314,20 @@ class ChecksById(FrozenStruct, frozen=True):
         return QueryResult(state.catalog.counters.checks, tuple(host.checks[self.check_id] for host in hosts))
 
 
-class InstanceById(FrozenStruct, frozen=True):
+class InstanceById(_OnNode, FrozenStruct, frozen=True):
     """One service of a node with the node's checks and its own, or None."""
 
     node: str
     service_id: str
 
-    def topics(self) -> tuple[Topic, ...]:
-        return (("node", fold(self.node)),)
-
     def run(self, state: State) -> QueryResult[Instance | None]:
-        host, index = state.catalog.host(self.node), state.catalog.node_index(self.node)
+        host, index = state.catalog.host(self.node), self.index(state)
         is_there = host is not None and self.service_id in host.services
         return QueryResult(index, host.instance(self.service_id) if host is not None and is_there else None)
 
 
-class AllInstances(CacheableQuery, frozen=True):
+class AllInstances(_OnInstances, CacheableQuery, frozen=True):
     """The instances of all services, each with its node."""
-
-    def topics(self) -> tuple[Topic, ...]:
-        return (SERVICES, NODES)
-
-    def index(self, state: State) -> int:
-        counters = state.catalog.counters
-        return max(counters.services, counters.nodes)
 
     def run(self, state: State) -> QueryResult[Sequence[tuple[Node, Service]]]:
         hosts = state.catalog.all_hosts()
@@ -329,52 +336,36 @@ class AllInstances(CacheableQuery, frozen=True):
         )
 
 
-class ServicesCalled(FrozenStruct, frozen=True):
+class ServicesCalled(_OnInstances, FrozenStruct, frozen=True):
     """The services that a client's ID refers to, each with its address, least recently changed first."""
 
     name: str
 
-    def topics(self) -> tuple[Topic, ...]:
-        return (SERVICES, NODES)
-
     def run(self, state: State) -> QueryResult[tuple[tuple[str, Service], ...]]:
-        counters = state.catalog.counters  # Services without an address have that of their node.
-        index = max(counters.services, counters.nodes)
-        return QueryResult(index, tuple(services_called(state.catalog, self.name)))
+        return QueryResult(self.index(state), tuple(services_called(state.catalog, self.name)))
 
 
-class ChecksCalled(FrozenStruct, frozen=True):
+class ChecksCalled(_OnCatalog, FrozenStruct, frozen=True):
     """The checks that a client's ID refers to, each with its address, sorted by their service's last change."""
 
     name: str
 
-    def topics(self) -> tuple[Topic, ...]:
-        return (CHECKS, SERVICES, NODES)
-
     def run(self, state: State) -> QueryResult[tuple[tuple[str, Check], ...]]:
-        counters = state.catalog.counters
-        return QueryResult(
-            max(counters.checks, counters.services, counters.nodes),
-            tuple(checks_called(state.catalog, self.name)),
-        )
+        return QueryResult(self.index(state), tuple(checks_called(state.catalog, self.name)))
 
 
-class EveryHost(FrozenStruct, frozen=True):
+class EveryHost(_OnInstances, FrozenStruct, frozen=True):
     """Every node with its services, for lookups by address."""
-
-    def topics(self) -> tuple[Topic, ...]:
-        return (NODES, SERVICES)
 
     def run(self, state: State) -> QueryResult[tuple[tuple[Node, tuple[Service, ...]], ...]]:
         hosts = tuple(
             (host.node, tuple(host.services[key] for key in sorted(host.services)))
             for host in state.catalog.all_hosts()
         )
-        counters = state.catalog.counters
-        return QueryResult(max(counters.nodes, counters.services), hosts)
+        return QueryResult(self.index(state), hosts)
 
 
-class ConnectNodes(FrozenStruct, frozen=True):
+class ConnectNodes(_OnInstances, FrozenStruct, frozen=True):
     """The proxies whose destination is the service `name`, and its Connect-native instances.
 
     Only `Service.extra` is examined, so any service may be a proxy.
@@ -382,49 +373,29 @@ class ConnectNodes(FrozenStruct, frozen=True):
 
     name: str
 
-    def topics(self) -> tuple[Topic, ...]:
-        """Wait on all services, since any of them may become a proxy."""
-        return (SERVICES, NODES)
-
     def run(self, state: State) -> QueryResult[Sequence[tuple[Node, Service]]]:
         """Return the instances by name, node and id."""
-        counters = state.catalog.counters
-        return QueryResult(
-            max(counters.services, counters.nodes), services_of(state.catalog.meshed(self.name))
-        )
+        return QueryResult(self.index(state), services_of(state.catalog.meshed(self.name)))
 
 
-class MeshedAt(FrozenStruct, frozen=True):
+class MeshedAt(_OnInstances, FrozenStruct, frozen=True):
     """The proxies and Connect-native instances at an address, in no order."""
 
     address: str
 
-    def topics(self) -> tuple[Topic, ...]:
-        """Wait on all services, since any of them may become one."""
-        return (SERVICES, NODES)
-
     def run(self, state: State) -> QueryResult[tuple[Service, ...]]:
         """Compare addresses as they are written."""
-        counters = state.catalog.counters
-        return QueryResult(
-            max(counters.services, counters.nodes), tuple(state.catalog.meshed_at(self.address))
-        )
+        return QueryResult(self.index(state), tuple(state.catalog.meshed_at(self.address)))
 
 
-class ConnectHealth(FrozenStruct, frozen=True):
+class ConnectHealth(_OnCatalog, FrozenStruct, frozen=True):
     """Like ConnectNodes, each instance with its node's checks and its own."""
 
     name: str
 
-    def topics(self) -> tuple[Topic, ...]:
-        """Wait on all services and checks: any service may become a proxy, and any check may belong to one."""
-        return (*ConnectNodes(self.name).topics(), CHECKS)
-
     def run(self, state: State) -> QueryResult[Sequence[Instance]]:
         """Return the instances by name, node and id."""
-        counters = state.catalog.counters
-        index = max(counters.services, counters.nodes, counters.checks)
-        return QueryResult(index, instances_of(state.catalog.meshed(self.name)))
+        return QueryResult(self.index(state), instances_of(state.catalog.meshed(self.name)))
 
 
 class ChecksSince(FrozenStruct, frozen=True):
@@ -474,15 +445,8 @@ class ChecksAfter(FrozenStruct, frozen=True):
         return QueryResult(state.index, tuple(map(host.checks.__getitem__, ids)))
 
 
-class CatalogChange(CacheableQuery, frozen=True):
+class CatalogChange(_OnCatalog, CacheableQuery, frozen=True):
     """No value, only the index of the last change to any node, service or check. For blocking queries."""
-
-    def topics(self) -> tuple[Topic, ...]:
-        return (SERVICES, NODES, CHECKS)
-
-    def index(self, state: State) -> int:
-        counters = state.catalog.counters
-        return max(counters.services, counters.nodes, counters.checks)
 
     def run(self, state: State) -> QueryResult[None]:
         return QueryResult(self.index(state), None)
