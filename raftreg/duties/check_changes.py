@@ -39,7 +39,9 @@ class ChangedChecks:
     def __init__(self, registry: Registry, known: Collection[str], node: str | None = None) -> None:
         """`known` is a live view of the check IDs that the caller tracks. `node` defaults to this node."""
         self._registry, self._tracked, self._node = registry, known, fold(node or registry.node_name)
-        self.list_again()
+        self._since: int | None = None
+        self._changes: Iterator[_Change] | None = None
+        self._is_behind = True
 
     @property
     def pending(self) -> bool:
@@ -53,9 +55,7 @@ class ChangedChecks:
             self._is_behind = ("node", self._node) in topics
 
     def list_again(self) -> None:
-        self._since: int | None = None
-        self._changes: Iterator[_Change] | None = None
-        self._is_behind: bool = True
+        self._since, self._changes, self._is_behind = None, None, True
 
     def take(self, count: int) -> list[_Change]:
         """Return up to `count` IDs, each with its current check."""

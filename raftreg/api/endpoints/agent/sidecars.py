@@ -10,8 +10,9 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
+from raftreg.agent.aliases import scope_aliases
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.agent.check_restrictions import refuse_unprobed, scope_aliases
+from raftreg.api.endpoints.agent.check_restrictions import refuse_unprobed
 from raftreg.api.schema.agent import SERVICE_DEFINITION, service_checks, service_of
 from raftreg.api.schema.catalog import Body, main_port
 from raftreg.api.schema.decode import decode_parsed
