@@ -6,7 +6,7 @@ from typing import Final
 
 from raftreg.agent.caller import Caller
 from raftreg.api.context import ApiContext
-from raftreg.api.request_options import write
+from raftreg.api.registry_calls import write
 from raftreg.http.message import ClientConnection, Request, remote_address
 from raftreg.model.instances import LOOPBACK, UNKNOWN_HOST, fold_address
 from raftreg.runtime.lru_cache import bounded_cache

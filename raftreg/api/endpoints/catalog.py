@@ -13,14 +13,8 @@ from raftreg.api.context import ApiContext, LookupContext
 from raftreg.api.endpoints.agent.records import foreign_instance
 from raftreg.api.endpoints.near import near_variant, nearest, wanted_near
 from raftreg.api.filter import Filter, Struct, compile_filter, selectors
-from raftreg.api.request_options import (
-    RequestOptions,
-    check_datacenter,
-    parse_options,
-    read,
-    read_cached,
-    write_in_body_datacenter,
-)
+from raftreg.api.registry_calls import read, read_cached, write_in_body_datacenter
+from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options
 from raftreg.api.responses import answer_response, json_response, rows_response, written_response
 from raftreg.api.schema.catalog import DEREGISTER, REGISTER, deregister_command, register_command
 from raftreg.api.schema.central_config import merger, with_config

@@ -7,7 +7,8 @@ from typing import Any, Final
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints import catalog
 from raftreg.api.filter import BOOL, INT, STRING, Kind, ListField, MapField, Struct
-from raftreg.api.request_options import parse_options, parse_unsigned, read, write_in_body_datacenter
+from raftreg.api.registry_calls import read, write_in_body_datacenter
+from raftreg.api.request_options import parse_options, parse_unsigned
 from raftreg.api.responses import answer_response, index_headers, json_response, rows_response
 from raftreg.api.schema.config_entry import (
     KINDS,

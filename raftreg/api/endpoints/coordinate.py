@@ -4,7 +4,8 @@ import math
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.near import DIMENSIONS, known_coordinates, origin
-from raftreg.api.request_options import check_datacenter, parse_options, read, write
+from raftreg.api.registry_calls import read, write
+from raftreg.api.request_options import check_datacenter, parse_options
 from raftreg.api.responses import (
     answer_response,
     empty_response,

@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from raftreg.api.context import ApiContext
-from raftreg.api.request_options import RequestOptions, parse_options, write
+from raftreg.api.registry_calls import write
+from raftreg.api.request_options import RequestOptions, parse_options
 from raftreg.api.responses import FILTERED, JSON_TYPE, json_bytes, json_response
 from raftreg.api.schema.encode import Json
 from raftreg.errors import Refused

@@ -12,7 +12,8 @@ from raftreg.api.endpoints.agent.host_view import checks_for_host
 from raftreg.api.endpoints.catalog import metered, node_meta, required, row_filter, shown, wanted_tags
 from raftreg.api.endpoints.near import near_variant, nearest, wanted_near
 from raftreg.api.filter import selectors
-from raftreg.api.request_options import RequestOptions, parse_bool, parse_options, read, read_cached
+from raftreg.api.registry_calls import read, read_cached
+from raftreg.api.request_options import RequestOptions, parse_bool, parse_options
 from raftreg.api.responses import json_bytes, rows_response
 from raftreg.api.schema.central_config import merger, with_config
 from raftreg.api.schema.encode import check_json, health_json

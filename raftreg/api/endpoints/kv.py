@@ -3,14 +3,8 @@
 from base64 import b64encode
 
 from raftreg.api.context import ApiContext
-from raftreg.api.request_options import (
-    RequestOptions,
-    check_datacenter,
-    parse_options,
-    parse_unsigned,
-    read,
-    write,
-)
+from raftreg.api.registry_calls import read, write
+from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options, parse_unsigned
 from raftreg.api.responses import answer_response, index_headers, rows_response, written_response
 from raftreg.errors import Refused
 from raftreg.http.message import Request, Response

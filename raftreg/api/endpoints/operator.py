@@ -7,14 +7,8 @@ from typing import Final, cast
 
 from raftreg.api.context import ApiContext
 from raftreg.api.member_ids import member_uuid
-from raftreg.api.request_options import (
-    RequestOptions,
-    check_datacenter,
-    parse_options,
-    parse_unsigned,
-    read,
-    write,
-)
+from raftreg.api.registry_calls import read, write
+from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options, parse_unsigned
 from raftreg.api.responses import answer_response, empty_response, json_response
 from raftreg.api.schema.decode import BOOL, DURATION, STRING, UINT, Object, decode
 from raftreg.api.schema.encode import Json

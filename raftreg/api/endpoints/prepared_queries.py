@@ -8,14 +8,8 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from raftreg.api.context import ApiContext
-from raftreg.api.request_options import (
-    RequestOptions,
-    check_datacenter,
-    parse_options,
-    read,
-    read_cached,
-    write,
-)
+from raftreg.api.registry_calls import read, read_cached, write
+from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options
 from raftreg.api.responses import (
     answer_response,
     index_headers,

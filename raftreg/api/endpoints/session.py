@@ -6,7 +6,8 @@ from raftreg.agent.registration import catch_up
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.records import find_check
 from raftreg.api.endpoints.catalog import required
-from raftreg.api.request_options import check_datacenter, parse_options, read, write
+from raftreg.api.registry_calls import read, write
+from raftreg.api.request_options import check_datacenter, parse_options
 from raftreg.api.responses import answer_response, json_response, rows_response, written_response
 from raftreg.api.schema.catalog import CHECKS_MAX, Body
 from raftreg.api.schema.decode import ANY, NAMESPACE, PARTITION, STRING, ListOf, Object, decode_body

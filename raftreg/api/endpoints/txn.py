@@ -10,14 +10,8 @@ from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.records import foreign_instance
 from raftreg.api.endpoints.kv import entry_json
 from raftreg.api.errors import MISSING
-from raftreg.api.request_options import (
-    UINT64_MAX,
-    RequestOptions,
-    check_datacenter,
-    parse_options,
-    read,
-    write,
-)
+from raftreg.api.registry_calls import read, write
+from raftreg.api.request_options import UINT64_MAX, RequestOptions, check_datacenter, parse_options
 from raftreg.api.responses import json_response, local_rows_response
 from raftreg.api.schema.catalog import (
     HEALTH_CHECK,

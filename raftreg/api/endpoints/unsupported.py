@@ -7,7 +7,8 @@ an error that names the feature.
 from typing import Final
 
 from raftreg.api.context import ApiContext, Handler, LookupContext
-from raftreg.api.request_options import parse_options, read
+from raftreg.api.registry_calls import read
+from raftreg.api.request_options import parse_options
 from raftreg.api.responses import answer_response
 from raftreg.errors import Refused
 from raftreg.http.message import Request, Response, text_response

@@ -17,7 +17,8 @@ from raftreg.api.endpoints.acl.validation import (
 from raftreg.api.logins.auth_method import check_type, parse_config
 from raftreg.api.logins.binding_rules import blank, fill
 from raftreg.api.logins.jwt import check_ca, load_keys
-from raftreg.api.request_options import parse_options, write
+from raftreg.api.registry_calls import write
+from raftreg.api.request_options import parse_options
 from raftreg.api.responses import answer_response, json_response, rows_response
 from raftreg.api.schema.acl import AUTH_METHOD, decoded, method_json
 from raftreg.api.schema.catalog import Body

@@ -17,7 +17,8 @@ from raftreg.api.filter import FILTER_REFUSED, FilterError
 from raftreg.api.hints import quoted
 from raftreg.api.logins.auth_method import parse_config
 from raftreg.api.logins.binding_rules import LoginIdentity, blank, bound_name, is_valid_name
-from raftreg.api.request_options import parse_options, write
+from raftreg.api.registry_calls import write
+from raftreg.api.request_options import parse_options
 from raftreg.api.responses import answer_response, json_response, rows_response
 from raftreg.api.schema.acl import BINDING_RULE, UUID, check_template, decoded, rule_json
 from raftreg.api.schema.catalog import Body

@@ -12,7 +12,7 @@ from raftreg.api.endpoints.acl.validation import NOT_FOUND
 from raftreg.api.hints import hide_secrets, quoted
 from raftreg.api.logins.auth_method import parse_config
 from raftreg.api.logins.binding_rules import LoginIdentity, bind, identify
-from raftreg.api.request_options import request_id
+from raftreg.api.registry_calls import request_id
 from raftreg.api.responses import json_response
 from raftreg.api.schema.acl import LOGIN, token_json
 from raftreg.api.schema.catalog import Body

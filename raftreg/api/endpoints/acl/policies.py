@@ -16,7 +16,8 @@ from raftreg.api.endpoints.acl.validation import (
     listing_options,
 )
 from raftreg.api.hints import quoted
-from raftreg.api.request_options import parse_options, write
+from raftreg.api.registry_calls import write
+from raftreg.api.request_options import parse_options
 from raftreg.api.responses import answer_response, json_response, rows_response
 from raftreg.api.schema.acl import POLICY, VARIABLES, check_template, decoded, policy_json
 from raftreg.api.schema.encode import Json

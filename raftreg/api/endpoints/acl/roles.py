@@ -13,7 +13,8 @@ from raftreg.api.endpoints.acl.validation import (
     listed,
     listing_options,
 )
-from raftreg.api.request_options import parse_options, write
+from raftreg.api.registry_calls import write
+from raftreg.api.request_options import parse_options
 from raftreg.api.responses import index_headers, json_response, rows_response
 from raftreg.api.schema.acl import ROLE, decoded, identities_of, linked, role_json
 from raftreg.errors import Refused

@@ -17,7 +17,8 @@ from raftreg.api.endpoints.acl.validation import (
     listed,
     listing_options,
 )
-from raftreg.api.request_options import parse_options, write
+from raftreg.api.registry_calls import write
+from raftreg.api.request_options import parse_options
 from raftreg.api.responses import index_headers, json_response, local_rows_response
 from raftreg.api.schema.acl import (
     TOKEN,

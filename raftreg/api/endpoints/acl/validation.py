@@ -4,7 +4,8 @@ from typing import Any, Final, TypeVar, cast
 
 from raftreg.access.preconditions import OpenRegistry
 from raftreg.api.context import ApiContext, Handler
-from raftreg.api.request_options import RequestOptions, parse_options, read
+from raftreg.api.registry_calls import read
+from raftreg.api.request_options import RequestOptions, parse_options
 from raftreg.api.responses import index_headers
 from raftreg.errors import Refused
 from raftreg.http.message import Request, Response, text_response

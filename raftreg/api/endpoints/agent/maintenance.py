@@ -5,7 +5,8 @@ from raftreg.agent.maintenance import NO_REASON, set_maintenance
 from raftreg.agent.registration import read_barrier
 from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
-from raftreg.api.request_options import parse_bool, write
+from raftreg.api.registry_calls import write
+from raftreg.api.request_options import parse_bool
 from raftreg.api.responses import empty_response
 from raftreg.errors import Refused
 from raftreg.http.message import Request, Response

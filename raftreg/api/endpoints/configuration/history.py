@@ -20,14 +20,8 @@ from raftreg.api.endpoints.configuration.timelines import (
     version_json,
 )
 from raftreg.api.endpoints.kv import RAW_HEADERS, entry_json, get_key
-from raftreg.api.request_options import (
-    RequestOptions,
-    check_datacenter,
-    parse_options,
-    parse_unsigned,
-    read,
-    write,
-)
+from raftreg.api.registry_calls import read, write
+from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options, parse_unsigned
 from raftreg.api.responses import index_headers, local_rows_response, rows_response, written_response
 from raftreg.errors import Refused
 from raftreg.http.large_json import Frame

@@ -16,7 +16,8 @@ from raftreg.api.endpoints.configuration.timelines import (
     gone_response,
     parse_point,
 )
-from raftreg.api.request_options import check_datacenter, parse_author, request_id, write
+from raftreg.api.registry_calls import parse_author, request_id, write
+from raftreg.api.request_options import check_datacenter
 from raftreg.api.responses import json_response, local_rows_response
 from raftreg.api.schema.decode import ANY, BOOL, STRING, UINT, Object, decode_body
 from raftreg.errors import Refused

@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from raftreg.api.callers import source_address
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.txn import OPERATIONS_MAX
-from raftreg.api.request_options import RequestOptions, parse_author, parse_options, read, write
+from raftreg.api.registry_calls import parse_author, read, write
+from raftreg.api.request_options import RequestOptions, parse_options
 from raftreg.api.responses import index_headers, json_response, local_rows_response
 from raftreg.api.schema.decode import (
     BASE64,

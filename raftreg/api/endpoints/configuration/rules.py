@@ -5,7 +5,8 @@ from typing import Any, Final
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.txn import OPERATIONS_MAX
-from raftreg.api.request_options import check_datacenter, parse_author, parse_options, read, write
+from raftreg.api.registry_calls import parse_author, read, write
+from raftreg.api.request_options import check_datacenter, parse_options
 from raftreg.api.responses import json_response, rows_response, written_response
 from raftreg.api.schema.decode import ANY, BASE64, BOOL, INT, STRING, ListOf, Object, decode_body
 from raftreg.errors import Refused

@@ -7,7 +7,8 @@ from typing import Final
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.catalog import required
-from raftreg.api.request_options import parse_options, read
+from raftreg.api.registry_calls import read
+from raftreg.api.request_options import parse_options
 from raftreg.api.responses import json_response, rows_response
 from raftreg.api.schema.event_stream import time_text
 from raftreg.formats.durations import format_duration

@@ -10,7 +10,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.api.context import ApiContext
-from raftreg.api.request_options import parse_options, read
+from raftreg.api.registry_calls import read
+from raftreg.api.request_options import parse_options
 from raftreg.api.responses import rows_response
 from raftreg.formats.addresses import Address
 from raftreg.http.large_json import LEFT_OUT

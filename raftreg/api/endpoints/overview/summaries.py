@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.status import http_addresses
-from raftreg.api.request_options import parse_options, parse_unsigned, read
+from raftreg.api.registry_calls import read
+from raftreg.api.request_options import parse_options, parse_unsigned
 from raftreg.api.responses import index_headers, json_response, local_rows_response, rows_response
 from raftreg.api.schema.event_stream import time_text
 from raftreg.duties.cluster_history import SAMPLES_MAX, VIEW_CALL
