@@ -3,8 +3,6 @@
 import signal
 import time
 from contextlib import ExitStack
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Thread
 
 import pytest
 
@@ -12,6 +10,7 @@ from bench import large
 from bench.harness.worker import worker
 from bench.large import Operation, Plan, Row, Scenario
 from tests.e2e.cluster import Node
+from tests.web_server import WebServer
 
 PAUSE_S = 1.0  # several election timeouts
 STEADY = [0.01] * 100
@@ -61,25 +60,11 @@ def test_damaged_responses_are_not_counted() -> None:
     """One response has a wrong byte, and one is truncated."""
     bodies = [b"whole", b"whole", b"whale", b"whol", b"whole"]
 
-    class Changing(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            body = bodies.pop(0)
-            self.send_response(200)
-            self.send_header("Content-Length", "5")
-            self.end_headers()
-            self.wfile.write(body)
-
-        def log_message(self, format: str, *arguments: object) -> None:
-            """Keep the test output clean."""
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Changing) as server:
-        Thread(target=server.serve_forever).start()
-        try:
-            address = "127.0.0.1", server.server_port
-            first = large.read_digest(address, "/")
-            assert first is not None
-            assert 5 == first[0]
-            with worker(large.read_repeatedly, address, 4, first) as pipe:
-                assert 2 == len(pipe.recv())
-        finally:
-            server.shutdown()
+    with WebServer() as server:
+        server.respond = lambda _: (200, bodies.pop(0), {"Content-Length": "5"})
+        address = "127.0.0.1", server.server_port
+        first = large.read_digest(address, "/")
+        assert first is not None
+        assert 5 == first[0]
+        with worker(large.read_repeatedly, address, 4, first) as pipe:
+            assert 2 == len(pipe.recv())

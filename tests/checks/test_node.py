@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftreg.errors import ConfigError
-from tests.checks.application import application
+from tests.checks.application import Application
 from tests.dev_node import DevNode
 from tests.e2e.cluster import Reply, request, wait_until
 
@@ -34,7 +34,7 @@ def status(node: DevNode) -> Any:
 
 @pytest.mark.slow
 def test_check_status_follows_the_application() -> None:
-    with application() as app, DevNode() as node:
+    with Application() as app, DevNode() as node:
         url = f"http://127.0.0.1:{app.server_port}/health"
         definition = {"Name": "web", "Port": 80, "Check": {"HTTP": url, "Interval": "1s"}}
         put(node, "/v1/agent/service/register", definition)

@@ -1,62 +1,27 @@
 """A web server that accepts events, as users of `raftreg events --post` write one."""
 
-import http.server
 import json
-import socket
-import threading
-from contextlib import suppress
+
+from tests.web_server import WebServer
 
 
-class Receiver:
-    """A context manager.
+class Receiver(WebServer):
+    """`events` has the accepted events in order. The first requests get the statuses in `refusals`."""
 
-    `events` has the accepted events in order. The first requests get the statuses in `refusals`.
-    """
+    protocol_version = "HTTP/1.1"
 
     def __init__(self, port=0, refusals=()):
-        self.events, self.headers, self.paths = [], [], []
-        self.refusals = list(refusals)
-        self._connections = []
-        receiver = self
+        super().__init__(port)
+        self.events, self.headers, self.paths, self.refusals = [], [], [], list(refusals)
+        self.url = f"http://{self.address}/changes"
 
-        class Handler(http.server.BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-
-            def setup(self):
-                super().setup()
-                receiver._connections.append(self.connection)
-
-            def do_POST(self):
-                body = self.rfile.read(int(self.headers["Content-Length"]))
-                status = receiver.refusals.pop(0) if receiver.refusals else 204
-                if status == 204:
-                    receiver.events.append(json.loads(body))
-                    receiver.headers.append(self.headers)
-                    receiver.paths.append(self.path)
-                self.send_response(status)
-                self.send_header("Content-Length", "0")
-                self.end_headers()
-
-            def log_message(self, *_):
-                pass
-
-        self._server = http.server.ThreadingHTTPServer(("127.0.0.1", port), Handler)
-        self._server.daemon_threads = False  # Closing the server joins them.
-        self.port = self._server.server_port
-        self.url = f"http://127.0.0.1:{self.port}/changes"
-        self._thread = threading.Thread(target=self._server.serve_forever, args=(0.01,))
-
-    def __enter__(self):
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_):
-        self._server.shutdown()
-        self._thread.join()
-        for connection in self._connections:
-            with suppress(OSError):  # The client has closed it.
-                connection.shutdown(socket.SHUT_RDWR)
-        self._server.server_close()
+    def respond(self, request):
+        status = self.refusals.pop(0) if self.refusals else 204
+        if status == 204:
+            self.events.append(json.loads(request.body))
+            self.headers.append(request.headers)
+            self.paths.append(request.path)
+        return status, b"", {}
 
     def changed(self):
         """The keys that changed, one for each arrival."""

@@ -1,14 +1,10 @@
 """The command line against a node in memory: what is printed, and how each command fails."""
 
 import base64
-import http.server
 import stat
-import threading
 import time
 from collections.abc import Iterator
-from email.message import Message
 from pathlib import Path
-from typing import Self
 
 import pytest
 from click.testing import CliRunner, Result
@@ -19,6 +15,7 @@ from raftreg.cli.transport import Client, CommandFailed
 from raftreg.config.settings import SETTINGS
 from raftreg.formats.addresses import Address
 from tests.dev_node import DevNode
+from tests.web_server import WebServer
 
 
 @pytest.fixture(scope="module")
@@ -53,47 +50,18 @@ class Runner:
         return line.removeprefix("raftreg: ")
 
 
-class Stranger:
+class Stranger(WebServer):
     """An HTTP server with one fixed response, delayed except for the leader query. `seen` has the request headers."""
 
-    def __init__(
-        self, body: bytes, *, status: int = 200, delay_s: float = 0.0, headers: dict[str, str] | None = None
-    ) -> None:
-        self.seen: list[Message] = []
-        seen = self.seen
+    def __init__(self, body, *, status=200, delay_s=0.0, headers=None):
+        super().__init__()
+        self.seen, self._response, self._delay_s = [], (status, body, headers or {}), delay_s
 
-        class Handler(http.server.BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                seen.append(self.headers)
-                self.rfile.read(int(self.headers.get("Content-Length", "0")))
-                if self.path != "/v1/status/leader":
-                    time.sleep(delay_s)
-                self.send_response(status)
-                self.send_header("Content-Length", str(len(body)))
-                for header in (headers or {}).items():
-                    self.send_header(*header)
-                self.end_headers()
-                self.wfile.write(body)
-
-            do_PUT = do_POST = do_DELETE = do_GET
-
-            def log_message(self, *_: object) -> None:
-                pass
-
-        self._server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        # Closing the server joins them, so none writes into a later test.
-        self._server.daemon_threads = False
-        self.address = f"127.0.0.1:{self._server.server_port}"
-        self._thread = threading.Thread(target=self._server.serve_forever, args=(0.01,))
-
-    def __enter__(self) -> Self:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._server.shutdown()
-        self._thread.join()
-        self._server.server_close()
+    def respond(self, request):
+        self.seen.append(request.headers)
+        if request.path != "/v1/status/leader":
+            time.sleep(self._delay_s)
+        return self._response
 
 
 @pytest.fixture

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.e2e.cluster import Cluster
+from tests.web_server import WebServer
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -27,3 +28,10 @@ def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("trio")) as cluster:
         cluster.start()
         yield cluster
+
+
+@pytest.fixture
+def backends():
+    """The ports of two web servers, each of which responds with its port."""
+    with WebServer() as first, WebServer() as second:
+        yield [first.port, second.port]

@@ -14,11 +14,11 @@ from tests.clients.installed import CLIENTS, CONSUL, needs, takes_long
 from tests.clients.test_envoy import running_envoy
 from tests.clients.test_grpc_clients import UNAVAILABLE, Client, ports
 from tests.clients.test_prometheus import running_prometheus, targets_of
-from tests.clients.test_traefik import backends, routed, running_traefik
+from tests.clients.test_traefik import routed, running_traefik
 from tests.datacenters.processes import flag, linked_nodes, register
 from tests.e2e.cluster import wait_until
 
-__all__ = ["backends", "ports"]
+__all__ = ["ports"]
 pytestmark = pytest.mark.timeout(300)
 _PROMETHEUS = """
 scrape_configs:

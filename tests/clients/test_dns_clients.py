@@ -1,10 +1,8 @@
 """dig and HAProxy 2.6, which find services by DNS."""
 
-import http.server
 import json
 import os
 import subprocess
-import threading
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -67,31 +65,6 @@ def test_dig_resolves_over_udp_and_tcp(served: tuple[Cluster, int]) -> None:
     assert "127.0.0.1\n" == _dig(port, "+short", "V1.HapWeb.Service.Consul", "A")
     assert "status: NXDOMAIN" in _dig(port, "none.service.consul", "A")
     cluster["n1"].put("/v1/agent/service/deregister/dig-1")
-
-
-class _Handler(http.server.BaseHTTPRequestHandler):
-    def do_GET(self) -> None:
-        """Respond with the server's port."""
-        body = str(self.connection.getsockname()[1]).encode()
-        self.send_response(200)
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, format: str, *args: object) -> None:
-        pass
-
-
-@pytest.fixture
-def backends() -> Iterator[list[int]]:
-    """Two web servers."""
-    servers = [http.server.ThreadingHTTPServer(("127.0.0.1", 0), _Handler) for _ in range(2)]
-    for server in servers:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-    yield [server.server_port for server in servers]
-    for server in servers:
-        server.shutdown()
-        server.server_close()
 
 
 def _reached(front: int) -> set[str]:

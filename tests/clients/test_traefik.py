@@ -2,12 +2,10 @@
 
 import json
 import subprocess
-import threading
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -16,34 +14,6 @@ from tests.clients.installed import TRAEFIK, needs
 from tests.e2e.cluster import Cluster, free_ports, wait_until
 
 pytestmark = needs("traefik")
-
-
-class _Port(BaseHTTPRequestHandler):
-    """Responds with the port that received the request."""
-
-    def do_GET(self) -> None:
-        body = str(self.connection.getsockname()[1]).encode()
-        self.send_response(200)
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, format: str, *args: object) -> None:
-        pass
-
-
-@pytest.fixture
-def backends() -> Iterator[list[int]]:
-    """The ports of two small servers."""
-    servers = [ThreadingHTTPServer(("127.0.0.1", port), _Port) for port in free_ports(2)]
-    with ExitStack() as stack:
-        for server in servers:
-            thread = threading.Thread(target=server.serve_forever)
-            thread.start()
-            stack.callback(thread.join)
-            stack.callback(server.server_close)
-            stack.callback(server.shutdown)
-        yield [server.server_address[1] for server in servers]
 
 
 @pytest.fixture

@@ -5,7 +5,8 @@ from pathlib import Path
 import pysyncobj.syncobj
 import pytest
 
-from tests.consensus.fake_engines import FakeClock, Host
+from tests.consensus.fake_engines import Host
+from tests.fake_clock import FakeClock
 
 
 @pytest.fixture

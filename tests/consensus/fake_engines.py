@@ -14,30 +14,9 @@ from raftreg.consensus.storage.segment_format import LargeRecord
 from raftreg.consensus.storage.snapshot_files import SnapshotStore
 from raftreg.errors import NewerFormat
 from tests.consensus import rpc
+from tests.fake_clock import FakeClock
 
 CLUSTER = Members("test", frozenset({"a", "b", "c"}))
-
-
-class FakeClock:
-    """Time advances only when a test moves it. Random numbers are always the lower bound."""
-
-    def __init__(self) -> None:
-        self.time = 1000.0
-
-    def now(self) -> float:
-        return self.time
-
-    def wall(self) -> float:
-        return self.time
-
-    def uniform(self, low: float, high: float) -> float:
-        return low
-
-    def token(self, size: int) -> bytes:
-        return bytes(size)
-
-    def uuid(self) -> str:
-        return "00000000-0000-4000-8000-000000000000"
 
 
 class MemoryLog:

@@ -10,7 +10,8 @@ from raftreg.consensus.environment import Callbacks, Timing
 from raftreg.consensus.members import Members
 from raftreg.consensus.storage.snapshot_files import SnapshotStore
 from raftreg.errors import HandingOver, NotLeader, Refused
-from tests.consensus.fake_engines import FakeClock, ListMachine, MemoryLog
+from tests.consensus.fake_engines import ListMachine, MemoryLog
+from tests.fake_clock import FakeClock
 
 NEVER = 1e18
 LONG_AGO = -1e9

@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from raftreg.consensus.messages import INSTALL_SNAPSHOT
-from tests.consensus.fake_engines import FakeClock, Host, app
+from tests.consensus.fake_engines import Host, app
+from tests.fake_clock import FakeClock
 
 NO_OP = b"\x01"
 

@@ -17,8 +17,9 @@ from raftreg.consensus.storage.segment_format import LargeRecord
 from raftreg.consensus.storage.snapshot_files import SnapshotStore
 from raftreg.consensus.storage.wal import Wal
 from raftreg.errors import Damaged
-from tests.consensus.fake_engines import FakeClock, ListMachine
+from tests.consensus.fake_engines import ListMachine
 from tests.crash.memory_disk import ROOT, MemoryDisk
+from tests.fake_clock import FakeClock
 
 NAME = "n1"
 DATA = ROOT / "data"

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftreg.versions import LEVEL_MAX
-from tests.checks.application import application
+from tests.checks.application import Application
 from tests.e2e.cluster import Cluster, Node, Reply, request, wait_until
 
 POLL_S = 0.02
@@ -97,7 +97,7 @@ def test_services_with_their_own_address_survive_their_registration_node(
     wait_for_level(cluster)
     lost = cluster.leader() if leads else cluster.followers()[0]
     others = [node for node in cluster.running() if node is not lost]
-    with application() as app:
+    with Application() as app:
         url = f"http://127.0.0.1:{app.server_port}"
         register(lost, "probed", address="10.0.0.9", check={"HTTP": f"{url}/one", "Interval": "1s"})
         register(lost, "beating", address="10.0.0.8", check={"TTL": "60s", "Status": "passing"})

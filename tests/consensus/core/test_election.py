@@ -16,7 +16,8 @@ from raftreg.consensus.messages import (
     VOTE_GRANTED,
 )
 from tests.consensus import rpc
-from tests.consensus.fake_engines import FakeClock, Host, app
+from tests.consensus.fake_engines import Host, app
+from tests.fake_clock import FakeClock
 
 NO_OP = b"\x01"
 

@@ -13,7 +13,8 @@ from raftreg.consensus.messages import ACK, APPEND_ENTRIES, PONG, REQUEST_VOTE, 
 from raftreg.errors import Fatal, NewerFormat, NotLeader, Overloaded
 from raftreg.runtime.memory import LARGE_BYTES
 from tests.consensus import rpc
-from tests.consensus.fake_engines import CLUSTER, FakeClock, Host, MemoryLog, app
+from tests.consensus.fake_engines import CLUSTER, Host, MemoryLog, app
+from tests.fake_clock import FakeClock
 
 NO_OP = b"\x01"
 TEN = [(NO_OP, 1)] + [(app(b"%d" % number), 1) for number in range(3, 13)]

@@ -10,8 +10,8 @@ from raftreg.consensus import MemberChange
 from raftreg.consensus.core.member import Member
 from raftreg.consensus.messages import APPEND_ENTRIES
 from raftreg.consensus.storage.raft_log import MembersEntry
-from tests.consensus.fake_engines import FakeClock
 from tests.consensus.nets import Net
+from tests.fake_clock import FakeClock
 
 
 @pytest.fixture

@@ -16,8 +16,8 @@ from raftreg.consensus.storage.snapshot_files import Snapshot, SnapshotStore, de
 from raftreg.errors import Damaged, NewerFormat, Refused
 from raftreg.versions import LEVEL_MAX as LEVEL
 from tests.consensus import rpc
-from tests.consensus.fake_engines import FakeClock
 from tests.consensus.nets import Net
+from tests.fake_clock import FakeClock
 
 MEMBERS = Members("test", frozenset("abc"))
 OLD, NEW = "b", "c"

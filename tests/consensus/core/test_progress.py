@@ -7,8 +7,8 @@ import pytest
 
 from raftreg.consensus.core.progress import WINDOW_BYTES, WINDOW_ENTRIES
 from raftreg.consensus.messages import APPEND_ENTRIES
-from tests.consensus.fake_engines import FakeClock
 from tests.consensus.nets import Net
+from tests.fake_clock import FakeClock
 
 COUNT = 5 * WINDOW_ENTRIES
 

@@ -4,7 +4,8 @@ from pathlib import Path
 
 from raftreg.consensus.messages import PING, PONG, TIMEOUT_NOW
 from tests.consensus import rpc
-from tests.consensus.fake_engines import CLUSTER, FakeClock, Host
+from tests.consensus.fake_engines import CLUSTER, Host
+from tests.fake_clock import FakeClock
 
 
 def asked(host: Host, confirm: bool = False) -> list[int | None]:

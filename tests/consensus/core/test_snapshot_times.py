@@ -8,8 +8,9 @@ import pytest
 from pysyncobj.config import SERIALIZER_STATE
 
 from raftreg.consensus.core.snapshots import POSTPONED
-from tests.consensus.fake_engines import PIECE_BYTES, FakeClock, Host, MemoryLog, app
+from tests.consensus.fake_engines import PIECE_BYTES, Host, MemoryLog, app
 from tests.consensus.snapshot_helpers import NO_OP, follow, long_log
+from tests.fake_clock import FakeClock
 
 
 def test_snapshot_threshold_counts_commands_not_entries(tmp_path: Path, clock: FakeClock) -> None:

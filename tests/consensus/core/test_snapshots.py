@@ -13,8 +13,9 @@ from raftreg.consensus.messages import ACK
 from raftreg.consensus.storage import snapshot_files as snapshots
 from raftreg.errors import Damaged, StartRefused
 from tests.consensus import rpc
-from tests.consensus.fake_engines import FakeClock, Host, MemoryLog, app
+from tests.consensus.fake_engines import Host, MemoryLog, app
 from tests.consensus.snapshot_helpers import NO_OP, filled, long_log, pump, spoil
+from tests.fake_clock import FakeClock
 
 
 def test_snapshot_compacts_the_log_and_two_are_retained(tmp_path: Path, clock: FakeClock) -> None:

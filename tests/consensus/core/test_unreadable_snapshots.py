@@ -10,8 +10,9 @@ import pytest
 
 from raftreg.consensus.storage.disk import RealDisk
 from raftreg.errors import StartRefused
-from tests.consensus.fake_engines import FakeClock, Host, MemoryLog
+from tests.consensus.fake_engines import Host, MemoryLog
 from tests.consensus.snapshot_helpers import filled, follow, long_log, pump, spoil
+from tests.fake_clock import FakeClock
 
 BYTES_LEFT = {"a cut header": 22, "a cut body": 100, "an empty file": 0}
 
