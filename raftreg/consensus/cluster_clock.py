@@ -63,6 +63,10 @@ class ClusterClock:
             raise Refused(503, _UNCONFIRMED)
         return self.wall()
 
+    def earliest_wall(self) -> float:
+        """Return the time of the slowest voter, which later log entries are not behind, whichever node leads."""
+        return self._estimate(self.wall())
+
     def skew_s(self) -> float:
         """Return how far the clock of the host is ahead of the voters' median; negative if it is behind."""
         if self.is_alone:

@@ -26,6 +26,7 @@ from raftreg.state.tombstones import as_name
 MISSING: Final = 300  # With any other error code, clients fall back to their copy on disk.
 # Ignoring one of these would send a canary's value to all clients, or lose the key of an encrypted value.
 _UNSUPPORTED: Final = ("betaIps", "tag", "grayName", "encryptedDataKey")
+_EMPTY_MD5: Final = hashlib.md5(usedforsecurity=False).hexdigest()
 _ATTEMPTS: Final = 5
 _AT_ONCE: Final = 20  # listeners per event loop iteration
 _CACHED_MAX: Final = 4096
@@ -116,7 +117,7 @@ class NacosConfigs:
             known = (one.md5 or "")[:64]
             md5 = self.md5_for(call.connection, key) if key in readable else known
             self._subscriptions.add((key, one.tenant or ""), _Listener(self, call, key, names, md5))
-            if md5 != known:
+            if not is_current(known, md5):
                 changed.append(names)
             elif key in readable:
                 await self._report_fetch(call.connection, key)
@@ -223,6 +224,11 @@ class _Listener(NacosSubscription):
             if md5 != self._md5:
                 self._md5 = md5
                 self.connection.send("ConfigChangeNotifyRequest", self._names)
+
+
+def is_current(client_md5: str, md5: str) -> bool:
+    """Return whether a client has the content with this MD5. The Go client sends none for empty content."""
+    return client_md5 == md5 or (not client_md5 and md5 == _EMPTY_MD5)
 
 
 def _permitted_key(call: NacosCall, request: NacosConfigRequest, access: str) -> str:

@@ -25,6 +25,7 @@ log = logging.getLogger(__name__)
 ENTRIES_MAX: Final = 10_000  # subscriptions, and registered services, of one connection
 _WOKEN_AT_ONCE: Final = 8  # connections per event loop iteration
 _TOKENS_AT_ONCE: Final = 50
+_MODULES: Final = {"NotifySubscriberRequest": "naming", "ConfigChangeNotifyRequest": "config"}
 _TOKEN: Final = "nacos-token"  # with a secret, the topic of the subscriptions that depend on its permissions
 
 
@@ -62,7 +63,7 @@ class NacosConnection:
         self.probed_at: float | None = None  # when the unanswered ClientDetectionRequest was sent
         self.is_set_up = asyncio.Event()
         self.is_closed = False
-        self.moving_until = now  # in the future if the node has told the client to move
+        self.reset_at: float | None = None  # when the ConnectResetRequest was sent
         self.registrations: dict[str, NacosRegistration] = {}  # by name in the catalog
         self.writing = asyncio.Lock()  # orders the changes of `registrations`
         self.subscriptions: dict[Hashable, NacosSubscription] = {}
@@ -73,7 +74,8 @@ class NacosConnection:
 
     def send(self, kind: str, body: Json) -> None:
         """Queue a request to the client."""
-        self.outbox.append(encode_payload(kind, {"requestId": str(next(self._request_ids)), **body}))
+        common = {"headers": {}, "requestId": str(next(self._request_ids))}
+        self.outbox.append(encode_payload(kind, common | body | {"module": _MODULES.get(kind, "internal")}))
         self.has_work.set()
 
 

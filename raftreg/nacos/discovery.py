@@ -15,6 +15,7 @@ from raftreg.nacos.names import NacosName, checked
 from raftreg.registry import ReadOptions, Registry
 from raftreg.runtime.event_loop import paced
 from raftreg.state import Topic
+from raftreg.state.index_times import STEP_MS
 from raftreg.state.queries import ServiceHealth, ServiceTags
 
 # Requests have passed a read barrier, and pushes follow the local state.
@@ -22,6 +23,18 @@ _LOCAL: Final = ReadOptions("stale")
 _AT_ONCE: Final = 200  # instances or names per event loop iteration
 # Clients handle responses and pushes in different threads, so a push must not overtake the subscription's response.
 _FIRST_PUSH_S: Final = 0.1
+NO_SERVICE: Final[Json] = {
+    "name": "",
+    "groupName": "",
+    "clusters": "",
+    "cacheMillis": 10_000,
+    "hosts": [],
+    "lastRefTime": 0,
+    "checksum": "",
+    "allIps": False,
+    "reachProtectionThreshold": False,
+    "valid": True,
+}
 
 
 class NacosDiscovery:
@@ -30,6 +43,7 @@ class NacosDiscovery:
     def __init__(self, registry: Registry, subscriptions: NacosSubscriptions) -> None:
         self._registry, self._subscriptions = registry, subscriptions
         self._encoding = asyncio.Lock()  # so that the subscribers of a service share one encoding
+        self._stamp = self._stamped_index = 0  # the last `lastRefTime`, and the state's index at that time
 
     async def query(self, call: NacosCall, request: NacosNamingRequest) -> Json:
         """ServiceQueryRequest."""
@@ -43,7 +57,7 @@ class NacosDiscovery:
         self._subscriptions.remove(call.connection, (name, clusters))
         info = await self.service_info(call.registry, name, clusters)
         if request.subscribe:
-            subscription = _ServiceSubscription(self, call, name, info)
+            subscription = _ServiceSubscription(self, call, name, clusters)
             self._subscriptions.add((name, clusters), subscription, _FIRST_PUSH_S)
         return {"serviceInfo": info}
 
@@ -65,6 +79,7 @@ class NacosDiscovery:
         """Return a service with the instances that the token may read."""
         async with self._encoding:
             found = await self._registry.read(ServiceHealth(name.in_catalog), _LOCAL)
+            stamp = self._next_stamp()
             hosts: object = b"[]"
             if registry is not None and registry.may("service", "read", name.in_catalog):
                 key = "nacos", name, clusters, healthy_only, registry.rights
@@ -73,28 +88,32 @@ class NacosDiscovery:
                     hosts = await _encode_hosts(registry, name, found.value, clusters, healthy_only)
                     found.encodings.keep(key, hosts)
         assert isinstance(hosts, bytes)
-        return {
-            "name": name.name,
-            "groupName": name.group,
-            "clusters": clusters,
-            "cacheMillis": 10_000,
-            "hosts": msgspec.Raw(hosts),
-            # Listeners miss a change unless this grows, also between nodes and when only permissions change.
-            "lastRefTime": max(found.index, self._registry.state.acl.changed),
-            "checksum": "",
-            "allIps": False,
-            "reachProtectionThreshold": False,
-            "valid": True,
-        }
+        about = {"name": name.name, "groupName": name.group, "clusters": clusters}
+        return NO_SERVICE | about | {"hosts": msgspec.Raw(hosts), "lastRefTime": stamp}
+
+    def _next_stamp(self) -> int:
+        """Return `lastRefTime` in milliseconds. Clients discard a list unless it grows, also from node to node.
+
+        The time of the last command is the same on all nodes. Between commands it follows the slowest clock, so that
+        it is newer than a cache from Nacos, but older than the next command.
+        """
+        state = self._registry.state
+        idle = int(self._registry.clock.earliest_wall() * 1000) - 2 * STEP_MS
+        least = self._stamp + (state.index != self._stamped_index)
+        self._stamp, self._stamped_index = max(state.times.distinct_of(state.index), idle, least), state.index
+        return self._stamp
 
 
 class _ServiceSubscription(NacosSubscription):
-    """Keeps only a hash of the instances that it has sent, because each list of clusters has its own encoding."""
+    """Keeps only a hash of the instances that it has sent, because each list of clusters has its own encoding.
 
-    def __init__(self, discovery: NacosDiscovery, call: NacosCall, name: NacosName, sent: Json) -> None:
+    The first push repeats the response, which Java clients ignore when they subscribe again after a move.
+    """
+
+    def __init__(self, discovery: NacosDiscovery, call: NacosCall, name: NacosName, clusters: str) -> None:
         super().__init__(call.connection, call.secret)
-        self._discovery, self._name, self._clusters = discovery, name, sent["clusters"]
-        self._sent = hash(bytes(sent["hosts"]))
+        self._discovery, self._name, self._clusters = discovery, name, clusters
+        self._sent: int | None = None
 
     def wanted_topics(self) -> tuple[Topic, ...]:
         return ServiceHealth(self._name.in_catalog).topics()

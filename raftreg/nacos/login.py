@@ -1,5 +1,6 @@
 """The login on the HTTP port. The password is an ACL token, and comes back as the access token."""
 
+from contextlib import suppress
 from typing import Final
 
 from raftreg.access import AclResolver
@@ -7,11 +8,12 @@ from raftreg.api.context import ApiContext
 from raftreg.api.protocols import HttpProtocol
 from raftreg.api.responses import json_response
 from raftreg.api.routes import OPEN, Route
+from raftreg.errors import NoLeader
 from raftreg.http.message import QueryString, Request, Response
 from raftreg.nacos.connections import registry_for
 from raftreg.registry import Registry
 
-_PATHS: Final = ("/nacos/v1/auth/users/login", "/nacos/v3/auth/user/login")
+_PATHS: Final = ("/nacos/v1/auth/login", "/nacos/v1/auth/users/login", "/nacos/v3/auth/user/login")
 _TOKEN_TTL_S: Final = 18_000  # when clients log in again; without it they discard the token
 
 
@@ -32,7 +34,9 @@ def _password_of(request: Request) -> str:
 async def _post_login(context: ApiContext, request: Request) -> Response:
     assert context.access is not None
     password = _password_of(request)
-    await authenticate(context.access, password, request.peer or "")
+    # Each request checks the token again. A client whose login failed would send none, and take the 403 as final.
+    with suppress(NoLeader):
+        await authenticate(context.access, password, request.peer or "")
     body = {"accessToken": password, "tokenTtl": _TOKEN_TTL_S, "globalAdmin": False}
     response = json_response(body | {"username": request.query.get("username")})
     response.headers["Cache-Control"] = "no-store"

@@ -13,7 +13,7 @@ from raftreg.api.middleware.rate_limit import RateLimiter
 from raftreg.errors import Denied, RaftregError, Refused
 from raftreg.nacos.configs import MISSING, NacosConfigs
 from raftreg.nacos.connections import NacosCall, NacosConnection, NacosSubscriptions
-from raftreg.nacos.discovery import NacosDiscovery
+from raftreg.nacos.discovery import NO_SERVICE, NacosDiscovery
 from raftreg.nacos.login import authenticate
 from raftreg.nacos.messages import (
     Json,
@@ -29,6 +29,16 @@ from raftreg.runtime.audit_log import AuditEvent, AuditFile
 _OK: Final = {"resultCode": 200, "errorCode": 0, "success": True}
 _RECONNECT, _UNKNOWN_TYPE = 301, 302  # Nacos's error codes
 _SETUP_S: Final = 2.0  # Clients without ability negotiation do not wait until their stream is set up.
+_TEMPORARY: Final = (429, 503)
+_HOLD_S: Final = 1.0  # the longest delay of a 429
+# The Rust and Python clients cannot parse a rejection without these fields.
+_REQUIRED: Final[dict[str, Json]] = {
+    "QueryServiceResponse": {"serviceInfo": NO_SERVICE},
+    "SubscribeServiceResponse": {"serviceInfo": NO_SERVICE},
+    "ServiceListResponse": {"count": 0, "serviceNames": []},
+    "ConfigQueryResponse": {"lastModified": 0, "beta": False},
+    "ConfigChangeBatchListenResponse": {"changedConfigs": []},
+}
 
 
 class _Operation(NamedTuple):
@@ -74,8 +84,8 @@ class NacosRequests:
     async def respond(self, connection: NacosConnection, payload: NacosPayload) -> tuple[str, Json]:
         """Return the type and body of the response.
 
-        A rejection has the request's own response type, because an ErrorResponse makes a client retry and count
-        itself as disconnected.
+        A temporary failure is an ErrorResponse, which all clients retry. A final rejection has the request's own
+        response type, after which Go and Rust clients give up.
         """
         if payload.type == "HealthCheckRequest":
             return "HealthCheckResponse", _OK
@@ -93,8 +103,9 @@ class NacosRequests:
         if self._audit is not None:
             VERDICT.set(verdict)
         request: object = None
+        kind = operation.response
         try:
-            self._admit(payload.secret, connection.peer)
+            await self._admit(payload.secret, connection.peer)
             request = payload.parse(operation.request)
             registry = await authenticate(self._access, payload.secret, connection.peer)
             body = _OK | await operation.handler(NacosCall(connection, registry, payload.secret), request)
@@ -102,8 +113,8 @@ class NacosRequests:
             body = _failure(403, f"{error.text}: the token, given as the password, lacks {error.missing}")
         except RaftregError as error:
             body = _failure(error.status if isinstance(error, Refused) else 500, str(error))
-        if payload.type == "ServiceListRequest":  # The Python client cannot read a rejection without these.
-            body = {"count": 0, "serviceNames": []} | body
+            if not isinstance(error, Refused) or error.status in _TEMPORARY:
+                kind = "ErrorResponse"
         code = body["errorCode"]
         if (
             operation.writes
@@ -112,13 +123,15 @@ class NacosRequests:
             or (self._audit and self._audit.has_reads)
         ):
             self._note(connection, payload, request, verdict, code or 200)
-        return operation.response, body
+        return kind, _REQUIRED.get(kind, {}) | body
 
-    def _admit(self, secret: str, peer: str) -> None:
+    async def _admit(self, secret: str, peer: str) -> None:
         """Apply `client-rate` to the token, or to the address if the token is unknown. Raises Refused (429)."""
         if self._limiter is not None:
             known = self._access.acl.accessors if self._access.mode != "off" else {}
-            if self._limiter.take(known.get(secret) or peer, self._context.clock.now()):
+            if wait_s := self._limiter.take(known.get(secret) or peer, self._context.clock.now()):
+                # Clients retry within 0.1 s, and after three failures the Go client repeats all its requests.
+                await asyncio.sleep(min(wait_s, _HOLD_S))
                 raise Refused(
                     429, "too many requests from one client: send fewer, or raise the setting client-rate"
                 )

@@ -33,9 +33,10 @@ SILENT_S: Final = 20.0  # until a ClientDetectionRequest
 REPLY_S: Final = 5.0  # from then until the connection is closed
 RENEW_S: Final = 3.0
 TICK_S: Final = 0.25
-# A longer pause between ticks means that this node was frozen, and its clients may be registering elsewhere.
-_FROZEN_S: Final = 5.0
-_MOVE_S: Final = 30.0  # the time that a client may take to leave a node, and to register again at the next
+# After a pause of this node, its clients may need this long to register elsewhere.
+_MOVE_S: Final = 5.0
+# From a ConnectResetRequest until the connection is closed. Go and Rust clients stay until then.
+RESET_S: Final = 1.0
 _STOP_S: Final = 1.0  # for clients to move
 _REQUEST_BYTES_MAX: Final = 4 << 20
 
@@ -73,7 +74,6 @@ class NacosServer:
         self._per_peer: Counter[str] = Counter()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._is_stopping = False
-        self._ticked_at, self._thawed_at = self._clock.now(), -_FROZEN_S
 
     async def start(self) -> None:
         """Start listening. Raises StartRefused if the port is in use."""
@@ -123,13 +123,12 @@ class NacosServer:
             del self._per_peer[connection.peer]
         for key in tuple(connection.subscriptions):
             self._requests.subscriptions.remove(connection, key)
-        if connection.registrations and self._clock.now() >= connection.moving_until:
+        if connection.registrations and connection.reset_at is None:
             self._spawn(self._release(connection))
 
     async def _release(self, connection: NacosConnection) -> None:
-        now = self._clock.now()
-        if now - self._ticked_at > _FROZEN_S or now - self._thawed_at < _FROZEN_S:
-            await asyncio.sleep(_FROZEN_S)
+        if self._clock.now() - self._registry.standing.pauses.resumed_at() < _MOVE_S:
+            await asyncio.sleep(_MOVE_S)
         await self._requests.registrations.release(connection)
 
     def _is_unfit(self) -> bool:
@@ -142,13 +141,12 @@ class NacosServer:
         while True:
             await asyncio.sleep(TICK_S)
             now, is_unfit = self._clock.now(), self._is_unfit()
-            if now - self._ticked_at > _FROZEN_S:
-                self._thawed_at = now
-            self._ticked_at = now
             for transport, connection in tuple(self._connections.items()):
                 if is_unfit:
                     _send_away(connection, now)
-                if connection.probed_at is not None and now - connection.probed_at >= REPLY_S:
+                if connection.reset_at is not None and now - connection.reset_at >= RESET_S:
+                    transport.abort()
+                elif connection.probed_at is not None and now - connection.probed_at >= REPLY_S:
                     log.info(
                         "the Nacos client at %s does not respond: closing its connection", connection.peer
                     )
@@ -195,7 +193,8 @@ class NacosServer:
         payload = await self._receive(stream, connection)
         if payload is None:
             raise GRPCError(Status.INVALID_ARGUMENT, "the call has no message")
-        if payload.type == "ServerCheckRequest" and self._is_unfit():
+        # The Rust client sends its setup first, and doubles its delay after each rejection, but not after a reset.
+        if payload.type == "ServerCheckRequest" and not connection.is_set_up.is_set() and self._is_unfit():
             raise GRPCError(Status.UNAVAILABLE, "this node has no contact with the cluster: use another node")
         # A write must end before the connection's instances are deregistered, even if the client is gone.
         responding = self._spawn(self._respond(connection, payload))
@@ -249,6 +248,6 @@ def _set_up(connection: NacosConnection, first: NacosPayload | None) -> None:
 
 def _send_away(connection: NacosConnection, now: float) -> None:
     """Tell a client to move. It closes this connection before it registers again, so its instances must stay."""
-    if now >= connection.moving_until:
+    if connection.reset_at is None:
+        connection.reset_at = now
         connection.send("ConnectResetRequest", {})
-    connection.moving_until = now + _MOVE_S

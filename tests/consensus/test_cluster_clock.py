@@ -60,6 +60,12 @@ def test_wrong_local_clock_is_outvoted(wrong, caplog):
     assert f"{'ahead of' if wrong > 0 else 'behind'} the cluster's" in caplog.text
 
 
+def test_earliest_wall_is_that_of_the_slowest_voter():
+    node = Node(2.0)
+    node.hear(b=0.0, c=-3.0)
+    assert EPOCH + node.time - 3 == node.clock.earliest_wall()
+
+
 @WRONG
 def test_clock_jump_has_no_effect_even_without_a_majority(wrong):
     node = Node()

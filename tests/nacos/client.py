@@ -76,11 +76,18 @@ class Client:
     async def push(self, kind):
         """Return the next push, which must be of that type."""
         found, body = await asyncio.wait_for(self.pushes.get(), PATIENCE_S)
-        assert kind == found, body
+        assert (kind, {}, True) == (found, body["headers"], "module" in body), body
         return body
 
     async def pushed_ports(self):
         return [host["port"] for host in (await self.push("NotifySubscriberRequest"))["serviceInfo"]["hosts"]]
+
+    async def subscribe(self, name, **fields):
+        """Subscribe, and return the service from the first push, which must repeat the response."""
+        response = await self.ok("SubscribeServiceRequest", serviceName=name, subscribe=True, **fields)
+        info = (await self.push("NotifySubscriberRequest"))["serviceInfo"]
+        assert response["serviceInfo"]["hosts"] == info["hosts"]
+        return info
 
     async def register(self, name, port, *, scope=None, action="registerInstance", **fields):
         kind = "InstanceRequest" if fields.get("ephemeral", True) else "PersistentInstanceRequest"

@@ -5,13 +5,14 @@ import json
 import pytest
 
 from raftreg.config import load
+from raftreg.errors import NoLeader, OutcomeUnknown, Overloaded, Refused
 from raftreg.nacos.connections import NacosSubscriptions
 from tests.asynchronous import until
 from tests.nacos.client import MANAGEMENT, nacos_node
 
 pytestmark = pytest.mark.real_time
 
-LOGINS = "/nacos/v1/auth/users/login", "/nacos/v3/auth/user/login"
+LOGINS = "/nacos/v1/auth/users/login", "/nacos/v1/auth/login", "/nacos/v3/auth/user/login"
 TEAM = 'service_prefix "dev--" { policy = "write" } key_prefix "nacos/dev/" { policy = "write" }'
 DEV = {"namespace": "dev"}
 WEB = {"serviceName": "web", "type": "registerInstance", "instance": {"ip": "10.9.0.11", "port": 1}}
@@ -70,11 +71,11 @@ async def test_pushes_follow_the_current_permissions():
         client = await node.connect(secret)
         await client.register("web", 1, scope=DEV)
         await client.listen("app", tenant="dev")
-        first = await client.ok("SubscribeServiceRequest", serviceName="web", subscribe=True, **DEV)
+        first = await client.subscribe("web", **DEV)
         await node.api("PUT", policy, {"Name": "team", "Rules": ""})
         await node.api("PUT", "kv/nacos/dev/G/app", b"1")
         info = (await client.push("NotifySubscriberRequest"))["serviceInfo"]
-        assert ([], True) == (info["hosts"], info["lastRefTime"] > first["serviceInfo"]["lastRefTime"])
+        assert ([], True) == (info["hosts"], info["lastRefTime"] > first["lastRefTime"])
         await client.ok("HealthCheckRequest")
         assert client.pushes.empty()
         await node.api("PUT", policy, {"Name": "team", "Rules": TEAM})
@@ -93,7 +94,7 @@ async def test_acl_write_refreshes_only_the_subscriptions_of_affected_tokens(mon
         secret, _ = await node.token(TEAM)
         clients = await node.connect(MANAGEMENT), await node.connect(secret)
         for client in clients:
-            await client.ok("SubscribeServiceRequest", serviceName="web", subscribe=True, **DEV)
+            await client.subscribe("web", **DEV)
         await clients[0].register("web", 1, scope=DEV)
         assert [[1], [1]] == [await client.pushed_ports() for client in clients]
         token = (await node.http("GET", "/v1/acl/token/self", X_Consul_Token=secret)).json()
@@ -141,14 +142,67 @@ async def test_instance_expires_when_its_token_loses_the_permission(monkeypatch)
         assert "missed-lease" in json.dumps(await node.api("GET", "raftreg/explain/dev--DEFAULT_GROUP--web"))
 
 
-async def test_client_rate_applies_to_each_token_but_not_to_health_checks():
+async def test_client_rate_applies_to_each_token_but_not_to_health_checks(monkeypatch):
+    monkeypatch.setattr("raftreg.nacos.requests._HOLD_S", 0)
     async with nacos_node(acl="deny", client_rate=0.001) as node:
         await node.api("GET", "acl/token/self")  # Wait until the management token exists.
         for token, code in ((MANAGEMENT, 0), (MANAGEMENT, 429), ("", 403), ("invented", 429)):
             client = await node.connect(token)
             kind, response = await client.call("ServiceQueryRequest", WEB)
-            assert ("QueryServiceResponse", code) == (kind, response["errorCode"])
+            assert ("ErrorResponse" if code == 429 else "QueryServiceResponse", code) == (
+                kind,
+                response["errorCode"],
+            )
             await client.ok("HealthCheckRequest")
+
+
+async def test_retry_after_a_429_is_admitted():
+    async with nacos_node(client_rate=20) as node:
+        client, codes = await node.connect(), []
+        while codes[-2:-1] != [429] and len(codes) < 500:
+            codes.append((await client.call("ServiceQueryRequest", WEB))[1]["errorCode"])
+        assert 0 == codes[-1]
+
+
+async def test_rejection_has_the_fields_that_clients_require():
+    required = {
+        "ServiceQueryRequest": {"serviceInfo"},
+        "SubscribeServiceRequest": {"serviceInfo"},
+        "ConfigQueryRequest": {"lastModified", "beta"},
+        "ConfigBatchListenRequest": {"changedConfigs"},
+    }
+    async with nacos_node(acl="deny") as node:
+        client = await node.connect()
+        for kind, fields in required.items():
+            _, response = await client.call(kind, REQUESTS[kind][1])
+            assert (403, set()) == (response["errorCode"], fields - response.keys())
+
+
+def _fail_reads(monkeypatch, error):
+    async def failing(self):
+        raise error
+
+    monkeypatch.setattr("raftreg.access.AclResolver.catch_up", failing)
+
+
+async def test_temporary_failure_is_an_error_response_which_clients_retry(monkeypatch):
+    async with nacos_node() as node:
+        client = await node.connect()
+        for error in (NoLeader("a"), OutcomeUnknown("b"), Overloaded("c"), Refused(503, "d")):
+            _fail_reads(monkeypatch, error)
+            for kind, (_, body) in REQUESTS.items():
+                found, response = await client.call(kind, body)
+                assert ("ErrorResponse", str(error)) == (found, response["message"])
+
+
+async def test_login_without_a_leader_leaves_the_check_to_later_requests(monkeypatch):
+    async with nacos_node(acl="deny") as node:
+        await node.api("GET", "acl/token/self")
+        with monkeypatch.context() as patch:
+            _fail_reads(patch, NoLeader("no leader"))
+            token = (await node.http("POST", LOGINS[0], b"password=invented")).json()["accessToken"]
+        _, response = await (await node.connect(token)).call("InstanceRequest", WEB)
+        assert ("invented", 403) == (token, response["errorCode"])
 
 
 def test_port_that_is_open_to_all_causes_a_warning():

@@ -16,6 +16,14 @@ async def content(client):
     return (await client.ok("ConfigQueryRequest", **APP))["content"]
 
 
+async def test_empty_configuration_is_current_with_either_md5():
+    async with nacos_node() as node:
+        client = await node.connect()
+        await node.api("PUT", f"kv/{KEY}", b"")
+        digests = "", md5(b"").hexdigest(), md5(b"a").hexdigest()
+        assert [0, 0, 1] == [len(await client.listen("app.yml", digest)) for digest in digests]
+
+
 async def test_configuration_is_a_key_with_a_type():
     async with nacos_node() as node:
         client = await node.connect()

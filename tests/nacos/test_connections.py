@@ -136,6 +136,8 @@ async def test_stopping_node_resets_connections_and_leaves_their_instances():
 
 
 async def test_node_without_a_quorum_sends_its_clients_away(monkeypatch):
+    monkeypatch.setattr("raftreg.nacos.server.TICK_S", 0.02)
+    monkeypatch.setattr("raftreg.nacos.server.RESET_S", 0.1)
     async with nacos_node() as node:
         client = await node.connect()
         await client.register("web", 1)
@@ -144,8 +146,28 @@ async def test_node_without_a_quorum_sends_its_clients_away(monkeypatch):
             await client.push("ConnectResetRequest")
             with pytest.raises(GRPCError, match="use another node"):
                 await node.connect()
-        await client.close()
+        # The node closes the connection of a client that stays.
+        await asyncio.wait_for(client.reading, PATIENCE_S)
         assert [1] == await (await node.connect()).ports("web")
+
+
+async def test_client_that_sends_its_setup_first_is_reset_instead_of_rejected(monkeypatch):
+    async with nacos_node() as node:
+        client = await node.connect(setup=False)
+        monkeypatch.setattr("raftreg.registry.member_advice.LeaderContact.is_cut_off", lambda _: True)
+        client.reading = asyncio.create_task(client.read_stream({}))
+        await client.push("ConnectResetRequest")
+        await client.ok("ServerCheckRequest")
+
+
+async def test_node_that_was_paused_gives_its_clients_time_to_register_elsewhere(monkeypatch):
+    async with nacos_node() as node:
+        client = await node.connect()
+        await client.register("web", 1)
+        monkeypatch.setattr("raftreg.runtime.pauses.PauseDetector.resumed_at", lambda one: one._clock.now())
+        await client.close()
+        await asyncio.sleep(0.1)
+        assert await node.checks("web")
 
 
 async def test_connections_of_one_address_are_limited():

@@ -1,11 +1,13 @@
 """Registration and discovery, as Nacos clients and Consul's API see them."""
 
 import gc
+import time
 import tracemalloc
 
 import pytest
 
 from raftreg.errors import Refused
+from raftreg.nacos.discovery import NacosDiscovery
 from raftreg.nacos.names import NacosName
 from tests.asynchronous import until
 from tests.nacos.client import nacos_node
@@ -128,7 +130,7 @@ async def test_closed_connection_deregisters_only_what_is_still_its_own():
         await new.register("moved", 1)
         for port in (1, 2):
             await old.register("db", port, ephemeral=False)
-        await new.ok("SubscribeServiceRequest", serviceName="web", subscribe=True)
+        await new.subscribe("web")
         await old.close()
         assert [] == await new.pushed_ports()
         assert ([1], [1, 2], {}) == (await new.ports("moved"), await new.ports("db"), await node.checks("db"))
@@ -136,23 +138,52 @@ async def test_closed_connection_deregisters_only_what_is_still_its_own():
         assert [(2, False)] == [(host["port"], host["ephemeral"]) for host in await new.hosts("db")]
 
 
-async def test_subscriber_gets_the_whole_list_with_the_index():
+async def test_subscriber_gets_the_whole_list_at_once_and_after_each_change():
     async with nacos_node() as node:
         client = await node.connect()
-        response = await client.ok(
-            "SubscribeServiceRequest", serviceName="db", subscribe=True, clusters="DEFAULT"
-        )
-        assert [] == response["serviceInfo"]["hosts"]
+        assert [] == (await client.subscribe("db", clusters="DEFAULT"))["hosts"]
         await node.api("PUT", "agent/service/register", {"Name": "db", "Port": 1, "Check": {"TTL": "1h"}})
         info = (await client.push("NotifySubscriberRequest"))["serviceInfo"]
-        index = (await node.http("GET", "/v1/health/service/db")).headers["x-consul-index"]
-        assert (int(index), "DEFAULT") == (info["lastRefTime"], info["clusters"])
+        assert "DEFAULT" == info["clusters"]
         assert [("127.0.0.1", False)] == [(host["ip"], host["healthy"]) for host in info["hosts"]]
         await client.ok("SubscribeServiceRequest", serviceName="db", subscribe=False, clusters="DEFAULT")
-        await client.ok("SubscribeServiceRequest", serviceName="web", subscribe=True)
+        await client.subscribe("web")
         await node.api("PUT", "agent/service/deregister/db")
         await client.register("web", 2)
         assert [2] == await client.pushed_ports()
+
+
+async def test_last_ref_time_is_a_time_that_grows_between_nodes_whose_clocks_differ(monkeypatch):
+    registries = []
+
+    def noting(registry, subscriptions):
+        registries.append(registry)
+        return NacosDiscovery(registry, subscriptions)
+
+    monkeypatch.setattr("raftreg.nacos.requests.NacosDiscovery", noting)
+    async with nacos_node() as node:
+        client = await node.connect()
+        await client.register("web", 0)
+        [registry] = registries
+
+        async def stamp(discovery=None):
+            """Without `discovery`, use a new one, as after a move to another node."""
+            discovery = discovery or NacosDiscovery(registry, None)
+            return (await discovery.service_info(registry, NacosName.parse("web"), ""))["lastRefTime"]
+
+        same, began = NacosDiscovery(registry, None), time.time()
+        stamps = [await stamp(same)]
+        assert began - 60 < stamps[0] / 1000 < time.time() + 1
+        monkeypatch.setattr(registry.clock, "earliest_wall", lambda: began - 4)
+        for port in range(1, 6):
+            await client.register("web", port)
+            stamps.append(await stamp())
+        monkeypatch.setattr(registry.clock, "earliest_wall", lambda: began + 1000)
+        stamps.append(await stamp(same))
+        monkeypatch.setattr(registry.clock, "earliest_wall", lambda: began)
+        await client.register("web", 6)
+        stamps.append(await stamp(same))
+        assert sorted(set(stamps)) == stamps
 
 
 async def test_instance_of_a_live_connection_is_restored(monkeypatch):
