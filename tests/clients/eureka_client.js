@@ -12,7 +12,7 @@ const instance = {
   port: { $: 6001, "@enabled": true },
   vipAddress: "js-shop",
   dataCenterInfo: { "@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", name: "MyOwn" },
-  leaseInfo: { durationInSecs: 8 },
+  leaseInfo: { durationInSecs: 4 },
   metadata: { "a.b": "c" },
 };
 const eureka = { serviceUrls: { default: [`${url}apps/`] }, heartbeatInterval: 1000, registryFetchInterval: 1000, maxRetries: 0 };

@@ -21,7 +21,7 @@ async def main(url, address):
         instance_port=6001,
         metadata={"a.b": "c"},
         renewal_interval_in_secs=1,
-        duration_in_secs=8,
+        duration_in_secs=4,
     )
     await client.start()
     for line in sys.stdin:

@@ -110,9 +110,9 @@ install_istio() {
 install_axe() { mkdir -p "$root/axe" && npm install --silent --no-audit --no-fund --prefix "$root/axe" axe-core@4.10.3; }
 install_fonts() { debian fonts bookworm fonts-inter fonts-jetbrains-mono fonts-wqy-microhei; }
 install_patroni() { venv patroni 'patroni[consul]==3.0.2' psycopg2-binary setuptools; }
-install_grpc-go() {
-    type go && cp -r tests/clients/grpc_clients/go "$root/grpc-go" && go -C "$root/grpc-go" build -mod=mod -buildvcs=false -o client
-}
+# go_program NAME DIRECTORY: the program in that directory of tests/clients, built as .clients/NAME/client.
+go_program() { type go && cp -r "tests/clients/$2" "$root/$1" && go -C "$root/$1" build -mod=mod -buildvcs=false -o client; }
+install_grpc-go() { go_program grpc-go grpc_clients/go; }
 install_go-api() {
     type go && cp -r tests/clients/go_api "$root/go-api" && go -C "$root/go-api" test -c -mod=mod -vet=off -buildvcs=false -o client
 }
@@ -154,10 +154,13 @@ install_nacos-node() {
 install_nacos-spring() { nacos_java nacos-spring spring; }
 install_nacos-dubbo() { nacos_java nacos-dubbo dubbo; }
 install_nacos-python() { venv nacos-python nacos-sdk-python==3.2.0; }
+install_nacos-rust() { venv nacos-rust nacos-sdk-rust-binding-py==0.8.0; }
+install_nacos-go() { go_program nacos-go nacos/go; }
+install_fargo() { go_program fargo fargo; }
 
 slow=(nomad spring-2025 spring-2026)
-slow+=(eureka-2025 eureka-2026 eureka-python eureka-js)
-slow+=(nacos-3.2.1 nacos-2.5.1 nacos-2.0.4 nacos-spring nacos-dubbo nacos-python)
+slow+=(eureka-2025 eureka-2026 eureka-python eureka-js fargo)
+slow+=(nacos-3.2.1 nacos-2.5.1 nacos-2.0.4 nacos-spring nacos-dubbo nacos-python nacos-rust nacos-go)
 slow+=(nacos-1.4.2 nacos-node)
 names=("$@")
 if [[ $* == --all ]]; then names=(); else slow=(); fi

@@ -166,7 +166,7 @@ class Shop:
             "eureka.instance.ip-address": "127.0.0.1",
             "eureka.instance.instance-id": f"my host:{name}+1",
             "eureka.instance.lease-renewal-interval-in-seconds": 1,
-            "eureka.instance.lease-expiration-duration-in-seconds": 15,
+            "eureka.instance.lease-expiration-duration-in-seconds": 8,
             "eureka.client.service-url.defaultZone": zone,
             "eureka.client.registry-fetch-interval-seconds": 1,
             "eureka.client.initial-instance-info-replication-interval-seconds": 1,

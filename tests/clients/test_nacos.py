@@ -17,74 +17,19 @@ from raftreg.nacos.requests import NacosRequests
 from tests.certificates import Authority
 from tests.clients.installed import needs
 from tests.clients.nacos.programs import Hosts
+from tests.clients.nacos.site import MANAGEMENT, Site, ports, register
 from tests.clients.private_network import isolated
 from tests.dev_node import DevNode
-from tests.docs.pages import blocks
-from tests.e2e.cluster import Cluster, wait_until
+from tests.e2e.cluster import wait_until
 
 pytestmark = pytest.mark.timeout(900)
 
 NAMES = ("nacos-3.2.1", "nacos-2.5.1", "nacos-2.0.4", "nacos-python")
 LIBRARIES = [pytest.param(name, marks=needs(name)) for name in NAMES]
-MANAGEMENT = "11111111-2222-3333-4444-555555555555"
 METADATA = {"management.port": "7081", "methods": "greet," * 100, "区域": "北京"}
 RECORDINGS = (
     "NACOS_RECORDINGS"  # set to tests/nacos/recorded to renew the requests that the quick tests replay
 )
-
-
-class Site:
-    """Three nodes. `token` has the policies of docs/from-nacos.md."""
-
-    def __init__(self, folder):
-        self.folder, self.cluster = folder, Cluster(folder, acl="deny", log_level="debug")
-        self.hosts = Hosts(folder, "10.0.0.1:8501,10.0.0.1:8502,10.0.0.1:8503")
-        for port, node in enumerate(self.cluster.nodes.values(), 8501):
-            node.http, node.environ = port, {"RAFTREG_ACL_MANAGEMENT_TOKEN": MANAGEMENT}
-            node.arguments += [f"--http=0.0.0.0:{port}", f"--nacos=0.0.0.0:{port + 1000}"]
-            node.arguments += [f"--audit-file={folder / node.name}.audit.log"]
-        self.cluster.start()
-        self.reader = self.cluster["n1"]
-        rules = "".join(block.code for block in blocks("docs/from-nacos.md") if block.language == "hcl")
-        self.api("PUT", "acl/policy", {"Name": "nacos", "Rules": rules})
-        self.token = self.api("PUT", "acl/token", {"Policies": [{"Name": "nacos"}]})["SecretID"]
-
-    def api(self, method, path, body=None):
-        data = body.encode() if isinstance(body, str) else body and json.dumps(body).encode()
-        reply = self.reader.request(method, f"/v1/{path}", data, X_Consul_Token=MANAGEMENT)
-        assert 200 == reply.status, reply.text
-        return reply.text if path.endswith("?raw") else json.loads(reply.body or "null")
-
-    def passing(self, name):
-        return [row["Service"] for row in self.api("GET", f"health/service/{name}?passing")]
-
-    def registrations(self, node):
-        """Count the registrations that the node has accepted."""
-        lines = (self.folder / f"{node.name}.audit.log").read_text().splitlines()
-        return sum("/registerInstance" in line and '"status":200' in line for line in lines)
-
-    @contextmanager
-    def timed(self, what):
-        """Write a duration to delays.txt in the test's directory. Speed is not asserted."""
-        began = time.monotonic()
-        yield
-        with (self.folder / "delays.txt").open("a") as delays:
-            print(f"{what}: {time.monotonic() - began:.2f} s", file=delays)
-
-    def assert_no_secret_is_logged(self):
-        logs = list(self.folder.glob("n?.*log"))
-        assert 6 == len(logs)
-        assert [] == [log.name for log in logs if self.token in log.read_text()]
-        assert [] == [log.name for log in logs if "Traceback" in log.read_text()]
-
-
-def ports(instances):
-    return sorted(instance["port"] for instance in instances)
-
-
-def register(client, name, **fields):
-    """Register an instance. The first call may come before the client has connected."""
-    wait_until("a registration", lambda: client("register", name, {"ip": client.address} | fields) is True)
 
 
 @pytest.mark.parametrize("name", LIBRARIES)

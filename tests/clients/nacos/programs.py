@@ -1,4 +1,4 @@
-"""Runs Nacos clients, each on a host of its own in a private network.
+"""Runs Nacos clients and fargo, each on a host of its own in a private network.
 
 A program reads commands as JSON lines: [command, name, value]. It prints "> " and [kind, value], where the kind is
 "result", or "service NAME" or "config NAME" for a call of a listener. A rejection is the result "error CODE".
@@ -17,6 +17,7 @@ from tests.clients.private_network import PrivateNetwork
 from tests.e2e.cluster import wait_until
 
 _JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx256m", "-Dfile.encoding=UTF-8"]
+_SCRIPTS = {"nacos-python": "driver.py", "nacos-rust": "rust_driver.py"}
 _START_S = 300
 
 
@@ -71,10 +72,17 @@ class Hosts:
         return self._start(lambda home: [*_JAVA, f"-Duser.home={home}", "-cp", path, *words])
 
     def library(self, name, password="", namespace="", options=()):
-        """Start the driver of nacos-python, or of a version of nacos-client with these JVM options."""
+        """Start the driver of a library, by its name in install.sh. `options` are for the JVM, or fargo's format."""
         arguments = self._servers, namespace, password
-        if name == "nacos-python":
-            return self._start(lambda _: [python_of(name), Path(__file__).with_name("driver.py"), *arguments])
+        if name in _SCRIPTS:
+            return self._start(
+                lambda _: [python_of(name), Path(__file__).with_name(_SCRIPTS[name]), *arguments]
+            )
+        if name == "nacos-go":
+            return self._start(lambda _: [CLIENTS / name / "client", *arguments])
+        if name == "fargo":
+            urls = ",".join(f"http://eureka:{password}@{one}/eureka" for one in self._servers.split(","))
+            return self._start(lambda _: [CLIENTS / name / "client", urls, *(options or ["xml"])])
         return self._java(name, *options, "Driver", *arguments)
 
     def spring(self, password=""):
