@@ -4,20 +4,14 @@ from collections.abc import Iterable
 from html import escape
 from typing import Final
 
-from raftreg.eureka.registration import (
-    OVERRIDE_NOTE,
-    OWN_DATA_CENTER,
-    STATUS_CHECK,
-    STATUSES,
-    Fields,
-    stored_fields,
-)
+from raftreg.eureka.registration import LEASE_CHECK, OWN_DATA_CENTER, STATUS_CHECK, Fields, stored_fields
+from raftreg.eureka.statuses import EurekaStatus
 from raftreg.formats.json_text import json_bytes
 from raftreg.formats.lazy_regex import lazy_pattern
 from raftreg.model import Check, Service
-from raftreg.model.instances import NODE_MAINTENANCE, SERVICE_MAINTENANCE
+from raftreg.model.instances import NODE_MAINTENANCE
+from raftreg.state.index_times import Times
 
-_OVERRIDES: Final = {OVERRIDE_NOTE + status: status for status in STATUSES}
 _NOT_XML: Final = lazy_pattern("[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\ud800-\udfff\ufffe\uffff]")
 _XML_NAME: Final = lazy_pattern(r"[^\W\d][\w.-]*")
 
@@ -27,17 +21,6 @@ def app_name(name: str) -> str:
     return name.lower().upper()
 
 
-def override_of(checks: Iterable[Check]) -> str | None:
-    """Return the status that maintenance of the instance or of its node imposes, or None."""
-    override = None
-    for check in checks:
-        if check.id.startswith(SERVICE_MAINTENANCE):
-            return _OVERRIDES.get(check.notes, "OUT_OF_SERVICE")
-        if check.id == NODE_MAINTENANCE:
-            override = "OUT_OF_SERVICE"
-    return override
-
-
 class Listing:
     """One version of an instance. It is encoded at most once per format.
 
@@ -45,10 +28,15 @@ class Listing:
     which reveals nothing about its node.
     """
 
-    __slots__ = ("_address", "_json", "_override", "_xml", "app", "id", "node", "service", "status")
+    __slots__ = ("_address", "_json", "_lease", "_override", "_xml", "app", "id", "node", "service", "status")
 
     def __init__(
-        self, service: Service, checks: Iterable[Check], node_address: str, eureka_id: str = ""
+        self,
+        service: Service,
+        checks: Iterable[Check],
+        node_address: str,
+        eureka_id: str = "",
+        times: Times | None = None,
     ) -> None:
         """`eureka_id` is for a deleted instance of a Eureka client, whose stored fields are no longer known."""
         stored = stored_fields(service)
@@ -57,11 +45,15 @@ class Listing:
         self.node = "" if stored or eureka_id else service.node
         self._address = service.address or node_address
         self._json = self._xml = b""
-        critical = [check for check in checks if check.status == "critical"]
-        self._override = override_of(critical)
-        own: str = stored["status"] if stored else "UP"
-        is_failing = any(own == "UP" or not check.id.startswith(STATUS_CHECK) for check in critical)
-        self.status = own if own == "DOWN" else self._override or ("DOWN" if is_failing else own)
+        checks = tuple(checks)
+        own = EurekaStatus.of(stored["status"] if stored else "UP", checks)
+        critical = [check.id for check in checks if check.status == "critical"]
+        if NODE_MAINTENANCE in critical and own.override in (None, "UP"):
+            own = EurekaStatus(own.base, "OUT_OF_SERVICE")
+        is_failing = any(own.base == "UP" or not one.startswith(STATUS_CHECK) for one in critical)
+        self._override = own.override
+        self.status = "DOWN" if is_failing and own.override in (None, "UP") else own.effective
+        self._lease = stored["leaseInfo"] | _lease_times(service, checks, times) if stored and times else None
 
     def has_vip(self, field: str, vip: str) -> bool:
         """Return whether `vipAddress` or `secureVipAddress`, which are comma-separated lists, contain `vip`.
@@ -84,6 +76,7 @@ class Listing:
     def _fields(self, override_field: str) -> Fields:
         return {
             **(stored_fields(self.service) or self._derived_fields()),
+            **({"leaseInfo": self._lease} if self._lease else {}),
             "app": self.app,
             "ipAddr": self._address,
             "status": self.status,
@@ -107,6 +100,23 @@ class Listing:
             "vipAddress": service.name,
             "secureVipAddress": service.name,
         }
+
+
+def _lease_times(service: Service, checks: Iterable[Check], times: Times) -> Fields:
+    """Return the timestamps of a lease. Heartbeats are not written, so the last renewal is the last one that was."""
+    registered = renewed = times.of(service.modify_index) or 0
+    up = 0
+    for check in checks:
+        if check.status == "passing" and check.id.startswith(LEASE_CHECK):
+            renewed = max(renewed, times.of(check.modify_index) or 0)
+        elif check.status == "passing" and check.id.startswith(STATUS_CHECK):
+            up = times.of(check.modify_index) or 0
+    return {
+        "registrationTimestamp": registered,
+        "lastRenewalTimestamp": renewed,
+        "evictionTimestamp": 0,
+        "serviceUpTimestamp": up,
+    }
 
 
 def xml_text(value: object) -> str:

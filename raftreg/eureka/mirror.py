@@ -162,7 +162,7 @@ class CatalogMirror:
         host = self._registry.state.catalog.hosts.get(node)
         if host is not None and service_id in host.services and service_id != SERVER_SERVICE:
             _, service, checks = host.instance(service_id)
-            listing = Listing(service, checks, host.node.address)
+            listing = Listing(service, checks, host.node.address, times=self._registry.state.times)
             key = self._keys[place] = listing.app, listing.id
             self._candidates.setdefault(key, {})[place] = listing
             self._elect(index, key)

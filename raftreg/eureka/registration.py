@@ -31,7 +31,6 @@ _TEXTS: Final = (
     *("appGroupName", "sid", "asgName", "vipAddress", "secureVipAddress"),
     *("homePageUrl", "statusPageUrl", "healthCheckUrl", "secureHealthCheckUrl"),
 )
-_LEASE_TIMES: Final = ("registration", "lastRenewal", "eviction", "serviceUp")
 
 
 def service_id_of(app: str, instance_id: str) -> str:
@@ -119,19 +118,19 @@ def service_of(app: str, given: Fields) -> Service:
 
 def _checked_fields(given: Fields) -> Fields:
     """Return the fields that Java knows and that `Service` has no place for, with the types that Java expects."""
-    lease = _object(given, "leaseInfo")
+    lease, center = _object(given, "leaseInfo"), _data_center(_object(given, "dataCenterInfo"))
+    amazon_id = center.get("metadata", {}).get("instance-id")
     fields = {
-        "instanceId": _text(given, "instanceId") or _text(given, "hostName"),
+        "instanceId": _text(given, "instanceId") or amazon_id or _text(given, "hostName"),
         "hostName": _text(given, "hostName"),
         "status": _status(given, "status") or "UP",
         "port": _port(given, "port", 7001, enabled=True),
         "securePort": _port(given, "securePort", 7002, enabled=False),
         "countryId": _number(given, "countryId", _INT_MAX, 1),
-        "dataCenterInfo": _data_center(_object(given, "dataCenterInfo")),
+        "dataCenterInfo": center,
         "leaseInfo": {
             "renewalIntervalInSecs": _number(lease, "renewalIntervalInSecs", _INT_MAX) or 30,
             "durationInSecs": _number(lease, "durationInSecs", _INT_MAX) or 90,
-            **{f"{name}Timestamp": _number(lease, f"{name}Timestamp", _LONG_MAX) for name in _LEASE_TIMES},
         },
         "isCoordinatingDiscoveryServer": _flag(given, "isCoordinatingDiscoveryServer", default=False),
     }
@@ -160,17 +159,15 @@ def dirty_timestamp(fields: Mapping[str, object]) -> int:
 def registered_override(given: Fields) -> str | None:
     """Return the status override that a registration asks for, or None."""
     status = _status(given, "overriddenStatus") or _status(given, "overriddenstatus")
-    return None if status in ("", "UP", "UNKNOWN") else status
+    return None if status in ("", "UNKNOWN") else status
 
 
-def checks_for(service: Service, fields: Fields) -> tuple[Check, Check]:
-    """Return the lease and the registered status. They are separate, so that a heartbeat cannot end a DOWN."""
-    ttl = Probe("ttl", float(fields["leaseInfo"]["durationInSecs"]), deregister_after_s=_DEREGISTER_AFTER_S)
-    node, owner, status = service.node, service.id, fields["status"]
-    health, output = "passing" if status == "UP" else "critical", f"Registered as {status}"
-    return (
-        Check(node, LEASE_CHECK + owner, "Eureka lease", "passing", service_id=owner, type="ttl", probe=ttl),
-        Check(node, STATUS_CHECK + owner, "Eureka status", health, output=output, service_id=owner),
+def lease_check(service: Service, fields: Fields) -> Check:
+    """Return the TTL check. Eureka waits for twice the duration, which clients rely on if they renew that rarely."""
+    ttl = Probe("ttl", 2.0 * fields["leaseInfo"]["durationInSecs"], deregister_after_s=_DEREGISTER_AFTER_S)
+    node, owner = service.node, service.id
+    return Check(
+        node, LEASE_CHECK + owner, "Eureka lease", "passing", service_id=owner, type="ttl", probe=ttl
     )
 
 

@@ -13,8 +13,16 @@ from raftreg.api.context import ApiContext
 from raftreg.duties.messages import TTL_CALL
 from raftreg.errors import Overloaded, Refused
 from raftreg.eureka import registration
-from raftreg.eureka.listing import app_name, override_of
-from raftreg.eureka.registration import LEASE_CHECK, STATUSES, Fields, dirty_timestamp, service_id_of
+from raftreg.eureka.listing import app_name
+from raftreg.eureka.registration import (
+    LEASE_CHECK,
+    STATUS_CHECK,
+    STATUSES,
+    Fields,
+    dirty_timestamp,
+    service_id_of,
+)
+from raftreg.eureka.statuses import EurekaStatus
 from raftreg.http.message import QueryString, Request
 from raftreg.model import Check, Service
 from raftreg.model.instances import SERVICE_MAINTENANCE, fold_address
@@ -41,6 +49,10 @@ class _Registered(NamedTuple):
 
     def checks_like(self, prefix: str) -> list[Check]:
         return [check for check in self.checks if check.id.startswith(prefix)]
+
+    @property
+    def status(self) -> EurekaStatus:
+        return EurekaStatus.of(self.fields["status"], self.checks)
 
 
 def _catalog_id(context: ApiContext, app: str, instance_id: str) -> str:
@@ -78,20 +90,22 @@ async def register(context: ApiContext, request: Request, target: InstancePath) 
     _require_vips(context, fields)
     service = replace(service, id=_catalog_id(context, target.app, fields["instanceId"]))
     known, place = _records(context, target.app, fields["instanceId"]), fold_address(service.address)
+    previous, is_alive, keeps_maintenance = EurekaStatus("UNKNOWN"), False, False
     if known:
         old = known[-1]
+        previous = old.status
         is_alive = any(lease.status == "passing" for lease in old.checks_like(LEASE_CHECK))
         if is_alive and 0 < dirty_timestamp(fields) < dirty_timestamp(old.fields):
             return
-        if override_of(old.checks):
-            override = None
+        keeps_maintenance = previous.override is not None
         if fold_address(old.service.address) != place:
             # On the same node, one command replaces the record and keeps its override.
             service = replace(service, node=old.service.node)
-            override = override_of(old.checks) if old.service.id != service.id else override
-    checks: tuple[Check, ...] = registration.checks_for(service, fields)
-    if override:
-        checks += (registration.override_check(service, override),)
+            keeps_maintenance &= old.service.id == service.id
+    status = previous.after_registration(fields["status"], override, is_alive=is_alive)
+    checks: tuple[Check, ...] = registration.lease_check(service, fields), status.check_for(service)
+    if status.override and status.override != "UP" and not keeps_maintenance:
+        checks += (registration.override_check(service, status.override),)
     # If a simultaneous Nacos registration gets the same ID first, its lease must not stay behind.
     command = Register(service.node, service=service, checks=checks, replace_checks=not known, moves=True)
     await agent.register(HttpCaller(context, request), command)
@@ -138,21 +152,41 @@ async def cancel(context: ApiContext, request: Request, target: InstancePath) ->
 
 
 async def set_override(context: ApiContext, request: Request, target: InstancePath) -> None:
-    """Start maintenance with the status in `value`, or end it if that is UP."""
-    status, current = target.query.get("value"), (await _find(context, target))[-1]
-    if status not in STATUSES:
-        raise Refused(400, f"the parameter value must be one of {', '.join(STATUSES)}")
-    if status == "UP":
-        await end_override(context, request, target)
-        return
-    check = registration.override_check(current.service, status)
-    check = replace(check, id=next((one.id for one in current.checks_like(SERVICE_MAINTENANCE)), check.id))
-    await agent.register(HttpCaller(context, request), Register(check.node, checks=(check,), moves=True))
+    """Override the status with `value`. As in Eureka, nothing changes if the instance has that status."""
+    current = (await _find(context, target))[-1]
+    status = current.status.after_override(_checked_status(target.query.get("value")))
+    if status != current.status:
+        await _write_status(HttpCaller(context, request), current, status)
 
 
 async def end_override(context: ApiContext, request: Request, target: InstancePath) -> None:
-    for check in (await _find(context, target))[-1].checks_like(SERVICE_MAINTENANCE):
-        await remove_check(HttpCaller(context, request), check, check.id)
+    """Remove the override, and set the status to `value`, or else to the one that the client registered."""
+    current = (await _find(context, target))[-1]
+    value = _checked_status(target.query.get("value") or "UNKNOWN")
+    if current.status.override:
+        status = EurekaStatus(current.fields["status"] if value == "UNKNOWN" else value)
+        await _write_status(HttpCaller(context, request), current, status)
+
+
+def _checked_status(value: str) -> str:
+    if value not in STATUSES:
+        raise Refused(400, f"the parameter value must be one of {', '.join(STATUSES)}")
+    return value
+
+
+async def _write_status(caller: HttpCaller, current: _Registered, status: EurekaStatus) -> None:
+    """Maintenance ends last, so that a retry after a failure finds the override and completes the change."""
+    service, maintenance = current.service, current.checks_like(SERVICE_MAINTENANCE)
+    check = status.check_for(service)
+    checks = [replace(check, id=next((one.id for one in current.checks_like(STATUS_CHECK)), check.id))]
+    if status.override and status.override != "UP":
+        check = registration.override_check(service, status.override)
+        checks.append(replace(check, id=maintenance[0].id if maintenance else check.id))
+        maintenance = []
+    # The removals count their attempts from 0, and an Idempotency-Key must tell the writes apart.
+    await caller.write(Register(service.node, checks=tuple(checks), moves=True), attempt=-1)
+    for check in maintenance:
+        await remove_check(caller, check, check.id)
 
 
 async def merge_metadata(context: ApiContext, request: Request, target: InstancePath) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from pathlib import Path
 
 import pytest
@@ -52,7 +53,7 @@ async def test_an_instance_is_a_service_with_a_lease_and_a_status():
             row["Service"][name] for name in ("ID", "Service", "Address", "Port", "Meta")
         ]
         lease = server.leader.state.catalog.host("n1").checks["eureka:lease:shop/a"].probe
-        assert (10, 60) == (lease.ttl_s, lease.deregister_after_s)
+        assert (20, 60) == (lease.ttl_s, lease.deregister_after_s)
         shown = await server.shown()
         assert ("SHOP", "Shop", "UP", meta) == (
             shown["app"],
@@ -118,6 +119,31 @@ async def test_values_that_java_cannot_read_are_replaced():
         shown = await server.shown()
         assert ("UNKNOWN", {"$": 80, "@enabled": "true"}) == (shown["status"], shown["port"])
         assert CENTER == shown["dataCenterInfo"]
+
+
+@pytest.mark.parametrize(("given", "expected"), [(None, "i-0abc"), ("", "i-0abc"), ("own", "own")])
+async def test_an_instance_at_amazon_has_its_instance_id_by_default(given, expected):
+    center = {
+        "@class": "com.netflix.appinfo.AmazonInfo",
+        "name": "Amazon",
+        "metadata": {"instance-id": "i-0abc"},
+    }
+    async with serving() as server:
+        await server.register("shop", given, dataCenterInfo=center)
+        for method in ("PUT", "DELETE"):
+            assert 200 == await server.status(method, f"/eureka/apps/SHOP/{expected}")
+
+
+async def test_the_server_sets_the_timestamps_of_a_lease():
+    async with serving() as server:
+        began = time.time()
+        await server.register(status="STARTING", leaseInfo={"serviceUpTimestamp": 1, "evictionTimestamp": 1})
+        lease = (await server.shown())["leaseInfo"]
+        assert began - 60 < lease["registrationTimestamp"] / 1000 < time.time() + 60
+        assert lease["registrationTimestamp"] == lease["lastRenewalTimestamp"]
+        assert (0, 0) == (lease["serviceUpTimestamp"], lease["evictionTimestamp"])
+        await server.status("PUT", f"{A}/status?value=UP")
+        assert lease["registrationTimestamp"] <= (await server.shown())["leaseInfo"]["serviceUpTimestamp"]
 
 
 async def test_xml_in_both_directions():
@@ -224,7 +250,7 @@ async def test_an_override_is_maintenance_and_outlasts_registrations(override, e
         await server.register(address="10.0.0.2")
         assert (override, override, 0) == await statuses()
         assert 200 == await server.status(*end)
-        assert ("UP", "UNKNOWN", 1) == await statuses()
+        assert ("UP", "UP" if "PUT" in end else "UNKNOWN", 1) == await statuses()
 
 
 async def test_a_new_address_replaces_the_instance_on_any_node():
