@@ -1,5 +1,6 @@
 """Runs commands from standard input with nacos-sdk-rust-binding-py. `programs.py` describes them."""
 
+import asyncio
 import json
 import os
 import sys
@@ -14,35 +15,36 @@ def say(kind, value):
     os.write(1, f"> {json.dumps([kind, value])}\n".encode())
 
 
-def run(naming, config, command, name, value):
+async def run(naming, config, command, name, value):
     def on_instances(instances):
         say(f"service {name}", [{"ip": one.ip, "port": one.port} for one in instances])
 
     match command:
         case "register":
-            naming.register_instance(name, GROUP, nacos.NacosServiceInstance(**value))
+            await naming.register_instance(name, GROUP, nacos.NacosServiceInstance(**value))
         case "subscribe":
-            naming.subscribe(name, GROUP, None, on_instances)
+            await naming.subscribe(name, GROUP, None, on_instances)
         case "publish":
-            return config.publish_config(name, GROUP, value)
+            return await config.publish_config(name, GROUP, value)
         case "get":
-            return config.get_config(name, GROUP)
+            return await config.get_config(name, GROUP)
         case "listen":
-            config.add_listener(name, GROUP, lambda response: say(f"config {name}", response.content))
+            await config.add_listener(name, GROUP, lambda response: say(f"config {name}", response.content))
         case _:
             raise ValueError(command)
     return True
 
 
-def main(servers, namespace, password):
+async def main(servers, namespace, password):
     login = {"username": "nacos", "password": password} if password else {}
     options = nacos.ClientOptions(servers, namespace, **login)
-    clients = nacos.NacosNamingClient(options), nacos.NacosConfigClient(options)
-    for line in sys.stdin:
+    # The blocking clients hold the GIL, and deadlock if a listener is called meanwhile.
+    clients = nacos.AsyncNacosNamingClient(options), nacos.AsyncNacosConfigClient(options)
+    while line := await asyncio.to_thread(sys.stdin.readline):
         try:
-            say("result", run(*clients, *json.loads(line)))
+            say("result", await run(*clients, *json.loads(line)))
         except RuntimeError as error:
             say("result", f"error {error}")
 
 
-main(*sys.argv[1:])
+asyncio.run(main(*sys.argv[1:]))
