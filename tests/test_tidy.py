@@ -256,7 +256,6 @@ CORE = (
 )
 # This list may only shrink.
 CORE_THAT_IMPORTS_FEATURES = {
-    "state.machine",
     "state.preconditions",
     "state.queries",
     "state.tables",
@@ -274,6 +273,13 @@ def test_the_core_imports_no_feature():
         if re.fullmatch("|".join(CORE), module.removeprefix("raftreg."))
         and any(name.startswith(features) for name in needs)
     }
+
+
+@pytest.mark.parametrize(("member", "count_max"), [("state", 97), ("consensus", 33)])
+def test_handlers_use_unguarded_members_no_more_often(member, count_max):
+    """No ACL filters them, so prefer a query. These numbers may only fall."""
+    text = "".join(path.read_text(encoding="utf-8") for path in _sources("raftreg/api"))
+    assert len(re.findall(rf"registry\.{member}\b", text)) <= count_max
 
 
 def test_docstrings_name_their_subject():

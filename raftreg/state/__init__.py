@@ -36,10 +36,11 @@ with `commands` and `machine`; `feature` explains how further tables are added. 
 https://developer.hashicorp.com/consul/api-docs/features/blocking.
 """
 
-from raftreg.state import queries
+# `ruled_writes` registers its commands.
+from raftreg.state import queries, ruled_writes
 from raftreg.state.changes import EVERYTHING, Applied, Topic
 from raftreg.state.machine import State
 from raftreg.state.queries import StateQuery
 from raftreg.state.query_base import QueryResult
 
-__all__ = ["EVERYTHING", "Applied", "QueryResult", "State", "StateQuery", "Topic", "queries"]
+__all__ = ["EVERYTHING", "Applied", "QueryResult", "State", "StateQuery", "Topic", "queries", "ruled_writes"]

@@ -72,6 +72,9 @@ class Feature(FrozenStruct, Generic[Table], frozen=True):
 
 FEATURES: Final[list[Feature[Any]]] = []
 HANDLERS: Final[dict[type, tuple[str, CommandHandler[Any]]]] = {}  # each with the name of its feature
+# For features that change other tables too. Both get the whole `State`. A check may reject a core command.
+CROSS_TABLE_HANDLERS: Final[dict[type, Callable[[Any, Changes, Any], object]]] = {}
+COMMAND_CHECKS: Final[dict[type, Callable[[Any, Any], None]]] = {}
 
 
 def add_feature(feature: Feature[Any]) -> None:

@@ -6,12 +6,11 @@ from functools import partial
 from typing import Any, Final, cast
 
 from raftreg.errors import NewerFormat, Refused
-from raftreg.state import absence, locks, placement, registration, ruled_writes, snapshot, transactions
+from raftreg.state import absence, locks, placement, registration, snapshot, transactions
 from raftreg.state.changes import EVERYTHING, RESET, Applied, Changes
 from raftreg.state.commands import (
     OUTDATED,
     OUTDATED_STATUS,
-    RULES_CHANGED,
     AbsenceSet,
     CheckUpdate,
     Command,
@@ -44,13 +43,10 @@ from raftreg.state.commands import (
 )
 from raftreg.state.compaction import Compact, compact
 from raftreg.state.deferred_free import free_some
-from raftreg.state.feature import FEATURES, HANDLERS
-from raftreg.state.features.kv_rollouts import RolloutEnd, RolloutStart
-from raftreg.state.features.kv_rules import RuleDelete, RuleSet
+from raftreg.state.feature import COMMAND_CHECKS, CROSS_TABLE_HANDLERS, FEATURES, HANDLERS
 from raftreg.state.preconditions import holds
 from raftreg.state.restore import RESERVE, PendingRestore, check_current, staged_again
 from raftreg.state.results import RESULTS_MAX
-from raftreg.state.ruled_writes import KEY_WRITES, KVRollback, RuledWrite, has_rule
 from raftreg.state.scale_down import SilenceAccept, accept_silence
 from raftreg.state.sections import LAYOUT
 from raftreg.state.tables import Core, Limits, StateTables, bound_tombstones, empty
@@ -125,8 +121,8 @@ class State(StateTables):
         else:
             try:
                 command = request.command
-                if self.kv_rules.rules and type(command) in KEY_WRITES:
-                    self._check_without_rule(command)
+                if check := COMMAND_CHECKS.get(type(command)):
+                    check(self, command)
                 value = _CORE_COMMANDS.get(type(command), _apply_to_feature)(self, changes, command)
                 if changes.lost:
                     locks.invalidate_sessions(self.core, changes)
@@ -152,15 +148,6 @@ class State(StateTables):
     def result_of(self, request_id: bytes) -> Result | None:
         """Return the stored result of a request, or None if it was not applied or has been evicted."""
         return self.results.get(request_id)
-
-    def _check_without_rule(self, command: Command) -> None:
-        if has_rule(self.kv_rules.index, command):
-            raise Refused(409, RULES_CHANGED)
-
-    def _write_with_rule(self, changes: Changes, command: RuledWrite) -> object:
-        return ruled_writes.write(
-            self, changes, command, lambda inner: _CORE_COMMANDS[type(inner)](self, changes, inner)
-        )
 
     def _register(self, changes: Changes, command: Register) -> bool:
         settle = partial(
@@ -333,12 +320,6 @@ _CORE_COMMANDS: Final[dict[type, Callable[[State, Changes, Any], object]]] = {
     SessionExpire: lambda state, changes, command: locks.expire(state.core, changes, command),
     LockDelaysEnd: lambda state, changes, command: locks.end_delays(state.core, changes, command),
     Transaction: lambda state, changes, command: transactions.transact(state.core, changes, command),
-    RuledWrite: State._write_with_rule,
-    RuleSet: ruled_writes.set_rule,
-    RuleDelete: ruled_writes.delete_rule,
-    KVRollback: ruled_writes.roll_back,
-    RolloutStart: ruled_writes.start_rollout,
-    RolloutEnd: ruled_writes.end_rollout,
     Register: State._register,
     Deregister: State._deregister,
     CheckUpdate: State._update_check,
@@ -355,7 +336,14 @@ _CORE_COMMANDS: Final[dict[type, Callable[[State, Changes, Any], object]]] = {
 }
 
 
+def apply_to_core(state: State, changes: Changes, command: Command) -> object:
+    """Apply a core command that a feature's command wraps."""
+    return _CORE_COMMANDS[type(command)](state, changes, command)
+
+
 def _apply_to_feature(state: State, changes: Changes, command: Command) -> object:
+    if apply := CROSS_TABLE_HANDLERS.get(type(command)):
+        return apply(state, changes, command)
     name, handler = HANDLERS[type(command)]
     if handler.reads is None:
         return handler.apply(getattr(state, name), changes, command)

@@ -4,7 +4,7 @@ The state machine never validates values, so a later release may parse them diff
 The node that receives a write validates it (`raftreg.registry.validation`) and names the rules that it used.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Annotated, Any, Final
 
 from msgspec.structs import replace
@@ -24,6 +24,7 @@ from raftreg.state.commands import (
     command_type,
     decode_outcome,
 )
+from raftreg.state.feature import COMMAND_CHECKS, CROSS_TABLE_HANDLERS
 from raftreg.state.features.kv_history import (
     DELETED_MAX,
     KeyHistory,
@@ -36,6 +37,7 @@ from raftreg.state.features.kv_history import (
 from raftreg.state.features.kv_rollouts import KeyChange, RolloutEnd, RolloutStart
 from raftreg.state.features.kv_rules import NOBODY, Author, RuleDelete, RuleIndex, RuleSet, outermost
 from raftreg.state.history_gaps import gap_of
+from raftreg.state.machine import State, apply_to_core
 from raftreg.state.ordered_table import Range, end_of
 from raftreg.state.tables import StateTables
 from raftreg.state.tombstones import as_name, as_text
@@ -119,6 +121,11 @@ def has_rule(rules: RuleIndex, command: Command) -> bool:
     """Return whether one of the KEY_WRITES may change a key that has a rule."""
     names, prefixes = targets_of(command)
     return any(map(rules.find, names)) or any(map(rules.covered, prefixes))
+
+
+def _check_without_rule(state: StateTables, command: Command) -> None:
+    if state.kv_rules.rules and has_rule(state.kv_rules.index, command):
+        raise Refused(409, RULES_CHANGED)
 
 
 def check_rules_index(state: StateTables, rules_index: int) -> None:
@@ -257,16 +264,14 @@ class _Recorder:
         table.put_all_deleted(changes, closed, state.level)
 
 
-def write(
-    state: StateTables, changes: Changes, command: RuledWrite, apply: Callable[[Command], object]
-) -> object:
-    """Apply the wrapped command with `apply`, and record what it changed."""
+def write(state: State, changes: Changes, command: RuledWrite) -> object:
+    """Apply the wrapped command, and record what it changed."""
     check_rules_index(state, command.rules_index)
     inner = command.command
     names, prefixes = targets_of(inner)
     recorder = _Recorder(state, names, prefixes)
     staged = {name: _content(state, name) for name in _staged(state, names, tuple(prefixes))}
-    result = apply(inner)
+    result = apply_to_core(state, changes, inner)
     if changes.records:
         recorder.finish(changes, command.author)
     if staged and state.level >= ROLLOUT_EVIDENCE:
@@ -375,3 +380,16 @@ def delete_rule(state: StateTables, changes: Changes, command: RuleDelete) -> bo
     unruled = [name for name in _staged(state, (), (prefix,)) if state.kv_rules.index.find(name) is None]
     _abort_rollouts(state, changes, unruled, "has no rule any more")
     return True
+
+
+COMMAND_CHECKS.update(dict.fromkeys(KEY_WRITES, _check_without_rule))
+CROSS_TABLE_HANDLERS.update(
+    {
+        RuledWrite: write,
+        RuleSet: set_rule,
+        RuleDelete: delete_rule,
+        KVRollback: roll_back,
+        RolloutStart: start_rollout,
+        RolloutEnd: end_rollout,
+    }
+)
