@@ -67,7 +67,7 @@ def test_a_forgotten_instance_is_registered_again(registry, node):
         wait_until("the registration", lambda: bool(registry.lookup("forgotten")), 10)
         node.put(f"/v1/agent/service/deregister/{me.id}")
         wait_until("the deregistration", lambda: not registry.lookup("forgotten"), 10)
-        wait_until("the registration", lambda: bool(registry.lookup("forgotten")), 10)
+        assert wait_until("the registration", lambda: bool(registry.lookup("forgotten")), 10)
 
 
 def test_hung_program_fails_its_ttl_check(registry, node):
