@@ -18,12 +18,11 @@ import click
 from raftreg.cli.kv_history import count_keys
 from raftreg.cli.output import progress, say, warn
 from raftreg.cli.transport import Client, CommandFailed, CommandResponse
+from raftreg.model.keys import ROLLBACK_BYTES_MAX, ROLLBACK_KEYS_MAX
 
 OPERATIONS_MAX: Final = 128  # in one transaction or rollout
 VALUE_MAX: Final = 512 * 1024  # bytes
 _BODY_MAX: Final = 500 * 1024  # bytes of JSON per transaction (the limit is 512 KiB)
-_ROLLBACK_KEYS_MAX: Final = 1000
-_ROLLBACK_BYTES_MAX: Final = 4_000_000  # The limit is 4 MiB, including the encoding.
 _DELETED_HISTORIES_MAX: Final = 4096
 _PROBLEMS_MAX: Final = 100  # lines in a report
 
@@ -100,7 +99,7 @@ def batches(changes: Sequence[PlannedChange]) -> list[list[PlannedChange]]:
             not result
             or len(result[-1]) == OPERATIONS_MAX
             or size > _BODY_MAX
-            or old_size > _ROLLBACK_BYTES_MAX
+            or old_size > ROLLBACK_BYTES_MAX
         ):
             result.append([])
             size, old_size = length, old_length
@@ -167,7 +166,7 @@ def revert_obstacle(changes: Sequence[PlannedChange], report: ValidationReport) 
 
 
 def fits_one_rollback(changes: Sequence[PlannedChange]) -> bool:
-    return len(changes) <= _ROLLBACK_KEYS_MAX and sum(map(_revert_size, changes)) <= _ROLLBACK_BYTES_MAX
+    return len(changes) <= ROLLBACK_KEYS_MAX and sum(map(_revert_size, changes)) <= ROLLBACK_BYTES_MAX
 
 
 class _Rejected(CommandFailed):

@@ -8,4 +8,4 @@ SEMAPHORE_FLAG: Final = 0xE0F69A2BAA414DE0
 
 # A rollback is one command, which changes all of its keys or none. The bytes are those of keys and restored values.
 ROLLBACK_KEYS_MAX: Final = 1000
-ROLLBACK_BYTES_MAX: Final = 4 * 1024 * 1024
+ROLLBACK_BYTES_MAX: Final = 4_150_000  # leaves room for the encoding in a command of 4 MiB

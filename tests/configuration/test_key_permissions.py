@@ -1,5 +1,6 @@
 """Permissions, authors and events of rules, histories and rollouts."""
 
+from raftreg.client.lock_keys import acquire_error, acquire_operations
 from raftreg.state.commands import LevelRaise
 from raftreg.versions import LEVEL_MAX
 from tests.access.populated_node import SECRET, furnish, grant, rule
@@ -50,6 +51,26 @@ async def test_a_token_sees_nothing_of_a_key_that_it_may_not_read(node):
         assert 403 == (await call(node, SECRET, "GET", f"value/x/hidden?{query}")).status
     assert 403 == (await call(node, SECRET, "GET", "history/x/hidden")).status
     assert [] == (await call(node, SECRET, "GET", "rollouts")).json
+
+
+@async_test(run)
+async def test_histories_and_previews_of_a_prefix_name_no_hidden_key(node):
+    index = await prepare(node)
+    for purged in (False, True):
+        for target in (f"history/x/?recurse&since={index}", f"diff/x/?recurse&from={index}"):
+            reply = await call(node, SECRET, "GET", target)
+            assert (200, True, False) == (reply.status, "x/open" in reply.text, "x/hidden" in reply.text)
+        preview = await call(node, SECRET, "POST", "rollback/preview", {"Prefix": "x/", "To": index})
+        assert (403, False) == (preview.status, "x/hidden" in f"{preview.text}{preview.headers}"), purged
+        await call(node, ADMIN, "DELETE", "history/x/hidden")
+    assert 403 == (await call(node, SECRET, "DELETE", "history/x/?recurse")).status
+
+
+@async_test(run)
+async def test_a_lock_that_the_token_may_not_write_is_not_retried(node):
+    await prepare(node)
+    reply = await call(node, SECRET, "PUT", "/v1/txn", acquire_operations("x/hidden", "0" * 36, 0))
+    assert 'cannot lock "x/hidden": Permission denied' == acquire_error("x/hidden", reply.json["Errors"])
 
 
 @async_test(run)
