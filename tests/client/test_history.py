@@ -53,6 +53,7 @@ def test_a_prefix_is_rolled_back_to_an_index_or_a_time(kv, node):
     request(node.port, "DELETE", "/v1/raftreg/kv/history/versions/b/x")
     with pytest.raises(Refused, match="410"):
         kv.rollback("versions/b/", to=first)
+    assert ("versions/b/x",) == kv.rollback("versions/b/", to=first, skip_missing=True).skipped
 
 
 def test_undo_raises_a_conflict_if_a_key_has_changed_since(kv):
