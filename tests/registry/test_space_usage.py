@@ -19,7 +19,8 @@ async def test_the_largest_prefixes_histories_and_services_are_named(node: Node)
     await write(KVDelete("config/large"))
     await write(Register("n1", service=Service("n1", "web1", "web", ("t" * 20_000,))))
     quota.configure(quota.used)
-    rejected = await node.put("/v1/kv/new", b"1")
+    # The value is larger than the history that could give way to it.
+    rejected = await node.put("/v1/kv/new", bytes(110_000))
     named = 'keys "app/cache/" (293.9 KiB), history "config/large" (98.3 KiB), service "web" ('
     assert (507, True) == (rejected.status, f"Largest: {named}" in rejected.text), rejected.text
     findings = (await node.get("/v1/raftreg/doctor?findings")).json["Findings"]
