@@ -130,6 +130,8 @@ def _require_vips(context: ApiContext, fields: Fields) -> None:
 
 async def renew(context: ApiContext, request: Request, target: InstancePath) -> None:
     """Extend the lease. Raises Refused (404) if the client must register again."""
+    # Waiting for the leader would keep the client from sending its heartbeat to another node.
+    context.registry.whole.standing.check_not_cut_off()
     dirty = dirty_timestamp({"lastDirtyTimestamp": target.query.get("lastDirtyTimestamp")})
     try:
         await _renew(context, _records(context, target.app, target.id), dirty)

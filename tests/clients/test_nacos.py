@@ -74,6 +74,50 @@ def test_library_finds_services_and_follows_configuration(tmp_path, name):
     site.assert_no_secret_is_logged()
 
 
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=needs(name)) for name in ("nacos-go", "nacos-rust")]
+)
+@isolated
+def test_go_and_rust_libraries(tmp_path, name):
+    site = Site(tmp_path)
+    client = site.hosts.library(name, site.token)
+    register(client, "web", port=80)
+    register(client, "db", port=5432, ephemeral=False)
+    assert [[80], [5432]] == [[one["Port"] for one in site.passing(service)] for service in ("web", "db")]
+    missing = client("get", "app.yml")
+    assert "" == missing if name == "nacos-go" else "config data not exist" in missing
+    assert (True, "a: 端口") == (client("publish", "app.yml", "a: 端口"), client("get", "app.yml"))
+    assert client("listen", "app.yml") is True
+    for value in ("a: 2", "", "a: 3"):
+        site.api("PUT", "kv/nacos/public/DEFAULT_GROUP/app.yml", value)
+        client.wait_for("config app.yml", value.__eq__)
+    anonymous = site.hosts.library(name)
+    assert "Permission denied" in anonymous("get", "app.yml")
+    assert name == "nacos-go" or "Permission denied" in anonymous("subscribe", "web")
+    site.assert_no_secret_is_logged()
+
+
+@needs("nacos-go")
+@isolated
+def test_go_client_registers_everything_despite_a_rate_limit(tmp_path):
+    hosts, names = Hosts(tmp_path, "10.0.0.1:8500"), [f"web{number}" for number in range(10)]
+    with DevNode(nacos="10.0.0.1:9500", **{"client-rate": "2"}):
+        client = hosts.library("nacos-go")
+        assert [True] * 10 == [client("register", name, {"ip": client.address, "port": 80}) for name in names]
+
+
+@needs("nacos-go")
+@isolated
+def test_go_client_that_starts_without_a_quorum_registers_later(tmp_path):
+    site = Site(tmp_path)
+    for name in ("n2", "n3"):
+        site.cluster[name].kill()
+    client = site.hosts.library("nacos-go", site.token)
+    assert client("register", "web", {"ip": client.address, "port": 80}) is not True
+    site.cluster.start("n2")
+    wait_until("the registration", lambda: site.passing("web") or None, 30)
+
+
 @contextmanager
 def without_a_gap(site, name):
     """Fail if any state of the reader has no passing instance. Blocking queries see nearly every state."""
@@ -104,6 +148,7 @@ def test_instance_outlives_its_node_but_not_its_process(tmp_path, name):
     site = Site(tmp_path)
     client, nodes = site.hosts.library(name, site.token), list(site.cluster.nodes.values())
     register(client, "web", port=80)
+    assert client("subscribe", "db") is True
     node = wait_until("the audit log", lambda: next(filter(site.registrations, nodes), None))
     for number in (signal.SIGKILL, signal.SIGTERM, signal.SIGSTOP):
         others = [(other, site.registrations(other)) for other in nodes if other is not node]
@@ -115,7 +160,11 @@ def test_instance_outlives_its_node_but_not_its_process(tmp_path, name):
         with without_a_gap(site, "web"):
             with site.timed(f"the move after {number.name}"):
                 node.signal(number)
+                # This change happens while the client moves.
+                db = {"Service": "db", "Address": "10.0.0.2", "Port": int(number)}
+                site.api("PUT", "catalog/register", {"Node": "db", "Address": "10.0.0.2", "Service": db})
                 moved_to = wait_until("the client registers again", next_node)
+            client.wait_for("service db", lambda hosts, port=number: ports(hosts) == [port])
             if number == signal.SIGSTOP:
                 node.signal(signal.SIGCONT)
                 time.sleep(8)  # The old node now sees that the connection is closed.

@@ -207,6 +207,13 @@ async def test_heartbeats_cost_no_write_and_change_no_status():
         assert [] == await server.health("?passing")
 
 
+async def test_a_node_that_is_cut_off_fails_a_heartbeat_without_waiting_for_the_leader(monkeypatch):
+    async with serving() as server:
+        await server.register()
+        monkeypatch.setattr(server.registry.standing, "is_cut_off", lambda: True)
+        assert 500 == await server.status("PUT", A)
+
+
 async def test_a_lagging_node_accepts_the_heartbeat_of_a_new_registration():
     async with serving() as server:
         await server.register(lastDirtyTimestamp=1000)

@@ -22,7 +22,7 @@ func say(kind string, value any) {
 
 // fargo leaves heartbeats to the application.
 func keepRegistered(instance *fargo.Instance) {
-	for range time.Tick(2 * time.Second) {
+	for range time.Tick(time.Second) {
 		if code, _ := fargo.HTTPResponseStatusCode(eureka.HeartBeatInstance(instance)); code == http.StatusNotFound {
 			eureka.ReregisterInstance(instance)
 		}
@@ -49,7 +49,7 @@ func describe(name string, value any) *fargo.Instance {
 		App: name, VipAddress: name, HostName: ip, IPAddr: ip, Port: int(fields["port"].(float64)), PortEnabled: true,
 		Status:         fargo.UP,
 		DataCenterInfo: fargo.DataCenterInfo{Name: fargo.Amazon, Metadata: fargo.AmazonMetadataType{InstanceID: "i-" + ip}},
-		LeaseInfo:      fargo.LeaseInfo{RenewalIntervalInSecs: 2, DurationInSecs: 30},
+		LeaseInfo:      fargo.LeaseInfo{RenewalIntervalInSecs: 1, DurationInSecs: 30},
 	}
 	if status, found := fields["status"].(string); found {
 		instance.Status = fargo.StatusType(status)
