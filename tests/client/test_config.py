@@ -119,7 +119,7 @@ def test_values_are_validated_as_a_whole(node, caplog):
         for retries, change in enumerate((lambda key: registry.kv.put(key, "5"), registry.kv.delete), 1):
             change("whole/read")
             registry.kv.put("whole/retries", str(retries))
-            wait_until(lambda retries=retries: settings.value.retries == retries)
+            wait_until("the settings", lambda retries=retries: settings.value.retries == retries)
             assert Timeouts(20, 60, retries) == settings.value
         registry.kv.put("whole/connect", "2")
         wait_until(lambda: settings.value == Timeouts(2, 10, 2))
