@@ -59,7 +59,7 @@ CHANGES = [
     ("kv put b 1", "stored b"),
     ("kv history b", "set"),
     ("kv rollback b", "rolled back b"),
-    ("kv diff b --from 1000000", ""),
+    ("kv diff b --from 0s", ""),
     ("kv rule list", "History"),
     ("kv rule delete b", "deleted the rule"),
     ("kv list", "b"),
