@@ -122,6 +122,6 @@ def test_values_are_validated_as_a_whole(node, caplog):
             wait_until("the settings", lambda retries=retries: settings.value.retries == retries)
             assert Timeouts(20, 60, retries) == settings.value
         registry.kv.put("whole/connect", "2")
-        wait_until(lambda: settings.value == Timeouts(2, 10, 2))
+        wait_until("the settings", lambda: settings.value == Timeouts(2, 10, 2))
         assert "whole/read does not fit Timeouts: out of range" in caplog.text
         assert 1 == caplog.text.count("whole/typo")
