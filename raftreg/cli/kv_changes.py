@@ -24,6 +24,7 @@ OPERATIONS_MAX: Final = 128  # in one transaction or rollout
 VALUE_MAX: Final = 512 * 1024  # bytes
 _BODY_MAX: Final = 500 * 1024  # bytes of JSON per transaction (the limit is 512 KiB)
 _DELETED_HISTORIES_MAX: Final = 4096
+_VALIDATE: Final = "/v1/raftreg/kv/validate"
 _PROBLEMS_MAX: Final = 100  # lines in a report
 
 
@@ -133,12 +134,13 @@ def validate_changes(
 ) -> ValidationReport | None:
     """Check the changes against the rules and, unless in a dry run, the token. Return None if the node is too old."""
     report, done = ValidationReport(), 0
+    # An older node would reject a large body with 413 before it finds that it lacks the route.
+    if changes and client.post(_VALIDATE, {}, accept=(200, 404)).status == 404:
+        return None
     with progress(lambda: f"validated {done} of {len(changes)} keys"):
         for batch in batches(changes):
             body = {"Changes": [change.staged() for change in batch]}
-            response = client.post("/v1/raftreg/kv/validate", body, accept=(200, 404))
-            if response.status == 404:
-                return None
+            response = client.post(_VALIDATE, body)
             for change, row in zip(batch, response.rows(), strict=True):
                 if row["Error"] or not (dry_run or row["Writable"]):
                     report.errors[change.key] = row["Error"] or f'the token may not write "{change.key}"'

@@ -10,7 +10,7 @@ import pytest
 
 from raftreg.cli import kv_changes, kv_sync
 from raftreg.cli.transport import Client, Unreachable
-from tests.cli.test_cli import Runner
+from tests.cli.test_cli import Runner, Stranger
 from tests.cli.test_kv_history import exported, versions
 from tests.dev_node import DevNode
 from tests.e2e.cluster import request
@@ -336,3 +336,12 @@ def test_wrong_usage_exits_with_2(cli, tmp_path, words):
 def test_an_empty_argument_is_not_the_current_directory(cli):
     assert 2 == cli.run("kv", "sync", "", "a/").exit_code
     assert 2 == cli.run("kv", "export", "a/", "--dir", "").exit_code
+
+
+def test_an_older_node_is_detected_with_a_small_request(tmp_path):
+    with Stranger(b"", status=404) as old:
+        cli = Runner(old.address)
+        assert "upgrade that node" in cli.failure("kv", "sync", fill(tmp_path, {"a": bytes(200_000)}), "a/")
+        result = cli.run("kv", "import", "-", "--dry-run", given=exported({"a": bytes(200_000)}))
+    assert (0, True) == (result.exit_code, "not validated in advance" in result.stderr)
+    assert max(int(headers.get("Content-Length", 0)) for headers in old.seen) < 100

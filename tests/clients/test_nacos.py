@@ -15,6 +15,8 @@ import pytest
 
 from raftreg.nacos.requests import NacosRequests
 from tests.certificates import Authority
+from tests.cli.test_cli import Runner
+from tests.cli.test_nacos_import import CONFIGS, NEW_FORMAT, pack
 from tests.clients.installed import needs
 from tests.clients.nacos.programs import Hosts
 from tests.clients.nacos.site import MANAGEMENT, Site, ports, register
@@ -62,6 +64,10 @@ def test_library_finds_services_and_follows_configuration(tmp_path, name):
     register(other, "web", port=81)
     assert [[80], [81]] == [ports(one("instances", "web")) for one in (client, other)]
     assert (["web"], None) == (other("services"), other("get", "app.yml"))
+    (tmp_path / "token").write_text(MANAGEMENT)
+    command = ("kv", "import", "-", "--namespace", "dev", "--token-file", str(tmp_path / "token"))
+    Runner(f"127.0.0.1:{site.reader.http}").output(*command, given=pack(CONFIGS | NEW_FORMAT))
+    wait_until("the import", lambda: other("get", "orders.yml") == CONFIGS["DEFAULT_GROUP/orders.yml"])
     assert [81] == [one["Port"] for one in site.passing("dev--DEFAULT_GROUP--web")]
     with site.timed("the removal of a killed process"):
         other.process.kill()
