@@ -83,6 +83,9 @@ class Hosts:
         if name == "fargo":
             urls = ",".join(f"http://eureka:{password}@{one}/eureka" for one in self._servers.split(","))
             return self._start(lambda _: [CLIENTS / name / "client", urls, *(options or ["xml"])])
+        if name == "nacos-node":
+            node = ["env", f"NODE_PATH={CLIENTS / name}/node_modules", "node"]
+            return self._start(lambda _: [*node, Path(__file__).with_name("driver.js"), *arguments])
         return self._java(name, *options, "Driver", *arguments)
 
     def spring(self, password=""):

@@ -19,6 +19,7 @@ import java.util.Properties;
 public class Driver {
     static final Gson GSON = new Gson();
     static final String GROUP = "DEFAULT_GROUP";
+    static final Properties PROPERTIES = new Properties();
     static NamingService naming;
     static ConfigService config;
 
@@ -33,6 +34,9 @@ public class Driver {
                 return true;
             case "deregister":
                 naming.deregisterInstance(name, GSON.fromJson(value, Instance.class));
+                return true;
+            case "update":
+                NacosFactory.createMaintainService(PROPERTIES).updateInstance(name, GSON.fromJson(value, Instance.class));
                 return true;
             case "batch": // by reflection, because 2.0.4 has no batches
                 NamingService.class.getMethod("batchRegisterInstance", String.class, String.class, List.class)
@@ -64,17 +68,16 @@ public class Driver {
     }
 
     public static void main(String[] arguments) throws Exception {
-        Properties properties = new Properties();
-        properties.put("serverAddr", arguments[0]);
+        PROPERTIES.put("serverAddr", arguments[0]);
         if (!arguments[1].isEmpty()) {
-            properties.put("namespace", arguments[1]);
+            PROPERTIES.put("namespace", arguments[1]);
         }
         if (!arguments[2].isEmpty()) {
-            properties.put("username", "nacos");
-            properties.put("password", arguments[2]);
+            PROPERTIES.put("username", "nacos");
+            PROPERTIES.put("password", arguments[2]);
         }
-        naming = NacosFactory.createNamingService(properties);
-        config = NacosFactory.createConfigService(properties);
+        naming = NacosFactory.createNamingService(PROPERTIES);
+        config = NacosFactory.createConfigService(PROPERTIES);
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, "UTF-8"));
         for (String line; (line = input.readLine()) != null; ) {
             JsonArray words = GSON.fromJson(line, JsonArray.class);
