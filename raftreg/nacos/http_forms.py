@@ -18,6 +18,7 @@ from raftreg.nacos.connections import NacosCall
 from raftreg.runtime.event_loop import paced
 
 _CHUNK: Final = 32 * 1024  # characters decoded at once
+_SHORT: Final = 512  # characters of a value that is decoded without yielding
 _SECRET_MAX: Final = 1024  # bytes
 _FLAGS: Final = {"true": True, "false": False}
 
@@ -33,7 +34,8 @@ class Form:
         """Raises Refused (400). Consul's parser would cut a value at a semicolon, and drop a malformed one."""
         values = _encoded_values(request)
         for name, value in values.items():
-            values[name] = _text([chunk async for chunk in paced(_decode(value), 2)])
+            chunks = _decode(value)
+            values[name] = _text([one async for one in paced(chunks, 1)] if len(value) > _SHORT else chunks)
         return cls(values)
 
     @classmethod
