@@ -25,13 +25,17 @@ from raftreg.eureka.registration import (
 from raftreg.eureka.statuses import EurekaStatus
 from raftreg.http.message import QueryString, Request
 from raftreg.model import Check, Service
-from raftreg.model.instances import SERVICE_MAINTENANCE, fold_address
+from raftreg.model.instances import SERVICE_MAINTENANCE, ZERO_WEIGHT, fold_address, protocol_of
+from raftreg.registry import Registry
+from raftreg.runtime.event_loop import paced
 from raftreg.state.changes import fold
 from raftreg.state.commands import Deregister, Register, Transaction, TxnOperation, decode_outcome
 from raftreg.state.instance_lookup import id_for_protocol, services_called
+from raftreg.state.queries import ServiceHealth
 from raftreg.versions import HOSTS
 
 _ATTEMPTS_MAX: Final = 8
+_AT_ONCE: Final = 500  # instances per event loop iteration
 
 
 class InstancePath(NamedTuple):
@@ -185,10 +189,31 @@ async def _write_status(caller: HttpCaller, current: _Registered, status: Eureka
         check = registration.override_check(service, status.override)
         checks.append(replace(check, id=maintenance[0].id if maintenance else check.id))
         maintenance = []
+    await _drain_twins(caller.registry, service, status.override)
     # The removals count their attempts from 0, and an Idempotency-Key must tell the writes apart.
     await caller.write(Register(service.node, checks=tuple(checks), moves=True), attempt=-1)
     for check in maintenance:
         await remove_check(caller, check, check.id)
+
+
+async def _drain_twins(registry: Registry, service: Service, override: str | None) -> None:
+    """Start or end the maintenance of the process's Nacos registrations, through which it would still get traffic."""
+    address = fold_address(service.address)
+    async for _, twin, checks in paced(registry.whole.local(ServiceHealth(service.name)).value, _AT_ONCE):
+        if (twin.port, protocol_of(twin)) != (service.port, "Nacos") or fold_address(twin.address) != address:
+            continue
+        maintenance = [
+            one
+            for one in checks
+            if one.id.startswith(SERVICE_MAINTENANCE) and not one.id.startswith(ZERO_WEIGHT)
+        ]
+        if override is None or override == "UP":
+            for check in maintenance:
+                await registry.write(Deregister(check.node, check_id=check.id))
+        else:
+            check = registration.override_check(twin, override)
+            check = replace(check, id=maintenance[0].id if maintenance else check.id)
+            await registry.write(Register(twin.node, checks=(check,), moves=True))
 
 
 async def merge_metadata(context: ApiContext, request: Request, target: InstancePath) -> None:

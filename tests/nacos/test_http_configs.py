@@ -143,9 +143,11 @@ async def test_rollout_reaches_the_client_at_the_address_of_a_chosen_instance(ip
             await node.form("POST", "v1/ns/instance", **WEB | {"ip": address})
         task = await waiting_poll(node, line("old"), timeout_ms=30_000 if content == "new" else 1000)
         body = {"Service": "web", "Instances": [f"web/{ip}:1"], "Changes": [{"Key": KEY, "Value": "new"}]}
-        await node.api("POST", "raftreg/kv/rollouts", body)
+        rollout = await node.api("POST", "raftreg/kv/rollouts", body)
         assert (content == "new") == bool((await task).text)
         assert content == (await node.form("GET", V1, **APP)).text
+        [target] = (await node.api("GET", f"raftreg/kv/rollouts/{rollout['ID']}"))["Targets"]
+        assert (content == "new") == (target["Version"] is not None)
 
 
 async def test_each_route_needs_its_permission_and_is_audited(tmp_path, caplog):

@@ -191,6 +191,9 @@ async def test_process_with_the_same_id_in_eureka_and_nacos_keeps_both_registrat
         await update(node, enabled="false")
         assert (0, 0, 0) == await serving(node)
         await update(node, enabled="true")
+        for status, counts in (("OUT_OF_SERVICE", (0, 0, 0)), ("UP", (1, 2, 2))):
+            await node.http("PUT", f"{EUREKA}/status?value={status}")
+            assert counts == await serving(node)
         await node.http("DELETE", EUREKA)
         await client.register("web", 1)
         assert (1, 1, 1) == await serving(node)
