@@ -3,8 +3,8 @@
 import pytest
 
 from tests.clients.installed import needs
-from tests.clients.private_network import isolated
 from tests.clients.nacos.site import Site, ports, register
+from tests.clients.private_network import isolated
 from tests.clients.test_nacos import METADATA
 from tests.e2e.cluster import wait_until
 
@@ -69,3 +69,19 @@ def test_instance_lives_as_long_as_its_process_sends_beats(tmp_path, name):
             "it is gone", lambda: len(site.api("GET", "catalog/service/dev--DEFAULT_GROUP--web")) == 1, 60
         )
     assert [before] == site.api("GET", "health/checks/dev--DEFAULT_GROUP--web")
+
+
+@needs("nacos-go")
+@isolated
+def test_go_client_registers_persistent_instances_over_http(tmp_path):
+    site = Site(tmp_path)
+    client, other = (site.hosts.library("nacos-go", site.token) for _ in range(2))
+    register(client, "db", port=5432, ephemeral=False)
+    client.process.kill()
+    assert other("subscribe", "db") is True
+    other.wait_for("service db", lambda hosts: [one["ephemeral"] for one in hosts] == [False])
+    assert other("deregister", "db", {"ip": client.address, "port": 5432, "ephemeral": False}) is True
+    assert [] == site.passing("db")
+    assert 2 == sum(
+        log.read_text().count('"/nacos/v1/ns/instance/db"') for log in tmp_path.glob("*.audit.log")
+    )

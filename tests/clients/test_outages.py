@@ -33,6 +33,8 @@ PROFILES = {
     "nacos-go": Profile(),
     "nacos-rust": Profile(config_delay_s=60),
     "nacos-3.2.1": Profile(),
+    "nacos-1.4.2": Profile(),
+    "nacos-node": Profile(),
     "fargo": Profile(has_configs=False),
 }
 NAMES = os.environ.get("OUTAGE_CLIENTS", ",".join(PROFILES)).split(",")

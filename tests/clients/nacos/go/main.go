@@ -41,6 +41,12 @@ func run(command, name string, value any) (any, error) {
 			ServiceName: name, Ip: fields["ip"].(string), Port: uint64(fields["port"].(float64)),
 			Weight: 1, Enable: true, Healthy: true, Ephemeral: fields["ephemeral"] != false,
 		})
+	case "deregister":
+		fields := value.(map[string]any)
+		return naming.DeregisterInstance(vo.DeregisterInstanceParam{
+			ServiceName: name, Ip: fields["ip"].(string), Port: uint64(fields["port"].(float64)),
+			Ephemeral: fields["ephemeral"] != false,
+		})
 	case "subscribe":
 		callback := func(instances []model.Instance, _ error) { say("service "+name, instances) }
 		return true, naming.Subscribe(&vo.SubscribeParam{ServiceName: name, SubscribeCallback: callback})
