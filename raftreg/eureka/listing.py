@@ -53,7 +53,8 @@ class Listing:
         is_failing = any(own.base == "UP" or not one.startswith(STATUS_CHECK) for one in critical)
         self._override = own.override
         self.status = "DOWN" if is_failing and own.override in (None, "UP") else own.effective
-        self._lease = stored["leaseInfo"] | _lease_times(service, checks, times) if stored and times else None
+        # Earlier releases stored the timestamps that the client had sent, and those take precedence.
+        self._lease = _lease_times(service, checks, times) | stored["leaseInfo"] if stored and times else None
 
     def has_vip(self, field: str, vip: str) -> bool:
         """Return whether `vipAddress` or `secureVipAddress`, which are comma-separated lists, contain `vip`.

@@ -39,9 +39,11 @@ class EurekaStatus(NamedTuple):
             elif check.id.startswith(STATUS_CHECK):
                 base = check.output.removeprefix(_OUTPUT).removesuffix(_OVERRIDDEN)
                 override = "UP" if check.notes == OVERRIDE_NOTE + "UP" else None
-                status = cls(
-                    base if base in STATUSES else registered, override, check.output.endswith(_OVERRIDDEN)
-                )
+                if base in STATUSES:
+                    status = cls(base, override, check.output.endswith(_OVERRIDDEN))
+                else:
+                    # An earlier release wrote the check. There, an override hid every status but DOWN.
+                    status = cls(registered, override, registered != "DOWN")
         return status._replace(override=maintenance or status.override)
 
     @property

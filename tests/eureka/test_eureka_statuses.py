@@ -4,9 +4,13 @@ import random
 from itertools import product
 
 import pytest
+from msgspec.structs import replace
 
+from raftreg.eureka import registration
 from raftreg.eureka.registration import STATUSES
-from tests.eureka.harness import serving
+from raftreg.model import Check
+from raftreg.state.commands import Register
+from tests.eureka.harness import instance, serving
 
 A = "/eureka/apps/SHOP/a"
 STEPS = [*product(("register", "PUT", "DELETE"), STATUSES)]
@@ -30,7 +34,7 @@ class Eureka:
             self.status, self.override = self.registered if value == "UNKNOWN" else value, None
 
 
-async def _compare(server, steps):
+async def _assert_like_eureka(server, steps):
     model = Eureka()
     for action, value in steps:
         model.step(action, value)
@@ -48,7 +52,7 @@ async def _compare(server, steps):
 @pytest.mark.parametrize("status", ["STARTING", "OUT_OF_SERVICE"])
 async def test_a_deployment_enables_an_instance_that_started_disabled(status):
     async with serving() as server:
-        await _compare(
+        await _assert_like_eureka(
             server, [("register", status), ("PUT", "UP"), ("register", status), ("DELETE", "UNKNOWN")]
         )
 
@@ -59,7 +63,7 @@ async def test_every_pair_of_status_and_override_and_what_follows():
     async with serving() as server:
         for first, override, later in product(STATUSES, repeat=3):
             steps = [("register", first), ("PUT", override), ("register", later)]
-            await _compare(server, steps + chance.choices(STEPS, k=6))
+            await _assert_like_eureka(server, steps + chance.choices(STEPS, k=6))
 
 
 async def test_up_hides_no_expired_lease_and_a_new_lease_has_its_own_status():
@@ -78,3 +82,16 @@ async def test_an_invalid_status_leaves_the_override():
         await server.register(overriddenStatus="DOWN")
         assert 400 == await server.status("DELETE", f"{A}/status?value=WEIRD")
         assert "DOWN" == (await server.shown())["status"]
+
+
+@pytest.mark.parametrize(("status", "expected"), [("STARTING", "OUT_OF_SERVICE"), ("DOWN", "DOWN")])
+async def test_an_instance_that_an_earlier_release_stored_reads_as_it_did(status, expected):
+    service = replace(registration.service_of("shop", instance(status=status)["instance"]), node="n1")
+    lease = registration.stored_fields(service)["leaseInfo"]
+    lease |= {f"{name}Timestamp": 0 for name in ("registration", "lastRenewal", "eviction", "serviceUp")}
+    own = Check("n1", "eureka:status:shop/a", "", output=f"Registered as {status}", service_id=service.id)
+    checks = own, registration.override_check(service, "OUT_OF_SERVICE")
+    async with serving() as server:
+        await server.leader.write(Register("n1", service=service, checks=checks))
+        found = await server.shown()
+        assert (expected, lease) == (found["status"], found["leaseInfo"])
