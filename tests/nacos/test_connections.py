@@ -157,7 +157,7 @@ async def test_client_that_sends_its_setup_first_is_reset_instead_of_rejected(mo
         monkeypatch.setattr("raftreg.registry.member_advice.LeaderContact.is_cut_off", lambda _: True)
         client.reading = asyncio.create_task(client.read_stream({}))
         await client.push("ConnectResetRequest")
-        await client.ok("ServerCheckRequest")
+        assert 200 == (await client.ok("ServerCheckRequest"))["resultCode"]
 
 
 async def test_node_that_was_paused_gives_its_clients_time_to_register_elsewhere(monkeypatch):
