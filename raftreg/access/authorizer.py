@@ -13,7 +13,7 @@ from raftreg.structs import FrozenStruct, MutableStruct
 
 # --- Missing permissions, counted so that operators can switch to default deny safely
 
-KNOWN_TOKEN: Final = "a token that exists"  # reported as missing for an unknown or expired token
+VALID_TOKEN: Final = "a token that exists"  # reported as missing for an unknown or expired token
 ROWS_MAX: Final = 1000  # the oldest rows are evicted
 
 
@@ -140,24 +140,26 @@ class Authorizer:
     def require(self, resource: str, access: str, name: str = "", *, shown: str | None = None) -> None:
         """Raise Denied unless the token has the permission. `shown` replaces the name in the error message."""
         if VERDICT.get() is not None:
-            _tell(RequiredPermission(resource, access, name))
+            _record_verdict(RequiredPermission(resource, access, name))
         if not self.may(resource, access, name):
             raise refusal(RequiredPermission(resource, access, name), shown)
 
-    def require_found(self, resource: str, access: str, name: str, *, shown: str | None = None) -> None:
+    def require_found(
+        self, resource: str, access: str, name: str, *, display_name: str | None = None
+    ) -> None:
         """Like `require`, for a name from a stored record. The error contains it only if the token may read it."""
         try:
-            self.require(resource, access, name, shown=shown)
+            self.require(resource, access, name, shown=display_name)
         except Denied:
-            if name == shown or self.rights.level(resource, name):
+            if name == display_name or self.rights.level(resource, name):
                 raise
-            raise refusal(RequiredPermission(resource, access, HIDDEN), shown) from None
+            raise refusal(RequiredPermission(resource, access, HIDDEN), display_name) from None
 
     def require_all(self, resource: str) -> None:
         """Raise Denied unless the token may read every name of the resource."""
         if resource not in self.rights.open:
             need = RequiredPermission(f"{resource}_prefix", "read", "")
-            _tell(need)
+            _record_verdict(need)
             self._note(need)
             raise refusal(need)
 
@@ -166,24 +168,24 @@ class Authorizer:
         return (self.strict or self.rights).all_writable.issuperset(resources)
 
     def require_either(
-        self, first: RequiredPermission, second: RequiredPermission, *, shown: str | None = None
+        self, first: RequiredPermission, second: RequiredPermission, *, display_name: str | None = None
     ) -> None:
         """Raise Denied for the second permission, as `require_found` does, unless the token has one of them."""
-        rights = self.rights if self.strict is None else self.strict
-        if rights.level(first.resource, first.name) >= LEVELS[first.access]:
-            _tell(first)
+        permissions = self.rights if self.strict is None else self.strict
+        if permissions.level(first.resource, first.name) >= LEVELS[first.access]:
+            _record_verdict(first)
             return
         if self.rights.level(first.resource, first.name) >= LEVELS[first.access]:
-            _tell(first)
+            _record_verdict(first)
             self.may(*second)
         else:
-            self.require_found(*second, shown=shown)
+            self.require_found(*second, display_name=display_name)
 
     def require_tree(self, prefix: str) -> None:
         """Raise Denied unless the token may write every key below the prefix."""
         is_allowed = self.rights.may_write_below(prefix)
         need = RequiredPermission("key", "write", prefix)
-        _tell(need)
+        _record_verdict(need)
         if not is_allowed or (self.strict is not None and not self.strict.may_write_below(prefix)):
             self._note(need)
         if not is_allowed:
@@ -194,7 +196,7 @@ class Authorizer:
             self.lacks.append(need)
 
 
-def _tell(need: RequiredPermission) -> None:
+def _record_verdict(need: RequiredPermission) -> None:
     verdict = VERDICT.get()
     if verdict is not None:
         verdict.note((str(need),))

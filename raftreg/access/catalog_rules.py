@@ -32,29 +32,29 @@ _SERVICE_CHECK: Final = "service:"
 _SUFFIXES_MAX: Final = 3  # lookups by ID strip at most this many suffixes
 
 
-def register(judge: Authorizer, state: State, command: Register) -> None:
+def register(authorizer: Authorizer, state: State, command: Register) -> None:
     """Require write on the node if it is new or changes, and on the service and the checks."""
     catalog, node, service = state.catalog, command.node_name, command.service
     by_host = command.moves and state.level >= HOSTS
     host = catalog.host(node)
     if host is None or (command.node is not None and _changes(host.node, command.node)):
-        judge.require("node", "write", node)
+        authorizer.require("node", "write", node)
     if command.node is not None:
-        _require_renamed(judge, catalog, command.node.id, node)
+        _require_renamed(authorizer, catalog, command.node.id, node)
     if service is not None:
-        _put_service(judge, catalog, node, service, moves=command.moves, by_host=by_host)
+        _put_service(authorizer, catalog, node, service, moves=command.moves, by_host=by_host)
     for check in command.checks:
         owner = None if host is None else host.services.get(check.service_id)
         if service is not None and check.service_id == service.id:
             owner = service
         elif owner is not None:
-            judge.require_found("service", "write", owner.name, shown=check.service_id)
+            authorizer.require_found("service", "write", owner.name, display_name=check.service_id)
         elif check.service_id:
             raise Refused(500, f"Unknown service '{check.service_id}' for check '{check.id}'")
-        _put_check(judge, catalog, node, check, owner, by_host=by_host)
+        _put_check(authorizer, catalog, node, check, owner, by_host=by_host)
 
 
-def deregister(judge: Authorizer, state: State, command: Deregister) -> None:
+def deregister(authorizer: Authorizer, state: State, command: Deregister) -> None:
     """Require write on the node, or on the service that is removed or owns the check."""
     host, node = state.catalog.host(command.node), RequiredPermission("node", "write", command.node)
     names = []
@@ -65,50 +65,50 @@ def deregister(judge: Authorizer, state: State, command: Deregister) -> None:
         check = host.checks.get(command.check_id)
         names = [check.service_name] if check is not None and check.service_id else []
     if not names:
-        judge.require(*node)
+        authorizer.require(*node)
     for name in names:
-        judge.require_either(
+        authorizer.require_either(
             node,
             RequiredPermission("service", "write", name),
-            shown=name if name == command.service_id else None,
+            display_name=name if name == command.service_id else None,
         )
 
 
-def operate(judge: Authorizer, state: State, step: TxnOperation, made: Registered) -> None:
+def operate(authorizer: Authorizer, state: State, step: TxnOperation, made: Registered) -> None:
     """Require the permissions for one operation of a transaction that writes a node, a service or a check."""
     catalog, is_set = state.catalog, step.verb in ("set", "cas")
     if step.node is not None:
-        judge.require("node", "write", step.node.name)
-        _require_renamed(judge, catalog, step.node.id, step.node.name)
+        authorizer.require("node", "write", step.node.name)
+        _require_renamed(authorizer, catalog, step.node.id, step.node.name)
     elif (service := step.service) is not None:
         host = catalog.host(service.node)
-        known = None if host is None else host.services.get(service.id)
-        if service.name or known is None:
-            judge.require("service", "write", service.name or service.id)
+        existing = None if host is None else host.services.get(service.id)
+        if service.name or existing is None:
+            authorizer.require("service", "write", service.name or service.id)
         if is_set:
-            _put_service(judge, catalog, service.node, service)
+            _put_service(authorizer, catalog, service.node, service)
             made[fold(service.node), service.id] = service
-        elif known is not None:
-            _require_service(judge, known, service.id)
+        elif existing is not None:
+            _require_service(authorizer, existing, service.id)
     elif (check := step.check) is not None:
         host = catalog.host(check.node)
         replaced = None if host is None else host.checks.get(check.id)
         if replaced is not None and not is_set:
-            require_check(judge, replaced)
+            require_check(authorizer, replaced)
             return
         owner = made.get((fold(check.node), check.service_id))
         owner = owner or (None if host is None else host.services.get(check.service_id))
         if owner is not None:
-            judge.require_found("service", "write", owner.name, shown=check.service_id)
-        _put_check(judge, catalog, check.node, check, owner)
+            authorizer.require_found("service", "write", owner.name, display_name=check.service_id)
+        _put_check(authorizer, catalog, check.node, check, owner)
 
 
-def require_check(judge: Authorizer, check: Check) -> None:
+def require_check(authorizer: Authorizer, check: Check) -> None:
     """Require write on the service or the node that owns a stored check."""
     if check.service_id:
-        judge.require_found("service", "write", check.service_name)
+        authorizer.require_found("service", "write", check.service_name)
     else:
-        judge.require_found("node", "write", check.node)
+        authorizer.require_found("node", "write", check.node)
 
 
 def _changes(old: Node, new: Node) -> bool:
@@ -117,11 +117,11 @@ def _changes(old: Node, new: Node) -> bool:
     )
 
 
-def _require_renamed(judge: Authorizer, catalog: Catalog, node_id: str, name: str) -> None:
+def _require_renamed(authorizer: Authorizer, catalog: Catalog, node_id: str, name: str) -> None:
     """Require write on the node that has this ID under another name, because the change removes it."""
     previous = catalog.hosts.get(catalog.name_of_id.get(node_id, "")) if node_id else None
     if previous is not None and fold(previous.node.name) != fold(name):
-        judge.require_found("node", "write", previous.node.name)
+        authorizer.require_found("node", "write", previous.node.name)
 
 
 def _names(service: Service) -> list[str]:
@@ -130,13 +130,13 @@ def _names(service: Service) -> list[str]:
     return [service.name, *others - {fold(service.name)}] if others else [service.name]
 
 
-def _require_service(judge: Authorizer, stored: Service, shown: str) -> None:
+def _require_service(authorizer: Authorizer, stored: Service, display_name: str) -> None:
     for name in _names(stored):
-        judge.require_found("service", "write", name, shown=shown)
+        authorizer.require_found("service", "write", name, display_name=display_name)
 
 
 def _put_service(
-    judge: Authorizer,
+    authorizer: Authorizer,
     catalog: Catalog,
     node: str,
     service: Service,
@@ -146,28 +146,28 @@ def _put_service(
 ) -> None:
     names = _names(service)
     for name in names:
-        judge.require("service", "write", name)
-    if judge.writes_all("service"):
+        authorizer.require("service", "write", name)
+    if authorizer.writes_all("service"):
         return
     if service.id == SERVER_SERVICE:
         # This ID marks a node as a member of the cluster.
-        judge.require("service", "write", SERVER_SERVICE)
+        authorizer.require("service", "write", SERVER_SERVICE)
     host = catalog.host(node)
     replaced = None if host is None else host.services.get(service.id)
-    if replaced is not None and not (by_host and _are_apart(host, service, replaced)):
-        _require_service(judge, replaced, service.name)
+    if replaced is not None and not (by_host and _are_from_different_hosts(host, service, replaced)):
+        _require_service(authorizer, replaced, service.name)
     if not moves and _is_stored(host, service):
         return
     alike = (at.services[one] for at, one in _stored(catalog, catalog.service_places, service.id))
     if _has_suffix(service.id) or any(
         one.name != service.name or (one.extra and _names(one) != names) for one in alike
     ):
-        for other in _sharing(services_called, catalog, service.id, _place(host, node, service)):
-            _require_service(judge, other, service.name)
+        for other in _records_sharing_id(services_called, catalog, service.id, _place(host, node, service)):
+            _require_service(authorizer, other, service.name)
 
 
 def _put_check(
-    judge: Authorizer,
+    authorizer: Authorizer,
     catalog: Catalog,
     node: str,
     check: Check,
@@ -177,19 +177,19 @@ def _put_check(
 ) -> None:
     """Require the permissions for a check, apart from write on `owner`, which is None for a check of the node."""
     if owner is None or not check.service_id or _is_reserved(check):
-        judge.require("node", "write", node)
+        authorizer.require("node", "write", node)
     if check.type == "script":
-        judge.require("agent", "write", node)
+        authorizer.require("agent", "write", node)
     if check.probe is not None and check.probe.kind == "alias":
-        _require_alias(judge, check)
-    if judge.writes_all("service", "node"):
+        _require_alias(authorizer, check)
+    if authorizer.writes_all("service", "node"):
         return
     host = catalog.host(node)
     replaced = None if host is None else host.checks.get(check.id)
     if replaced is not None and not _is_misnamed(replaced, owner):
         other = None if host is None else host.services.get(replaced.service_id)
-        if not (by_host and _are_apart(host, owner, other)):
-            require_check(judge, replaced)
+        if not (by_host and _are_from_different_hosts(host, owner, other)):
+            require_check(authorizer, replaced)
     # A node-level check has no address, and thousands of nodes may share its ID.
     if owner is None or (
         replaced is not None and replaced.service_id == owner.id and _is_stored(host, owner)
@@ -197,12 +197,12 @@ def _put_check(
         return
     alike = (at.checks[one] for at, one in _stored(catalog, catalog.check_places, check.id))
     if _has_suffix(check.id) or any(one.service_name != owner.name for one in alike):
-        for shared in _sharing(checks_called, catalog, check.id, _place(host, node, owner)):
+        for shared in _records_sharing_id(checks_called, catalog, check.id, _place(host, node, owner)):
             if not _is_misnamed(shared, owner):
-                require_check(judge, shared)
+                require_check(authorizer, shared)
 
 
-def _are_apart(host: Host | None, one: Service | None, other: Service | None) -> bool:
+def _are_from_different_hosts(host: Host | None, one: Service | None, other: Service | None) -> bool:
     """Return whether the two services were registered by different client hosts, with different addresses.
 
     The node then stores both, with their checks, even if the IDs match, as two Consul agents would. See
@@ -263,25 +263,25 @@ def _is_reserved(check: Check) -> bool:
     return check.id in _NODE_CHECKS
 
 
-def _require_alias(judge: Authorizer, alias: Check) -> None:
+def _require_alias(authorizer: Authorizer, alias: Check) -> None:
     """Require read on everything that an alias may follow, now or later: it copies their status and output."""
     node, names = option(alias, "AliasNode"), allowed_services(alias)
     if node:
-        judge.require("node", "read", node)
+        authorizer.require("node", "read", node)
     elif not option(alias, HIDES_NODE):
-        judge.require_all("node")
+        authorizer.require_all("node")
     target = option(alias, "AliasService")
     if target and names is None:
-        judge.require_all("service")
+        authorizer.require_all("service")
     for name in names or ():
-        judge.require_found("service", "read", name, shown=target)
+        authorizer.require_found("service", "read", name, display_name=target)
 
 
 def _place(host: Host | None, node: str, service: Service) -> str:
     return fold_address(service.address or node) if host is None else place_of(host, service)
 
 
-def _sharing(
+def _records_sharing_id(
     called: Callable[[Catalog, str], list[tuple[str, Record]]], catalog: Catalog, record_id: str, place: str
 ) -> Iterator[Record]:
     """Yield the stored records that clients could confuse with a new one that has this ID and address.

@@ -24,8 +24,10 @@ class DnsLookup:
 
     def __init__(self, access: AclResolver) -> None:
         self._access = access
-        self._guard: _Collecting | None = None
-        self._of_queries: dict[str, _Noting] = {}  # by the secret of the prepared query's token
+        self._guard: _CollectingRegistry | None = None
+        self._by_query_token: dict[
+            str, _QueryTokenRegistry
+        ] = {}  # by the secret of the prepared query's token
         access.on_forget(self._forget)
 
     def __call__(self, query: "StateQuery[T]", /) -> QueryResult[T]:
@@ -37,15 +39,15 @@ class DnsLookup:
         access = self._access
         if access.mode == "off":
             return access.registry
-        guard = self._of_queries.get(secret) if secret else self._guard
+        guard = self._by_query_token.get(secret) if secret else self._guard
         if guard is None and secret:
-            if len(self._of_queries) >= _TOKENS_MAX:
-                self._of_queries.clear()
-            guard = self._of_queries[secret] = _Noting(
+            if len(self._by_query_token) >= _TOKENS_MAX:
+                self._by_query_token.clear()
+            guard = self._by_query_token[secret] = _QueryTokenRegistry(
                 access.registry, access, access.caller(secret, "", "dns")
             )
         elif guard is None:
-            guard = self._guard = _Collecting(access.registry, access, access.caller("", "", "dns"))
+            guard = self._guard = _CollectingRegistry(access.registry, access, access.caller("", "", "dns"))
         guard.refresh()
         return guard
 
@@ -68,7 +70,7 @@ class DnsLookup:
     def _forget(self) -> None:
         """Drop the cached views, because an agent token changed."""
         self._guard = None
-        self._of_queries.clear()
+        self._by_query_token.clear()
 
     def lacked(self) -> tuple[str, ...]:
         """Return and reset the permissions that were missing since the last call."""
@@ -87,33 +89,37 @@ class DnsLookup:
         self._access.missing.note(client, self.accessor, lacks)
 
 
-class _Collecting(GuardedRegistry):
+class _CollectingRegistry(GuardedRegistry):
     """A guarded registry that collects missing permissions for `DnsLookup.lacked`."""
 
     def __init__(self, whole: Registry, access: AclResolver, caller: AclCaller) -> None:
         super().__init__(whole, access, caller)
         self.lacks: dict[str, None] = {}
         # The last large result: unfiltered result, caller, filtered result, missing permissions.
-        self._long: tuple[object, AclCaller, QueryResult[Any], dict[str, None]] | None = None
+        self._large_result: tuple[object, AclCaller, QueryResult[Any], dict[str, None]] | None = None
 
     def local(self, query: "StateQuery[T]") -> QueryResult[T]:
         """Cache the last large result, because DNS requests it again in each step of building an answer."""
         found = self._whole.local(query)
         if not isinstance(found.value, Sequence) or len(found.value) < _LONG:
             return super().local(query)
-        if self._long is None or self._long[0] is not found or self._long[1] is not self.caller:
+        if (
+            self._large_result is None
+            or self._large_result[0] is not found
+            or self._large_result[1] is not self.caller
+        ):
             before, self.lacks = self.lacks, {}
-            self._long = found, self.caller, super().local(query), self.lacks
+            self._large_result = found, self.caller, super().local(query), self.lacks
             self.lacks = before
-        self.lacks.update(self._long[3])
-        return self._long[2]
+        self.lacks.update(self._large_result[3])
+        return self._large_result[2]
 
-    def _note(self, lacks: Collection[object]) -> None:
-        self.lacks.update(dict.fromkeys(map(str, lacks)))
+    def _note(self, missing_permissions: Collection[object]) -> None:
+        self.lacks.update(dict.fromkeys(map(str, missing_permissions)))
 
 
-class _Noting(_Collecting):
+class _QueryTokenRegistry(_CollectingRegistry):
     """The view of a prepared query's token. Missing permissions are attributed to the token, not the client."""
 
-    def _note(self, lacks: Collection[object]) -> None:
-        GuardedRegistry._note(self, lacks)
+    def _note(self, missing_permissions: Collection[object]) -> None:
+        GuardedRegistry._note(self, missing_permissions)

@@ -47,7 +47,7 @@ _NOTE_BYTES: Final = 640  # memory of the callbacks that count missing permissio
 _WHO_MAX: Final = 256  # characters of a token's description that each version keeps
 UNKNOWN: Final = "ACL not found"
 _UNLISTED: Final = "none: it has no rule, so that nobody may do it"
-_INSIDE: Final = "none: only nodes ask this"
+_NODES_ONLY: Final = "none: only nodes ask this"
 
 
 # The members of `Registry` that a token's view has without a check. All others are overridden or closed.
@@ -62,13 +62,13 @@ SAFE: Final = frozenset(
 )
 
 
-class _Seen:
+class _FilteredResult:
     """An ACL-filtered result. It is cached with the full result, for all tokens with the same permissions."""
 
     __slots__ = ("answer", "lacks")
 
-    def __init__(self, answer: ReadResult[Any], lacks: Iterable[RequiredPermission]) -> None:
-        self.answer, self.lacks = answer, tuple(map(str, lacks))
+    def __init__(self, result: ReadResult[Any], missing_permissions: Iterable[RequiredPermission]) -> None:
+        self.answer, self.lacks = result, tuple(map(str, missing_permissions))
 
 
 class _Permit:
@@ -99,9 +99,9 @@ class _Unfiltered(Registry):
         self._guard = guard
 
     async def read(self, query: "StateQuery[T]", options: ReadOptions = DEFAULT_READ) -> ReadResult[T]:
-        answer = await self._reader.read(query, self._guard.permitted(options))
+        result = await self._reader.read(query, self._guard.permitted(options))
         self._guard.refresh()
-        return answer
+        return result
 
 
 class TokenResolver(AclModeSource, Protocol):
@@ -166,11 +166,11 @@ class GuardedRegistry(ConditionalRegistry):
             wait_s = min(wait_s, max(self.caller.expires_ns / 1e9 - self.clock.wall(), _LAST_WAIT_S))
         return replace(options, permit=permit, wait_s=wait_s)
 
-    def _judge(self) -> Authorizer:
+    def _authorizer(self) -> Authorizer:
         self.refresh()
         return Authorizer(self.caller.rights, self.caller.strict)
 
-    def _plainly_may(self, resource: str, access: str, name: str) -> bool:
+    def _is_explicitly_allowed(self, resource: str, access: str, name: str) -> bool:
         """Fast path: return whether the default policy is deny and the token has the permission."""
         self.refresh()
         caller = self.caller
@@ -181,34 +181,36 @@ class GuardedRegistry(ConditionalRegistry):
         if (
             self.caller.expires_ns
             or self.state.level < PRECONDITIONS
-            or not self._plainly_may("key", "write", key)
+            or not self._is_explicitly_allowed("key", "write", key)
         ):
             return None
         return Precondition(self.caller.accessor, self.caller.version)
 
-    def _note(self, lacks: Collection[object]) -> None:
-        if lacks:
-            self._access.missing.note(self.caller.who, self.caller.accessor, tuple(map(str, lacks)))
+    def _note(self, missing_permissions: Collection[object]) -> None:
+        if missing_permissions:
+            self._access.missing.note(
+                self.caller.who, self.caller.accessor, tuple(map(str, missing_permissions))
+            )
 
     def require(self, resource: str, access: str, name: str = "") -> None:
-        if VERDICT.get() is None and self._plainly_may(resource, access, name):
+        if VERDICT.get() is None and self._is_explicitly_allowed(resource, access, name):
             return
-        judge = self._judge()
+        authorizer = self._authorizer()
         try:
-            judge.require(resource, access, name)
+            authorizer.require(resource, access, name)
         finally:
-            self._note(judge.lacks)
+            self._note(authorizer.lacks)
 
     def may(self, resource: str, access: str, name: str = "") -> bool:
-        if self._plainly_may(resource, access, name):
+        if self._is_explicitly_allowed(resource, access, name):
             return True
-        judge = self._judge()
-        is_allowed = judge.may(resource, access, name)
-        self._note(judge.lacks)
+        authorizer = self._authorizer()
+        is_allowed = authorizer.may(resource, access, name)
+        self._note(authorizer.lacks)
         return is_allowed
 
     def has_permission(self, resource: str, access: str, name: str = "") -> bool:
-        return self._judge().may(resource, access, name)
+        return self._authorizer().may(resource, access, name)
 
     def on_behalf(self, secret: str) -> Registry:
         return self._access.enter(secret, self.caller.client)
@@ -223,8 +225,8 @@ class GuardedRegistry(ConditionalRegistry):
         return self.caller.rights, self.caller.strict
 
     def visible(self, changes: Sequence[Change]) -> tuple[Sequence[Change], Collection[object]]:
-        judge = self._judge()
-        return [seen for change in changes for seen in visible_parts(judge, change)], judge.lacks
+        authorizer = self._authorizer()
+        return [seen for change in changes for seen in visible_parts(authorizer, change)], authorizer.lacks
 
     def note_missing(self, lacks: Collection[object]) -> None:
         self._note(lacks)
@@ -233,19 +235,19 @@ class GuardedRegistry(ConditionalRegistry):
         await self._permit_write(command)
 
     async def _permit_write(self, command: Command) -> Precondition:
-        rule, judge = COMMANDS.get(type(command)), self._judge()
+        rule, authorizer = COMMANDS.get(type(command)), self._authorizer()
         if rule is None:
             raise Denied(_UNLISTED)
         looks_up = type(command) in LOOKS_UP
         if looks_up:  # include writes just made through other nodes
             await self._reader.read(Nothing(), DEFAULT_READ)
-            judge = self._judge()
+            authorizer = self._authorizer()
         try:
-            rule(judge, self.state, command)
+            rule(authorizer, self.state, command)
         finally:
-            self._note(judge.lacks)
+            self._note(authorizer.lacks)
         caller = self.caller
-        if looks_up and not judge.writes_all("node", "service", "query"):
+        if looks_up and not authorizer.writes_all("node", "service", "query"):
             return Precondition(
                 caller.accessor, caller.version, owners_of(self.state, caller.rights, command)
             )
@@ -275,10 +277,10 @@ class GuardedRegistry(ConditionalRegistry):
         written = await transaction
         if isinstance(written.value, bytes) and written.value:
             # The write took effect, so its result is filtered by the permissions that allowed it.
-            judge = Authorizer(self.caller.rights, self.caller.strict)
+            authorizer = Authorizer(self.caller.rights, self.caller.strict)
             whole = decode_outcome(written.value)
-            outcome, _ = await _judged(QUERIES[TransactionRead], judge, whole)
-            self._note(judge.lacks)
+            outcome, _ = await _filter_rows(QUERIES[TransactionRead], authorizer, whole)
+            self._note(authorizer.lacks)
             if outcome != whole:
                 return Ok(written.index, encode_outcome(cast("TxnOutcome", outcome)))
         return written
@@ -291,13 +293,13 @@ class GuardedRegistry(ConditionalRegistry):
         return super().first_result(self._scoped(request_id))
 
     def _permit_message(self, kind: str, payload: object) -> Precondition:
-        rule, judge = MESSAGES.get(kind), self._judge()
+        rule, authorizer = MESSAGES.get(kind), self._authorizer()
         if rule is None:
             raise Denied(_UNLISTED)
         try:
-            rule(judge, self.state, payload)
+            rule(authorizer, self.state, payload)
         finally:
-            self._note(judge.lacks)
+            self._note(authorizer.lacks)
         return Precondition(
             self.caller.accessor, self.caller.version, owners_of_message(self.state, kind, payload)
         )
@@ -308,15 +310,15 @@ class GuardedRegistry(ConditionalRegistry):
 
     def _admitted(self, query: "StateQuery[Any]") -> tuple[ResultFilter, Authorizer]:
         """Return the filter for the query's result. Raises Denied if the token may not run the query at all."""
-        shown, judge = QUERIES.get(type(_subject(query))), self._judge()
-        if shown is None or shown.form == "inside":
-            raise Denied(_UNLISTED if shown is None else _INSIDE)
-        if shown.before is not None:
+        result_filter, authorizer = QUERIES.get(type(_subject(query))), self._authorizer()
+        if result_filter is None or result_filter.form == "inside":
+            raise Denied(_UNLISTED if result_filter is None else _NODES_ONLY)
+        if result_filter.before is not None:
             try:
-                shown.before(judge, self.state, query)
+                result_filter.before(authorizer, self.state, query)
             finally:
-                self._note(judge.lacks)
-        return shown, judge
+                self._note(authorizer.lacks)
+        return result_filter, authorizer
 
     async def read(self, query: "StateQuery[T]", options: ReadOptions = DEFAULT_READ) -> ReadResult[T]:
         """Run a query and filter its result by the permissions that the token has after any wait."""
@@ -326,54 +328,54 @@ class GuardedRegistry(ConditionalRegistry):
             verdict = VERDICT.get()
             if verdict is not None:
                 verdict.note((str(RequiredPermission("key", "read", query.key)),))
-            answer = await self._reader.read(query, self.permitted(options) if options.index else options)
+            result = await self._reader.read(query, self.permitted(options) if options.index else options)
             self.refresh()
             if self.caller.rights is caller.rights:
-                return cast("ReadResult[T]", answer)
+                return cast("ReadResult[T]", result)
             options = replace(options, index=0)
         return await self._read(query, options)
 
     async def _read(self, query: "StateQuery[T]", options: ReadOptions) -> ReadResult[T]:
         subject = _subject(query)
-        shown = QUERIES.get(type(subject))
-        lacks: Collection[object] = ()
-        if shown is None or shown.before is not None or shown.form == "inside":
-            shown, judge = self._admitted(query)
-            lacks = judge.lacks
-        if shown.by_service and not await self._may_read_service(subject.name, options):
-            _tell_hidden((str(RequiredPermission("service", "read", subject.name)),), hides=True)
+        result_filter = QUERIES.get(type(subject))
+        missing_permissions: Collection[object] = ()
+        if result_filter is None or result_filter.before is not None or result_filter.form == "inside":
+            result_filter, authorizer = self._admitted(query)
+            missing_permissions = authorizer.lacks
+        if result_filter.by_service and not await self._may_read_service(subject.name, options):
+            _audit_hidden((str(RequiredPermission("service", "read", subject.name)),), hides=True)
             return ReadResult(1, cast("T", ()), known_leader=False, filtered=True)
         # Such a response cannot be reused (see below), so identical requests must not wait for it.
-        if lacks or not (self.caller.secret or shown.resources <= self.caller.open):
+        if missing_permissions or not (self.caller.secret or result_filter.resources <= self.caller.open):
             options = replace(options, sharing=None)
         admitted = self.caller
-        answer = await self._reader.read(query, self.permitted(options))
+        result = await self._reader.read(query, self.permitted(options))
         self.refresh()
         if self.caller.rights is not admitted.rights:
             return await self._read(query, replace(options, index=0))
-        if lacks:
-            answer.repeat = None  # missing permissions are counted per request
-        if shown.row is None:
-            return answer
+        if missing_permissions:
+            result.repeat = None  # missing permissions are counted per request
+        if result_filter.row is None:
+            return result
         caller = self.caller
-        if shown.resources <= caller.open:
-            return answer
-        seen = answer.encodings.get(caller.rights)
-        if not isinstance(seen, _Seen):
-            seen = await self._see(shown, answer)
+        if result_filter.resources <= caller.open:
+            return result
+        seen = result.encodings.get(caller.rights)
+        if not isinstance(seen, _FilteredResult):
+            seen = await self._filter_result(result_filter, result)
         # Do not cache for anonymous requests: their missing permissions are counted per client address.
-        repeat = answer.repeat if caller.secret else None
+        repeat = result.repeat if caller.secret else None
         if seen.lacks:
             note = partial(self._access.missing.note, caller.who, caller.accessor, seen.lacks)
             note()
             if repeat is not None:
                 repeat.note = note
                 repeat.held_bytes += _NOTE_BYTES + sum(map(getsizeof, seen.lacks))
-            _tell_hidden(seen.lacks, hides=bool(answer.value) and not seen.answer.value)
-        if shown.refuses and seen.answer.value is None and answer.value is not None:
+            _audit_hidden(seen.lacks, hides=bool(result.value) and not seen.answer.value)
+        if result_filter.refuses and seen.answer.value is None and result.value is not None:
             raise Denied(seen.lacks[0])
         visible, filtered = seen.answer, seen.answer.filtered and caller.has_token
-        contact = answer.known_leader, answer.last_contact_ms
+        contact = result.known_leader, result.last_contact_ms
         return ReadResult(visible.index, visible.value, *contact, visible.encodings, filtered, repeat)
 
     async def _may_read_service(self, name: str, options: ReadOptions) -> bool:
@@ -382,26 +384,28 @@ class GuardedRegistry(ConditionalRegistry):
             await self._reader.read(Nothing(), DEFAULT_READ)
         return self.may("service", "read", name)
 
-    async def _see(self, shown: ResultFilter, answer: ReadResult[Any]) -> _Seen:
+    async def _filter_result(self, result_filter: ResultFilter, result: ReadResult[Any]) -> _FilteredResult:
         """Filter a result, and cache the filtered copy for all tokens with the same permissions."""
-        judge = self._judge()
-        value, filtered = await _judged(shown, judge, answer.value)
-        encodings = answer.encodings.within(judge.rights)
-        seen = _Seen(ReadResult(answer.index, value, encodings=encodings, filtered=filtered), judge.lacks)
+        authorizer = self._authorizer()
+        value, filtered = await _filter_rows(result_filter, authorizer, result.value)
+        encodings = result.encodings.within(authorizer.rights)
+        seen = _FilteredResult(
+            ReadResult(result.index, value, encodings=encodings, filtered=filtered), authorizer.lacks
+        )
         rows = len(value) if isinstance(value, tuple | dict) else 1
-        answer.encodings.keep(judge.rights, seen, rows * _ROW_BYTES)
+        result.encodings.keep(authorizer.rights, seen, rows * _ROW_BYTES)
         return seen
 
     def local(self, query: "StateQuery[T]") -> QueryResult[T]:
         """Run a query on the local state and filter its result."""
-        shown, judge = self._admitted(query)
+        result_filter, authorizer = self._admitted(query)
         found = self._whole.local(query)
-        if shown.row is None or shown.resources <= judge.open:
+        if result_filter.row is None or result_filter.resources <= authorizer.open:
             return found
-        value, _ = _judged_now(shown, judge, found.value)
-        self._note(judge.lacks)
-        if value is None and found.value is not None and shown.refuses:
-            raise Denied(str(judge.lacks[0]))
+        value, _ = _filter_rows_now(result_filter, authorizer, found.value)
+        self._note(authorizer.lacks)
+        if value is None and found.value is not None and result_filter.refuses:
+            raise Denied(str(authorizer.lacks[0]))
         return QueryResult(found.index, cast("T", value))
 
 
@@ -409,7 +413,7 @@ def _closed(member: Any) -> object:
     """Return a member of the same kind and signature that raises Denied."""
 
     def deny(*args: object, **named: object) -> NoReturn:
-        raise Denied(_INSIDE)
+        raise Denied(_NODES_ONLY)
 
     async def deny_async(*args: object, **named: object) -> NoReturn:
         deny()
@@ -447,8 +451,8 @@ class _RemoteGuard(GuardedRegistry):
     def whole(self) -> Registry:
         return self._whole
 
-    def _note(self, lacks: Collection[object]) -> None:
-        self._local._note(lacks)
+    def _note(self, missing_permissions: Collection[object]) -> None:
+        self._local._note(missing_permissions)
 
 
 def _subject(query: "StateQuery[Any]") -> Any:
@@ -456,11 +460,11 @@ def _subject(query: "StateQuery[Any]") -> Any:
     return query.query if type(query) is WithConfig else query
 
 
-def _tell_hidden(lacks: Iterable[str], *, hides: bool) -> None:
+def _audit_hidden(missing_permissions: Iterable[str], *, hides: bool) -> None:
     """Report missing permissions to the audit log. `hides` means that the whole result was filtered out."""
     verdict = VERDICT.get()
     if verdict is not None:
-        verdict.note(lacks, hides=hides)
+        verdict.note(missing_permissions, hides=hides)
 
 
 class UnknownTokenRegistry(GuardedRegistry):
@@ -484,41 +488,50 @@ class UnknownTokenRegistry(GuardedRegistry):
     def accessor(self) -> str:
         raise Refused(self._status, UNKNOWN)
 
-    def _plainly_may(self, resource: str, access: str, name: str) -> bool:
+    def _is_explicitly_allowed(self, resource: str, access: str, name: str) -> bool:
         return False
 
-    def _judge(self) -> Authorizer:
+    def _authorizer(self) -> Authorizer:
         raise Refused(self._status, UNKNOWN)
 
 
-async def _judged(shown: ResultFilter, judge: Authorizer, value: Any) -> tuple[object, bool]:
+async def _filter_rows(
+    result_filter: ResultFilter, authorizer: Authorizer, value: Any
+) -> tuple[object, bool]:
     """Return the visible part of a result, and whether anything was hidden. Yields during long results."""
     if isinstance(value, TxnOutcome):
-        results, is_filtered = await _judged(replace(shown, form="rows"), judge, value.results)
+        results, is_filtered = await _filter_rows(
+            replace(result_filter, form="rows"), authorizer, value.results
+        )
         return replace(value, results=cast("Any", results)), is_filtered
-    if shown.form == "one" or isinstance(value, Mapping) or not value:
-        return _judged_now(shown, judge, value)
+    if result_filter.form == "one" or isinstance(value, Mapping) or not value:
+        return _filter_rows_now(result_filter, authorizer, value)
     kept: list[object] = []
-    assert shown.row is not None
+    assert result_filter.row is not None
     count = 0
-    for count, row in enumerate(value if shown.rows is None else shown.rows(judge, value), 1):
-        visible = shown.row(judge, row)
+    for count, row in enumerate(
+        value if result_filter.rows is None else result_filter.rows(authorizer, value), 1
+    ):
+        visible = result_filter.row(authorizer, row)
         if visible is not None:
             kept.append(visible)
-        if count % shown.at_once == 0:
+        if count % result_filter.at_once == 0:
             await asyncio.sleep(0)
     return tuple(kept), len(kept) < count
 
 
-def _judged_now(shown: ResultFilter, judge: Authorizer, value: Any) -> tuple[object, bool]:
-    row = shown.row
+def _filter_rows_now(result_filter: ResultFilter, authorizer: Authorizer, value: Any) -> tuple[object, bool]:
+    row = result_filter.row
     assert row is not None
-    if shown.form == "one":
-        visible = None if value is None else row(judge, value)
+    if result_filter.form == "one":
+        visible = None if value is None else row(authorizer, value)
         return visible, visible is None and value is not None
     rows: Iterable[Any] = value.items() if isinstance(value, Mapping) else value
-    judged = [row(judge, one) for one in (rows if shown.rows is None else shown.rows(judge, value))]
-    kept = [one for one in judged if one is not None]
+    filtered = [
+        row(authorizer, one)
+        for one in (rows if result_filter.rows is None else result_filter.rows(authorizer, value))
+    ]
+    kept = [one for one in filtered if one is not None]
     if isinstance(value, Mapping):
-        return dict(cast("list[tuple[str, object]]", kept)), len(kept) < len(judged)
-    return tuple(kept), len(kept) < len(judged)
+        return dict(cast("list[tuple[str, object]]", kept)), len(kept) < len(filtered)
+    return tuple(kept), len(kept) < len(filtered)

@@ -42,13 +42,13 @@ T = TypeVar("T")
 _Record = tuple[str, str, str]  # kind, node, ID
 
 
-def owners_of(state: State, rights: PermissionSet, command: Command) -> tuple[Ownership, ...]:
+def owners_of(state: State, permissions: PermissionSet, command: Command) -> tuple[Ownership, ...]:
     """Return the records that the command may replace or remove, each with its present owner."""
-    records = list(dict.fromkeys(_records(rights, command)))
+    records = list(dict.fromkeys(_records(permissions, command)))
     if (
         isinstance(command, Register)
-        and "service" not in rights.all_writable
-        and any(_is_foreign(state, rights, *record) for record in records)
+        and "service" not in permissions.all_writable
+        and any(_is_foreign(state, permissions, *record) for record in records)
     ):
         # The registration was allowed because it leaves that record alone, which depends on their addresses.
         records += [
@@ -65,7 +65,7 @@ def owners_of_message(state: State, kind: str, payload: Any) -> tuple[Ownership,
     return (("check", node, check_id, OWNERS["check"](state.core, node, check_id)),)
 
 
-def _is_foreign(state: State, rights: PermissionSet, kind: str, node: str, name: str) -> bool:
+def _is_foreign(state: State, permissions: PermissionSet, kind: str, node: str, name: str) -> bool:
     """Return whether the record exists and belongs to a service that the token may not write."""
     host = state.catalog.host(node)
     if host is None or kind not in ("service", "check"):
@@ -74,14 +74,14 @@ def _is_foreign(state: State, rights: PermissionSet, kind: str, node: str, name:
         name = host.checks[name].service_id if name in host.checks else ""
     service = host.services.get(name)
     return service is not None and any(
-        rights.level("service", one) < WRITE for one in (service.name, *destinations(service))
+        permissions.level("service", one) < WRITE for one in (service.name, *destinations(service))
     )
 
 
-def _records(rights: PermissionSet, command: Command) -> Iterator[_Record]:
+def _records(permissions: PermissionSet, command: Command) -> Iterator[_Record]:
     match command:
         case Register():
-            yield from _of_registration(rights, command)
+            yield from _registration_owners(permissions, command)
         case Deregister(node=node, service_id=service_id, check_id=check_id):
             if service_id:
                 yield "service", node, service_id
@@ -100,14 +100,14 @@ def _records(rights: PermissionSet, command: Command) -> Iterator[_Record]:
                 elif step.service is not None:
                     yield "service", step.service.node, step.service.id
                 elif step.check is not None:
-                    yield from _of_check(step.check.node, step.check)
+                    yield from _check_owners(step.check.node, step.check)
 
 
-def _of_registration(rights: PermissionSet, command: Register) -> Iterator[_Record]:
+def _registration_owners(permissions: PermissionSet, command: Register) -> Iterator[_Record]:
     node = command.node_name
     if command.node is not None:
         # Without write permission on the node, the command may only repeat the node's present record.
-        if rights.level("node", node) < WRITE:
+        if permissions.level("node", node) < WRITE:
             yield "node", node, ""
         if command.node.id:
             yield "node-id", "", command.node.id
@@ -116,10 +116,10 @@ def _of_registration(rights: PermissionSet, command: Register) -> Iterator[_Reco
         if command.moves:
             yield "service-id", "", command.service.id
     for check in command.checks:
-        yield from _of_check(node, check)
+        yield from _check_owners(node, check)
 
 
-def _of_check(node: str, check: Check) -> Iterator[_Record]:
+def _check_owners(node: str, check: Check) -> Iterator[_Record]:
     yield "check", node, check.id
     if check.service_id:
         yield "service", node, check.service_id
@@ -127,7 +127,7 @@ def _of_check(node: str, check: Check) -> Iterator[_Record]:
 
 DEFAULT_READ: Final = ReadOptions()
 _ATTEMPTS_MAX: Final = 8
-_KEPT_CHANGING: Final = (
+_ACLS_CHANGING_TEXT: Final = (
     "the permissions of this request, or the records it replaces, kept changing: try again"
 )
 
@@ -141,7 +141,7 @@ class _Attempts:
 
     def __init__(self, now: Callable[[], float], timeout_s: float) -> None:
         self._now, self._deadline = now, now() + timeout_s
-        self._left = _ATTEMPTS_MAX
+        self._attempts_left = _ATTEMPTS_MAX
         self._version: int | None = None
 
     def note_failure(self, precondition: Precondition) -> None:
@@ -149,9 +149,9 @@ class _Attempts:
         previous, self._version = self._version, precondition.version
         is_edited = previous is not None and previous != precondition.version
         if not is_edited:
-            self._left -= 1
-        if not self._left or (is_edited and self._now() >= self._deadline):
-            raise Overloaded(_KEPT_CHANGING)
+            self._attempts_left -= 1
+        if not self._attempts_left or (is_edited and self._now() >= self._deadline):
+            raise Overloaded(_ACLS_CHANGING_TEXT)
 
 
 class AclModeSource(Protocol):

@@ -58,11 +58,11 @@ def masked(text: str, secret: str, state: State, *, may_name: bool = True) -> st
     With `may_name`, unknown UUIDs are assumed to be user-chosen names and are left in place.
     """
     return redaction.redact(
-        text, secret, hides=lambda uuid: not _is_shown(uuid, state, may_name), limit=_LENGTH_MAX
+        text, secret, hides=lambda uuid: not _is_public_id(uuid, state, may_name), limit=_LENGTH_MAX
     )
 
 
-def _is_shown(found: str, state: State, may_name: bool) -> bool:
+def _is_public_id(found: str, state: State, may_name: bool) -> bool:
     """Return whether a UUID is an identifier that is safe to log."""
     acl = state.acl
     for one in (found, found.lower()):

@@ -110,12 +110,12 @@ ACL_COMMANDS: Final = frozenset(FEATURE.commands)
 _AT_ONCE: Final = 1000  # commands scanned per event loop iteration, in a few milliseconds
 
 
-async def last_known(acl: AclTable, index: int, entries: Iterable[bytes]) -> AclTable | None:
+async def tables_after(acl: AclTable, index: int, entries: Iterable[bytes]) -> AclTable | None:
     """Return the ACL tables after these entries, or None if they include a restore, which replaces the tables.
 
     `index` is the index of the last applied command.
     """
-    known, pause = acl.fork(), index + _AT_ONCE
+    table, pause = acl.fork(), index + _AT_ONCE
     for entry in entries:
         if index >= pause:
             await asyncio.sleep(0)
@@ -130,17 +130,17 @@ async def last_known(acl: AclTable, index: int, entries: Iterable[bytes]) -> Acl
             if kind is RestoreCommit:
                 return None
             if kind in ACL_COMMANDS:
-                _apply(known, index, request)
-    return known
+                _apply(table, index, request)
+    return table
 
 
-def _apply(known: AclTable, index: int, request: bytes) -> None:
-    mode = known.mode
+def _apply(table: AclTable, index: int, request: bytes) -> None:
+    mode = table.mode
     try:
-        known.apply(Changes(index), cast("AclCommand | LoginCommand", decode_request(request).command))
+        table.apply(Changes(index), cast("AclCommand | LoginCommand", decode_request(request).command))
     except (Refused, ValueError):
         return  # the state machine will reject it too
-    known.mode = stricter(mode, known.mode)
+    table.mode = stricter(mode, table.mode)
 
 
 _GUARDS_MAX: Final = 4096  # cached callers
@@ -172,8 +172,8 @@ class AclResolver:
         self._clock = clock
         self._on_forget: list[Callable[[], None]] = []
         self._on_change: list[Callable[[], None]] = []
-        self._of_tokens: dict[str, GuardedRegistry] = {}  # by secret
-        self._of_clients: dict[str, GuardedRegistry] = {}  # without a token, by address
+        self._by_secret: dict[str, GuardedRegistry] = {}  # by secret
+        self._by_client_address: dict[str, GuardedRegistry] = {}  # without a token, by address
         self._rights: dict[tuple[Merged, bool], PermissionSet] = {}
         self.acl = registry.state.acl  # the tables in effect
         self._seen = self.acl, self.acl.changed
@@ -191,19 +191,19 @@ class AclResolver:
         """Invalidate the cached callers if any ACL record changed."""
         acl = self.registry.state.acl
         if self._seen != (acl, acl.changed) and (self.is_settled or acl.changed >= self.acl.changed):
-            self._use(acl)
+            self._use_table(acl)
             if token_topic("") in topics:
                 self.registry.recheck_blocking_queries()
 
-    def _use(self, acl: AclTable) -> None:
+    def _use_table(self, acl: AclTable) -> None:
         self.acl, self._seen = acl, (acl, acl.changed)
         self.mode = stricter(acl.mode, self.least)
         self._forget_callers()
 
     def _forget_callers(self) -> None:
         self.generation += 1
-        _drop(self._of_tokens)
-        _drop(self._of_clients)
+        _drop(self._by_secret)
+        _drop(self._by_client_address)
         for callback in self._on_change:
             callback()
 
@@ -219,7 +219,7 @@ class AclResolver:
     def _on_caught_up(self) -> None:
         if not self.is_settled:
             self.is_settled, self.is_in_doubt = True, False
-            self._use(self.registry.state.acl)
+            self._use_table(self.registry.state.acl)
             self.forget()
 
     async def find_token(self, secret: str) -> None:
@@ -248,11 +248,11 @@ class AclResolver:
     async def start(self) -> None:
         """Load the ACLs from before the restart, and start catching up."""
         state = self.registry.state
-        known = await last_known(state.acl, state.index, self.registry.consensus.unapplied())
-        if known is None:
+        table = await tables_after(state.acl, state.index, self.registry.consensus.unapplied())
+        if table is None:
             self.is_in_doubt = not self.is_settled
-        elif known.changed > state.acl.changed and not self.is_settled:
-            self._use(known)
+        elif table.changed > state.acl.changed and not self.is_settled:
+            self._use_table(table)
         self._starts_until = self._clock.now() + _STARTS_S
         self._settling = asyncio.create_task(self._settle())
 
@@ -315,26 +315,26 @@ class AclResolver:
 
     def accessor_of(self, secret: str) -> str:
         """Return the accessor ID of the effective token for this secret, or "" if there is none."""
-        known = self.registry.state.acl.accessors
+        accessors = self.registry.state.acl.accessors
         if not secret and self.mode == "off":
             return ""
-        return known.get(secret or self.tokens.get("default") or ANONYMOUS_SECRET, "")
+        return accessors.get(secret or self.tokens.get("default") or ANONYMOUS_SECRET, "")
 
     def enter(self, secret: str, client: str) -> GuardedRegistry:
         """Return the registry view for a token or an anonymous client. Raises Refused (403) for an unknown token."""
-        known, key = (self._of_tokens, secret) if secret else (self._of_clients, client)
-        guard = known.get(key)
+        cache, key = (self._by_secret, secret) if secret else (self._by_client_address, client)
+        guard = cache.get(key)
         if guard is None:
-            if len(known) >= _GUARDS_MAX:
-                _drop(known)
-            guard = known[key] = GuardedRegistry(self.registry, self, self.caller(secret, client))
+            if len(cache) >= _GUARDS_MAX:
+                _drop(cache)
+            guard = cache[key] = GuardedRegistry(self.registry, self, self.caller(secret, client))
         elif guard.caller.expires_ns:
             guard.refresh()
         return guard
 
     def known(self, secret: str) -> GuardedRegistry | None:
         """Return the cached registry view of a token, if the ACLs have not changed since `enter` created it."""
-        return self._of_tokens.get(secret)
+        return self._by_secret.get(secret)
 
     def stranger(self, client: str, status: int) -> GuardedRegistry:
         """Return the registry view for an unknown token, which rejects every operation with `status`."""
@@ -352,7 +352,7 @@ class AclResolver:
         rules = merge(self._rules(acl, token))
         mode = self.mode
         who = token.description or token.accessor
-        rights = self._rights_of(rules, allows=mode != "deny")
+        permissions = self._rights_of(rules, allows=mode != "deny")
         strict = None if mode == "deny" else self._rights_of(rules, allows=False)
         return AclCaller(
             secret=secret,
@@ -360,11 +360,11 @@ class AclResolver:
             kind=kind,
             who=who if token.accessor != ANONYMOUS else client,
             accessor=token.accessor,
-            rights=rights,
+            rights=permissions,
             strict=strict,
             changed=acl.changed,
             expires_ns=token.expires_ns,
-            open=(strict or rights).open,
+            open=(strict or permissions).open,
             has_token=token.accessor != ANONYMOUS,
             version=acl.version_of(token),
         )
@@ -376,12 +376,12 @@ class AclResolver:
     def _rights_of(self, rules: Merged, *, allows: bool) -> PermissionSet:
         """Intern the permissions, so that tokens with the same rules share cached responses."""
         key = rules, allows
-        rights = self._rights.get(key)
-        if rights is None:
+        permissions = self._rights.get(key)
+        if permissions is None:
             if len(self._rights) >= _RIGHTS_MAX:
                 self._rights.clear()
-            rights = self._rights[key] = PermissionSet(rules, allows=allows)
-        return rights
+            permissions = self._rights[key] = PermissionSet(rules, allows=allows)
+        return permissions
 
     def _rules(self, acl: AclTable, token: AclToken) -> Iterator[AclRule]:
         """Yield the rules of a token: its own, and those of its roles."""
@@ -389,13 +389,13 @@ class AclResolver:
         ids = dict.fromkeys((*token.policies, *(policy for role in roles for policy in role.policies)))
         for policy_id in ids:
             policy = acl.policies.get(policy_id)
-            if policy is not None and self._holds_here(policy):
+            if policy is not None and self._applies_to_datacenter(policy):
                 yield from _parsed(policy.name, policy_rules(policy))
         for identity in (*token.identities, *(one for role in roles for one in role.identities)):
-            if self._holds_here(identity):
+            if self._applies_to_datacenter(identity):
                 yield from _parsed(identity.kind, identity_rules(identity))
 
-    def _holds_here(self, record: AclPolicy | AclIdentity) -> bool:
+    def _applies_to_datacenter(self, record: AclPolicy | AclIdentity) -> bool:
         return not record.datacenters or self.registry.datacenter in record.datacenters
 
 

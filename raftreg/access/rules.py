@@ -113,7 +113,7 @@ SERVICE_KINDS: Final = frozenset(
 )
 
 
-def _inside(judge: Authorizer, state: State, command: object) -> None:
+def _deny_internal(authorizer: Authorizer, state: State, command: object) -> None:
     """Deny an internal command, which no client may send."""
     raise Denied("none: only nodes do this")
 
@@ -121,61 +121,61 @@ def _inside(judge: Authorizer, state: State, command: object) -> None:
 def _needs(resource: str, access: str, field: str = "") -> Rule:
     """Return a rule that requires a permission on the name in the command's `field`."""
 
-    def rule(judge: Authorizer, state: State, command: object) -> None:
-        judge.require(resource, access, getattr(command, field) if field else "")
+    def rule(authorizer: Authorizer, state: State, command: object) -> None:
+        authorizer.require(resource, access, getattr(command, field) if field else "")
 
     return rule
 
 
-def _delete_tree(judge: Authorizer, state: State, command: KVDeleteTree) -> None:
-    judge.require_tree(command.prefix)
+def _delete_tree(authorizer: Authorizer, state: State, command: KVDeleteTree) -> None:
+    authorizer.require_tree(command.prefix)
 
 
-def _update_check(judge: Authorizer, state: State, command: CheckUpdate) -> None:
-    _beat(judge, state, [command.node, command.check_id])
+def _update_check(authorizer: Authorizer, state: State, command: CheckUpdate) -> None:
+    _beat(authorizer, state, [command.node, command.check_id])
 
 
-def _beat(judge: Authorizer, state: State, payload: list[str]) -> None:
+def _beat(authorizer: Authorizer, state: State, payload: list[str]) -> None:
     """Require write on the check's service or node. The payload starts with node name and check ID."""
     node, check_id = payload[:2]
     host = state.catalog.host(node)
     check = None if host is None else host.checks.get(check_id)
     if check is None:
-        judge.require("node", "write", node)
+        authorizer.require("node", "write", node)
     else:
-        catalog_rules.require_check(judge, check)
+        catalog_rules.require_check(authorizer, check)
 
 
-def _beats(judge: Authorizer, state: State, payload: list[list[str]]) -> None:
+def _beats(authorizer: Authorizer, state: State, payload: list[list[str]]) -> None:
     for one in payload:
-        _beat(judge, state, one)
+        _beat(authorizer, state, one)
 
 
-def _create_session(judge: Authorizer, state: State, command: SessionCreate) -> None:
-    judge.require("session", "write", command.session.node)
+def _create_session(authorizer: Authorizer, state: State, command: SessionCreate) -> None:
+    authorizer.require("session", "write", command.session.node)
 
 
-def _destroy_session(judge: Authorizer, state: State, command: SessionDestroy) -> None:
-    _renew(judge, state, command.session)
+def _destroy_session(authorizer: Authorizer, state: State, command: SessionDestroy) -> None:
+    _renew(authorizer, state, command.session)
 
 
-def _renew(judge: Authorizer, state: State, session_id: str) -> None:
+def _renew(authorizer: Authorizer, state: State, session_id: str) -> None:
     """Require write on the session's node. An unknown session needs no permission, since nothing changes."""
     session = state.sessions.get(session_id)
     if session is not None:
-        judge.require_found("session", "write", session.node)
+        authorizer.require_found("session", "write", session.node)
 
 
-def _put_query(judge: Authorizer, state: State, command: QueryPut) -> None:
+def _put_query(authorizer: Authorizer, state: State, command: QueryPut) -> None:
     if _is_named(command.query):
-        judge.require("query", "write", command.query.name)
-    _delete_query(judge, state, QueryDelete(command.query.id))
+        authorizer.require("query", "write", command.query.name)
+    _delete_query(authorizer, state, QueryDelete(command.query.id))
 
 
-def _delete_query(judge: Authorizer, state: State, command: QueryDelete) -> None:
+def _delete_query(authorizer: Authorizer, state: State, command: QueryDelete) -> None:
     query = state.prepared.queries.get(command.id)
     if query is not None and _is_named(query):
-        judge.require_found("query", "write", query.name)
+        authorizer.require_found("query", "write", query.name)
 
 
 def _is_named(query: PreparedQuery) -> bool:
@@ -183,17 +183,17 @@ def _is_named(query: PreparedQuery) -> bool:
     return bool(query.name or query.template.type)
 
 
-def _config(judge: Authorizer, state: State, command: ConfigSet | ConfigDelete) -> None:
+def _config(authorizer: Authorizer, state: State, command: ConfigSet | ConfigDelete) -> None:
     """Require write on the entry's service and read on those it sends traffic to. Other kinds need `mesh`."""
     entry = command.entry if isinstance(command, ConfigSet) else command
     if entry.kind not in SERVICE_KINDS:
-        judge.require("mesh", "write")
+        authorizer.require("mesh", "write")
         return
-    judge.require("service", "write", entry.name)
-    if isinstance(entry, ConfigEntry) and "service" not in judge.open:
+    authorizer.require("service", "write", entry.name)
+    if isinstance(entry, ConfigEntry) and "service" not in authorizer.open:
         for name in dict.fromkeys(target.get("Service") for target in _targets(entry.body) if target):
             if name:
-                judge.require("service", "read", name)
+                authorizer.require("service", "read", name)
 
 
 def _targets(body: Mapping[str, Any]) -> Iterator[Mapping[str, Any] | None]:
@@ -207,31 +207,31 @@ def _targets(body: Mapping[str, Any]) -> Iterator[Mapping[str, Any] | None]:
         yield from failover.get("Targets") or ()
 
 
-def _fire(judge: Authorizer, state: State, command: FireEvent) -> None:
-    judge.require("event", "write", command.event.name)
+def _fire(authorizer: Authorizer, state: State, command: FireEvent) -> None:
+    authorizer.require("event", "write", command.event.name)
 
 
-def _update_coordinates(judge: Authorizer, state: State, command: CoordinatesUpdate) -> None:
+def _update_coordinates(authorizer: Authorizer, state: State, command: CoordinatesUpdate) -> None:
     for coordinate in command.coordinates:
-        judge.require("node", "write", coordinate.node)
+        authorizer.require("node", "write", coordinate.node)
 
 
-def _roll_back(judge: Authorizer, state: State, command: KVRollback) -> None:
+def _roll_back(authorizer: Authorizer, state: State, command: KVRollback) -> None:
     for change in command.changes:
-        judge.require_found("key", "write", change.key)
+        authorizer.require_found("key", "write", change.key)
     for key in command.overruled or ():
-        judge.require_found("key", "write", key)
+        authorizer.require_found("key", "write", key)
 
 
-def _change_rollout(judge: Authorizer, state: State, command: RolloutStart | RolloutEnd) -> None:
+def _change_rollout(authorizer: Authorizer, state: State, command: RolloutStart | RolloutEnd) -> None:
     """An unknown rollout needs no permission, since nothing changes."""
     rollout = (
         command.rollout if isinstance(command, RolloutStart) else state.kv_rollouts.rollouts.get(command.id)
     )
     if rollout is not None:
-        judge.require_found("service", "read", rollout.service)
+        authorizer.require_found("service", "read", rollout.service)
         for change in rollout.changes:
-            judge.require_found("key", "write", change.key)
+            authorizer.require_found("key", "write", change.key)
 
 
 def transact(judge: Authorizer, state: State, command: Any) -> None:
@@ -248,18 +248,22 @@ def transact(judge: Authorizer, state: State, command: Any) -> None:
         raise Denied(first.missing, first.named, tuple(refused))
 
 
-def _operate(judge: Authorizer, state: State, step: TxnOperation, made: catalog_rules.Registered) -> None:
+def _operate(
+    authorizer: Authorizer, state: State, step: TxnOperation, made: catalog_rules.Registered
+) -> None:
     """Authorize one operation. Reads are allowed here; their results are filtered later."""
     verb = step.verb
     if verb in ("get", "get-or-empty", "get-tree"):
         return
     if step.kv is not None:
         if verb == "delete-tree":
-            judge.require_tree(step.kv.key)
+            authorizer.require_tree(step.kv.key)
         else:
-            judge.require("key", "read" if verb in ("check-index", "check-session") else "write", step.kv.key)
+            authorizer.require(
+                "key", "read" if verb in ("check-index", "check-session") else "write", step.kv.key
+            )
     else:
-        catalog_rules.operate(judge, state, step, made)
+        catalog_rules.operate(authorizer, state, step, made)
 
 
 _ACL_WRITE: Final = _needs("acl", "write")
@@ -304,20 +308,20 @@ COMMANDS: Final[Mapping[type, Rule]] = {
     AuthMethodDelete: _ACL_WRITE,
     BindingRulePut: _ACL_WRITE,
     BindingRuleDelete: _ACL_WRITE,
-    AclBootstrap: _inside,
-    Login: _inside,
-    Rehome: _inside,
-    Move: _inside,
-    AbsenceSet: _inside,
-    RuledWrite: _inside,
-    RolloutAdvance: _inside,
-    RolloutFetch: _inside,
-    SessionsKeep: _inside,
-    SessionExpire: _inside,
-    LockDelaysEnd: _inside,
-    LevelRaise: _inside,
-    RestoreAbandon: _inside,
-    Compact: _inside,
+    AclBootstrap: _deny_internal,
+    Login: _deny_internal,
+    Rehome: _deny_internal,
+    Move: _deny_internal,
+    AbsenceSet: _deny_internal,
+    RuledWrite: _deny_internal,
+    RolloutAdvance: _deny_internal,
+    RolloutFetch: _deny_internal,
+    SessionsKeep: _deny_internal,
+    SessionExpire: _deny_internal,
+    LockDelaysEnd: _deny_internal,
+    LevelRaise: _deny_internal,
+    RestoreAbandon: _deny_internal,
+    Compact: _deny_internal,
     SilenceAccept: _needs("operator", "write"),
 }
 LOOKS_UP: Final = frozenset(
@@ -362,76 +366,78 @@ class ResultFilter(FrozenStruct, frozen=True):
     at_once: int = 2000
 
 
-def _node(judge: Authorizer, node: Node) -> Node | None:
-    return node if judge.may("node", "read", node.name) else None
+def _node(authorizer: Authorizer, node: Node) -> Node | None:
+    return node if authorizer.may("node", "read", node.name) else None
 
 
-def _service(judge: Authorizer, service: Service) -> Service | None:
-    return service if judge.may("service", "read", service.name) else None
+def _service(authorizer: Authorizer, service: Service) -> Service | None:
+    return service if authorizer.may("service", "read", service.name) else None
 
 
-def _instance(judge: Authorizer, row: Any) -> object:
+def _instance(authorizer: Authorizer, row: Any) -> object:
     """Filter a (node, service) or (node, service, checks) row."""
     return (
-        row if judge.may("node", "read", row[0].name) and judge.may("service", "read", row[1].name) else None
+        row
+        if authorizer.may("node", "read", row[0].name) and authorizer.may("service", "read", row[1].name)
+        else None
     )
 
 
-def _check(judge: Authorizer, check: Check) -> Check | None:
-    if not judge.may("node", "read", check.node):
+def _check(authorizer: Authorizer, check: Check) -> Check | None:
+    if not authorizer.may("node", "read", check.node):
         return None
-    return check if not check.service_id or judge.may("service", "read", check.service_name) else None
+    return check if not check.service_id or authorizer.may("service", "read", check.service_name) else None
 
 
-def _second(row: Row) -> Row:
+def _on_second_element(row: Row) -> Row:
     """Return a filter that applies `row` to the second element of a pair."""
-    return lambda judge, pair: None if row(judge, pair[1]) is None else pair
+    return lambda authorizer, pair: None if row(authorizer, pair[1]) is None else pair
 
 
-def _host(judge: Authorizer, found: tuple[Node, tuple[Service, ...]]) -> object:
+def _host(authorizer: Authorizer, found: tuple[Node, tuple[Service, ...]]) -> object:
     node, services = found
-    if not judge.may("node", "read", node.name):
+    if not authorizer.may("node", "read", node.name):
         return None
-    return node, tuple(one for one in services if judge.may("service", "read", one.name))
+    return node, tuple(one for one in services if authorizer.may("service", "read", one.name))
 
 
-def _tags(judge: Authorizer, pair: tuple[str, object]) -> object:
-    return pair if judge.may("service", "read", pair[0]) else None
+def _tags(authorizer: Authorizer, pair: tuple[str, object]) -> object:
+    return pair if authorizer.may("service", "read", pair[0]) else None
 
 
-def _service_row(judge: Authorizer, row: ServiceRow) -> object:
+def _service_row(authorizer: Authorizer, row: ServiceRow) -> object:
     """Filter the instances of a service, and hide the service if none is left."""
     name, index, instances = row
-    if not judge.may("service", "read", name):
+    if not authorizer.may("service", "read", name):
         return None
-    seen = tuple(one for one in instances if judge.may("node", "read", one[0].name))
+    seen = tuple(one for one in instances if authorizer.may("node", "read", one[0].name))
     return (name, index, seen) if seen else None
 
 
-def _lock(judge: Authorizer, row: queries.LockRow) -> object:
+def _lock(authorizer: Authorizer, row: queries.LockRow) -> object:
     entry, session, *_ = row
-    return row if _key(judge, entry) and _session(judge, session) else None
+    return row if _key(authorizer, entry) and _session(authorizer, session) else None
 
 
-def _key(judge: Authorizer, entry: KVEntry) -> KVEntry | None:
-    return entry if judge.may("key", "read", entry.key) else None
+def _key(authorizer: Authorizer, entry: KVEntry) -> KVEntry | None:
+    return entry if authorizer.may("key", "read", entry.key) else None
 
 
-def _key_name(judge: Authorizer, row: str | tuple[str, Iterable[str]]) -> str | None:
+def _key_name(authorizer: Authorizer, row: str | tuple[str, Iterable[str]]) -> str | None:
     """Show a key if the token may read it, and a folder if the token may read one of the keys in it."""
     if isinstance(row, str):
-        return row if judge.may("key", "read", row) else None
+        return row if authorizer.may("key", "read", row) else None
     folder, keys = row
-    return folder if any(judge.may("key", "read", key) for key in keys) else None
+    return folder if any(authorizer.may("key", "read", key) for key in keys) else None
 
 
-def _listing(judge: Authorizer, keys: Keys) -> Iterator[str | tuple[str, Iterable[str]]]:
+def _listing(authorizer: Authorizer, keys: Keys) -> Iterator[str | tuple[str, Iterable[str]]]:
     """Yield the keys of a listing, and each folder with the keys that decide whether it is visible.
 
     In sort order, the permission changes only where the range of a rule begins or ends. So it is enough to check the
     first key from each of these bounds on, however many keys the folder has.
     """
-    rules = [(as_name(name), is_prefix) for name, is_prefix in judge.rights.key_rules()]
+    rules = [(as_name(name), is_prefix) for name, is_prefix in authorizer.rights.key_rules()]
     ends = (end_of(name) if is_prefix else name + b"\0" for name, is_prefix in rules)
     bounds = sorted({*(name for name, _ in rules), *filter(None, ends)})
     for name in keys:
@@ -446,41 +452,47 @@ def _listing(judge: Authorizer, keys: Keys) -> Iterator[str | tuple[str, Iterabl
         yield name, keys.firsts(folder, (folder, *inside))
 
 
-def _read_key(judge: Authorizer, state: State, query: queries.KVGet) -> None:
-    judge.require("key", "read", query.key)
+def _read_key(authorizer: Authorizer, state: State, query: queries.KVGet) -> None:
+    authorizer.require("key", "read", query.key)
 
 
-def _read_unless_recursive(judge: Authorizer, state: State, query: KeyTimelines | InstanceValues) -> None:
+def _read_unless_recursive(
+    authorizer: Authorizer, state: State, query: KeyTimelines | InstanceValues
+) -> None:
     if not query.recurse:
-        judge.require("key", "read", query.key)
+        authorizer.require("key", "read", query.key)
 
 
-def _timeline(judge: Authorizer, timeline: KeyTimeline) -> KeyTimeline | None:
-    return timeline if judge.may("key", "read", timeline.key) else None
+def _timeline(authorizer: Authorizer, timeline: KeyTimeline) -> KeyTimeline | None:
+    return timeline if authorizer.may("key", "read", timeline.key) else None
 
 
-def _sees_rule(judge: Authorizer, prefix: str) -> bool:
-    return bool(judge.rights.level("operator", "")) or judge.may("key", "read", prefix)
+def _sees_rule(authorizer: Authorizer, prefix: str) -> bool:
+    return bool(authorizer.rights.level("operator", "")) or authorizer.may("key", "read", prefix)
 
 
-def _key_rule(judge: Authorizer, rule: KeyRule) -> KeyRule | None:
-    return rule if _sees_rule(judge, rule.prefix) else None
+def _key_rule(authorizer: Authorizer, rule: KeyRule) -> KeyRule | None:
+    return rule if _sees_rule(authorizer, rule.prefix) else None
 
 
-def _sees_rollout(judge: Authorizer, service: str, keys: Iterable[str]) -> bool:
-    return judge.may("service", "read", service) and all(judge.may("key", "read", key) for key in keys)
+def _sees_rollout(authorizer: Authorizer, service: str, keys: Iterable[str]) -> bool:
+    return authorizer.may("service", "read", service) and all(
+        authorizer.may("key", "read", key) for key in keys
+    )
 
 
-def _rollout(judge: Authorizer, rollout: Rollout) -> Rollout | None:
-    return rollout if _sees_rollout(judge, rollout.service, (one.key for one in rollout.changes)) else None
+def _rollout(authorizer: Authorizer, rollout: Rollout) -> Rollout | None:
+    return (
+        rollout if _sees_rollout(authorizer, rollout.service, (one.key for one in rollout.changes)) else None
+    )
 
 
-def _session(judge: Authorizer, session: Session) -> Session | None:
-    return session if judge.may("session", "read", session.node) else None
+def _session(authorizer: Authorizer, session: Session) -> Session | None:
+    return session if authorizer.may("session", "read", session.node) else None
 
 
-def _event(judge: Authorizer, event: Event) -> Event | None:
-    return event if judge.may("event", "read", event.name) else None
+def _event(authorizer: Authorizer, event: Event) -> Event | None:
+    return event if authorizer.may("event", "read", event.name) else None
 
 
 def _sees_config(authorizer: Authorizer, kind: str, name: str) -> bool:
@@ -492,50 +504,50 @@ def _filter_config(authorizer: Authorizer, entry: ConfigEntry) -> ConfigEntry | 
     return entry if _sees_config(authorizer, entry.kind, entry.name) else None
 
 
-def _coordinate(judge: Authorizer, coordinate: Coordinate) -> Coordinate | None:
-    return coordinate if judge.may("node", "read", coordinate.node) else None
+def _coordinate(authorizer: Authorizer, coordinate: Coordinate) -> Coordinate | None:
+    return coordinate if authorizer.may("node", "read", coordinate.node) else None
 
 
-def _listed_query(judge: Authorizer, query: PreparedQuery) -> PreparedQuery | None:
+def _listed_query(authorizer: Authorizer, query: PreparedQuery) -> PreparedQuery | None:
     """Hide unnamed queries, which only their ID protects, from tokens without `acl:write`."""
-    if judge.rights.level("acl", "") == WRITE:
-        return _known_query(judge, query)
-    return _known_query(judge, query) if query.name or query.template.type else None
+    if authorizer.rights.level("acl", "") == WRITE:
+        return _query_by_id(authorizer, query)
+    return _query_by_id(authorizer, query) if query.name or query.template.type else None
 
 
-def _known_query(judge: Authorizer, query: PreparedQuery) -> PreparedQuery | None:
+def _query_by_id(authorizer: Authorizer, query: PreparedQuery) -> PreparedQuery | None:
     """Filter a prepared query, and hide its token from callers without `acl:write`."""
-    if (query.name or query.template.type) and not judge.may("query", "read", query.name):
+    if (query.name or query.template.type) and not authorizer.may("query", "read", query.name):
         return None
-    is_hidden = query.token and judge.rights.level("acl", "") != WRITE
+    is_hidden = query.token and authorizer.rights.level("acl", "") != WRITE
     return replace(query, token=HIDDEN) if is_hidden else query
 
 
-def _record(judge: Authorizer, record: object) -> object:
+def _record(authorizer: Authorizer, record: object) -> object:
     """Filter a record in the result of a transaction."""
-    return _RECORDS[type(record)](judge, record)
+    return _RECORDS[type(record)](authorizer, record)
 
 
 _RECORDS: Final[Mapping[type, Row]] = {KVEntry: _key, Node: _node, Service: _service, Check: _check}
 
 
-def _acl_record(judge: Authorizer, record: object) -> object:
+def _acl_record(authorizer: Authorizer, record: object) -> object:
     """Hide a token's secret from callers without `acl:write`."""
-    if isinstance(record, AclToken) and judge.rights.level("acl", "") != WRITE:
+    if isinstance(record, AclToken) and authorizer.rights.level("acl", "") != WRITE:
         return replace(record, secret=HIDDEN)
     return record
 
 
-def _read_acl(judge: Authorizer, state: State, query: object) -> None:
-    judge.require("acl", "read")
+def _read_acl(authorizer: Authorizer, state: State, query: object) -> None:
+    authorizer.require("acl", "read")
 
 
-def _read_operator(judge: Authorizer, state: State, query: object) -> None:
-    judge.require("operator", "read")
+def _read_operator(authorizer: Authorizer, state: State, query: object) -> None:
+    authorizer.require("operator", "read")
 
 
-_INSIDE: Final = ResultFilter(form="inside")
-_BOTH: Final = frozenset({"node", "service"})
+_INTERNAL: Final = ResultFilter(form="inside")
+_NODE_AND_SERVICE: Final = frozenset({"node", "service"})
 _NODES: Final = frozenset({"node"})
 _KEYS: Final = frozenset({"key"})
 _SESSIONS: Final = frozenset({"session"})
@@ -552,36 +564,36 @@ QUERIES: Final[Mapping[type, ResultFilter]] = {
     RolloutList: ResultFilter(_rollout, _KEYS | {"service"}, at_once=20),
     RolloutGet: ResultFilter(_rollout, _KEYS | {"service"}, "one", refuses=True),
     queries.Nodes: ResultFilter(_node, _NODES),
-    queries.NodeServices: ResultFilter(_host, _BOTH, "one"),
+    queries.NodeServices: ResultFilter(_host, _NODE_AND_SERVICE, "one"),
     queries.ServiceTags: ResultFilter(_tags, frozenset({"service"})),
-    queries.ServiceNodes: ResultFilter(_instance, _BOTH),
-    queries.ServiceHealth: ResultFilter(_instance, _BOTH),
-    queries.NodeChecks: ResultFilter(_second(_check), _BOTH),
-    queries.ServiceChecks: ResultFilter(_second(_check), _BOTH),
-    queries.StateChecks: ResultFilter(_second(_check), _BOTH),
-    queries.AllChecks: ResultFilter(_check, _BOTH),
-    queries.CheckById: ResultFilter(_check, _BOTH, "one"),
-    queries.ServicesById: ResultFilter(_service, _BOTH),
-    queries.ChecksById: ResultFilter(_check, _BOTH),
+    queries.ServiceNodes: ResultFilter(_instance, _NODE_AND_SERVICE),
+    queries.ServiceHealth: ResultFilter(_instance, _NODE_AND_SERVICE),
+    queries.NodeChecks: ResultFilter(_on_second_element(_check), _NODE_AND_SERVICE),
+    queries.ServiceChecks: ResultFilter(_on_second_element(_check), _NODE_AND_SERVICE),
+    queries.StateChecks: ResultFilter(_on_second_element(_check), _NODE_AND_SERVICE),
+    queries.AllChecks: ResultFilter(_check, _NODE_AND_SERVICE),
+    queries.CheckById: ResultFilter(_check, _NODE_AND_SERVICE, "one"),
+    queries.ServicesById: ResultFilter(_service, _NODE_AND_SERVICE),
+    queries.ChecksById: ResultFilter(_check, _NODE_AND_SERVICE),
     queries.SessionById: ResultFilter(_session, _SESSIONS, "one"),
     queries.Sessions: ResultFilter(_session, _SESSIONS),
     queries.NodeSessions: ResultFilter(_session, _SESSIONS),
-    queries.ChecksAfter: _INSIDE,
-    queries.ChecksSince: _INSIDE,
-    queries.EveryHost: _INSIDE,
-    queries.LockDelays: _INSIDE,
-    queries.LockDelayOf: _INSIDE,
-    queries.InstanceById: ResultFilter(_second(_service), _BOTH, "one", refuses=True),
-    queries.AllInstances: ResultFilter(_instance, _BOTH),
-    queries.ServicesCalled: ResultFilter(_second(_service), _BOTH),
-    queries.ChecksCalled: ResultFilter(_second(_check), _BOTH),
-    queries.ConnectNodes: ResultFilter(_instance, _BOTH, by_service=True),
-    queries.ConnectHealth: ResultFilter(_instance, _BOTH, by_service=True),
-    queries.MeshedAt: _INSIDE,
+    queries.ChecksAfter: _INTERNAL,
+    queries.ChecksSince: _INTERNAL,
+    queries.EveryHost: _INTERNAL,
+    queries.LockDelays: _INTERNAL,
+    queries.LockDelayOf: _INTERNAL,
+    queries.InstanceById: ResultFilter(_on_second_element(_service), _NODE_AND_SERVICE, "one", refuses=True),
+    queries.AllInstances: ResultFilter(_instance, _NODE_AND_SERVICE),
+    queries.ServicesCalled: ResultFilter(_on_second_element(_service), _NODE_AND_SERVICE),
+    queries.ChecksCalled: ResultFilter(_on_second_element(_check), _NODE_AND_SERVICE),
+    queries.ConnectNodes: ResultFilter(_instance, _NODE_AND_SERVICE, by_service=True),
+    queries.ConnectHealth: ResultFilter(_instance, _NODE_AND_SERVICE, by_service=True),
+    queries.MeshedAt: _INTERNAL,
     queries.CatalogChange: ResultFilter(),
     queries.TrafficChange: ResultFilter(),
-    queries.ServiceOverview: ResultFilter(_service_row, _BOTH),
-    queries.ServiceReasons: ResultFilter(_instance, _BOTH),
+    queries.ServiceOverview: ResultFilter(_service_row, _NODE_AND_SERVICE),
+    queries.ServiceReasons: ResultFilter(_instance, _NODE_AND_SERVICE),
     queries.HeldLocks: ResultFilter(_lock, _KEYS | _SESSIONS),
     RecentEvents: ResultFilter(_event, frozenset({"event"})),
     ConfigGet: ResultFilter(_filter_config, frozenset({"service"}), "one", refuses=True),
@@ -589,11 +601,13 @@ QUERIES: Final[Mapping[type, ResultFilter]] = {
     AllCoordinates: ResultFilter(_coordinate, _NODES),
     NodeCoordinates: ResultFilter(_coordinate, _NODES),
     AutopilotConfig: ResultFilter(before=_read_operator),
-    queries.RestoreProgress: ResultFilter(before=lambda judge, state, query: judge.require("acl", "write")),
+    queries.RestoreProgress: ResultFilter(
+        before=lambda authorizer, state, query: authorizer.require("acl", "write")
+    ),
     queries.Nothing: ResultFilter(),
     prepared_queries.PreparedQueries: ResultFilter(_listed_query, _SECRETS),
-    prepared_queries.PreparedQueryById: ResultFilter(_known_query, _SECRETS, "one", refuses=True),
-    prepared_queries.PreparedQueryFor: ResultFilter(_known_query, _SECRETS, "one", refuses=True),
+    prepared_queries.PreparedQueryById: ResultFilter(_query_by_id, _SECRETS, "one", refuses=True),
+    prepared_queries.PreparedQueryFor: ResultFilter(_query_by_id, _SECRETS, "one", refuses=True),
     TransactionRead: ResultFilter(_record, _ALL, "outcome", before=transact),
     AclList: ResultFilter(_acl_record, _SECRETS, before=_read_acl),
     AclGet: ResultFilter(_acl_record, _SECRETS, "one", before=_read_acl),
@@ -610,17 +624,17 @@ def visible_parts(judge: Authorizer, change: Change) -> Sequence[Change]:
     return (change,) if _RULES[change[0]](judge, change) else ()
 
 
-def _tree(judge: Authorizer, change: Change) -> Sequence[Change]:
+def _tree(authorizer: Authorizer, change: Change) -> Sequence[Change]:
     """Reduce a recursive deletion to the prefixes and keys that the token may read, and omit the count."""
     _, _, prefix, *rest = change
     author = [one for one in rest if type(one) is Author]
-    if "key" in judge.open:
+    if "key" in authorizer.open:
         return (change,)
-    if judge.may("key", "read", prefix):
+    if authorizer.may("key", "read", prefix):
         return (("tree", DELETE, prefix, *author),)
     return [
         ("tree" if is_prefix else "key", DELETE, name, *author)
-        for name, is_prefix in judge.rights.readable_below(prefix)
+        for name, is_prefix in authorizer.rights.readable_below(prefix)
     ]
 
 

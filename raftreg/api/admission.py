@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftreg.access import AclResolver
-from raftreg.access.authorizer import KNOWN_TOKEN
+from raftreg.access.authorizer import VALID_TOKEN
 from raftreg.access.guard import GuardedRegistry
 from raftreg.api.context import ApiContext, Handler
 from raftreg.api.routes import NAMED, OPEN, REGISTRY, Route
@@ -108,7 +108,7 @@ def _enter(access: AclResolver, request: Request, route: Route) -> GuardedRegist
     try:
         return access.enter(request.secret, "" if request.secret else request.peer or "")
     except Refused as refused:
-        access.missing.note(request.peer or "", "", (KNOWN_TOKEN,))
+        access.missing.note(request.peer or "", "", (VALID_TOKEN,))
         raise Refused(route.unknown_token, refused.text) from None
 
 

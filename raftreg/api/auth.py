@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.access import AclResolver
-from raftreg.access.authorizer import KNOWN_TOKEN
+from raftreg.access.authorizer import VALID_TOKEN
 from raftreg.access.guard import UnknownTokenRegistry
 from raftreg.access.preconditions import ConditionalRegistry
 from raftreg.api.context import ApiContext, CachedReads, Handler
@@ -160,7 +160,7 @@ def _admit(
     try:
         guard = access.enter(secret, "" if secret else request.peer or "")
     except Refused as refused:
-        access.missing.note(request.peer or "", "", (KNOWN_TOKEN,))
+        access.missing.note(request.peer or "", "", (VALID_TOKEN,))
         if not request.body:
             raise Refused(route.unknown_token, refused.text) from None
         guard = access.stranger(request.peer or "", route.unknown_token)

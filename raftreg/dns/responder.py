@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
 
-from raftreg.access.authorizer import KNOWN_TOKEN
+from raftreg.access.authorizer import VALID_TOKEN
 from raftreg.clock import Clock
 from raftreg.config.dns import ZoneSettings
 from raftreg.dns import wire
@@ -161,7 +161,7 @@ class Answerer:
             self._unfinished.add(key)
             raise
         except Refused:  # the node's DNS token is unknown
-            return AnswerPlan(wire.SERVFAIL, flags=0, lacks=(KNOWN_TOKEN,))
+            return AnswerPlan(wire.SERVFAIL, flags=0, lacks=(VALID_TOKEN,))
         self._unfinished.discard(key)
         if plan.flags & wire.AA and self._index() <= NOTHING_YET:
             return AnswerPlan(wire.SERVFAIL, flags=0, forward=plan.forward)

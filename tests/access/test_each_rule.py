@@ -195,7 +195,7 @@ async def test_each_command_requires_exactly_its_permission(node, *, kind):
         access.enter(UNKNOWN, "")
     async for registry in less(node, rules):
         assert await is_denied(registry, command)
-    is_inside = COMMANDS[kind].__name__ == "_inside"
+    is_inside = COMMANDS[kind].__name__ == "_deny_internal"
     assert is_inside is await is_denied(await grant(node, "".join(rules)), command)
     assert is_inside is await is_denied(access.enter(ADMIN, ""), command)
 
