@@ -12,7 +12,7 @@ from raftreg.agent import registration
 from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.records import local_checks, local_services
-from raftreg.api.endpoints.near import distance, known_coordinates
+from raftreg.api.endpoints.near import all_coordinates, distance
 from raftreg.api.filter import Filter
 from raftreg.api.schema import encode, snapshot_archive
 from raftreg.api.schema.encode import Json
@@ -103,7 +103,7 @@ def services_named(context: ApiContext, name: str) -> list[Service]:
 
 def sort_near(context: ApiContext, near: str, rows: Sequence[T], node_of: Callable[[T], Node]) -> Sequence[T]:
     """The rows, the nearest first. They keep their order if `near` has no coordinate."""
-    places = {row.node.lower(): row for row in known_coordinates(context) if not row.segment}
+    places = {row.node.lower(): row for row in all_coordinates(context) if not row.segment}
     here = places.get(near.lower()) if near else None
     if here is None:
         return rows

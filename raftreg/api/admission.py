@@ -117,12 +117,12 @@ def _check(context: ApiContext, access: AclResolver, request: Request, route: Ro
     if access.mode == "off":
         return
     guard = _enter(access, request, route)
-    path, rights = route.path, guard.caller.rights
+    path, permissions = route.path, guard.caller.rights
     if path.startswith(DISCOVERY):
-        if size > _ANONYMOUS_DISCOVERY_MAX and not rights.reads_any("service"):
+        if size > _ANONYMOUS_DISCOVERY_MAX and not permissions.reads_any("service"):
             _deny(guard, "service", "read")
     elif path == NACOS_LISTENER:
-        if not rights.reads_any("key"):
+        if not permissions.reads_any("key"):
             _deny(guard, "key", "read")
     elif request.method not in ("PUT", "POST"):
         return  # No handler parses such a body, and the listener accepts only a small one.
@@ -136,14 +136,16 @@ def _check(context: ApiContext, access: AclResolver, request: Request, route: Ro
     elif path.startswith("/v1/acl/"):
         guard.require("acl", "read" if "/preview/" in path else "write")
     elif path == "/v1/raftreg/kv/validate":
-        if not rights.reads_any("key"):
+        if not permissions.reads_any("key"):
             _deny(guard, "key", "read")
     elif path == "/v1/txn":  # A transaction may be read-only.
-        if not any(map(rights.reads_any, _TRANSACTED)):
+        if not any(map(permissions.reads_any, _TRANSACTED)):
             _deny(guard, "key", "write")
     else:
         resources = next((needed for prefix, needed in _WRITTEN if path.startswith(prefix)), None)
-        if not rights.writes_some or (resources is not None and rights.writes_some.isdisjoint(resources)):
+        if not permissions.writes_some or (
+            resources is not None and permissions.writes_some.isdisjoint(resources)
+        ):
             _deny(guard, "query" if resources is None else resources[0], "write")
 
 

@@ -23,17 +23,17 @@ from raftreg.http.message import Request, Response
 from raftreg.model.acl import ANONYMOUS_SECRET
 from raftreg.state.commands import PermissionsChanged
 
-_OF_THIS_NODE: Final = frozenset({"agent", "node"})  # resources that are named after the node
+_NODE_RESOURCES: Final = frozenset({"agent", "node"})  # resources that are named after the node
 _RELOAD: Final = "/v1/agent/reload"
 _SNAPSHOT: Final = "/v1/snapshot"
 _MISSING: Final = "/v1/raftreg/acl/missing"
 # Reads about the cluster whose handlers have no read barrier.
 _WITHOUT_BARRIER: Final = ("/v1/acl/templated-", "/v1/coordinate/datacenters")
 # Routes that work without a leader, using the last known ACLs, unless the request has `?consistent`.
-_LAST_KNOWN: Final = ("/v1/agent/", "/v1/event/list", "/v1/raftreg/", "/metrics")
+_STALE_ACL_PATHS: Final = ("/v1/agent/", "/v1/event/list", "/v1/raftreg/", "/metrics")
 
 
-async def answer(context: ApiContext, request: Request, route: Route, handler: Handler) -> Response:
+async def call_authorized(context: ApiContext, request: Request, route: Route, handler: Handler) -> Response:
     """Call the handler with the permissions of the request's token."""
     access = context.access
     if access is None or route.guard == OPEN:
@@ -42,7 +42,7 @@ async def answer(context: ApiContext, request: Request, route: Route, handler: H
         await _settle(access, route, request.is_read)
     if route.is_consul and not route.path.startswith(EAGER):
         await _catch_up(access, request, route)
-    if "consistent" in request.query and access.mode != "off" and route.path.startswith(_LAST_KNOWN):
+    if "consistent" in request.query and access.mode != "off" and route.path.startswith(_STALE_ACL_PATHS):
         await access.catch_up()
     if access.mode == "off":
         try:
@@ -169,7 +169,7 @@ def _admit(
         if not resource:
             raise Denied("none: this path has no rule")
         right = right or ("read" if request.is_read else "write")
-        guard.require(resource, right, context.node_name if resource in _OF_THIS_NODE else "")
+        guard.require(resource, right, context.node_name if resource in _NODE_RESOURCES else "")
     return guard.holder or _with_registry(context, guard)
 
 

@@ -50,11 +50,13 @@ class DirectWrites:
     def __init__(self, context: ApiContext, metrics: Metrics) -> None:
         self._context = context
         self._counter_of = cache(partial(metrics.request_counter, "PUT", status=200, is_timed=True))
-        self._is_ours = owned_hosts(context.allowed_hosts)
+        self._is_allowed_host = owned_hosts(context.allowed_hosts)
 
     def is_usual(self, headers: Mapping[str, str]) -> bool:
         """Return whether these headers allow the fast path."""
-        return all(name.lower() in _HEADERS for name in headers) and self._is_ours(headers.get("Host", ""))
+        return all(name.lower() in _HEADERS for name in headers) and self._is_allowed_host(
+            headers.get("Host", "")
+        )
 
     def begin(
         self, plain: RawRequest, fail: Fail, connection: ClientConnection | None = None
@@ -175,8 +177,8 @@ class _WriteResponse(Pending[Body]):
             over = asyncio.Event()
             self._on_end = over.set
             await over.wait()
-        answer = self.go_on()
-        return await answer.result() if isinstance(answer, Pending) else answer
+        response = self.go_on()
+        return await response.result() if isinstance(response, Pending) else response
 
     def close(self, _: object = None) -> None:
         """Do nothing: there is no coroutine to close."""

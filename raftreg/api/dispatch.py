@@ -54,7 +54,7 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
     links = {} if context.datacenters is None else context.datacenters.links
     context.event_filters.follow(context.registry, context.node_name)
 
-    async def answer(request: Request) -> Response:
+    async def handle(request: Request) -> Response:
         foreign = refusal(request)
         if foreign is not None:
             return refused(request, text_response(403, foreign))
@@ -85,14 +85,14 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
                 check_scope(context, request)
             if handler is not None:
                 if request.query:
-                    handler = _selecting(route, request, handler)
+                    handler = _select_handler(route, request, handler)
                     if is_remote_lookup(context, request, route.path):
                         handler = partial(look_up, handler)
                 if request.method == "POST" and route.path.startswith(DISCOVERY):
                     handler = partial(_discover, handler)
                 if is_expensive(request):
                     handler = partial(pacer.run, handler)
-                response = await auth.answer(context, request, route, handler)
+                response = await auth.call_authorized(context, request, route, handler)
                 if request.timing is not None:
                     response.headers["Server-Timing"] = str(request.timing)
                 return response
@@ -109,7 +109,7 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
         explain(context, request, response)
         return refused(request, response)
 
-    return answer
+    return handle
 
 
 def _report(context: ApiContext, request: Request, response: Response) -> Response:
@@ -187,7 +187,7 @@ def body_limit(routes: Iterable[Route] = ROUTES) -> Callable[[str], tuple[int, s
     return limit
 
 
-def _selecting(route: Route, request: Request, handler: Handler) -> Handler:
+def _select_handler(route: Route, request: Request, handler: Handler) -> Handler:
     """Return the handler, or the one for `?peer`. Raises Refused (400) for an unsupported `?peer` or `?filter`."""
     query = request.query
     if not route.path.startswith("/v1/"):
@@ -213,7 +213,7 @@ async def _without_handler(
     if found is not None:
         around, request.rest = found
         try:
-            return await auth.answer(context, request, around, around.methods["GET"])
+            return await auth.call_authorized(context, request, around, around.methods["GET"])
         except Refused as refused:
             if refused.status != 404:
                 raise
@@ -221,7 +221,7 @@ async def _without_handler(
     if request.method == "OPTIONS":
         response = Response(200)
         if "HEAD" in route.methods:
-            response = await auth.answer(context, request, route, route.methods["GET"])
+            response = await auth.call_authorized(context, request, route, route.methods["GET"])
         response.headers["Allow"] = allow
         return response
     response = text_response(405, f"method {request.method} not allowed")

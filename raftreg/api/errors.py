@@ -84,12 +84,12 @@ _BODIES: Final[Mapping[str, Object]] = {
     "/v1/catalog/deregister": DEREGISTER,
 }
 # Lowercase field names that clients borrow from other endpoints, and the correct name for each.
-_CALLED: Final[Mapping[str, Mapping[str, str]]] = {
+_FIELD_NAMES: Final[Mapping[str, Mapping[str, str]]] = {
     "/v1/agent/service/register": {"service": "Name"},
     "/v1/agent/check/register": {"servicename": "ServiceID", "service": "ServiceID"},
     "/v1/catalog/register": {"servicename": "Service.Service", "name": "Service.Service"},
 }
-_WANTED: Final[Mapping[str, str]] = {
+_EXPECTED_TYPES: Final[Mapping[str, str]] = {
     "string": "a string in quotation marks",
     "int": "a number without quotation marks",
     "bool": "true or false without quotation marks",
@@ -112,9 +112,9 @@ def explain(context: ApiContext, request: Request, response: Response) -> None:
     text = response.body[:_TEXT_BYTES_MAX].decode("utf-8", "replace")
     for cause, (pattern, hint) in _HINTS.items():
         found = pattern.search(text)
-        said = hint(found, request) if found is not None else None
-        if said is not None:
-            context.hints.give(request, response, cause, said)
+        message = hint(found, request) if found is not None else None
+        if message is not None:
+            context.hints.give(request, response, cause, message)
             return
 
 
@@ -145,7 +145,7 @@ def _field(found: re.Match[str], request: Request) -> str | None:
     if shape is None:
         return None
     paths = {path.lower(): path for path in _paths(shape)}
-    meant = _CALLED.get(request.path, {}).get(given)
+    meant = _FIELD_NAMES.get(request.path, {}).get(given)
     for prefix in ("service", "check", "node"):
         meant = meant or paths.get(given.removeprefix(prefix))
     if meant is None:
@@ -175,11 +175,11 @@ def _wait(found: re.Match[str], request: Request) -> str:
 
 
 def _type(found: re.Match[str], request: Request) -> str | None:
-    wanted = _WANTED.get(found[2])
-    return None if wanted is None else f"{quoted(found[1].rpartition('.')[2])} takes {wanted}"
+    expected = _EXPECTED_TYPES.get(found[2])
+    return None if expected is None else f"{quoted(found[1].rpartition('.')[2])} takes {expected}"
 
 
-def _says(text: str) -> Callable[[re.Match[str], Request], str]:
+def _fixed_hint(text: str) -> Callable[[re.Match[str], Request], str]:
     return lambda found, request: text
 
 
@@ -191,33 +191,35 @@ _HINTS: Final[Mapping[str, tuple[re.Pattern[str], Callable[[re.Match[str], Reque
     "type": (lazy_pattern(r"cannot unmarshal \w+ into Go struct field (\S+) of type (\S+)"), _type),
     "scripts": (
         lazy_pattern("^Scripts are disabled"),
-        _says(
+        _fixed_hint(
             "scripts run on the registry's nodes, where they are disabled: use an HTTP, TCP or TTL check, "
             "or set enable-script-checks on all nodes"
         ),
     ),
     "interval": (
         lazy_pattern("Invalid check: Interval must be > 0"),
-        _says('set how often to probe, as in "Interval": "10s"'),
+        _fixed_hint('set how often to probe, as in "Interval": "10s"'),
     ),
     "check": (
         lazy_pattern("Invalid check: TTL must be > 0 for TTL checks"),
-        _says(
+        _fixed_hint(
             'a check needs a target and an interval, as in "HTTP" and "Interval", or a "TTL" for heartbeats'
         ),
     ),
     "everywhere": (
         lazy_pattern("Invalid service address"),
-        _says(
+        _fixed_hint(
             "clients cannot connect to a wildcard address: register an address at which they can reach the service"
         ),
     ),
     "heartbeat": (
         lazy_pattern("^Unknown check ID"),
-        _says("no check has this ID: the check of a service web is called service:web; register it again"),
+        _fixed_hint(
+            "no check has this ID: the check of a service web is called service:web; register it again"
+        ),
     ),
     "no heartbeat": (
         lazy_pattern("does not have associated TTL"),
-        _says('the nodes probe this check themselves: only one with a "TTL" takes heartbeats'),
+        _fixed_hint('the nodes probe this check themselves: only one with a "TTL" takes heartbeats'),
     ),
 }

@@ -17,7 +17,7 @@ from raftreg.runtime.redaction import MASK, any_uuid, redact
 log = logging.getLogger(__name__)
 
 HINT: Final = "X-Raftreg-Hint"
-TOLD_MAX: Final = 1000  # (client, cause) pairs to remember; evicted ones may be logged again
+LOGGED_MAX: Final = 1000  # (client, cause) pairs to remember; evicted ones may be logged again
 _QUOTED_MAX: Final = 60  # characters to quote from a request
 _TEXT_MAX: Final = 300  # characters of an error response to log
 _PATH_MAX: Final = 1000  # characters of a path to log
@@ -30,8 +30,8 @@ class Hints:
     """Adds hints to responses, and deduplicates their log messages."""
 
     def __init__(self) -> None:
-        self._logged = LogDeduplicator(TOLD_MAX)
-        self._plain = LogDeduplicator(TOLD_MAX)  # addresses that sent a token without TLS
+        self._logged = LogDeduplicator(LOGGED_MAX)
+        self._plain = LogDeduplicator(LOGGED_MAX)  # addresses that sent a token without TLS
 
     def give(self, request: Request, response: Response, cause: str, text: str) -> None:
         """Add a hint to a response.

@@ -38,9 +38,9 @@ def read(
 
 
 async def _not_repeated(reading: Awaitable[ReadResult[T]]) -> ReadResult[T]:
-    answer = await reading
-    answer.repeat = None
-    return answer
+    response = await reading
+    response.repeat = None
+    return response
 
 
 async def read_cached(
@@ -55,8 +55,8 @@ async def read_cached(
     if not context.cached_reads.seen_before((query, variant, options.filter, context.registry.datacenter)):
         return await read(context, options, query), {"X-Cache": "MISS"}
     local = replace(options, read=replace(options.read, mode="stale"))
-    answer = await read(context, local, query)
-    return answer, {"X-Cache": "HIT", "Age": str(answer.last_contact_ms // 1000)}
+    response = await read(context, local, query)
+    return response, {"X-Cache": "HIT", "Age": str(response.last_contact_ms // 1000)}
 
 
 def write(

@@ -12,7 +12,7 @@ from raftreg.runtime.redaction import redact
 from raftreg.structs import FrozenStruct
 
 REJECTIONS_MAX: Final = 256
-KEPT_S: Final = 3600.0
+RETENTION_S: Final = 3600.0
 _AGENT: Final = "/v1/agent/service/register"
 _CATALOG: Final = "/v1/catalog/register"
 _BODY_MAX: Final = 16 * 1024  # bytes; larger bodies are not parsed again
@@ -57,7 +57,7 @@ class RejectedRegistrations:
         return [
             (rejected, count, last)
             for rejected, (count, last) in reversed(self._seen.items())
-            if rejected.name.lower() == name.lower() and now - last < KEPT_S
+            if rejected.name.lower() == name.lower() and now - last < RETENTION_S
         ]
 
 

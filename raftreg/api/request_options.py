@@ -41,7 +41,7 @@ class RequestOptions(FrozenStruct, frozen=True):
 
 
 _INTEGER = re.compile(r"[+-]?[0-9]+")
-_NOTHING_ASKED = RequestOptions(ReadOptions(), "", False, False, "")
+_DEFAULT_OPTIONS = RequestOptions(ReadOptions(), "", False, False, "")
 
 
 def parse_options(context: LookupContext, request: Request) -> RequestOptions:
@@ -50,7 +50,7 @@ def parse_options(context: LookupContext, request: Request) -> RequestOptions:
     if _CACHE_CONTROL in headers:
         _check_cache_control(headers[_CACHE_CONTROL])
     if not query and _MIN_INDEX not in headers:
-        return _NOTHING_ASKED
+        return _DEFAULT_OPTIONS
     minimum = query.get("min-index") or headers.get(_MIN_INDEX, "")
     if minimum or "index" in query:
         options = _read_options(context, query, minimum)
@@ -58,11 +58,11 @@ def parse_options(context: LookupContext, request: Request) -> RequestOptions:
             return options
         request.shared.least_s = _parse_wait(query.get("wait"))
         return replace(options, read=replace(options.read, sharing=request.shared))
-    return _lasting_options(query)
+    return _cacheable_options(query)
 
 
 @bounded_cache(512, 64 * 1024, lambda query: len(query.text))
-def _lasting_options(query: HttpQuery) -> RequestOptions:
+def _cacheable_options(query: HttpQuery) -> RequestOptions:
     """Parse a query string without an index. The result has no jitter, so it can be cached."""
     return _read_options(None, query, "")
 

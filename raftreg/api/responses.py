@@ -58,7 +58,7 @@ def index_headers(
     return headers
 
 
-def answer_response(
+def result_response(
     options: RequestOptions,
     answer: ReadResult[Any],
     shape: Callable[[], object],
@@ -91,22 +91,22 @@ def rows_response(
     variant: Hashable = "",
     effective: bool = True,
 ) -> Response:
-    """Like `answer_response`, for a result that may be large. `rows` yields the rows of the body."""
+    """Like `result_response`, for a result that may be large. `rows` yields the rows of the body."""
     headers = index_headers(options, answer, effective=effective)
     headers["Content-Type"] = JSON_TYPE
     key = ("json", options.pretty, options.filter, variant)
-    kept = answer.encodings.get(key)
-    if isinstance(kept, LargeBody):
-        return Response(200, headers, large=kept)
-    if not isinstance(kept, bytes):
+    cached = answer.encodings.get(key)
+    if isinstance(cached, LargeBody):
+        return Response(200, headers, large=cached)
+    if not isinstance(cached, bytes):
         large = LargeBody(rows(), frame, pretty=options.pretty)
-        kept = large.begin()
-        if kept is None:
+        cached = large.begin()
+        if cached is None:
             answer.encodings.share(key, large)
             large.on_complete = partial(answer.encodings.keep, key, large)
             return Response(200, headers, large=large)
-        answer.encodings.keep(key, kept)
-    return Response(200, headers, kept, repeat=answer.repeat)
+        answer.encodings.keep(key, cached)
+    return Response(200, headers, cached, repeat=answer.repeat)
 
 
 def local_rows_response(rows: Iterable[object], *, frame: Frame = LIST, pretty: bool = False) -> Response:

@@ -87,7 +87,7 @@ def test_rejection_is_logged_once_per_client_and_reason(caplog: pytest.LogCaptur
 def test_hint_is_logged_once_per_client_and_cause(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hints, "TOLD_MAX", 3)
+    monkeypatch.setattr(hints, "LOGGED_MAX", 3)
     caplog.set_level(logging.INFO)
 
     async def scenario(trio: Trio) -> None:

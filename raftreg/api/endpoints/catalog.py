@@ -11,11 +11,11 @@ from raftreg.access.authorizer import RequiredPermission
 from raftreg.access.preconditions import write_step
 from raftreg.api.context import ApiContext, LookupContext
 from raftreg.api.endpoints.agent.records import foreign_instance
-from raftreg.api.endpoints.near import near_variant, nearest, wanted_near
+from raftreg.api.endpoints.near import near_parameter, near_variant, nearest
 from raftreg.api.filter import Filter, Struct, compile_filter, selectors
 from raftreg.api.registry_calls import read, read_cached, write_in_body_datacenter
 from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options
-from raftreg.api.responses import answer_response, json_response, rows_response, written_response
+from raftreg.api.responses import json_response, result_response, rows_response, written_response
 from raftreg.api.schema.catalog import DEREGISTER, REGISTER, deregister_command, register_command
 from raftreg.api.schema.central_config import merger, with_config
 from raftreg.api.schema.decode import decode_body
@@ -89,40 +89,46 @@ async def get_datacenters(context: ApiContext, request: Request) -> Response:
 async def get_nodes(context: LookupContext, request: Request) -> Response:
     """GET /v1/catalog/nodes: return all nodes."""
     options = parse_options(context, request)
-    wanted = row_filter(context, options, selectors.NODE)
-    meta, near = node_meta(request), wanted_near(context, request)
-    answer = await read(context, options, Nodes())
+    predicate = row_filter(context, options, selectors.NODE)
+    meta, near = node_meta(request), near_parameter(context, request)
+    result = await read(context, options, Nodes())
 
     def row(node: Node) -> object:
-        return shown(wanted, node_json(node, context.datacenter)) if has_pairs(node.meta, meta) else LEFT_OUT
+        return (
+            filtered_row(predicate, node_json(node, context.datacenter))
+            if has_pairs(node.meta, meta)
+            else LEFT_OUT
+        )
 
-    rows = partial(nearest, context, near, answer.value, lambda node: node, row)
-    return rows_response(options, answer, metered(wanted, rows), variant=(meta, near_variant(context, near)))
+    rows = partial(nearest, context, near, result.value, lambda node: node, row)
+    return rows_response(
+        options, result, metered(predicate, rows), variant=(meta, near_variant(context, near))
+    )
 
 
 async def get_services(context: LookupContext, request: Request) -> Response:
     """GET /v1/catalog/services: return names with the tags of the instances that pass the filter."""
     options = parse_options(context, request)
-    wanted = row_filter(context, options, selectors.FLAT_SERVICE)
-    if wanted is not None:
-        return await _filtered_services(context, request, options, wanted)
-    answer, headers = await read_cached(context, options, ServiceTags(node_meta(request)))
+    predicate = row_filter(context, options, selectors.FLAT_SERVICE)
+    if predicate is not None:
+        return await _filtered_services(context, request, options, predicate)
+    result, headers = await read_cached(context, options, ServiceTags(node_meta(request)))
 
-    response = rows_response(options, answer, lambda: answer.value.items(), frame=OBJECT)
+    response = rows_response(options, result, lambda: result.value.items(), frame=OBJECT)
     response.headers.update(headers)
     return response
 
 
 async def _filtered_services(
-    context: LookupContext, request: Request, options: RequestOptions, wanted: Filter
+    context: LookupContext, request: Request, options: RequestOptions, predicate: Filter
 ) -> Response:
     meta = node_meta(request)
-    answer, headers = await read_cached(context, options, AllInstances(), meta)
+    result, headers = await read_cached(context, options, AllInstances(), meta)
 
     def rows() -> Iterator[object]:
         tags: dict[str, set[str]] = {}
-        for node, service in answer.value:
-            if has_pairs(node.meta, meta) and wanted.matches(
+        for node, service in result.value:
+            if has_pairs(node.meta, meta) and predicate.matches(
                 flat_service_json(node, service, context.datacenter)
             ):
                 tags.setdefault(service.name, set()).update(service.tags or ())
@@ -130,7 +136,7 @@ async def _filtered_services(
         for name in sorted(tags):
             yield name, sorted(tags[name])
 
-    response = rows_response(options, answer, metered(wanted, rows), frame=OBJECT, variant=meta)
+    response = rows_response(options, result, metered(predicate, rows), frame=OBJECT, variant=meta)
     response.headers.update(headers)
     return response
 
@@ -150,20 +156,20 @@ async def get_connect(context: LookupContext, request: Request) -> Response:
 async def _service_list(
     context: LookupContext, request: Request, options: RequestOptions, query: ServiceNodes | ConnectNodes
 ) -> Response:
-    wanted = row_filter(context, options, selectors.FLAT_SERVICE)
-    tags, meta, near = wanted_tags(request), node_meta(request), wanted_near(context, request)
-    answer, headers = await read_cached(context, options, with_config(request, query), (tags, meta))
+    predicate = row_filter(context, options, selectors.FLAT_SERVICE)
+    tags, meta, near = required_tags(request), node_meta(request), near_parameter(context, request)
+    result, headers = await read_cached(context, options, with_config(request, query), (tags, meta))
     merged = merger(context, request)
 
     def row(pair: tuple[Node, Service]) -> object:
         node, service = pair
         if has_tags(service, tags) and has_pairs(node.meta, meta):
-            return shown(wanted, flat_service_json(node, merged(service), context.datacenter))
+            return filtered_row(predicate, flat_service_json(node, merged(service), context.datacenter))
         return LEFT_OUT
 
-    rows = partial(nearest, context, near, answer.value, itemgetter(0), row)
+    rows = partial(nearest, context, near, result.value, itemgetter(0), row)
     response = rows_response(
-        options, answer, metered(wanted, rows), variant=(tags, meta, near_variant(context, near))
+        options, result, metered(predicate, rows), variant=(tags, meta, near_variant(context, near))
     )
     response.headers.update(headers)
     return response
@@ -182,20 +188,22 @@ async def get_node_services(context: LookupContext, request: Request) -> Respons
 async def _node(context: LookupContext, request: Request, absent: object, frame: Frame) -> Response:
     options = parse_options(context, request)
     name = required(request, "node name")
-    wanted = row_filter(context, options, selectors.SERVICE)
-    answer = await read(context, options, with_config(request, NodeServices(name)))
+    predicate = row_filter(context, options, selectors.SERVICE)
+    result = await read(context, options, with_config(request, NodeServices(name)))
     merged = merger(context, request)
-    if answer.value is None:
-        return answer_response(options, answer, lambda: absent, variant=request.path)
-    node, services = answer.value
+    if result.value is None:
+        return result_response(options, result, lambda: absent, variant=request.path)
+    node, services = result.value
 
     def rows() -> Iterator[object]:
         for service in services:
             row = service_json(merged(service))
-            yield shown_as(service.id, wanted, row) if frame is OBJECT else shown(wanted, row)
+            yield (
+                filtered_item(service.id, predicate, row) if frame is OBJECT else filtered_row(predicate, row)
+            )
 
     within = replace(frame, before={"Node": node_json(node, context.datacenter)}, name="Services")
-    return rows_response(options, answer, metered(wanted, rows), frame=within, variant=request.path)
+    return rows_response(options, result, metered(predicate, rows), frame=within, variant=request.path)
 
 
 def required(request: Request, what: str) -> str:
@@ -211,13 +219,13 @@ def row_filter(context: LookupContext, options: RequestOptions, schema: Struct) 
     return compile_filter(options.filter, schema) if options.filter else None
 
 
-def metered(wanted: Filter | None, rows: Callable[[], Iterable[object]]) -> Callable[[], Iterable[object]]:
+def metered(predicate: Filter | None, rows: Callable[[], Iterable[object]]) -> Callable[[], Iterable[object]]:
     """Pad `rows` with LEFT_OUT in proportion to the filter's cost, so that expensive filters get smaller batches."""
-    if wanted is None:
+    if predicate is None:
         return rows
 
     def padded() -> Iterator[object]:
-        cost = wanted.cost
+        cost = predicate.cost
         for row in rows():
             yield row
             count, cost.total = divmod(cost.total, _ROW_COST)
@@ -226,12 +234,12 @@ def metered(wanted: Filter | None, rows: Callable[[], Iterable[object]]) -> Call
     return padded
 
 
-def shown(wanted: Filter | None, row: Json) -> object:
+def filtered_row(wanted: Filter | None, row: Json) -> object:
     """Return the row, or LEFT_OUT if a filter excludes it."""
     return row if wanted is None or wanted.matches(row) else LEFT_OUT
 
 
-def shown_as(name: str, wanted: Filter | None, row: Json) -> object:
+def filtered_item(name: str, wanted: Filter | None, row: Json) -> object:
     """Return (name, row) for a JSON object, or LEFT_OUT if the filter excludes the row."""
     return (name, row) if wanted is None or wanted.matches(row) else LEFT_OUT
 
@@ -245,6 +253,6 @@ def node_meta(request: Request) -> tuple[tuple[str, str], ...]:
     return tuple(sorted(pairs.items()))
 
 
-def wanted_tags(request: Request) -> tuple[str, ...]:
+def required_tags(request: Request) -> tuple[str, ...]:
     """Return the tags that an instance must have, in lower case."""
     return tuple(sorted(tag.lower() for tag in request.query.get_all("tag")))

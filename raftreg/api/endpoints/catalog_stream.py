@@ -19,7 +19,7 @@ _HEADERS: Final = {
     "X-Accel-Buffering": "no",  # disables buffering in proxies such as nginx
 }
 _BATCH_S: Final = 0.02  # how long changes are collected while they keep coming
-_LOOKS: Final = (
+_POLLS: Final = (
     5  # per heartbeat, for writes without a change, and for the loss of the leader or of a permission
 )
 
@@ -37,11 +37,11 @@ async def get_catalog(context: ApiContext, request: Request) -> Response:
     consensus, mode = registry.consensus, access and access.mode
     if not consensus.has_leader() or not await registry.try_catch_up():
         raise NoLeader("no leader")
-    rights = registry.rights
+    permissions = registry.rights
 
     def may_continue() -> bool:
         try:
-            is_authorized = registry.rights == rights and (access and access.mode) == mode
+            is_authorized = registry.rights == permissions and (access and access.mode) == mode
         except Refused:  # The token was deleted or expired.
             return False
         return is_authorized and consensus.has_leader() and not consensus.is_removed()
@@ -73,6 +73,6 @@ async def _stream(
                     reading.sending_since = None
                     await asyncio.sleep(0)
             if export.position == registry.state.index:
-                await recent.wait(min(frames.HEARTBEAT_S / _LOOKS, due - loop.time()))
+                await recent.wait(min(frames.HEARTBEAT_S / _POLLS, due - loop.time()))
             else:
                 await asyncio.sleep(_BATCH_S)

@@ -9,7 +9,7 @@ from raftreg.api.endpoints import catalog
 from raftreg.api.filter import BOOL, INT, STRING, Kind, ListField, MapField, Struct
 from raftreg.api.registry_calls import read, write_in_body_datacenter
 from raftreg.api.request_options import parse_options, parse_unsigned
-from raftreg.api.responses import answer_response, index_headers, json_response, rows_response
+from raftreg.api.responses import index_headers, json_response, result_response, rows_response
 from raftreg.api.schema.config_entry import (
     KINDS,
     Fields,
@@ -238,17 +238,19 @@ async def get(context: ApiContext, request: Request) -> Response:
     if options.filter and (name or not kind):
         raise Refused(400, 'Invalid query parameter: "filter" - only the list of one kind can be filtered')
     if not slash or not name:
-        wanted = catalog.row_filter(context, options, _selectors(kind)) if options.filter else None
+        predicate = catalog.row_filter(context, options, _selectors(kind)) if options.filter else None
         listed = await read(context, options, ConfigList(kind))
-        rows = catalog.metered(wanted, lambda: (catalog.shown(wanted, _shown(one)) for one in listed.value))
+        rows = catalog.metered(
+            predicate, lambda: (catalog.filtered_row(predicate, _entry_json(one)) for one in listed.value)
+        )
         return rows_response(options, listed, rows, effective=False)
-    answer = await read(context, options, ConfigGet(kind, name))
-    entry = answer.value
+    result = await read(context, options, ConfigGet(kind, name))
+    entry = result.value
     if entry is None:
         response = text_response(404, f'Config entry not found for "{kind}" / "{name}"')
-        response.headers.update(index_headers(options, answer, effective=False))
+        response.headers.update(index_headers(options, result, effective=False))
         return response
-    return answer_response(options, answer, lambda: _shown(entry), effective=False)
+    return result_response(options, result, lambda: _entry_json(entry), effective=False)
 
 
 def _selectors(kind: str) -> Struct:
@@ -282,7 +284,7 @@ async def delete(context: ApiContext, request: Request) -> Response:
     return json_response({} if command.cas is None else written.value)
 
 
-def _shown(entry: ConfigEntry) -> Json:
+def _entry_json(entry: ConfigEntry) -> Json:
     return {
         "Kind": entry.kind,
         "Name": entry.name,

@@ -3,15 +3,15 @@
 import math
 
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.near import DIMENSIONS, known_coordinates, origin
+from raftreg.api.endpoints.near import DIMENSIONS, all_coordinates, origin
 from raftreg.api.registry_calls import read, write
 from raftreg.api.request_options import check_datacenter, parse_options
 from raftreg.api.responses import (
-    answer_response,
     empty_response,
     index_headers,
     json_response,
     local_rows_response,
+    result_response,
 )
 from raftreg.api.schema.decode import ANY, FLOAT, PARTITION, STRING, ListOf, Object, decode_body
 from raftreg.api.schema.encode import Json
@@ -46,7 +46,7 @@ async def get_datacenters(context: ApiContext, request: Request) -> Response:
     own: Json = {
         "Datacenter": context.datacenter,
         "AreaID": "wan",
-        "Coordinates": [_shown(origin(name), name) for name in members],
+        "Coordinates": [_coordinate_json(origin(name), name) for name in members],
     }
     return json_response([own], pretty="pretty" in request.query)
 
@@ -55,16 +55,16 @@ async def get_nodes(context: ApiContext, request: Request) -> Response:
     """GET /v1/coordinate/nodes: return all coordinates of a segment."""
     options = parse_options(context, request)
     segment = request.query.get("segment")
-    answer = await read(context, options, AllCoordinates())
+    result = await read(context, options, AllCoordinates())
     # Not cached: the rows include the cluster's own nodes, which the query result does not cover.
     may = context.registry.may
     rows = (
-        _shown(row, row.node)
-        for row in known_coordinates(context)
+        _coordinate_json(row, row.node)
+        for row in all_coordinates(context)
         if row.segment == segment and may("node", "read", row.node)
     )
     response = local_rows_response(rows, pretty=options.pretty)
-    response.headers |= index_headers(options, answer, effective=False)
+    response.headers |= index_headers(options, result, effective=False)
     return response
 
 
@@ -73,15 +73,19 @@ async def get_node(context: ApiContext, request: Request) -> Response:
     options = parse_options(context, request)
     name, segment = request.rest, request.query.get("segment")
     context.registry.require("node", "read", name)
-    answer = await read(context, options, NodeCoordinates(name))
-    rows = list(answer.value)
+    result = await read(context, options, NodeCoordinates(name))
+    rows = list(result.value)
     if not rows and _is_member(context, name):
         rows = [origin(name)]
     rows = [row for row in rows if row.segment == segment]
     if not rows:
         return empty_response(404)
-    return answer_response(
-        options, answer, lambda: [_shown(row, name) for row in rows], variant=(name, segment), effective=False
+    return result_response(
+        options,
+        result,
+        lambda: [_coordinate_json(row, name) for row in rows],
+        variant=(name, segment),
+        effective=False,
     )
 
 
@@ -112,7 +116,7 @@ async def put_update(context: ApiContext, request: Request) -> Response:
     return empty_response()
 
 
-def _shown(coordinate: Coordinate, name: str) -> Json:
+def _coordinate_json(coordinate: Coordinate, name: str) -> Json:
     return {
         "Node": name,
         "Segment": coordinate.segment,

@@ -46,7 +46,7 @@ async def fire(context: ApiContext, request: Request) -> Response:
     # A retry with the same Idempotency-Key returns the ID of the event that was stored.
     stored = context.registry.whole.local(RecentEvents()).value
     event = replace(event, id=next((one.id for one in reversed(stored) if one.ltime == ltime), event.id))
-    return json_response(_shown(event), pretty="pretty" in query)
+    return json_response(_event_json(event), pretty="pretty" in query)
 
 
 def _check(event: Event) -> None:
@@ -76,15 +76,15 @@ async def get_list(context: ApiContext, request: Request) -> Response:
     name = request.query.get("name")
     loop = asyncio.get_running_loop()
     deadline = loop.time() + options.read.wait_s
-    answer = await _read(context, 0, 0.0)
+    result = await _read(context, 0, 0.0)
     while True:
-        named = [event for event in answer.value if name in ("", event.name)]
+        named = [event for event in result.value if name in ("", event.name)]
         events = [event for event in named if await context.event_filters.matches(event)]
         index = _index(events)
         left_s = deadline - loop.time()
         if options.read.index != index or left_s <= 0 or context.registry.stopping:
-            return _response(options, events, index, filtered=answer.filtered)
-        answer = await _read(context, answer.index, left_s)
+            return _response(options, events, index, filtered=result.filtered)
+        result = await _read(context, result.index, left_s)
 
 
 async def _read(context: ApiContext, index: int, wait_s: float) -> ReadResult[tuple[Event, ...]]:
@@ -106,10 +106,10 @@ def _response(options: RequestOptions, events: Sequence[Event], index: int, *, f
     headers = {"Content-Type": JSON_TYPE, "X-Consul-Index": str(index)}
     if filtered:
         headers[FILTERED] = "true"
-    return Response(200, headers, json_bytes([_shown(event) for event in events], options.pretty))
+    return Response(200, headers, json_bytes([_event_json(event) for event in events], options.pretty))
 
 
-def _shown(event: Event) -> Json:
+def _event_json(event: Event) -> Json:
     """Return an event as JSON. One that was just fired has no LTime yet."""
     return {
         "ID": event.id,

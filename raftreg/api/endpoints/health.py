@@ -9,8 +9,15 @@ from msgspec import Raw
 
 from raftreg.api.context import ApiContext, LookupContext
 from raftreg.api.endpoints.agent.host_view import checks_for_host
-from raftreg.api.endpoints.catalog import metered, node_meta, required, row_filter, shown, wanted_tags
-from raftreg.api.endpoints.near import near_variant, nearest, wanted_near
+from raftreg.api.endpoints.catalog import (
+    filtered_row,
+    metered,
+    node_meta,
+    required,
+    required_tags,
+    row_filter,
+)
+from raftreg.api.endpoints.near import near_parameter, near_variant, nearest
 from raftreg.api.filter import selectors
 from raftreg.api.registry_calls import read, read_cached
 from raftreg.api.request_options import RequestOptions, parse_bool, parse_options
@@ -53,17 +60,19 @@ async def _checks(
     options: RequestOptions,
     query: NodeChecks | ServiceChecks | StateChecks,
 ) -> Response:
-    wanted = row_filter(context, options, selectors.CHECK)
-    meta, near = node_meta(request), wanted_near(context, request)
-    answer: ReadResult[CheckRows] = await read(context, options, query)
+    predicate = row_filter(context, options, selectors.CHECK)
+    meta, near = node_meta(request), near_parameter(context, request)
+    result: ReadResult[CheckRows] = await read(context, options, query)
     if isinstance(query, ServiceChecks) and not _is_remote(context, options):
-        answer = checks_for_host(cast("ApiContext", context), request, query.name, answer)
+        result = checks_for_host(cast("ApiContext", context), request, query.name, result)
 
     def row(pair: tuple[Node, Check]) -> object:
-        return shown(wanted, check_json(pair[1])) if has_pairs(pair[0].meta, meta) else LEFT_OUT
+        return filtered_row(predicate, check_json(pair[1])) if has_pairs(pair[0].meta, meta) else LEFT_OUT
 
-    rows = partial(nearest, context, near, answer.value, itemgetter(0), row)
-    return rows_response(options, answer, metered(wanted, rows), variant=(meta, near_variant(context, near)))
+    rows = partial(nearest, context, near, result.value, itemgetter(0), row)
+    return rows_response(
+        options, result, metered(predicate, rows), variant=(meta, near_variant(context, near))
+    )
 
 
 async def get_service(context: LookupContext, request: Request) -> Response:
@@ -81,14 +90,14 @@ async def get_connect(context: LookupContext, request: Request) -> Response:
 async def _instances(
     context: LookupContext, request: Request, options: RequestOptions, query: ServiceHealth | ConnectHealth
 ) -> Response:
-    wanted = row_filter(context, options, selectors.HEALTH)
+    predicate = row_filter(context, options, selectors.HEALTH)
     passing = _parse_passing(request)
-    tags, meta, near = wanted_tags(request), node_meta(request), wanted_near(context, request)
-    answer, headers = await read_cached(context, options, with_config(request, query), (tags, meta))
+    tags, meta, near = required_tags(request), node_meta(request), near_parameter(context, request)
+    result, headers = await read_cached(context, options, with_config(request, query), (tags, meta))
     merged = merger(context, request)
 
     # Usually one instance changes at a time, so the others need not be encoded again.
-    reuses_rows = wanted is None and len(answer.value) >= _REUSED_ROWS_MIN
+    reuses_rows = predicate is None and len(result.value) >= _REUSED_ROWS_MIN
 
     def encode(instance: Instance) -> bytes:
         return json_bytes(health_json(*instance, context.datacenter))
@@ -101,12 +110,12 @@ async def _instances(
             return LEFT_OUT
         if reuses_rows:
             key = context.datacenter, node.name, service.id
-            return Raw(answer.encodings.row(key, (node, merged(service), checks), encode))
-        return shown(wanted, health_json(node, merged(service), checks, context.datacenter))
+            return Raw(result.encodings.row(key, (node, merged(service), checks), encode))
+        return filtered_row(predicate, health_json(node, merged(service), checks, context.datacenter))
 
-    rows = partial(nearest, context, near, answer.value, itemgetter(0), row)
+    rows = partial(nearest, context, near, result.value, itemgetter(0), row)
     response = rows_response(
-        options, answer, metered(wanted, rows), variant=(passing, tags, meta, near_variant(context, near))
+        options, result, metered(predicate, rows), variant=(passing, tags, meta, near_variant(context, near))
     )
     response.headers.update(headers)
     return response

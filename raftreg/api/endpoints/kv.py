@@ -5,7 +5,7 @@ from base64 import b64encode
 from raftreg.api.context import ApiContext
 from raftreg.api.registry_calls import read, write
 from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options, parse_unsigned
-from raftreg.api.responses import answer_response, index_headers, rows_response, written_response
+from raftreg.api.responses import index_headers, result_response, rows_response, written_response
 from raftreg.errors import Refused
 from raftreg.http.message import Request, Response
 from raftreg.model import KVEntry
@@ -34,28 +34,28 @@ async def get_key(context: ApiContext, request: Request) -> Response:
         return await _get_tree(context, request, options)
     if not request.rest:
         raise Refused(400, "Missing key name")
-    answer = await read(context, options, KVGet(request.rest))
-    entry = answer.value
+    result = await read(context, options, KVGet(request.rest))
+    entry = result.value
     if entry is None:
-        return Response(404, index_headers(options, answer, effective=False), repeat=answer.repeat)
+        return Response(404, index_headers(options, result, effective=False), repeat=result.repeat)
     if "raw" in request.query:
-        headers = index_headers(options, answer, effective=False) | RAW_HEADERS
-        return Response(200, headers, entry.value, repeat=answer.repeat)
-    return answer_response(options, answer, lambda: [entry_json(entry)], effective=False)
+        headers = index_headers(options, result, effective=False) | RAW_HEADERS
+        return Response(200, headers, entry.value, repeat=result.repeat)
+    return result_response(options, result, lambda: [entry_json(entry)], effective=False)
 
 
 async def _get_keys(context: ApiContext, request: Request, options: RequestOptions) -> Response:
-    answer = await read(context, options, KVKeys(request.rest, request.query.get("separator")))
-    if not answer.value and request.rest:  # Without a prefix, an empty list is a 200.
-        return Response(404, index_headers(options, answer, effective=False), repeat=answer.repeat)
-    return rows_response(options, answer, lambda: answer.value, effective=False)
+    result = await read(context, options, KVKeys(request.rest, request.query.get("separator")))
+    if not result.value and request.rest:  # Without a prefix, an empty list is a 200.
+        return Response(404, index_headers(options, result, effective=False), repeat=result.repeat)
+    return rows_response(options, result, lambda: result.value, effective=False)
 
 
 async def _get_tree(context: ApiContext, request: Request, options: RequestOptions) -> Response:
-    answer = await read(context, options, KVList(request.rest))
-    if not answer.value:
-        return Response(404, index_headers(options, answer, effective=False), repeat=answer.repeat)
-    return rows_response(options, answer, lambda: map(entry_json, answer.value), effective=False)
+    result = await read(context, options, KVList(request.rest))
+    if not result.value:
+        return Response(404, index_headers(options, result, effective=False), repeat=result.repeat)
+    return rows_response(options, result, lambda: map(entry_json, result.value), effective=False)
 
 
 async def put_key(context: ApiContext, request: Request) -> Response:
@@ -89,17 +89,17 @@ async def delete_key(context: ApiContext, request: Request) -> Response:
 
 def entry_json(entry: KVEntry) -> dict[str, object]:
     """Return one entry as the API shows it. An empty value is null, and only a locked key has Session."""
-    shown: dict[str, object] = {
+    body: dict[str, object] = {
         "LockIndex": entry.lock_index,
         "Key": entry.key,
         "Flags": entry.flags,
         "Value": b64encode(entry.value).decode("ascii") if entry.value else None,
     }
     if entry.session is not None:
-        shown["Session"] = entry.session
-    shown["CreateIndex"] = entry.create_index
-    shown["ModifyIndex"] = entry.modify_index
-    return shown
+        body["Session"] = entry.session
+    body["CreateIndex"] = entry.create_index
+    body["ModifyIndex"] = entry.modify_index
+    return body
 
 
 def _check_key(context: ApiContext, key: str) -> None:

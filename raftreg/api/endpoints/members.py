@@ -38,7 +38,7 @@ def _view_json(context: ApiContext, view: MembersView) -> Json:
         "Committed": status.members_committed,
         "LastIndex": status.last_index,
         "Members": [_member_json(context, peer, status) for peer in status.peers],
-        "Strangers": strangers_json(context, status),
+        "Strangers": pending_nodes_json(context, status),
         "Warnings": list(view.warnings),
         "Advice": advice_on(status),
     }
@@ -61,7 +61,7 @@ def _member_json(context: ApiContext, peer: PeerStatus, status: Status) -> Json:
     }
 
 
-def strangers_json(context: ApiContext, status: Status) -> list[Json]:
+def pending_nodes_json(context: ApiContext, status: Status) -> list[Json]:
     """Return the pending nodes: connected, but not members."""
     return [
         {
@@ -78,8 +78,10 @@ def strangers_json(context: ApiContext, status: Status) -> list[Json]:
 async def post_add(context: ApiContext, request: Request) -> Response:
     """POST /v1/raftreg/members/add: {Member, Standby}. Add a pending node as a learner."""
     body = _body(context, request, _ADD)
-    wish = MemberChangeRequest("add", str(body.get("Member", "")), standby=bool(body.get("Standby")))
-    return await _change(context, request, wish)
+    change_request = MemberChangeRequest(
+        "add", str(body.get("Member", "")), standby=bool(body.get("Standby"))
+    )
+    return await _change(context, request, change_request)
 
 
 async def post_promote(context: ApiContext, request: Request) -> Response:
@@ -91,8 +93,8 @@ async def post_promote(context: ApiContext, request: Request) -> Response:
 async def post_remove(context: ApiContext, request: Request) -> Response:
     """POST /v1/raftreg/members/remove: {Member, Force}. Remove a member permanently. Its data is not deleted."""
     body = _body(context, request, _REMOVE)
-    wish = MemberChangeRequest("remove", str(body.get("Member", "")), force=bool(body.get("Force")))
-    return await _change(context, request, wish)
+    change_request = MemberChangeRequest("remove", str(body.get("Member", "")), force=bool(body.get("Force")))
+    return await _change(context, request, change_request)
 
 
 async def post_replace(context: ApiContext, request: Request) -> Response:
@@ -117,9 +119,9 @@ def _body(context: ApiContext, request: Request, shape: Object) -> dict[str, obj
         raise Refused(400, f"Bad request: Error parsing {shape.name}: {error}") from None
 
 
-async def _change(context: ApiContext, request: Request, wish: MemberChangeRequest) -> Response:
-    changed = await context.registry.membership.change(wish)
-    shown = {
+async def _change(context: ApiContext, request: Request, change_request: MemberChangeRequest) -> Response:
+    changed = await context.registry.membership.change(change_request)
+    body = {
         "Kind": changed.kind,
         "Member": changed.member,
         "Old": changed.old,
@@ -127,4 +129,4 @@ async def _change(context: ApiContext, request: Request, wish: MemberChangeReque
         "Changed": changed.done,
         "Warnings": list(changed.warnings),
     }
-    return json_response(shown, pretty="pretty" in request.query)
+    return json_response(body, pretty="pretty" in request.query)

@@ -27,22 +27,22 @@ def origin(node: str) -> Coordinate:
     return Coordinate(node, "", (0.0,) * DIMENSIONS, 1.5, 0.0, 1.0e-5)
 
 
-def wanted_near(context: LookupContext, request: Request) -> str:
+def near_parameter(context: LookupContext, request: Request) -> str:
     """Return the node that `near` names, or "" without that parameter."""
     name = request.query.get("near")
     return context.node_name if name == _AGENT else name
 
 
-def known_coordinates(context: LookupContext) -> list[Coordinate]:
+def all_coordinates(context: LookupContext) -> list[Coordinate]:
     """Return all coordinates, with those of the cluster's own nodes, by node and segment."""
     return sorted(_coordinates(context), key=lambda coordinate: (coordinate.node.lower(), coordinate.segment))
 
 
 def _coordinates(context: LookupContext) -> list[Coordinate]:
-    told = context.registry.whole.local(AllCoordinates()).value
-    names = {coordinate.node.lower() for coordinate in told}
+    all_coordinates = context.registry.whole.local(AllCoordinates()).value
+    names = {coordinate.node.lower() for coordinate in all_coordinates}
     members = {node.name for node, _ in context.registry.whole.local(ServiceNodes(SERVER_SERVICE)).value}
-    return [*told, *(origin(name) for name in members if name.lower() not in names)]
+    return [*all_coordinates, *(origin(name) for name in members if name.lower() not in names)]
 
 
 def nearest(
@@ -56,7 +56,7 @@ def nearest(
 
     LEFT_OUT is yielded while sorting, to spread a large sort over several event loop iterations.
     """
-    places = _places(context) if near else {}
+    places = _coordinates_by_node(context) if near else {}
     here = places.get(near.lower())
     if here is None:
         yield from map(shown, rows)
@@ -74,7 +74,7 @@ def nearest(
         yield from map(shown, found[each])
 
 
-def _places(context: LookupContext) -> dict[str, Coordinate]:
+def _coordinates_by_node(context: LookupContext) -> dict[str, Coordinate]:
     """Return the coordinates outside of segments, by node name in lower case."""
     return {row.node.lower(): row for row in _coordinates(context) if not row.segment}
 

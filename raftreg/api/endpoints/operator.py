@@ -9,7 +9,7 @@ from raftreg.api.context import ApiContext
 from raftreg.api.member_ids import member_uuid
 from raftreg.api.registry_calls import read, write
 from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options, parse_unsigned
-from raftreg.api.responses import answer_response, empty_response, json_response
+from raftreg.api.responses import empty_response, json_response, result_response
 from raftreg.api.schema.decode import BOOL, DURATION, STRING, UINT, Object, decode
 from raftreg.api.schema.encode import Json
 from raftreg.duties.deregistration import accept_scale_down
@@ -186,8 +186,8 @@ async def post_transfer_leader(context: ApiContext, request: Request) -> Respons
 async def get_autopilot(context: ApiContext, request: Request) -> Response:
     """GET /v1/operator/autopilot/configuration: return the configuration."""
     options = parse_options(context, request)
-    answer = await read(context, options, AutopilotConfig())
-    return json_response(_autopilot_json(answer.value), pretty=options.pretty)
+    result = await read(context, options, AutopilotConfig())
+    return json_response(_autopilot_json(result.value), pretty=options.pretty)
 
 
 def _autopilot_json(record: Autopilot) -> Json:
@@ -247,7 +247,7 @@ async def get_health(context: ApiContext, request: Request) -> Response:
     options = parse_options(context, request)
     servers = await seen_by_leader(context, options)
     healthy = all(server.healthy for server in servers)
-    shown = {
+    body = {
         "Healthy": healthy,
         "FailureTolerance": failure_tolerance(servers),
         "Servers": [
@@ -260,7 +260,7 @@ async def get_health(context: ApiContext, request: Request) -> Response:
             for server in servers
         ],
     }
-    return json_response(shown, pretty=options.pretty, status=200 if healthy else 429)
+    return json_response(body, pretty=options.pretty, status=200 if healthy else 429)
 
 
 async def get_state(context: ApiContext, request: Request) -> Response:
@@ -268,7 +268,7 @@ async def get_state(context: ApiContext, request: Request) -> Response:
     options = parse_options(context, request)
     servers = await seen_by_leader(context, options)
     tolerance = failure_tolerance(servers)
-    shown = {
+    body = {
         "Healthy": all(server.healthy for server in servers),
         "FailureTolerance": tolerance,
         "OptimisticFailureTolerance": tolerance,  # standbys are never promoted automatically
@@ -276,7 +276,7 @@ async def get_state(context: ApiContext, request: Request) -> Response:
         "Leader": next((server.id for server in servers if server.is_leader), ""),
         "Voters": [server.id for server in servers if server.is_voter],
     }
-    return json_response(shown, pretty=options.pretty)
+    return json_response(body, pretty=options.pretty)
 
 
 def _common_json(server: ServerHealth) -> Json:
@@ -330,15 +330,15 @@ async def get_usage(context: ApiContext, request: Request) -> Response:
     """GET /v1/operator/usage: count services and instances. `global` does not add other datacenters."""
     options = parse_options(context, request)
     check_datacenter(context, options.datacenter)
-    answer = await context.registry.whole.read(AllInstances(), options.read)
+    result = await context.registry.whole.read(AllInstances(), options.read)
     nodes = len(context.registry.whole.local(Nodes()).value)
 
     usage = {
-        "Usage": {context.datacenter: {"Nodes": nodes, **await _counted(answer.value)}},
-        "Index": answer.index,
-        "KnownLeader": answer.known_leader,
+        "Usage": {context.datacenter: {"Nodes": nodes, **await _counted(result.value)}},
+        "Index": result.index,
+        "KnownLeader": result.known_leader,
     }
-    return answer_response(options, answer, lambda: usage, variant=answer.known_leader)
+    return result_response(options, result, lambda: usage, variant=result.known_leader)
 
 
 async def _counted(rows: Sequence[tuple[Node, Service]]) -> Json:

@@ -11,10 +11,10 @@ from raftreg.api.context import ApiContext
 from raftreg.api.registry_calls import read, read_cached, write
 from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options
 from raftreg.api.responses import (
-    answer_response,
     index_headers,
     json_response,
     local_rows_response,
+    result_response,
     rows_response,
     written_response,
 )
@@ -137,7 +137,7 @@ def query_of(body: Body, query_id: str) -> PreparedQuery:
         dns_ttl=(body.get("DNS") or {}).get("TTL", ""),
     )
     check_name(query.name)
-    why = _mistake(query)
+    why = _query_error(query)
     if why:
         raise Refused(500, f"Invalid prepared query: {why}")
     if query.session and len(query.session) != _UUID_LENGTH:
@@ -173,7 +173,7 @@ def _tuple(texts: list[str] | None) -> tuple[str, ...] | None:
     return None if texts is None else tuple(texts)
 
 
-def _mistake(query: PreparedQuery) -> str:
+def _query_error(query: PreparedQuery) -> str:
     """Validate a query. Return Consul's error text, or ""."""
     service = query.service
     if not query.name and not query.session and not query.template.type:
@@ -184,10 +184,10 @@ def _mistake(query: PreparedQuery) -> str:
         return "Must provide a Service name to query"
     if service.failover_nearest < 0:
         return f"Bad NearestN '{service.failover_nearest}', must be >= 0"
-    return metadata_error(service.node_meta or {}, reserved_allowed=True) or _ttl_mistake(query.dns_ttl)
+    return metadata_error(service.node_meta or {}, reserved_allowed=True) or _ttl_error(query.dns_ttl)
 
 
-def _ttl_mistake(text: str) -> str:
+def _ttl_error(text: str) -> str:
     if not text:
         return ""
     try:
@@ -205,8 +205,8 @@ _SELECTED_AT_ONCE: Final = 1000  # instances per event loop iteration
 async def get_list(context: ApiContext, request: Request) -> Response:
     """GET /v1/query: return all prepared queries."""
     options = parse_options(context, request)
-    answer = await read(context, options, PreparedQueries())
-    return rows_response(options, answer, lambda: map(prepared_query_json, answer.value))
+    result = await read(context, options, PreparedQueries())
+    return rows_response(options, result, lambda: map(prepared_query_json, result.value))
 
 
 async def create(context: ApiContext, request: Request) -> Response:
@@ -224,14 +224,14 @@ async def get_one(context: ApiContext, request: Request) -> Response:
     """GET /v1/query/ID: return one query, as a list."""
     options = parse_options(context, request)
     query_id = _checked_id(context, request, options.datacenter, "")
-    answer = await read(context, _non_blocking(options), PreparedQueryById(query_id))
-    if answer.value is not None and options.read.index:
+    result = await read(context, _non_blocking(options), PreparedQueryById(query_id))
+    if result.value is not None and options.read.index:
         # A missing query gives a 404 at once. An existing one may change or be deleted while the client waits.
-        answer = await read(context, options, PreparedQueryById(query_id))
-    query = answer.value
+        result = await read(context, options, PreparedQueryById(query_id))
+    query = result.value
     if query is None:
         raise Refused(404, "Query not found")
-    return answer_response(options, answer, lambda: [prepared_query_json(query)])
+    return result_response(options, result, lambda: [prepared_query_json(query)])
 
 
 async def put(context: ApiContext, request: Request) -> Response:
@@ -259,8 +259,8 @@ async def execute(context: ApiContext, request: Request) -> Response:
     health = ConnectHealth(service.service) if connect else ServiceHealth(service.service)
     if query.token:
         context = replace(context, registry=context.registry.on_behalf(query.token))
-    answer, headers = await read_cached(context, options, health)
-    selected = await _select(service, answer.value)
+    result, headers = await read_cached(context, options, health)
+    selected = await _select(service, result.value)
     failovers, near = 0, request.query.get("near") or service.near
     for link in () if selected else failover_links(context.datacenters, service):
         failovers += 1
@@ -280,12 +280,12 @@ async def execute(context: ApiContext, request: Request) -> Response:
         "DNS": {"TTL": query.dns_ttl},
         "Datacenter": context.datacenter,
         "Failovers": failovers,
-        **_freshness(options, answer),
+        **_freshness(options, result),
     }
     # Not cached: the order is random or depends on the request's parameters.
-    shown = (_instance_json(context, instance) for instance in found[: limit or None])
-    response = local_rows_response(shown, frame=Frame("[]", before, "Nodes"), pretty=options.pretty)
-    response.headers |= index_headers(options, answer) | headers
+    rows = (_instance_json(context, instance) for instance in found[: limit or None])
+    response = local_rows_response(rows, frame=Frame("[]", before, "Nodes"), pretty=options.pretty)
+    response.headers |= index_headers(options, result) | headers
     return response
 
 
@@ -305,19 +305,19 @@ async def explain(context: ApiContext, request: Request) -> Response:
     """GET /v1/query/ID-or-name/explain: return the matching query with its template rendered."""
     options = _non_blocking(parse_options(context, request))
     check_name(request.rest)
-    answer = await read(context, options, PreparedQueryFor(request.rest))
-    query = _rendered(answer.value, request.rest)
-    shown = {"Query": prepared_query_json(query), **_freshness(options, answer)}
-    response = json_response(shown, pretty=options.pretty)
-    response.headers |= index_headers(options, answer)
+    result = await read(context, options, PreparedQueryFor(request.rest))
+    query = _rendered(result.value, request.rest)
+    body = {"Query": prepared_query_json(query), **_freshness(options, result)}
+    response = json_response(body, pretty=options.pretty)
+    response.headers |= index_headers(options, result)
     return response
 
 
 async def _resolve(context: ApiContext, options: RequestOptions, id_or_name: str) -> PreparedQuery:
     check_datacenter(context, options.datacenter)
     check_name(id_or_name)
-    answer = await context.registry.whole.read(PreparedQueryFor(id_or_name), options.read)
-    return _rendered(answer.value, id_or_name)
+    result = await context.registry.whole.read(PreparedQueryFor(id_or_name), options.read)
+    return _rendered(result.value, id_or_name)
 
 
 def _rendered(query: PreparedQuery | None, id_or_name: str) -> PreparedQuery:
@@ -344,13 +344,13 @@ def _instance_json(context: ApiContext, instance: instances.Instance) -> Json:
     }
 
 
-def _freshness(options: RequestOptions, answer: ReadResult[Any]) -> Json:
+def _freshness(options: RequestOptions, result: ReadResult[Any]) -> Json:
     """Return the query metadata that other endpoints send only in headers."""
     mode = options.read.mode
     return {
         "Index": 0,
-        "LastContact": answer.last_contact_ms * 1_000_000,
-        "KnownLeader": answer.known_leader,
+        "LastContact": result.last_contact_ms * 1_000_000,
+        "KnownLeader": result.known_leader,
         "ConsistencyLevel": "leader" if mode == "default" else mode,
     }
 

@@ -8,7 +8,7 @@ from raftreg.api.endpoints.agent.records import find_check
 from raftreg.api.endpoints.catalog import required
 from raftreg.api.registry_calls import read, write
 from raftreg.api.request_options import check_datacenter, parse_options
-from raftreg.api.responses import answer_response, json_response, rows_response, written_response
+from raftreg.api.responses import json_response, result_response, rows_response, written_response
 from raftreg.api.schema.catalog import CHECKS_MAX, Body
 from raftreg.api.schema.decode import ANY, NAMESPACE, PARTITION, STRING, ListOf, Object, decode_body
 from raftreg.api.schema.encode import session_json
@@ -69,7 +69,7 @@ async def _create(context: ApiContext, request: Request, session: Session, *, is
     """Create the session on the node that has its checks, retrying if they move concurrently."""
     before = None
     while True:
-        placed = session if is_placed else await _at_its_checks(context, request, session)
+        placed = session if is_placed else await _on_node_of_checks(context, request, session)
         try:
             return await write(context, request, SessionCreate(placed))
         except Refused:
@@ -96,7 +96,7 @@ def _checks_with_null(body: bytes) -> Body:
     return lists
 
 
-async def _at_its_checks(context: ApiContext, request: Request, session: Session) -> Session:
+async def _on_node_of_checks(context: ApiContext, request: Request, session: Session) -> Session:
     """Return the session, moved to the node that has its checks.
 
     If a check is missing, the session is unchanged and the state machine rejects it with Consul's error. Raises Refused
@@ -146,25 +146,25 @@ async def renew(context: ApiContext, request: Request) -> Response:
 async def get_info(context: ApiContext, request: Request) -> Response:
     """GET /v1/session/info/ID: return a list with the session, or an empty one."""
     options = parse_options(context, request)
-    answer = await read(context, options, SessionById(_session_id(context, request)))
-    session = answer.value
-    return answer_response(
-        options, answer, lambda: [] if session is None else [session_json(session)], effective=False
+    result = await read(context, options, SessionById(_session_id(context, request)))
+    session = result.value
+    return result_response(
+        options, result, lambda: [] if session is None else [session_json(session)], effective=False
     )
 
 
 async def get_list(context: ApiContext, request: Request) -> Response:
     """GET /v1/session/list: return all sessions, by id."""
     options = parse_options(context, request)
-    answer = await read(context, options, Sessions())
-    return rows_response(options, answer, lambda: map(session_json, answer.value), effective=False)
+    result = await read(context, options, Sessions())
+    return rows_response(options, result, lambda: map(session_json, result.value), effective=False)
 
 
 async def get_node(context: ApiContext, request: Request) -> Response:
     """GET /v1/session/node/NODE: return the sessions of a node, by id."""
     options = parse_options(context, request)
-    answer = await read(context, options, NodeSessions(required(request, "node name")))
-    return rows_response(options, answer, lambda: map(session_json, answer.value), effective=False)
+    result = await read(context, options, NodeSessions(required(request, "node name")))
+    return rows_response(options, result, lambda: map(session_json, result.value), effective=False)
 
 
 def _session_id(context: ApiContext, request: Request) -> str:

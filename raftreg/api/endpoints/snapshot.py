@@ -76,10 +76,10 @@ async def get(context: ApiContext, request: Request) -> Response:
         meta = snapshot_archive.Meta(index, status.term, servers, context.clock.wall(), is_stale)
         return snapshot_archive.pack(meta, with_rests(encode()))
 
-    pieces = await asyncio.to_thread(pack)
+    chunks = await asyncio.to_thread(pack)
     if context.note_backup is not None and not is_stale:
         context.note_backup(context.clock.wall())
-    return Response(200, headers | {"Content-Type": CONTENT_TYPE}, pieces=FreedInSteps(pieces))
+    return Response(200, headers | {"Content-Type": CONTENT_TYPE}, pieces=FreedInSteps(chunks))
 
 
 async def _with_whole_log(registry: Registry) -> State:
@@ -170,7 +170,7 @@ def chunks_of(dump: Iterable[bytes]) -> Iterator[bytes]:
         rows_max = _CATALOG_ROWS if is_of_catalog else 0
         if len(packed) > _OBJECT_BYTES:
             rows_max = max(1, (rows_max or _ROWS) * _OBJECT_BYTES // len(packed))
-        for each in _in_rows(packed, rows_max) if rows_max else [packed]:
+        for each in _split_rows(packed, rows_max) if rows_max else [packed]:
             part.append(each)
             weight += len(each) * (_CATALOG_WEIGHT if is_of_catalog else 1)
             if weight >= CHUNK_BYTES:
@@ -180,7 +180,7 @@ def chunks_of(dump: Iterable[bytes]) -> Iterator[bytes]:
         yield b"".join(part)
 
 
-def _in_rows(packed: bytes, rows_max: int) -> Iterator[bytes]:
+def _split_rows(packed: bytes, rows_max: int) -> Iterator[bytes]:
     """Split a msgpack object into several with at most `rows_max` rows each."""
     number, rows = cast("tuple[int, list[object]]", codec.unpack_bare(packed, "piece"))
     pack = codec.new_packer()

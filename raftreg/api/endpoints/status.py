@@ -4,7 +4,7 @@ import asyncio
 
 from raftreg import versions
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.members import strangers_json
+from raftreg.api.endpoints.members import pending_nodes_json
 from raftreg.api.member_ids import role_of, rounded
 from raftreg.api.request_options import check_datacenter, parse_options
 from raftreg.api.responses import json_response
@@ -68,7 +68,7 @@ async def get_cluster_status(context: ApiContext, request: Request) -> Response:
         "TooOld": view.too_old,
         "CertificateExpires": None if certificate is None else f"{certificate.expires:%Y-%m-%dT%H:%M:%SZ}",
         "Peers": [_peer_json(peer, view, addresses) for peer in view.peers],
-        "Strangers": strangers_json(context, view),
+        "Strangers": pending_nodes_json(context, view),
         "Advice": [note.text for note in advice],
         "Warnings": [note.text for note in warnings],
         "Notes": [{"ID": note.id, "Text": note.text, "Values": note.values} for note in (*advice, *warnings)],

@@ -144,12 +144,12 @@ async def put(context: ApiContext, request: Request) -> Response:
     options = parse_options(context, request)
     options = replace(options, read=replace(options.read, index=0, wait_s=0.0))
     try:
-        answer = await read(context, options, TransactionRead(parsed.operations))
+        result = await read(context, options, TransactionRead(parsed.operations))
     except Denied as denied:
         response = _denied(context, denied, pretty=options.pretty)
         response.headers.update(contact_headers(context.registry.consensus.has_leader(), 0))
         return response
-    return _read_response(context, options, answer, parsed)
+    return _read_response(context, options, result, parsed)
 
 
 async def _write(context: ApiContext, request: Request, parsed: Parsed) -> Response:
@@ -182,18 +182,18 @@ def _denied(context: ApiContext, denied: Denied, *, pretty: bool) -> Response:
 
 
 def _read_response(
-    context: ApiContext, options: RequestOptions, answer: ReadResult[TxnOutcome], parsed: Parsed
+    context: ApiContext, options: RequestOptions, result: ReadResult[TxnOutcome], parsed: Parsed
 ) -> Response:
     """Return the response to a read-only transaction, with consistency fields but no index to block on."""
-    outcome = TxnOutcome(errors=parsed.errors) if parsed.errors else answer.value
+    outcome = TxnOutcome(errors=parsed.errors) if parsed.errors else result.value
     more: Json = {
         "Index": 0,
-        "LastContact": answer.last_contact_ms,
-        "KnownLeader": answer.known_leader,
+        "LastContact": result.last_contact_ms,
+        "KnownLeader": result.known_leader,
         "ConsistencyLevel": "",
     }
     response = _response(context, outcome, more, pretty=options.pretty)
-    response.headers.update(contact_headers(answer.known_leader, answer.last_contact_ms))
+    response.headers.update(contact_headers(result.known_leader, result.last_contact_ms))
     return response
 
 

@@ -9,7 +9,7 @@ from typing import Final
 from raftreg.api.context import ApiContext, Handler, LookupContext
 from raftreg.api.registry_calls import read
 from raftreg.api.request_options import parse_options
-from raftreg.api.responses import answer_response
+from raftreg.api.responses import result_response
 from raftreg.errors import Refused
 from raftreg.http.message import Request, Response, text_response
 from raftreg.state.queries import Nothing
@@ -45,12 +45,12 @@ def not_found(path: str) -> Response:
 def always(shown: object) -> Handler:
     """Return a handler that always responds with `shown`."""
 
-    async def answer(context: LookupContext, request: Request) -> Response:
+    async def handle(context: LookupContext, request: Request) -> Response:
         options = parse_options(context, request)
         found = await read(context, options, Nothing())
-        return answer_response(options, found, lambda: shown, variant=repr(shown))
+        return result_response(options, found, lambda: shown, variant=repr(shown))
 
-    return answer
+    return handle
 
 
 no_rows = always([])

@@ -60,42 +60,55 @@ _decode: Final = msgspec.json.Decoder(_DiscoveryRequest).decode
 
 async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
     """Return the xDS resources of one kind, or 304 if they do not change before the client's timeout."""
-    asked, wait_s = _parse(request), _parse_wait(request)
-    check_names(kind, asked.resource_names or ())
-    wanted = ResourceRequest(kind, tuple(dict.fromkeys(asked.resource_names or ())), _listen_of(asked))
+    discovery_request, wait_s = _parse(request), _parse_wait(request)
+    check_names(kind, discovery_request.resource_names or ())
+    resource_request = ResourceRequest(
+        kind, tuple(dict.fromkeys(discovery_request.resource_names or ())), _listen_of(discovery_request)
+    )
     registry, loop = context.registry, asyncio.get_running_loop()
     deadline = loop.time() + wait_s
     await registry.check_complete()
     await registry.read(TrafficChange(), ReadOptions("stale"))  # rejects unknown tokens
-    if not asked.version_info and registry.consensus.has_leader():
+    if not discovery_request.version_info and registry.consensus.has_leader():
         with suppress(NoLeader):  # The leader was just lost. Stale resources are better than none.
             await registry.read(TrafficChange())
     if (await context.discovery.current(registry)).hosts:  # Ignore NACKs from clients that may read nothing.
-        _note_rejection(context, asked, wanted)
+        _note_rejection(context, discovery_request, resource_request)
     while True:
         # A client that has nothing is better served with old resources than with none.
-        if asked.version_info:
+        if discovery_request.version_info:
             check_connected(registry)
         resources = await context.discovery.current(registry)
-        version, body = await steps.run(resources.answering(wanted))
-        if version != asked.version_info:
+        version, body = await steps.run(resources.answering(resource_request))
+        if version != discovery_request.version_info:
             hold_s = min(resources.routes_at - registry.clock.wall(), WARM_UP_S, deadline - loop.time())
-            if kind == "routes" and asked.version_info and hold_s > 0:
+            if kind == "routes" and discovery_request.version_info and hold_s > 0:
                 # Envoy polls for the new clusters of these routes separately, perhaps at another node.
                 await asyncio.sleep(hold_s)
             return Response(200, {"Content-Type": "application/json"}, body)
         left_s = deadline - loop.time()
         if left_s <= 0 or registry.stopping:
             return Response(304)
-        await context.discovery.wait(registry, wanted, version, left_s)
+        await context.discovery.wait(registry, resource_request, version, left_s)
 
 
-def _note_rejection(context: ApiContext, asked: _DiscoveryRequest, wanted: ResourceRequest) -> None:
-    client, rejections = asked.node.id[:200] if asked.node else "", context.discovery.rejections
-    if asked.error_detail is None:
-        rejections.clear(client, wanted.kind)
+def _note_rejection(
+    context: ApiContext, discovery_request: _DiscoveryRequest, resource_request: ResourceRequest
+) -> None:
+    client, rejections = (
+        discovery_request.node.id[:200] if discovery_request.node else "",
+        context.discovery.rejections,
+    )
+    if discovery_request.error_detail is None:
+        rejections.clear(client, resource_request.kind)
     else:
-        rejections.add(client, client, wanted.kind, asked.error_detail.message, wanted.names)
+        rejections.add(
+            client,
+            client,
+            resource_request.kind,
+            discovery_request.error_detail.message,
+            resource_request.names,
+        )
 
 
 def _parse(request: Request) -> _DiscoveryRequest:
@@ -118,9 +131,9 @@ def _parse_wait(request: Request) -> float:
     return expected_s - min(expected_s * _MARGIN, _MARGIN_S_MAX)
 
 
-def _listen_of(asked: _DiscoveryRequest) -> Address:
+def _listen_of(discovery_request: _DiscoveryRequest) -> Address:
     """Return the sidecar's listen address, from the node metadata in its bootstrap configuration."""
-    metadata = (asked.node and asked.node.metadata) or {}
+    metadata = (discovery_request.node and discovery_request.node.metadata) or {}
     text = metadata.get("listen")
     if text is None:
         return LISTEN

@@ -219,11 +219,11 @@ def _positive_test(match: Match, kind: Kind, name: str, cost: FilterCost) -> Pre
     if match.operator == "In" and isinstance(kind, ScalarField):
         return partial(_has_text, raw, cost)
     element = kind.element if isinstance(kind, ListField) else kind
-    wanted = _coerce(raw, element, name)
+    operand = _coerce(raw, element, name)
     if match.operator == "In":
-        return partial(_has_element, wanted, cost)
-    zero = type(wanted)()
-    return lambda value: (zero if value is None else value) == wanted
+        return partial(_has_element, operand, cost)
+    zero = type(operand)()
+    return lambda value: (zero if value is None else value) == operand
 
 
 def _search(pattern: Pattern, cost: FilterCost, value: object) -> bool:
@@ -232,17 +232,17 @@ def _search(pattern: Pattern, cost: FilterCost, value: object) -> bool:
     return pattern.search(text)
 
 
-def _has_text(wanted: str, cost: FilterCost, value: object) -> bool:
+def _has_text(operand: str, cost: FilterCost, value: object) -> bool:
     text = value if isinstance(value, str) else ""
     cost.add(len(text) // 4)
-    return wanted in text
+    return operand in text
 
 
-def _has_element(wanted: object, cost: FilterCost, value: object) -> bool:
+def _has_element(operand: object, cost: FilterCost, value: object) -> bool:
     if not isinstance(value, Mapping | list | tuple):
         return False
     cost.add(2 * len(value))
-    return wanted in value
+    return operand in value
 
 
 def _coerce(raw: str, kind: Kind, name: str) -> str | int | bool:

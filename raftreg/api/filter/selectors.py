@@ -33,7 +33,7 @@ def _fields(shape: Object) -> dict[str, Kind]:
 
 
 _TEXT_MAP = MapField(STRING)
-_OF_RECORDS: dict[str, Kind] = {
+_RECORD_FIELDS: dict[str, Kind] = {
     "Namespace": STRING,
     "Partition": STRING,
     "CreateIndex": INT,
@@ -42,7 +42,7 @@ _OF_RECORDS: dict[str, Kind] = {
 _OF_NODES: dict[str, Kind] = {
     **dict.fromkeys(("ID", "Node", "Address", "Datacenter", "PeerName"), STRING),
     "TaggedAddresses": _TEXT_MAP,
-    **_OF_RECORDS,
+    **_RECORD_FIELDS,
 }
 
 NODE = Struct({**_OF_NODES, "Meta": _TEXT_MAP, "Locality": _kind(catalog.LOCALITY)})
@@ -55,7 +55,7 @@ FLAT_SERVICE = Struct(
         **{
             f"Service{name}": kind
             for name, kind in SERVICE.fields.items()
-            if name not in ("Service", *_OF_RECORDS)
+            if name not in ("Service", *_RECORD_FIELDS)
         },
         "ServiceName": STRING,
         "Checks": ListField(CHECK),

@@ -19,15 +19,15 @@ def _compiled(text: str) -> Filter | None:
 
 def choose(text: str) -> Callable[[Instance], bool]:
     """Return a predicate for the instances that the filter selects. A malformed filter selects none."""
-    wanted = _compiled(text)
+    predicate = _compiled(text)
 
-    def is_wanted(instance: Instance) -> bool:
+    def matches(instance: Instance) -> bool:
         try:
-            return wanted is not None and wanted.matches(health_json(*instance, ""))
+            return predicate is not None and predicate.matches(health_json(*instance, ""))
         except FilterError:  # too expensive for this instance
             return False
 
-    return is_wanted
+    return matches
 
 
 def filter_error(text: str) -> str | None:

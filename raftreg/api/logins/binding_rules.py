@@ -27,7 +27,7 @@ from raftreg.structs import FrozenStruct
 
 _ANY_NAME: Final = Struct({"value": MapField(STRING), "list": MapField(ListField(STRING))})
 _PLACE: Final = lazy_pattern(r"\$\$\{|\$\{\s*([^\s{}]*)\s*(\}?)")  # an escaped `${`, or a variable
-_SHOWN_MAX: Final = 5
+_LISTED_MAX: Final = 5
 
 
 class LoginIdentity(FrozenStruct, frozen=True):
@@ -77,9 +77,9 @@ class LoginIdentity(FrozenStruct, frozen=True):
 
     def __str__(self) -> str:
         """Summarize the first few claims, for a hint."""
-        shown = [f"value.{name} = {quoted(value)}" for name, value in self.values.items()]
-        shown += [f"list.{name} = {quoted(', '.join(value))}" for name, value in self.lists.items()]
-        return "; ".join(shown[:_SHOWN_MAX]) or "the JWT has none of the claims in ClaimMappings"
+        lines = [f"value.{name} = {quoted(value)}" for name, value in self.values.items()]
+        lines += [f"list.{name} = {quoted(', '.join(value))}" for name, value in self.lists.items()]
+        return "; ".join(lines[:_LISTED_MAX]) or "the JWT has none of the claims in ClaimMappings"
 
 
 def blank(config: JwtConfig, value: str = "") -> LoginIdentity:
@@ -144,9 +144,9 @@ def fill(template: str, variables: Mapping[str, str], adapt: Callable[[str], str
         if not found[2] or not found[1]:
             raise ValueError("parse error: syntax error")
         if found[1] not in variables:
-            known = ", ".join(variables) or "none, because ClaimMappings is empty"
+            variable_names = ", ".join(variables) or "none, because ClaimMappings is empty"
             raise ValueError(
-                f"1:{found.start(1) + 1}: unknown variable accessed: {found[1]} (known are {known})"
+                f"1:{found.start(1) + 1}: unknown variable accessed: {found[1]} (known are {variable_names})"
             )
         return adapt(variables[found[1]])
 

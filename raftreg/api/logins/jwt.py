@@ -45,10 +45,10 @@ def _load_key(number: int, text: str) -> "PublicKeyTypes":
     from cryptography.hazmat.primitives.serialization import load_pem_public_key
     from cryptography.x509 import load_pem_x509_certificate
 
-    data, said = text.encode("utf-8", "replace"), f"Invalid Auth Method: {_KEY}[{number}]"
+    data, message = text.encode("utf-8", "replace"), f"Invalid Auth Method: {_KEY}[{number}]"
     if "PRIVATE KEY" in text:
         raise Refused(
-            500, f"{said}: this is a private key, which only the issuer may have: give the public one"
+            500, f"{message}: this is a private key, which only the issuer may have: give the public one"
         )
     try:
         is_certificate = "BEGIN CERTIFICATE" in text
@@ -56,12 +56,12 @@ def _load_key(number: int, text: str) -> "PublicKeyTypes":
     except (ValueError, UnsupportedAlgorithm):
         key = None
     if isinstance(key, rsa.RSAPublicKey) and key.key_size < _RSA_BITS_MIN:
-        raise Refused(500, f"{said}: it has {key.key_size} bits, and RSA needs {_RSA_BITS_MIN}")
+        raise Refused(500, f"{message}: it has {key.key_size} bits, and RSA needs {_RSA_BITS_MIN}")
     if not isinstance(
         key, rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey | ed448.Ed448PublicKey
     ):
         text = "data does not contain any valid RSA, ECDSA, or ED25519 public keys"
-        raise Refused(500, f"{said}: {text}")
+        raise Refused(500, f"{message}: {text}")
     return key
 
 

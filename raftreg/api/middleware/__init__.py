@@ -52,15 +52,15 @@ def listener_calls(
 ) -> ListenerCalls:
     """Build the middleware chain that the node's settings require."""
     routes = all_routes(protocols)
-    answer = create_handler(context, routes)
+    handler = create_handler(context, routes)
     if limits.rate is not None:
-        answer = limited(answer, context, limits.rate, protocols)
+        handler = limited(handler, context, limits.rate, protocols)
     auditor = None if audit is None else Auditor(audit, context)
     if auditor is not None:
-        answer = auditor.audited(answer)
+        handler = auditor.audited(handler)
     if tracer is not None:
-        answer = traced(answer, tracer, routes)
-    answer = measured(answer, metrics, context.clock, [protocol.name for protocol in protocols])
+        handler = traced(handler, tracer, routes)
+    handler = measured(handler, metrics, context.clock, [protocol.name for protocol in protocols])
     admit = create_admission(context, routes)
     prefixes = tuple(f"/{protocol.name}/" for protocol in protocols)
     has_proxies = bool(context.proxies)
@@ -75,24 +75,24 @@ def listener_calls(
             request.credential = ANONYMOUS_SECRET
         return request
 
-    def answer_identified(request: Request) -> Awaitable[Response]:
+    def handle_with_identity(request: Request) -> Awaitable[Response]:
         is_special = has_proxies or request.path.startswith(prefixes) or FORWARDED in request.headers
-        return answer(identified(request) if is_special else request)
+        return handler(identified(request) if is_special else request)
 
     def refused(request: Request, response: Response) -> None:
         context.hints.refused(identified(request), response)
         if auditor is not None:
             auditor.note_refusal(request, response)
 
-    known = create_response_cache(context.registry, context.access, metrics)
+    cache = create_response_cache(context.registry, context.access, metrics)
     if context.certificate is not None:
-        context.certificate.on_lost_names.append(known.forget_hosts)
+        context.certificate.on_lost_names.append(cache.forget_hosts)
     is_recorded = audit is not None or tracer is not None
     links = {} if context.datacenters is None else context.datacenters.links
     return ListenerCalls(
-        answer_identified,
+        handle_with_identity,
         refused,
-        known,
+        cache,
         writes=None if is_recorded or limits.rate is not None else DirectWrites(context, metrics),
         admit=lambda request, size: admit(identified(request), size),
         needs_all_headers=lambda: is_recorded or has_proxies or bool(links),
@@ -101,9 +101,9 @@ def listener_calls(
 
 def create_response_cache(registry: Registry, access: AclResolver | None, metrics: Metrics) -> ResponseCache:
     """Return a response cache that is cleared when ACLs change or the state is replaced."""
-    known = ResponseCache(lambda: registry.writes_in_flight > 0)
+    cache = ResponseCache(lambda: registry.writes_in_flight > 0)
     if access is not None:
-        access.on_change(known.clear)
-    registry.on_topics(lambda topics: known.clear() if EVERYTHING in topics else None, keys=False)
-    metrics.shared_waits = lambda: known.waits.members
-    return known
+        access.on_change(cache.clear)
+    registry.on_topics(lambda topics: cache.clear() if EVERYTHING in topics else None, keys=False)
+    metrics.shared_waits = lambda: cache.waits.members
+    return cache

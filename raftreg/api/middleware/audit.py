@@ -40,7 +40,7 @@ class Auditor:
     def audited(self, answer: HttpHandler) -> HttpHandler:
         """Wrap a handler to audit writes, rejected, forwarded and ACL requests, and all reads if configured."""
 
-        async def answer_and_note(request: Request) -> Response:
+        async def handle_and_audit(request: Request) -> Response:
             verdict = AccessVerdict()
             VERDICT.set(verdict)
             is_certain = (
@@ -69,7 +69,7 @@ class Auditor:
                 response.repeat = None
             return response
 
-        return answer_and_note
+        return handle_and_audit
 
     def note_refusal(self, request: Request, response: Response) -> None:
         """Record a request that was rejected before it reached a handler, for example for its body size."""

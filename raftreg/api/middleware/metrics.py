@@ -31,7 +31,7 @@ def measured(
             method if method in _METHODS else OTHER, family, status, is_timed=not waits
         )
 
-    async def answer_and_count(request: Request) -> Response:
+    async def handle_and_count(request: Request) -> Response:
         began, path, query = now(), request.path, request.query
         waits = "index" in query or "hash" in query or path.startswith(LONG_POLLS)
         metrics.waiting += waits
@@ -46,7 +46,7 @@ def measured(
             response.count = count if repeat.note is None else partial(_count_and_note, count, repeat.note)
         return response
 
-    return answer_and_count
+    return handle_and_count
 
 
 def _count_and_note(count: Callable[[float], object], note: Callable[[], None], seconds: float) -> None:

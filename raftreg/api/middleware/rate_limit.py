@@ -66,10 +66,10 @@ def limited(
         Unknown tokens are ignored, or inventing them would evade the limit.
         """
         access, secret = context.access, request.secret
-        known = access.registry.state.acl.accessors if access is not None and access.mode != "off" else {}
-        return known.get(secret, "") or request.peer or ""
+        accessors = access.registry.state.acl.accessors if access is not None and access.mode != "off" else {}
+        return accessors.get(secret, "") or request.peer or ""
 
-    async def answer_within_rate(request: Request) -> Response:
+    async def handle_within_rate(request: Request) -> Response:
         is_free = request.path.startswith(_FREE) or any(
             protocol.serves(request) and protocol.is_heartbeat(request) for protocol in protocols
         )
@@ -83,4 +83,4 @@ def limited(
         response.headers["Retry-After"] = str(ceil(wait_s))
         return context.hints.refused(request, response)
 
-    return answer_within_rate
+    return handle_within_rate

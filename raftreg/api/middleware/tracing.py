@@ -18,7 +18,7 @@ def traced(answer: HttpHandler, tracer: Tracer, routes: Iterable[Route] = ROUTES
     """Wrap a handler in a server span, which continues the caller's trace if there is a `traceparent` header."""
     find = Router(routes).find
 
-    async def answer_traced(request: Request) -> Response:
+    async def handle_traced(request: Request) -> Response:
         span = request.span = ServerSpan(tracer, request.headers.get(_CALLER, ""))
         request.shared = None  # A shared wait would hide requests from tracing.
         try:
@@ -32,4 +32,4 @@ def traced(answer: HttpHandler, tracer: Tracer, routes: Iterable[Route] = ROUTES
             span.is_tls = connection is not None and connection.get_extra_info("sslcontext") is not None
             span.end()
 
-    return answer_traced
+    return handle_traced

@@ -46,7 +46,12 @@ _SERVICE_NAME: Final = lazy_pattern(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
 _NS: Final = 10**9
 _TIME: Final = lazy_pattern(r"([^.Z+]+)(?:\.([0-9]{1,9})[0-9]*)?(Z|[+-][0-9]{2}:[0-9]{2})")
 
-_OF_ALL: Final = {"Namespace": NAMESPACE, "Partition": PARTITION, "CreateIndex": UINT, "ModifyIndex": UINT}
+_COMMON_FIELDS: Final = {
+    "Namespace": NAMESPACE,
+    "Partition": PARTITION,
+    "CreateIndex": UINT,
+    "ModifyIndex": UINT,
+}
 LINKS_MAX: Final = 128  # policies, roles or identities of one kind: every node merges their rules
 _LINKS: Final = ListOf(Object("ACLLink", {"ID": STRING, "Name": STRING}), "[]structs.ACLLink", LINKS_MAX)
 _VARIABLES: Final = Object("ACLTemplatedPolicyVariables", {"Name": STRING})
@@ -80,7 +85,7 @@ TOKEN: Final = Object(
     {
         "ID": STRING, "AccessorID": STRING, "SecretID": STRING, "Description": STRING, "Policies": _LINKS,
         "Roles": _LINKS, **_IDENTITIES, "Local": BOOL, "ExpirationTime": STRING, "ExpirationTTL": DURATION,
-        "CreateTime": STRING, "Hash": ANY, "AuthMethod": STRING, "Legacy": BOOL, **_OF_ALL,
+        "CreateTime": STRING, "Hash": ANY, "AuthMethod": STRING, "Legacy": BOOL, **_COMMON_FIELDS,
         "AuthMethodNamespace": NAMESPACE, "Name": Scalar("unsupported", "token names: use Description"),
     },
 )  # fmt: skip
@@ -88,12 +93,12 @@ POLICY: Final = Object(
     "ACLPolicy",
     {
         "ID": STRING, "Name": STRING, "Description": STRING, "Rules": STRING, "Datacenters": STRINGS, "Hash": ANY,
-        **_OF_ALL,
+        **_COMMON_FIELDS,
     },
 )  # fmt: skip
 ROLE: Final = Object(
     "ACLRole",
-    {"ID": STRING, "Name": STRING, "Description": STRING, "Policies": _LINKS, **_IDENTITIES, "Hash": ANY, **_OF_ALL},
+    {"ID": STRING, "Name": STRING, "Description": STRING, "Policies": _LINKS, **_IDENTITIES, "Hash": ANY, **_COMMON_FIELDS},
 )  # fmt: skip
 VARIABLES: Final = _VARIABLES
 
@@ -137,8 +142,8 @@ def identities_of(body: Body, what: str) -> tuple[AclIdentity, ...]:
     for given in body.get("NodeIdentities", ()):
         name, place = given.get("NodeName", ""), given.get("Datacenter", "")
         if not name or not place:
-            lacks = "node name" if not name else "datacenter"
-            raise Refused(500, f"Node identity is missing the {lacks} field on this {what}")
+            missing_permissions = "node name" if not name else "datacenter"
+            raise Refused(500, f"Node identity is missing the {missing_permissions} field on this {what}")
         _check_name("Node", name)
         found.append(AclIdentity("node", name, (place,)))
     for given in body.get("TemplatedPolicies", ()):
@@ -169,11 +174,11 @@ def _merged(identities: Sequence[AclIdentity]) -> tuple[AclIdentity, ...]:
     found: dict[tuple[str, str, str], AclIdentity] = {}
     for one in identities:
         key = one.kind, one.name, one.datacenters[0] if one.kind == "node" else ""
-        known = found.get(key)
-        if known is not None:
-            places = dict.fromkeys((*known.datacenters, *one.datacenters))
+        existing = found.get(key)
+        if existing is not None:
+            places = dict.fromkeys((*existing.datacenters, *one.datacenters))
             one = AclIdentity(
-                one.kind, one.name, tuple(places) if known.datacenters and one.datacenters else ()
+                one.kind, one.name, tuple(places) if existing.datacenters and one.datacenters else ()
             )
         found[key] = one
     return tuple(found.values())
@@ -181,33 +186,33 @@ def _merged(identities: Sequence[AclIdentity]) -> tuple[AclIdentity, ...]:
 
 def token_json(acl: AclTable, token: AclToken, *, listed: bool = False) -> Json:
     """Encode a token. `listed` omits the secret."""
-    shown: Json = {"AccessorID": token.accessor}
+    body: Json = {"AccessorID": token.accessor}
     if not listed:
-        shown["SecretID"] = token.secret
-    shown |= {"Description": token.description, **_links_json(acl, token.policies)}
+        body["SecretID"] = token.secret
+    body |= {"Description": token.description, **_links_json(acl, token.policies)}
     roles = [{"ID": role, "Name": acl.roles[role].name} for role in token.roles if role in acl.roles]
-    shown |= {"Roles": roles} if roles else {}
-    shown |= {**_identities_json(token.identities), "Local": token.local}
+    body |= {"Roles": roles} if roles else {}
+    body |= {**_identities_json(token.identities), "Local": token.local}
     if token.auth_method is not None:
-        shown["AuthMethod"] = token.auth_method
+        body["AuthMethod"] = token.auth_method
     if token.expires_ns:
-        shown["ExpirationTime"] = time_text(token.expires_ns)
-    return shown | {"CreateTime": time_text(token.created_ns), **_end_json(token)}
+        body["ExpirationTime"] = time_text(token.expires_ns)
+    return body | {"CreateTime": time_text(token.created_ns), **_end_json(token)}
 
 
 def policy_json(policy: AclPolicy, *, listed: bool = False) -> Json:
     """Encode a policy. `listed` omits the rules."""
-    shown: Json = {"ID": policy.id, "Name": policy.name, "Description": policy.description}
+    body: Json = {"ID": policy.id, "Name": policy.name, "Description": policy.description}
     if not listed:
-        shown["Rules"] = policy.rules
+        body["Rules"] = policy.rules
     if policy.datacenters or listed:
-        shown["Datacenters"] = list(policy.datacenters) or None
-    return shown | _end_json(policy)
+        body["Datacenters"] = list(policy.datacenters) or None
+    return body | _end_json(policy)
 
 
 def role_json(acl: AclTable, role: AclRole) -> Json:
-    shown: Json = {"ID": role.id, "Name": role.name, "Description": role.description}
-    return shown | _links_json(acl, role.policies) | _identities_json(role.identities) | _end_json(role)
+    body: Json = {"ID": role.id, "Name": role.name, "Description": role.description}
+    return body | _links_json(acl, role.policies) | _identities_json(role.identities) | _end_json(role)
 
 
 def _links_json(acl: AclTable, policies: Iterable[str]) -> Json:
@@ -228,8 +233,8 @@ def _identities_json(identities: Sequence[AclIdentity]) -> Json:
         else:
             variables = {"TemplateVariables": {"name": one.name}} if one.name else {}
             templates.append({"TemplateName": one.kind, **variables, **places})
-    shown = {"ServiceIdentities": services, "NodeIdentities": nodes, "TemplatedPolicies": templates}
-    return {name: rows for name, rows in shown.items() if rows}
+    body = {"ServiceIdentities": services, "NodeIdentities": nodes, "TemplatedPolicies": templates}
+    return {name: rows for name, rows in body.items() if rows}
 
 
 def _end_json(record: AclToken | AclPolicy | AclRole) -> Json:
@@ -266,7 +271,7 @@ AUTH_METHOD: Final = Object(
     "ACLAuthMethod",
     {
         "Name": STRING, "Type": STRING, "DisplayName": STRING, "Description": STRING, "MaxTokenTTL": DURATION,
-        "TokenLocality": STRING, "TokenNameFormat": STRING, "Config": ANY, **_OF_ALL,
+        "TokenLocality": STRING, "TokenNameFormat": STRING, "Config": ANY, **_COMMON_FIELDS,
         "NamespaceRules": Scalar("unsupported", "namespaces"),
     },
 )  # fmt: skip
@@ -274,7 +279,7 @@ BINDING_RULE: Final = Object(
     "ACLBindingRule",
     {
         "ID": STRING, "Description": STRING, "AuthMethod": STRING, "Selector": STRING, "BindType": STRING,
-        "BindName": STRING, "BindVars": VARIABLES, **_OF_ALL,
+        "BindName": STRING, "BindVars": VARIABLES, **_COMMON_FIELDS,
     },
 )  # fmt: skip
 LOGIN: Final = Object(
@@ -291,18 +296,18 @@ LOGIN: Final = Object(
 
 def method_json(method: AuthMethod, *, listed: bool = False) -> Json:
     """Encode an auth method. `listed` omits its configuration."""
-    shown: Json = {"MaxTokenTTL": format_duration(method.ttl_ns / 1e9)} if method.ttl_ns else {}
-    shown |= {"Name": method.name, "Type": method.type}
+    body: Json = {"MaxTokenTTL": format_duration(method.ttl_ns / 1e9)} if method.ttl_ns else {}
+    body |= {"Name": method.name, "Type": method.type}
     others = {
         "DisplayName": method.display_name,
         "Description": method.description,
         "TokenLocality": method.locality,
         "TokenNameFormat": method.token_name_format,
     }
-    shown |= {name: text for name, text in others.items() if text}
+    body |= {name: text for name, text in others.items() if text}
     if not listed:
-        shown["Config"] = dict(method.config)
-    return shown | {"CreateIndex": method.create_index, "ModifyIndex": method.modify_index}
+        body["Config"] = dict(method.config)
+    return body | {"CreateIndex": method.create_index, "ModifyIndex": method.modify_index}
 
 
 def rule_json(rule: BindingRule) -> Json:

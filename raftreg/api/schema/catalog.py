@@ -174,10 +174,10 @@ COPIES_SIZE_MAX: Final = 1024 * 1024  # characters that the checks of one regist
 _ENTRY_SIZE: Final = 8  # counted for each tag, so that empty ones count too
 
 _OBJECTS: Final = frozenset({"Proxy", "Connect", "MeshGateway", "Expose", "Locality"})
-_OF_SERVICES: Final = dict.fromkeys(
+_SERVICE_EXTRAS: Final = dict.fromkeys(
     ("Kind", "Proxy", "Connect", "SocketPath", "Ports", "Locality", "Datacenter")
 )
-_OF_NODES: Final = dict.fromkeys(("Locality",))
+_NODE_EXTRAS: Final = dict.fromkeys(("Locality",))
 _DURATIONS: Final = ("Interval", "Timeout", "DeregisterCriticalServiceAfter")
 
 Body = dict[str, Any]  # the result of `decode_body`: only the given fields, with the right types
@@ -268,7 +268,7 @@ def service_extra(body: Body, foreign: Service | None = None) -> dict[str, objec
 
     `foreign` is the instance of another protocol that the body updates. It keeps the fields of that protocol.
     """
-    extra = _extra(body, _OF_SERVICES)
+    extra = _extra(body, _SERVICE_EXTRAS)
     if foreign is None:
         return extra
     names = PROTOCOL, protocol_of(foreign)
@@ -285,7 +285,7 @@ def service_meta_error(body: Body, foreign: Service | None) -> str:
 
 def node_extra(body: Body) -> dict[str, object] | None:
     """Return the fields of a node that raftreg stores but does not act on, or None without any."""
-    return _extra(body, _OF_NODES)
+    return _extra(body, _NODE_EXTRAS)
 
 
 def _extra(body: Body, names: Mapping[str, None]) -> dict[str, object] | None:
@@ -311,11 +311,11 @@ def main_port(body: Body) -> int:
 
 def _filled(fields: Body) -> Body:
     """Remove empty fields, recursing into the known nested objects."""
-    kept = {
+    retained = {
         name: _filled(value) if name in _OBJECTS and isinstance(value, dict) else value
         for name, value in fields.items()
     }
-    return {name: value for name, value in kept.items() if value}
+    return {name: value for name, value in retained.items() if value}
 
 
 def tagged_addresses(body: Body) -> Body | None:
@@ -392,15 +392,15 @@ def check_record(node_name: str, body: Body) -> Check:
 
 def _definition(check: Body) -> dict[str, object] | None:
     """Return a check's definition for responses: no zero values, durations as strings, plus BESIDE_DEFINITION."""
-    shown: dict[str, object] = {name: check[name] for name in BESIDE_DEFINITION if check.get(name)}
+    body: dict[str, object] = {name: check[name] for name in BESIDE_DEFINITION if check.get(name)}
     for name, value in check.get("Definition", {}).items():
         if not value:
             continue
         if name in _DURATIONS:
-            shown[name] = format_duration(value)
+            body[name] = format_duration(value)
         else:
-            shown[name] = int(value * 1_000_000_000) if name == "TTL" else value
-    return shown or None
+            body[name] = int(value * 1_000_000_000) if name == "TTL" else value
+    return body or None
 
 
 def check_uuid(text: str) -> None:

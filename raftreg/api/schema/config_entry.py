@@ -166,7 +166,7 @@ _ROUTE_RATE = Fields({**_each(_TEXT, "PathExact", "PathPrefix", "PathRegex"), **
 _EXTENSION = Fields(
     {"Name": _TEXT, "Required": _FLAG, "Arguments": _ANY_MAP, **_each(_TEXT, "ConsulVersion", "EnvoyVersion")}
 )
-_OF_PROXIES: dict[str, FieldShape] = {
+_PROXY_FIELDS: dict[str, FieldShape] = {
     "Mode": _TEXT,
     "TransparentProxy": Fields({"OutboundListenerPort": _INT, "DialedDirectly": _FLAG}),
     "MutualTLSMode": _TEXT,
@@ -216,7 +216,7 @@ _OWN_FIELDS: Final[Mapping[str, Fields]] = {
     "service-defaults": Fields(
         {
             "Protocol": _TEXT,
-            **_OF_PROXIES,
+            **_PROXY_FIELDS,
             "ExternalSNI": _TEXT,
             "UpstreamConfig": Fields({"Overrides": ListShape(_UPSTREAM), "Defaults": _UPSTREAM}),
             "Destination": Fields({"Addresses": _TEXTS, "Port": _INT}),
@@ -230,7 +230,7 @@ _OWN_FIELDS: Final[Mapping[str, Fields]] = {
     "proxy-defaults": Fields(
         {
             "Config": _ANY_MAP,
-            **_OF_PROXIES,
+            **_PROXY_FIELDS,
             "AccessLogs": _ACCESS_LOGS,
             "FailoverPolicy": _FAILOVER_POLICY,
             "PrioritizeByLocality": _LOCALITY,
@@ -339,7 +339,7 @@ def _fields(value: object, shape: Fields, path: str, unknown: list[str]) -> Json
             unknown.append(where)
         else:
             given[name] = take(inner, shape.fields[name], where, unknown)
-    shown: Json = {}
+    body: Json = {}
     for name, inner_shape in shape.fields.items():
         empty = given.get(name) in _EMPTY
         # An empty object differs from a missing one, for example in Redirect.
@@ -347,10 +347,10 @@ def _fields(value: object, shape: Fields, path: str, unknown: list[str]) -> Json
             isinstance(inner_shape, ScalarShape) and inner_shape.is_optional
         )
         if not empty or (given.get(name) is not None and may_be_empty):
-            shown[name] = given[name]
+            body[name] = given[name]
         elif name in shape.always:
-            shown[name] = shape.always[name] if given.get(name) is None else given[name]
-    return shown
+            body[name] = shape.always[name] if given.get(name) is None else given[name]
+    return body
 
 
 _EMPTY: Final[tuple[object, ...]] = (None, "", False, 0, 0.0, {}, [])

@@ -199,8 +199,8 @@ def _check_ingress(body: Body) -> None:
             raise Refused(500, f"port {port} declared on two listeners")
         ports.add(port)
         if protocol not in _PROTOCOLS:
-            known = "protocol must be 'tcp', 'http', 'http2', or 'grpc'."
-            raise Refused(500, f"{known} '{protocol}' is an unsupported protocol")
+            expected = "protocol must be 'tcp', 'http', 'http2', or 'grpc'."
+            raise Refused(500, f"{expected} '{protocol}' is an unsupported protocol")
         services = listener["Services"] or []
         if not services:
             raise Refused(500, f"No service declared for listener with port {port}")

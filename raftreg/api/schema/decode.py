@@ -273,12 +273,12 @@ def _scalar(value: object, shape: Scalar) -> object:
         case "any" | "unsupported":
             return plain_json(value)
         case "space" if isinstance(value, str):
-            return _own_space(value, "Namespace" if shape is NAMESPACE else "Partition")
+            return _check_default_namespace(value, "Namespace" if shape is NAMESPACE else "Partition")
         case _:
             raise _Mismatch(_type_name(value), shape.name)
 
 
-def _own_space(value: str, name: str) -> str:
+def _check_default_namespace(value: str, name: str) -> str:
     """Raise Refused (400) for a namespace or partition other than the default."""
     if value not in ("", "default"):
         raise Refused(400, f'Invalid field: "{name}" - {name}s are a Consul Enterprise feature')

@@ -38,17 +38,17 @@ def node_json(node: Node, datacenter: str) -> Json:
 def service_json(service: Service) -> Json:
     """Encode an instance for catalog/node, catalog/node-services and health/service."""
     extra = service.extra or _NOTHING
-    shown: Json = {
+    body: Json = {
         "ID": service.id,
         "Service": service.name,
         "Tags": list(service.tags or ()),
         "Address": service.address,
     }
     if extra.get("Kind"):
-        shown["Kind"] = extra["Kind"]
+        body["Kind"] = extra["Kind"]
     if service.tagged_addresses:
-        shown["TaggedAddresses"] = dict(service.tagged_addresses)
-    return shown | {
+        body["TaggedAddresses"] = dict(service.tagged_addresses)
+    return body | {
         "Meta": _copy(service.meta),
         "Port": service.port,
         "Weights": weights_json(service.weights),
@@ -64,7 +64,7 @@ def service_json(service: Service) -> Json:
 def flat_service_json(node: Node, service: Service, datacenter: str) -> Json:
     """Return an instance and its node in one object: catalog/service, catalog/connect."""
     extra = service.extra or _NOTHING
-    shown: Json = {
+    body: Json = {
         "ID": node.id,
         "Node": node.name,
         "Address": node.address,
@@ -78,8 +78,8 @@ def flat_service_json(node: Node, service: Service, datacenter: str) -> Json:
         "ServiceAddress": service.address,
     }
     if service.tagged_addresses:
-        shown["ServiceTaggedAddresses"] = dict(service.tagged_addresses)
-    return shown | {
+        body["ServiceTaggedAddresses"] = dict(service.tagged_addresses)
+    return body | {
         "ServiceWeights": weights_json(service.weights),
         "ServiceMeta": dict(service.meta or {}),
         "ServicePort": service.port,
@@ -144,7 +144,7 @@ def health_json(node: Node, service: Service, checks: Sequence[Check], datacente
 
 def agent_service_json(service: Service, datacenter: str) -> Json:
     extra = service.extra or _NOTHING
-    shown: Json = {
+    body: Json = {
         "ID": service.id,
         "Service": service.name,
         "Tags": list(service.tags or ()),
@@ -153,16 +153,16 @@ def agent_service_json(service: Service, datacenter: str) -> Json:
         "Address": service.address,
     }
     if service.tagged_addresses:
-        shown["TaggedAddresses"] = dict(service.tagged_addresses)
-    shown["Weights"] = weights_json(service.weights)
-    shown["EnableTagOverride"] = service.enable_tag_override
+        body["TaggedAddresses"] = dict(service.tagged_addresses)
+    body["Weights"] = weights_json(service.weights)
+    body["EnableTagOverride"] = service.enable_tag_override
     if extra.get("Kind"):
-        shown["Kind"] = extra["Kind"]
+        body["Kind"] = extra["Kind"]
     if extra.get("Proxy") or extra.get("Kind") == "connect-proxy":
-        shown["Proxy"] = _proxy_json(extra)
+        body["Proxy"] = _proxy_json(extra)
     if connect := _connect_json(extra):
-        shown["Connect"] = connect
-    return shown | {"Datacenter": datacenter, **_given(extra, _WHEN_GIVEN)}
+        body["Connect"] = connect
+    return body | {"Datacenter": datacenter, **_given(extra, _WHEN_GIVEN)}
 
 
 def agent_check_json(check: Check) -> Json:
@@ -189,7 +189,7 @@ def agent_health_check_json(check: Check) -> Json:
 
 def session_json(session: Session) -> Json:
     """Encode a session. `Checks` is included only if it was given at creation."""
-    shown: Json = {
+    body: Json = {
         "ID": session.id,
         "Name": session.name,
         "Node": session.node,
@@ -200,12 +200,12 @@ def session_json(session: Session) -> Json:
         "ServiceChecks": None,
     }
     if session.service_checks is not None:
-        shown["ServiceChecks"] = [
+        body["ServiceChecks"] = [
             {"ID": check_id, "Namespace": namespace} for check_id, namespace in session.service_checks
         ]
     if session.checks:
-        shown["Checks"] = list(session.checks)
-    return shown | {"CreateIndex": session.create_index, "ModifyIndex": session.modify_index}
+        body["Checks"] = list(session.checks)
+    return body | {"CreateIndex": session.create_index, "ModifyIndex": session.modify_index}
 
 
 def weights_json(weights: Weights) -> Json:

@@ -19,9 +19,9 @@ from raftreg.structs import FrozenStruct
 KINDS: Final = tuple(kind for kind in FIELDS if kind != "tree")
 _ROWS_MAX: Final = 128  # commands per chunk; they take about 1 ms
 _BYTES_MAX: Final = 64 * 1024  # a chunk ends once it reaches this size
-_KEPT_MAX: Final = 8  # chunks cached for other subscribers
+_CACHED_MAX: Final = 8  # chunks cached for other subscribers
 # By kind: the positions of the node name and the service name in a change.
-_OF_CATALOG: Final[Mapping[str, tuple[int, int | None]]] = {
+_CATALOG_EVENTS: Final[Mapping[str, tuple[int, int | None]]] = {
     "node": (2, None),
     "service": (2, 4),
     "check": (2, 5),
@@ -73,7 +73,7 @@ class EventFilter(FrozenStruct, frozen=True):
             return any(change[2].startswith(prefix) or prefix.startswith(change[2]) for prefix in self.under)
         if kind == "rollout":
             return change[3].lower() in self.services or any(key.startswith(self.under) for key in change[6])
-        node, service = _OF_CATALOG.get(kind, (None, None))
+        node, service = _CATALOG_EVENTS.get(kind, (None, None))
         return (
             bool(self.services or self.nodes)
             and (not self.nodes or (node is not None and change[node].lower() in self.nodes))
@@ -110,7 +110,7 @@ class EventView:
     """The event stream for all subscribers with the same permissions and filter."""
 
     def __init__(self, wanted: EventFilter) -> None:
-        self._wanted = wanted
+        self._filter = wanted
         self._chunks: dict[int, Chunk] = {}
         self._purged = 0  # Chunks from before a purge may hold its values.
 
@@ -118,34 +118,34 @@ class EventView:
         """Return the next chunk of events after `index`. Its `end` equals `index` if nothing has changed."""
         if self._purged != registry.state.kv_history.purged:
             self._purged, self._chunks = registry.state.kv_history.purged, {}
-        kept = self._chunks.get(index)
-        if kept is None:
-            kept = self._make(registry, index)
-            if kept.end > index:
-                self._chunks[index] = kept
-            if len(self._chunks) > _KEPT_MAX:
+        cached = self._chunks.get(index)
+        if cached is None:
+            cached = self._make(registry, index)
+            if cached.end > index:
+                self._chunks[index] = cached
+            if len(self._chunks) > _CACHED_MAX:
                 del self._chunks[next(iter(self._chunks))]
-        return kept
+        return cached
 
     def _make(self, registry: Registry, index: int) -> Chunk:
-        pieces: list[bytes] = []
-        lacks: dict[object, None] = {}
+        chunks: list[bytes] = []
+        missing_permissions: dict[object, None] = {}
         size = 0
         for count, (number, changes, _, time_ms) in enumerate(registry.recent.after(index), 1):
             index = number
-            visible, missing = registry.visible([one for one in changes if self._wanted.wants(one)])
-            lacks.update(dict.fromkeys(missing))
+            visible, missing = registry.visible([one for one in changes if self._filter.wants(one)])
+            missing_permissions.update(dict.fromkeys(missing))
             if visible:
-                pieces.append(self._message(registry.state, number, time_ms, visible))
-                size += len(pieces[-1])
+                chunks.append(self._message(registry.state, number, time_ms, visible))
+                size += len(chunks[-1])
             if count == _ROWS_MAX or size >= _BYTES_MAX:
                 break
-        return Chunk(b"".join(pieces), index, tuple(lacks))
+        return Chunk(b"".join(chunks), index, tuple(missing_permissions))
 
     def _message(self, state: State, index: int, time_ms: int, changes: Sequence[Change]) -> bytes:
         if changes[0][0] == "reset":
             return message("reset", index, {"Index": index})
-        values = self._wanted.values
+        values = self._filter.values
         rows = [change_json(one, with_value=values and not _is_purged(state, index, one)) for one in changes]
         return message("change", index, {"Index": index, "Changes": rows, "Time": time_text(time_ms)})
 

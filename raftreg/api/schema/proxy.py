@@ -113,8 +113,8 @@ _DEFAULTS: Final[Mapping[str, Mapping[str, object]]] = {
 
 def proxy_json(stored: object) -> dict[str, object]:
     """Encode a stored proxy, which may be None, for a response."""
-    shown: dict[str, object] = {"MeshGateway": {}, "Expose": {}}
-    return shown | (_converted(stored, PROXY) or {}) if stored else shown
+    body: dict[str, object] = {"MeshGateway": {}, "Expose": {}}
+    return body | (_converted(stored, PROXY) or {}) if stored else body
 
 
 def _converted(value: object, shape: Shape) -> Any:

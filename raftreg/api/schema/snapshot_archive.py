@@ -28,12 +28,12 @@ from raftreg.errors import Refused
 from raftreg.state.snapshot import over_quota
 from raftreg.structs import FrozenStruct
 
-_BESIDE_RECORDS: Final = 16 << 20  # bytes of tombstones and headers, which the storage quota does not count
+_OVERHEAD_BYTES: Final = 16 << 20  # bytes of tombstones and headers, which the storage quota does not count
 UNPACKED_MAX: Final = 1024 * 1024 * 1024  # limit on the uncompressed archive
 MAGIC: Final = b"raftreg state\0"
 _VERSION: Final = 1
 _LEVEL: Final = 1
-_PIECE: Final = 256 * 1024  # bytes per chunk; larger copies hold the GIL for too long
+_CHUNK_BYTES: Final = 256 * 1024  # bytes per chunk; larger copies hold the GIL for too long
 _DEFLATED: Final = 64 * 1024  # bytes to compress between pauses, which leave CPU time for writes
 _GZIP_HEAD: Final = 10  # bytes
 _FLAGS, _EXTRA = 3, 0x04  # offset of the gzip flags byte, and its FEXTRA bit
@@ -56,9 +56,9 @@ class Meta(FrozenStruct, frozen=True):
 def pack(meta: Meta, dump: Iterable[bytes]) -> list[bytes]:
     """Build an archive from a state dump, both in chunks. This is slow: call it in a worker thread."""
     state, digest = deque([MAGIC]), hashlib.sha256(MAGIC)
-    for piece in dump:
-        state.append(piece)
-        digest.update(piece)
+    for chunk in dump:
+        state.append(chunk)
+        digest.update(chunk)
     size = sum(map(len, state))
     described = json.dumps(_meta_json(meta, size), separators=(",", ":")).encode() + b"\n"
     sums = f"{hashlib.sha256(described).hexdigest()}  {_META}\n{digest.hexdigest()}  {_STATE}\n".encode()
@@ -79,42 +79,42 @@ class _Gzip:
     """Writes a gzip file in chunks, with a hash of the compressed data in its header."""
 
     def __init__(self) -> None:
-        self._pieces: list[bytes] = []
+        self._chunks: list[bytes] = []
         self._digest = hashlib.sha256()
         self._deflate = zlib.compressobj(_LEVEL, zlib.DEFLATED, -zlib.MAX_WBITS)
-        self._crc = self._size = self._unrested = 0
+        self._crc = self._size = self._bytes_since_pause = 0
 
     def write(self, data: bytes) -> None:
         self._crc = zlib.crc32(data, self._crc)
         self._size += len(data)
         for begin in range(0, len(data), _DEFLATED):
-            if self._unrested >= _DEFLATED:
-                self._unrested = 0
+            if self._bytes_since_pause >= _DEFLATED:
+                self._bytes_since_pause = 0
                 rest()
             part = memoryview(data)[begin : begin + _DEFLATED]
-            self._unrested += len(part)
+            self._bytes_since_pause += len(part)
             self._keep(self._deflate.compress(part))
 
     def finish(self) -> list[bytes]:
         """Finish the file and return its chunks."""
         self._keep(self._deflate.flush() + struct.pack("<II", self._crc, self._size % 2**32))
-        return [_HEAD + self._digest.digest(), *self._pieces]
+        return [_HEAD + self._digest.digest(), *self._chunks]
 
-    def _keep(self, piece: bytes) -> None:
-        if piece:
-            self._digest.update(piece)
-            self._pieces.append(piece)
+    def _keep(self, chunk: bytes) -> None:
+        if chunk:
+            self._digest.update(chunk)
+            self._chunks.append(chunk)
 
 
-def _file_of(pieces: list[bytes]) -> io.BufferedReader:
+def _file_of(chunks: list[bytes]) -> io.BufferedReader:
     """Return a file object that reads the chunks once, sequentially. This empties the list."""
-    return io.BufferedReader(_Parts(pieces), _PIECE)
+    return io.BufferedReader(_Parts(chunks), _CHUNK_BYTES)
 
 
 class _Parts(io.RawIOBase):
-    def __init__(self, pieces: list[bytes]) -> None:
-        self._pieces = deque(filter(None, pieces))
-        pieces.clear()
+    def __init__(self, chunks: list[bytes]) -> None:
+        self._chunks = deque(filter(None, chunks))
+        chunks.clear()
         self._place = self._read = 0  # offsets in the file and in the first chunk
 
     def readable(self) -> bool:
@@ -127,20 +127,20 @@ class _Parts(io.RawIOBase):
     def seek(self, place: int, whence: int = io.SEEK_SET) -> int:
         """Seek forward. `io.IOBase.tell` also calls this to get the current offset."""
         if whence == io.SEEK_SET:
-            while self._place < place and self.read(min(place - self._place, _PIECE)):
+            while self._place < place and self.read(min(place - self._place, _CHUNK_BYTES)):
                 pass
         return self._place
 
     def readinto(self, buffer: Any) -> int:
-        if not self._pieces:
+        if not self._chunks:
             return 0
-        piece = self._pieces[0]
-        found = memoryview(piece)[self._read : self._read + len(buffer)]
+        chunk = self._chunks[0]
+        found = memoryview(chunk)[self._read : self._read + len(buffer)]
         buffer[: len(found)] = found
         self._place += len(found)
         self._read += len(found)
-        if self._read == len(piece):
-            self._pieces.popleft()
+        if self._read == len(chunk):
+            self._chunks.popleft()
             self._read = 0
         return len(found)
 
@@ -191,11 +191,11 @@ def unpack_all(archive: list[bytes], quota: int | None = None) -> tuple[Meta, li
 def _is_whole(archive: list[bytes]) -> bool:
     """Verify the hash in the gzip header. A header without an extra field passes."""
     head, digest = b"", hashlib.sha256()
-    for piece in archive:
+    for chunk in archive:
         missing = _HEAD_SIZE - len(head)
-        head += piece[:missing]
-        for begin in range(missing, len(piece), _PIECE):
-            digest.update(memoryview(piece)[begin : begin + _PIECE])
+        head += chunk[:missing]
+        for begin in range(missing, len(chunk), _CHUNK_BYTES):
+            digest.update(memoryview(chunk)[begin : begin + _CHUNK_BYTES])
             rest()
     has_hash = len(head) > _FLAGS and head[_FLAGS] & _EXTRA
     return not has_hash or head == _HEAD + digest.digest()
@@ -210,22 +210,22 @@ def _decompress(archive: list[bytes], quota: int | None) -> list[bytes]:
     packed_size = sum(map(len, archive))
     if not packed_size:
         raise Refused(500, "failed to decompress snapshot: EOF")
-    pieces: list[bytes] = []
+    chunks: list[bytes] = []
     size = 0
     try:
         with gzip.GzipFile(fileobj=_file_of(archive)) as stream:
-            while piece := stream.read(_PIECE):
-                size += len(piece)
-                if quota is not None and size > quota + _BESIDE_RECORDS:
+            while chunk := stream.read(_CHUNK_BYTES):
+                size += len(chunk)
+                if quota is not None and size > quota + _OVERHEAD_BYTES:
                     raise over_quota(quota)
                 if size > UNPACKED_MAX:
                     raise Refused(
                         413, f"the snapshot is larger than {UNPACKED_MAX} bytes without its compression"
                     )
-                pieces.append(piece)
+                chunks.append(chunk)
                 rest()
     except EOFError:
-        if not pieces:
+        if not chunks:
             raise Refused(500, "failed to decompress snapshot: unexpected EOF") from None
         raise _unreadable("failed to read or write snapshot data: unexpected EOF") from None
     except gzip.BadGzipFile:
@@ -233,7 +233,7 @@ def _decompress(archive: list[bytes], quota: int | None) -> list[bytes]:
         raise Refused(500, f"failed to decompress snapshot: {why}") from None
     except (OSError, zlib.error) as error:
         raise Refused(500, f"failed to decompress snapshot: {error}") from None
-    return pieces
+    return chunks
 
 
 def _files(tar_data: list[bytes]) -> dict[str, "_File"]:
@@ -247,8 +247,8 @@ def _files(tar_data: list[bytes]) -> dict[str, "_File"]:
                 raise _unreadable(f'file "{header.name}" is there twice')
             content = tar.extractfile(header)
             files[header.name] = found = _File()
-            while content is not None and (piece := content.read(_PIECE)):
-                found.add(piece)
+            while content is not None and (chunk := content.read(_CHUNK_BYTES)):
+                found.add(chunk)
                 rest()
             if found.size != header.size:
                 raise _unreadable("failed to read or write snapshot data: unexpected EOF")
@@ -263,10 +263,10 @@ class _File:
         self.size = 0
         self._digest = hashlib.sha256()
 
-    def add(self, piece: bytes) -> None:
-        self.pieces.append(piece)
-        self.size += len(piece)
-        self._digest.update(piece)
+    def add(self, chunk: bytes) -> None:
+        self.pieces.append(chunk)
+        self.size += len(chunk)
+        self._digest.update(chunk)
 
     @property
     def digest(self) -> str:

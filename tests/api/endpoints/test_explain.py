@@ -1,6 +1,6 @@
 """/v1/raftreg/explain: why an instance is or is not discoverable."""
 
-from raftreg.api.rejected_registrations import KEPT_S, REJECTIONS_MAX
+from raftreg.api.rejected_registrations import REJECTIONS_MAX, RETENTION_S
 from raftreg.model import Check, Probe, Service
 from raftreg.state.commands import CheckUpdate, LevelRaise, Register
 from raftreg.versions import LEVEL_MAX
@@ -127,7 +127,7 @@ async def test_rejected_registrations_are_bounded(node: Node):
     rows = (await node.get("/v1/raftreg/explain/web")).json["Rejected"]
     assert (REJECTIONS_MAX, "1 ") == (len(rows), rows[-1]["ID"][:2])
     assert len(rows[0]["ID"]) < 400
-    assert [] == node.context.rejections.of("web", node.context.clock.wall() + KEPT_S)
+    assert [] == node.context.rejections.of("web", node.context.clock.wall() + RETENTION_S)
 
 
 @async_test(run)

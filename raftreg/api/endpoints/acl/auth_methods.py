@@ -19,7 +19,7 @@ from raftreg.api.logins.binding_rules import blank, fill
 from raftreg.api.logins.jwt import check_ca, load_keys
 from raftreg.api.registry_calls import write
 from raftreg.api.request_options import parse_options
-from raftreg.api.responses import answer_response, json_response, rows_response
+from raftreg.api.responses import json_response, result_response, rows_response
 from raftreg.api.schema.acl import AUTH_METHOD, decoded, method_json
 from raftreg.api.schema.catalog import Body
 from raftreg.errors import Refused
@@ -35,9 +35,9 @@ _UNNAMED: Final = "Bad request: Missing auth method name"
 async def get_list(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/auth-methods: return all auth methods without their configuration."""
     options = listing_options(context, request)
-    answer = await listed(context, options, "methods", AuthMethod)
-    rows = (method_json(method, listed=True) for method in answer.value)
-    return rows_response(options, answer, lambda: rows, effective=False)
+    result = await listed(context, options, "methods", AuthMethod)
+    rows = (method_json(method, listed=True) for method in result.value)
+    return rows_response(options, result, lambda: rows, effective=False)
 
 
 async def get_one(context: ApiContext, request: Request) -> Response:
@@ -45,11 +45,11 @@ async def get_one(context: ApiContext, request: Request) -> Response:
     if not request.rest:
         raise Refused(400, _UNNAMED)
     options = parse_options(context, request)
-    answer = await found(context, options, "methods", request.rest, AuthMethod)
-    method = answer.value
+    result = await found(context, options, "methods", request.rest, AuthMethod)
+    method = result.value
     if method is None:
         return Response(404)
-    return answer_response(options, answer, lambda: method_json(method), effective=False)
+    return result_response(options, result, lambda: method_json(method), effective=False)
 
 
 async def put(context: ApiContext, request: Request) -> Response:

@@ -19,7 +19,7 @@ from raftreg.api.logins.auth_method import parse_config
 from raftreg.api.logins.binding_rules import LoginIdentity, blank, bound_name, is_valid_name
 from raftreg.api.registry_calls import write
 from raftreg.api.request_options import parse_options
-from raftreg.api.responses import answer_response, json_response, rows_response
+from raftreg.api.responses import json_response, result_response, rows_response
 from raftreg.api.schema.acl import BINDING_RULE, UUID, check_template, decoded, rule_json
 from raftreg.api.schema.catalog import Body
 from raftreg.errors import Refused
@@ -34,20 +34,20 @@ _LOOKUP: Final = f"failed acl binding rule lookup: {MALFORMED}"
 async def get_list(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/binding-rules: return all binding rules; with `authmethod`, those of that auth method."""
     options, method = listing_options(context, request), request.query.get("authmethod")
-    answer = await listed(context, options, "rules", BindingRule)
-    rows = (rule_json(rule) for rule in answer.value if not method or rule.method == method)
-    return rows_response(options, answer, lambda: rows, variant=method, effective=False)
+    result = await listed(context, options, "rules", BindingRule)
+    rows = (rule_json(rule) for rule in result.value if not method or rule.method == method)
+    return rows_response(options, result, lambda: rows, variant=method, effective=False)
 
 
 async def get_one(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/binding-rule/ID: return a binding rule. 404 for an unknown one."""
     rule_id = _checked_id(request)
     options = parse_options(context, request)
-    answer = await found(context, options, "rules", rule_id, BindingRule)
-    rule = answer.value
+    result = await found(context, options, "rules", rule_id, BindingRule)
+    rule = result.value
     if rule is None:
         return Response(404)
-    return answer_response(options, answer, lambda: rule_json(rule), effective=False)
+    return result_response(options, result, lambda: rule_json(rule), effective=False)
 
 
 def _checked_id(request: Request) -> str:

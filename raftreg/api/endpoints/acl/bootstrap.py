@@ -24,8 +24,8 @@ _DESCRIPTION: Final = "Bootstrap Token (Global Management)"
 
 async def put_bootstrap(context: ApiContext, request: Request) -> Response:
     """PUT /v1/acl/bootstrap: create the initial management token. `mode=allow` also enables ACLs."""
-    access, wanted = context.access, request.query.get("mode")
-    if access is None or (wanted != "allow" and await is_off(context)):
+    access, requested_mode = context.access, request.query.get("mode")
+    if access is None or (requested_mode != "allow" and await is_off(context)):
         return await refuse(context, request)
     if access.brings_token and not context.registry.state.acl.bootstrapped:
         raise Refused(
@@ -47,12 +47,12 @@ async def put_bootstrap(context: ApiContext, request: Request) -> Response:
     # Reject it here, so that clients without a token cannot fill the Raft log.
     if done_at and reset != done_at:
         raise Refused(403, f"Permission denied: ACL bootstrap no longer allowed (reset index: {done_at})")
-    command = AclBootstrap(token, reset, "allow" if wanted == "allow" else "off")
+    command = AclBootstrap(token, reset, "allow" if requested_mode == "allow" else "off")
     written = await context.registry.whole.write(command)
     await asyncio.to_thread(_drop_reset, access)
     acl = context.registry.state.acl
-    shown = {"ID": token.secret, **token_json(acl, acl.tokens[str(written.value)])}
-    return json_response(shown, pretty="pretty" in request.query)
+    body = {"ID": token.secret, **token_json(acl, acl.tokens[str(written.value)])}
+    return json_response(body, pretty="pretty" in request.query)
 
 
 def _take_reset(access: AclResolver) -> int:
@@ -75,13 +75,13 @@ async def get_summary(context: ApiContext, request: Request) -> Response:
     """GET /v1/raftreg/acl: return the cluster's ACL mode, its minimum mode and the bootstrap state."""
     access = context.access
     acl = context.registry.state.acl if access is None else access.acl
-    shown = {
+    body = {
         "Mode": "off" if access is None else access.mode,
         "Minimum": "off" if access is None else access.minimum(),
         "Bootstrapped": acl.bootstrapped > 0,
         "ResetIndex": acl.bootstrapped,
     }
-    return json_response(shown, pretty="pretty" in request.query)
+    return json_response(body, pretty="pretty" in request.query)
 
 
 async def put_mode(context: ApiContext, request: Request) -> Response:
@@ -118,7 +118,7 @@ async def get_missing(context: ApiContext, request: Request) -> Response:
     """GET /v1/raftreg/acl/missing: return the permissions that requests to this node lacked, newest first."""
     context.registry.require("acl", "read")
     rows = [] if context.access is None else context.access.missing.rows()
-    shown = [
+    body = [
         {
             "Node": context.node_name,
             "Who": row.who,
@@ -129,7 +129,7 @@ async def get_missing(context: ApiContext, request: Request) -> Response:
         }
         for row in rows
     ]
-    return json_response(shown, pretty="pretty" in request.query)
+    return json_response(body, pretty="pretty" in request.query)
 
 
 async def delete_missing(context: ApiContext, request: Request) -> Response:
@@ -142,7 +142,7 @@ async def delete_missing(context: ApiContext, request: Request) -> Response:
 
 async def get_replication(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/replication: report that ACL replication between datacenters is disabled."""
-    shown = {
+    body = {
         "Enabled": False,
         "Running": False,
         "SourceDatacenter": "",
@@ -153,7 +153,7 @@ async def get_replication(context: ApiContext, request: Request) -> Response:
         "LastSuccess": "0001-01-01T00:00:00Z",
         "LastError": "0001-01-01T00:00:00Z",
     }
-    return json_response(shown, pretty="pretty" in request.query)
+    return json_response(body, pretty="pretty" in request.query)
 
 
 async def refuse_legacy(context: ApiContext, request: Request) -> Response:

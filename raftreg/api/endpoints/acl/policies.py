@@ -18,7 +18,7 @@ from raftreg.api.endpoints.acl.validation import (
 from raftreg.api.hints import quoted
 from raftreg.api.registry_calls import write
 from raftreg.api.request_options import parse_options
-from raftreg.api.responses import answer_response, json_response, rows_response
+from raftreg.api.responses import json_response, result_response, rows_response
 from raftreg.api.schema.acl import POLICY, VARIABLES, check_template, decoded, policy_json
 from raftreg.api.schema.encode import Json
 from raftreg.errors import Refused
@@ -46,9 +46,9 @@ _LOOKUP: Final = f"failed acl policy lookup: {MALFORMED}"
 async def get_list(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/policies: return all policies without their rules."""
     options = listing_options(context, request)
-    answer = await listed(context, options, "policies", AclPolicy)
+    result = await listed(context, options, "policies", AclPolicy)
     return rows_response(
-        options, answer, lambda: (policy_json(one, listed=True) for one in answer.value), effective=False
+        options, result, lambda: (policy_json(one, listed=True) for one in result.value), effective=False
     )
 
 
@@ -58,22 +58,24 @@ async def get_one(context: ApiContext, request: Request) -> Response:
         raise Refused(400, "Bad request: Missing policy ID")
     if len(request.rest) != UUID_LENGTH:
         raise Refused(500, _LOOKUP)
-    return await _shown(context, request, request.rest.lower())
+    return await _policy_response(context, request, request.rest.lower())
 
 
 async def get_named(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/policy/name/NAME: return a policy. 404 for an unknown name."""
     # Go's client escapes the name twice, which matters for the slash in builtin/global-read-only.
-    return await _shown(context, request, decode_percent(request.rest), by_name=True)
+    return await _policy_response(context, request, decode_percent(request.rest), by_name=True)
 
 
-async def _shown(context: ApiContext, request: Request, key: str, *, by_name: bool = False) -> Response:
+async def _policy_response(
+    context: ApiContext, request: Request, key: str, *, by_name: bool = False
+) -> Response:
     options = parse_options(context, request)
-    answer = await found(context, options, "policies", key, AclPolicy, by_name=by_name)
-    policy = answer.value
+    result = await found(context, options, "policies", key, AclPolicy, by_name=by_name)
+    policy = result.value
     if policy is None:
-        return absent_response(options, answer, 404 if by_name else 403)
-    return answer_response(options, answer, lambda: policy_json(policy), effective=False)
+        return absent_response(options, result, 404 if by_name else 403)
+    return result_response(options, result, lambda: policy_json(policy), effective=False)
 
 
 async def put(context: ApiContext, request: Request) -> Response:

@@ -29,32 +29,34 @@ _LOOKUP: Final = f"failed acl role lookup: {MALFORMED}"
 async def get_list(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/roles: return all roles, or only those linked to `policy`."""
     options = listing_options(context, request)
-    answer = await listed(context, options, "roles", AclRole)
+    result = await listed(context, options, "roles", AclRole)
     policy, acl = request.query.get("policy").lower(), context.registry.state.acl
-    rows = (role_json(acl, role) for role in answer.value if not policy or policy in role.policies)
-    return rows_response(options, answer, lambda: rows, variant=policy, effective=False)
+    rows = (role_json(acl, role) for role in result.value if not policy or policy in role.policies)
+    return rows_response(options, result, lambda: rows, variant=policy, effective=False)
 
 
 async def get_one(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/role/ID: return a role. 404 for an unknown one."""
     if len(request.rest) != UUID_LENGTH:
         raise Refused(500, _LOOKUP)
-    return await _shown(context, request, request.rest.lower())
+    return await _role_response(context, request, request.rest.lower())
 
 
 async def get_named(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/role/name/NAME: return a role. 404 for an unknown one."""
-    return await _shown(context, request, request.rest, by_name=True)
+    return await _role_response(context, request, request.rest, by_name=True)
 
 
-async def _shown(context: ApiContext, request: Request, key: str, *, by_name: bool = False) -> Response:
+async def _role_response(
+    context: ApiContext, request: Request, key: str, *, by_name: bool = False
+) -> Response:
     options = parse_options(context, request)
-    answer = await found(context, options, "roles", key, AclRole, by_name=by_name)
-    headers = index_headers(options, answer, effective=False)
-    if answer.value is None:
+    result = await found(context, options, "roles", key, AclRole, by_name=by_name)
+    headers = index_headers(options, result, effective=False)
+    if result.value is None:
         return Response(404, headers)
     # Not cached: a linked policy can be renamed without changing the role's index.
-    response = json_response(role_json(context.registry.state.acl, answer.value), pretty=options.pretty)
+    response = json_response(role_json(context.registry.state.acl, result.value), pretty=options.pretty)
     response.headers |= headers
     return response
 

@@ -52,14 +52,14 @@ async def get_list(context: ApiContext, request: Request) -> Response:
     Secrets are redacted unless the caller has `acl` write.
     """
     options = listing_options(context, request)
-    answer = await listed(context, options, "tokens", AclToken)
+    result = await listed(context, options, "tokens", AclToken)
     acl, access, query = context.registry.state.acl, context.access, request.query
     assert access is not None
     policy, role, service = query.get("policy").lower(), query.get("role").lower(), query.get("servicename")
     method = query.get("authmethod")
     rows = (
         token_json(acl, token)
-        for token in answer.value
+        for token in result.value
         if not access.is_over(token.expires_ns)
         and (not policy or policy in token.policies)
         and (not role or role in token.roles)
@@ -68,7 +68,7 @@ async def get_list(context: ApiContext, request: Request) -> Response:
     )
     # Not cached: tokens expire without a change of the index.
     response = local_rows_response(rows, pretty=options.pretty)
-    response.headers |= index_headers(options, answer, effective=False)
+    response.headers |= index_headers(options, result, effective=False)
     return response
 
 
@@ -76,15 +76,15 @@ async def get_one(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/token/ACCESSOR: return a token. `expanded` adds its policies and roles in full."""
     options = parse_options(context, request)
     _check_accessor(request.rest)
-    answer = await found(context, options, "tokens", request.rest, AclToken)
-    token, access = answer.value, context.access
+    result = await found(context, options, "tokens", request.rest, AclToken)
+    token, access = result.value, context.access
     assert access is not None
     if token is None or access.is_over(token.expires_ns):
-        return absent_response(options, answer)
+        return absent_response(options, result)
     acl = context.registry.state.acl
-    shown = token_json(acl, token) | (_expanded(context, acl, token) if "expanded" in request.query else {})
-    response = json_response(shown, pretty=options.pretty)
-    response.headers |= index_headers(options, answer, effective=False)
+    body = token_json(acl, token) | (_expanded(context, acl, token) if "expanded" in request.query else {})
+    response = json_response(body, pretty=options.pretty)
+    response.headers |= index_headers(options, result, effective=False)
     return response
 
 
@@ -113,7 +113,7 @@ def _expanded(context: ApiContext, acl: AclTable, token: AclToken) -> Json:
 async def get_self(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/token/self: return the request's own token. Requires no permission."""
     options = parse_options(context, request)
-    answer = await context.registry.read(Nothing(), options.read)
+    result = await context.registry.read(Nothing(), options.read)
     access = context.access
     assert access is not None
     if request.secret == access.first_token and request.secret not in access.acl.accessors:
@@ -131,7 +131,7 @@ async def get_self(context: ApiContext, request: Request) -> Response:
             token = replace(token, secret=HIDDEN)
         response = json_response(token_json(acl, token), pretty=options.pretty)
     response.headers |= index_headers(
-        options, dataclasses.replace(answer, index=acl.changed), effective=False
+        options, dataclasses.replace(result, index=acl.changed), effective=False
     )
     return response
 

@@ -39,14 +39,14 @@ async def is_off(context: ApiContext) -> bool:
 def on(handler: Handler) -> Handler:
     """Wrap a handler so that it returns 401 while ACLs are disabled."""
 
-    async def answer(context: ApiContext, request: Request) -> Response:
+    async def handle(context: ApiContext, request: Request) -> Response:
         if await is_off(context):
             return await refuse(context, request)
         if isinstance(context.registry, OpenRegistry):  # The request was admitted while ACLs were disabled.
             raise PermissionsChanged
         return await handler(context, request)
 
-    return answer
+    return handle
 
 
 def listing_options(context: ApiContext, request: Request) -> RequestOptions:

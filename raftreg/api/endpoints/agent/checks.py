@@ -21,7 +21,7 @@ from raftreg.api.endpoints.agent.remote_registrations import (
     registering_client,
     with_source,
 )
-from raftreg.api.endpoints.catalog import row_filter, shown_as
+from raftreg.api.endpoints.catalog import filtered_item, row_filter
 from raftreg.api.filter import FILTER_REFUSED, Filter, FilterError, FilterSyntaxError, selectors
 from raftreg.api.request_options import RequestOptions, parse_options
 from raftreg.api.responses import empty_response, local_rows_response
@@ -42,12 +42,12 @@ async def get_checks(context: ApiContext, request: Request) -> Response:
     """GET /v1/agent/checks: return the checks visible to the client's host, by ID, with their latest output."""
     options = parse_options(context, request)
     await catch_up(context)
-    known = await visible_checks(context, request)
-    checks = readable(context, known)
-    wanted = _check_filter(context, options, is_used=bool(checks))
-    rows = (shown_as(check.id, wanted, agent_check_json(check)) for check in checks)
+    visible = await visible_checks(context, request)
+    checks = readable(context, visible)
+    predicate = _check_filter(context, options, is_used=bool(checks))
+    rows = (filtered_item(check.id, predicate, agent_check_json(check)) for check in checks)
     response = local_rows_response(rows, frame=OBJECT, pretty=options.pretty)
-    return mark_filtered(context, response, hidden=len(known) - len(checks))
+    return mark_filtered(context, response, hidden=len(visible) - len(checks))
 
 
 def _check_filter(context: ApiContext, options: RequestOptions, *, is_used: bool) -> Filter | None:
@@ -79,7 +79,7 @@ async def register(context: ApiContext, request: Request) -> Response:
         check = written
     else:
         await catch_up(context)
-        check = _of_node(context, with_source(context, request, check, None))
+        check = _node_check(context, with_source(context, request, check, None))
         await agent.register(HttpCaller(context, request), Register(context.node_name, checks=(check,)))
     response = empty_response()
     if not check.service_id and expects_local_agent(context, request):
@@ -88,7 +88,7 @@ async def register(context: ApiContext, request: Request) -> Response:
     return response
 
 
-def _of_node(context: ApiContext, check: Check) -> Check:
+def _node_check(context: ApiContext, check: Check) -> Check:
     """Return the node check, with its source address appended to the ID if another host uses that ID."""
     host, source = context.registry.state.catalog.host(context.node_name), check_source(check)
     if host is None or not source:

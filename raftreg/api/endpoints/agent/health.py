@@ -26,7 +26,7 @@ from raftreg.state.queries import InstanceById, ServiceHealth
 
 _STATUS_CODES = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
 _SEVERITY = ("passing", "warning", "critical", "maintenance")
-_JUDGED_MAX: Final = 500  # instances per event loop iteration
+_INSTANCES_AT_ONCE: Final = 500  # instances per event loop iteration
 
 
 async def get_by_id(context: ApiContext, request: Request) -> Response:
@@ -47,9 +47,9 @@ async def get_by_id(context: ApiContext, request: Request) -> Response:
     status = aggregated_status(checks)
     if _wants_text(request):
         return _with_reason(_text(_STATUS_CODES[status], status), status)
-    shown = _health_json(context, found, as_given=MARK not in request.rest or service.id != request.rest)
-    shown["Service"] = agent_service_json(as_called(service, request.rest), context.datacenter)
-    response = json_response(shown, status=_STATUS_CODES[status], pretty="pretty" in request.query)
+    body = _health_json(context, found, as_given=MARK not in request.rest or service.id != request.rest)
+    body["Service"] = agent_service_json(as_called(service, request.rest), context.datacenter)
+    response = json_response(body, status=_STATUS_CODES[status], pretty="pretty" in request.query)
     return _with_reason(response, status)
 
 
@@ -89,7 +89,7 @@ async def _instances(context: ApiContext, source: str, name: str) -> list[Instan
 async def _node_instances(context: ApiContext, source: str, name: str) -> list[Instance]:
     """Return the instances registered by `source` or on this node. If there are none, return the other nodes'."""
     node, here, elsewhere = context.node_name.lower(), list[Instance](), list[Instance]()
-    async for instance in paced(context.registry.whole.local(ServiceHealth(name)).value, _JUDGED_MAX):
+    async for instance in paced(context.registry.whole.local(ServiceHealth(name)).value, _INSTANCES_AT_ONCE):
         service = instance[1]
         if service.name != name:
             continue
@@ -102,7 +102,7 @@ async def _node_instances(context: ApiContext, source: str, name: str) -> list[I
 
 async def _worst(instances: Iterable[Instance]) -> str:
     worst = 0
-    async for _, _, checks in paced(instances, _JUDGED_MAX):
+    async for _, _, checks in paced(instances, _INSTANCES_AT_ONCE):
         worst = max(worst, _SEVERITY.index(aggregated_status(checks)))
     return _SEVERITY[worst]
 

@@ -65,7 +65,7 @@ async def visible_services(context: ApiContext, request: Request) -> list[Servic
     async for host, (service, _) in paced(_entries(context, source), _BATCH):
         if service.id != SERVER_SERVICE:
             rank = _rank(context, host, service, source)
-            listing.add(_as_given(host, service) if rank else service, rank, ending_of(host, service))
+            listing.add(_with_given_id(host, service) if rank else service, rank, ending_of(host, service))
     return listing.records()
 
 
@@ -82,14 +82,14 @@ async def visible_checks(context: ApiContext, request: Request) -> list[Check]:
         for check in checks:
             is_own = separate.pop((check.node, check.id), None) is not None or rank > 0
             check_id = given_check_id(host, service, check) if is_own else check.id
-            listing.add(_shown(context, check, check_id, service_id), rank or is_own, ending)
+            listing.add(_current_check(context, check, check_id, service_id), rank or is_own, ending)
     for host, check in separate.values():
         is_own = check_source(check) == source != ""
         owner = host.services.get(check.service_id)
         check_id = given_check_id(host, owner, check) if is_own else check.id
         rank = is_own + (is_own and fold(check.node) == fold(context.node_name))
         ending = MARK + fold(check.node) if owner is None else ending_of(host, owner)
-        listing.add(_shown(context, check, check_id, check.service_id), rank, ending)
+        listing.add(_current_check(context, check, check_id, check.service_id), rank, ending)
     return listing.records()
 
 
@@ -150,11 +150,11 @@ def _rank(context: ApiContext, host: Host, service: Service, source: str) -> int
     return 1 + (fold(service.node) == fold(context.node_name)) + 2 * (place_of(host, service) == source)
 
 
-def _as_given(host: Host, service: Service) -> Service:
+def _with_given_id(host: Host, service: Service) -> Service:
     return replace(service, id=given_service_id(host, service)) if MARK in service.id else service
 
 
-def _shown(context: ApiContext, check: Check, check_id: str, service_id: str) -> Check:
+def _current_check(context: ApiContext, check: Check, check_id: str, service_id: str) -> Check:
     return _renamed(context.check_outputs.newest(check), check_id, service_id)
 
 
@@ -180,39 +180,39 @@ def with_given_ids(context: ApiContext, instance: Instance) -> Instance:
     host = context.registry.state.catalog.host(node.name)
     if host is None:
         return instance
-    given = _as_given(host, service)
-    shown = [
+    given = _with_given_id(host, service)
+    rows = [
         _renamed(check, given_check_id(host, service, check), given.id) if check.service_id else check
         for check in checks
     ]
-    return node, given, tuple(shown)
+    return node, given, tuple(rows)
 
 
 def checks_for_host(
-    context: ApiContext, request: Request, name: str, answer: ReadResult[CheckRows]
+    context: ApiContext, request: Request, name: str, result: ReadResult[CheckRows]
 ) -> ReadResult[CheckRows]:
     """Rewrite the IDs in a /v1/health/checks/NAME result if the client's instance ID collides with another host's.
 
     A rewritten result is never cached or shared. The plain result is, but not with the affected hosts.
     """
     catalog = context.registry.state.catalog
-    shared = cast("dict[str, set[str]] | None", answer.encodings.get(_SHARED_IDS))
+    shared = cast("dict[str, set[str]] | None", result.encodings.get(_SHARED_IDS))
     if shared is None:
-        shared = _shared_ids(catalog, name, answer.value)
-        answer.encodings.keep(_SHARED_IDS, shared, len(shared) * _SHARED_ID_BYTES)
+        shared = _shared_ids(catalog, name, result.value)
+        result.encodings.keep(_SHARED_IDS, shared, len(shared) * _SHARED_ID_BYTES)
     source = source_address(context, request) if shared else ""
     if source not in shared:
-        if shared and answer.repeat is not None:
+        if shared and result.repeat is not None:
             # A proxy's connection may carry the request of any host.
-            answer.repeat.is_for = lambda client: (
+            result.repeat.is_for = lambda client: (
                 not (context.proxies.is_proxy(client) or source_of_connection(context, client) in shared)
             )
-            answer.repeat.held_bytes += len(shared) * _SHARED_ID_BYTES
-        return answer
-    seen = _as_seen_by(catalog, source, shared[source])
-    rows = [(node, seen(check)) for node, check in answer.value]
+            result.repeat.held_bytes += len(shared) * _SHARED_ID_BYTES
+        return result
+    seen = _id_mapper(catalog, source, shared[source])
+    rows = [(node, seen(check)) for node, check in result.value]
     return ReadResult(
-        answer.index, rows, answer.known_leader, answer.last_contact_ms, filtered=answer.filtered
+        result.index, rows, result.known_leader, result.last_contact_ms, filtered=result.filtered
     )
 
 
@@ -240,7 +240,7 @@ def _shared_ids(catalog: Catalog, name: str, rows: CheckRows) -> dict[str, set[s
     return shared
 
 
-def _as_seen_by(catalog: Catalog, source: str, given_ids: set[str]) -> Callable[[Check], Check]:
+def _id_mapper(catalog: Catalog, source: str, given_ids: set[str]) -> Callable[[Check], Check]:
     """Return a function that restores `given_ids` on the host's own checks and suffixes them on other hosts'."""
     by_node = catalog.sources.services(source)
     own = {catalog.hosts[node].node.name: ids for node, ids in by_node.items()}

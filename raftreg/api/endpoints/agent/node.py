@@ -56,11 +56,11 @@ async def put_join(context: ApiContext, request: Request) -> Response:
     If the node already has a cluster, ADDRESS must be one of its members, because clusters cannot be merged.
     """
     status = context.registry.consensus.status()
-    known = {
+    members = {
         name for peer in status.peers for name in (peer.address, peer.address.rpartition(":")[0], peer.name)
     }
     if status.cluster_id or status.role != "starting":
-        if request.rest in known:
+        if request.rest in members:
             return empty_response()
         raise Refused(
             500,
@@ -121,7 +121,7 @@ async def _forget(context: ApiContext, name: str, status: Status) -> bool:
 # --- /v1/agent/monitor
 
 LINES_MAX: Final = 512  # lines buffered for a slow client; the excess is dropped
-_LOOK_S: Final = 1.0  # token recheck interval while nothing is logged
+_TOKEN_RECHECK_S: Final = 1.0  # token recheck interval while nothing is logged
 _LEVELS: Final = {
     "trace": "debug",
     "debug": "debug",
@@ -178,7 +178,7 @@ async def _lines(context: ApiContext, level: str, *, as_json: bool) -> AsyncGene
         yield b""
         while True:
             try:
-                async with asyncio.timeout(_LOOK_S):
+                async with asyncio.timeout(_TOKEN_RECHECK_S):
                     line = await waiting.get()
             except TimeoutError:
                 line = None
@@ -211,7 +211,7 @@ async def get_self(context: ApiContext, request: Request) -> Response:
     """GET /v1/agent/self: return this node's configuration, member record and Raft statistics."""
     options = parse_options(context, request)
     status = context.registry.consensus.status()
-    shown = {
+    body = {
         "Config": {
             "Datacenter": context.datacenter,
             "NodeName": context.node_name,
@@ -241,7 +241,7 @@ async def get_self(context: ApiContext, request: Request) -> Response:
         "Stats": {"agent": {"check_ttls": ""}, "consul": _consul_stats(status), "raft": _raft_stats(status)},
         "Meta": {"consul-network-segment": "", "consul-version": CONSUL},
     }
-    return json_response(shown, pretty=options.pretty)
+    return json_response(body, pretty=options.pretty)
 
 
 async def get_members(context: ApiContext, request: Request) -> Response:
@@ -252,7 +252,7 @@ async def get_members(context: ApiContext, request: Request) -> Response:
     options = parse_options(context, request)
     if request.query.get("segment") not in ("", "_all"):
         raise Refused(500, "Network segments are not supported in this version of Consul")
-    wanted = compile_filter(options.filter, selectors.MEMBER) if options.filter else None
+    predicate = compile_filter(options.filter, selectors.MEMBER) if options.filter else None
     status = context.registry.consensus.status()
     nodes = {node.name: node for node, _ in context.registry.whole.local(ServiceNodes(SERVER_SERVICE)).value}
     members = []
@@ -269,7 +269,7 @@ async def get_members(context: ApiContext, request: Request) -> Response:
         if "wan" in request.query:
             member["Name"] = f"{peer.name}.{context.datacenter}"
         member["Status"] = _FAILED if failed else _ALIVE
-        if wanted is None or wanted.matches(member):
+        if predicate is None or predicate.matches(member):
             members.append(member)
     response = json_response(members, pretty=options.pretty)
     return mark_filtered(context, response, hidden=len(status.peers) - len(peers))
@@ -346,7 +346,7 @@ def _raft_stats(status: Status) -> dict[str, str]:
 async def get_host(context: ApiContext, request: Request) -> Response:
     """GET /v1/agent/host: return facts about the machine of this node."""
     system = os.uname()
-    shown = {
+    body = {
         "Host": {
             "hostname": system.nodename,
             "os": system.sysname.lower(),
@@ -358,7 +358,7 @@ async def get_host(context: ApiContext, request: Request) -> Response:
         "CollectionTime": int(context.clock.wall() * 1_000_000_000),
         "Errors": None,
     }
-    return json_response(shown, pretty="pretty" in request.query)
+    return json_response(body, pretty="pretty" in request.query)
 
 
 async def get_prometheus(context: ApiContext, request: Request) -> Response:
@@ -389,7 +389,7 @@ async def get_metrics(context: ApiContext, request: Request) -> Response:
         "raft.term": status.term,
         "state.index": context.registry.state.index,
     }
-    shown = {
+    body = {
         "Timestamp": datetime.fromtimestamp(context.clock.wall(), UTC).strftime(
             "%Y-%m-%d %H:%M:%S +0000 UTC"
         ),
@@ -401,7 +401,7 @@ async def get_metrics(context: ApiContext, request: Request) -> Response:
         "Counters": metrics.get("Counters", []),
         "Samples": metrics.get("Samples", []),
     }
-    return json_response(shown, pretty="pretty" in request.query)
+    return json_response(body, pretty="pretty" in request.query)
 
 
 async def put_reload(context: ApiContext, request: Request) -> Response:

@@ -26,7 +26,7 @@ from raftreg.api.endpoints.agent.remote_registrations import (
     hint_at_unknown_host,
 )
 from raftreg.api.endpoints.agent.sidecars import register_sidecar, take_sidecar
-from raftreg.api.endpoints.catalog import row_filter, shown_as
+from raftreg.api.endpoints.catalog import filtered_item, row_filter
 from raftreg.api.filter import selectors
 from raftreg.api.request_options import WAIT_S_DEFAULT, WAIT_S_MAX, RequestOptions, parse_options
 from raftreg.api.responses import empty_response, json_bytes, json_response, local_rows_response
@@ -48,35 +48,36 @@ from raftreg.state.queries import ServicesCalled
 async def get_services(context: ApiContext, request: Request) -> Response:
     """GET /v1/agent/services: return the services visible to the client's host, by ID."""
     options = parse_options(context, request)
-    wanted = row_filter(context, options, selectors.SERVICE)
+    predicate = row_filter(context, options, selectors.SERVICE)
     await catch_up(context)
-    known = await visible_services(context, request)
-    services = readable(context, known)
+    visible = await visible_services(context, request)
+    services = readable(context, visible)
     rows = (
-        shown_as(service.id, wanted, agent_service_json(service, context.datacenter)) for service in services
+        filtered_item(service.id, predicate, agent_service_json(service, context.datacenter))
+        for service in services
     )
     response = local_rows_response(rows, frame=OBJECT, pretty=options.pretty)
-    return mark_filtered(context, response, hidden=len(known) - len(services))
+    return mark_filtered(context, response, hidden=len(visible) - len(services))
 
 
 async def get_service(context: ApiContext, request: Request) -> Response:
     """GET /v1/agent/service/ID: return one service. With `hash`, block until its content hash changes."""
     options = parse_options(context, request)
-    known = request.query.get("hash")
+    client_hash = request.query.get("hash")
     deadline = context.clock.now() + _wait_s(context, request)
     query = ServicesCalled(request.rest)
     waits = True
     await catch_up(context)
     while True:
         index = context.registry.whole.local(query).index
-        shown = _definition(context, request)
+        body = _definition(context, request)
         left_s = deadline - context.clock.now()
-        if not waits or not known or shown["ContentHash"] != known or left_s <= 0:
-            return _definition_response(shown, options)
-        answer = await context.registry.whole.read(
+        if not waits or not client_hash or body["ContentHash"] != client_hash or left_s <= 0:
+            return _definition_response(body, options)
+        result = await context.registry.whole.read(
             query, ReadOptions(mode="stale", index=index, wait_s=left_s)
         )
-        waits = answer.index > index  # otherwise it timed out, or the node is shutting down
+        waits = result.index > index  # otherwise it timed out, or the node is shutting down
 
 
 def _wait_s(context: ApiContext, request: Request) -> float:
@@ -92,14 +93,14 @@ def _definition(context: ApiContext, request: Request) -> Json:
         raise Refused(404, f"unknown service ID: {request.rest}")
     context.registry.require("service", "read", service.name)
     service = as_called(service, request.rest)
-    shown = agent_service_json(service, context.datacenter)
-    shown["ContentHash"] = hashlib.sha256(json_bytes(shown)).hexdigest()[:16]
-    return shown
+    body = agent_service_json(service, context.datacenter)
+    body["ContentHash"] = hashlib.sha256(json_bytes(body)).hexdigest()[:16]
+    return body
 
 
-def _definition_response(shown: Json, options: RequestOptions) -> Response:
-    response = json_response(shown, pretty=options.pretty)
-    response.headers["X-Consul-ContentHash"] = str(shown["ContentHash"])
+def _definition_response(body: Json, options: RequestOptions) -> Response:
+    response = json_response(body, pretty=options.pretty)
+    response.headers["X-Consul-ContentHash"] = str(body["ContentHash"])
     return response
 
 

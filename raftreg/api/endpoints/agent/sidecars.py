@@ -113,8 +113,8 @@ def _default_checks(parent: Service, sidecar: Service) -> list[Body]:
 
 def _port(context: ApiContext, sidecar: Body, mark: list[str]) -> int:
     """Return the requested port, else the sidecar's current one unless an older proxy has it, else a free one."""
-    if asked := main_port(sidecar):
-        return asked
+    if requested := main_port(sidecar):
+        return requested
     address = sidecar.get("Address") or context.advertise_address
     rows = context.registry.whole.local(MeshedAt(address)).value
     own = next((one for one in rows if (one.extra or {}).get(SIDECAR_OF) == mark), None)

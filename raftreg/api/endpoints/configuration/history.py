@@ -196,17 +196,17 @@ async def get_value(context: ApiContext, request: Request) -> Response:
 def _entries_response(
     request: Request,
     options: RequestOptions,
-    answer: ReadResult[Any],
+    result: ReadResult[Any],
     entries: Iterable[KVEntry],
     at: int | None = None,
 ) -> Response:
-    first, headers = next(iter(entries), None), index_headers(options, answer, effective=False)
+    first, headers = next(iter(entries), None), index_headers(options, result, effective=False)
     if first is None:
         return Response(404, headers)
     if "raw" in request.query and "recurse" not in request.query:
         return Response(200, headers | RAW_HEADERS, first.value)
     variant = "at", at
-    return rows_response(options, answer, lambda: map(entry_json, entries), variant=variant, effective=False)
+    return rows_response(options, result, lambda: map(entry_json, entries), variant=variant, effective=False)
 
 
 def _entry_at(timeline: KeyTimeline, version: KeyVersion) -> KVEntry:

@@ -33,9 +33,9 @@ _VALIDATE: Final = Object("Validate", {"Changes": ListOf(_CHANGE, "[]Change")})
 async def get_rules(context: ApiContext, request: Request) -> Response:
     """GET /v1/raftreg/kv/rules[/PREFIX]: list the rules, or those whose prefix begins with PREFIX."""
     options = parse_options(context, request)
-    answer = await read(context, options, RuleList())
-    rules = [rule for rule in answer.value if rule.prefix.startswith(request.rest)]
-    return rows_response(options, answer, lambda: map(_rule_json, rules), variant=request.rest)
+    result = await read(context, options, RuleList())
+    rules = [rule for rule in result.value if rule.prefix.startswith(request.rest)]
+    return rows_response(options, result, lambda: map(_rule_json, rules), variant=request.rest)
 
 
 async def put_rule(context: ApiContext, request: Request) -> Response:

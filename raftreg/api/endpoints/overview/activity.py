@@ -27,13 +27,13 @@ async def get_activity(context: ApiContext, request: Request) -> Response:
     query = request.query
     check_datacenter(context, query.get("dc"))
     key = query.get("key")
-    wanted = EventFilter(under=(key,)) if key else parse_filter(query)
+    event_filter = EventFilter(under=(key,)) if key else parse_filter(query)
     limit = min(parse_unsigned(query.get("limit") or str(_LIMIT)), _LIMIT_MAX)
     await context.registry.check_complete()
     rows: list[dict[str, Any]] = []
     listed_keys: set[str] = set()
-    lacks: set[object] = set()
-    async for index, time_ms, change in _newest_first(context.registry, wanted, lacks):
+    missing_permissions: set[object] = set()
+    async for index, time_ms, change in _newest_first(context.registry, event_filter, missing_permissions):
         if len(rows) == limit:
             break
         if change[0] == "key":
@@ -43,22 +43,24 @@ async def get_activity(context: ApiContext, request: Request) -> Response:
         row = change_json(change, with_value=False)
         if row["Kind"] != "check" or "Status" not in row or row["Status"] != row.get("Was"):
             rows.append(row | {"Index": index, "Time": time_text(time_ms)})
-    return mark_filtered(context, local_rows_response(rows, pretty="pretty" in query), hidden=len(lacks))
+    return mark_filtered(
+        context, local_rows_response(rows, pretty="pretty" in query), hidden=len(missing_permissions)
+    )
 
 
 async def _newest_first(
-    registry: Registry, wanted: EventFilter, lacks: set[object]
+    registry: Registry, event_filter: EventFilter, missing_permissions: set[object]
 ) -> AsyncIterator[tuple[int, int, Change]]:
     """Yield the index, time and content of the buffered changes that match the filter and that the token may read.
 
-    Adds the permissions that the token lacks for the others to `lacks`.
+    Adds the permissions that the token lacks for the others to `missing_permissions`.
     """
     end = registry.state.index + 1
     while commands := registry.recent.before(end, _COMMANDS_PER_BATCH):
         for index, changes, _, time_ms in commands:
-            matching = [one for one in changes if one[0] != "reset" and wanted.wants(one)]
+            matching = [one for one in changes if one[0] != "reset" and event_filter.wants(one)]
             visible, missing = registry.visible(matching)
-            lacks.update(missing)
+            missing_permissions.update(missing)
             for change in reversed(visible):
                 yield index, time_ms, change
         end = commands[-1][0]

@@ -30,8 +30,8 @@ _FLAPPING_S: Final = 600.0
 _FLAPPING_MIN: Final = 5  # status changes within _FLAPPING_S
 _AT_ONCE: Final = 500  # rows per event loop iteration
 _COMMANDS_AT_ONCE: Final = 50  # each may have changed up to 64 records
-_SHOWN_MAX: Final = 20  # checks per list
-_GHOSTS_AFTER_S: Final = 24 * 3600.0
+_LISTED_MAX: Final = 20  # checks per list
+_ABANDONED_AFTER_S: Final = 24 * 3600.0
 _CONSISTENT: Final = ReadOptions(mode="consistent")
 
 
@@ -88,7 +88,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
     if "findings" in request.query:
         from raftreg.runtime.findings import NodeReport, examine  # deferred for faster startup
 
-        findings = examine([NodeReport(context.node_name, facts=document)], _GHOSTS_AFTER_S)
+        findings = examine([NodeReport(context.node_name, facts=document)], _ABANDONED_AFTER_S)
         document["Findings"] = [finding.json() for finding in findings]
     return json_response(document, pretty="pretty" in request.query)
 
@@ -132,7 +132,7 @@ async def _critical(context: ApiContext) -> list[dict[str, object]]:
         if count % _AT_ONCE == 0:
             await asyncio.sleep(0)
     names = ("Since", "Node", "CheckID", "Service")
-    return [dict(zip(names, row, strict=True)) for row in nsmallest(_SHOWN_MAX, rows)]
+    return [dict(zip(names, row, strict=True)) for row in nsmallest(_LISTED_MAX, rows)]
 
 
 async def _flapping(context: ApiContext) -> list[dict[str, object]]:
@@ -152,12 +152,12 @@ async def _flapping(context: ApiContext) -> list[dict[str, object]]:
         await asyncio.sleep(0)
     return [
         {"Node": node, "CheckID": check_id, "Service": service, "Changes": count}
-        for (node, check_id, service), count in counts.most_common(_SHOWN_MAX)
-        if count >= _FLAPPING_MIN and registry.may(*_right_to(node, service))
+        for (node, check_id, service), count in counts.most_common(_LISTED_MAX)
+        if count >= _FLAPPING_MIN and registry.may(*_permission_for(node, service))
     ]
 
 
-def _right_to(node: str, service: str) -> tuple[str, str, str]:
+def _permission_for(node: str, service: str) -> tuple[str, str, str]:
     return ("service", "read", service) if service else ("node", "read", node)
 
 

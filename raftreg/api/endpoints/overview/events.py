@@ -14,7 +14,7 @@ from raftreg.errors import Refused
 from raftreg.http.message import Request, Response
 
 PROGRESS_S: Final = 5.0  # interval of `progress` messages
-LOOK_S: Final = 1.0  # membership poll interval while the stream is idle
+POLL_S: Final = 1.0  # membership poll interval while the stream is idle
 _MEMBERS_AGE_S: Final = 0.2  # lifetime of the cached membership message
 _HEADERS: Final = {
     "Content-Type": "text/event-stream",
@@ -29,7 +29,7 @@ async def get_events(context: ApiContext, request: Request) -> Response:
     Returns 410 if they are no longer buffered. With `reset`, a `reset` message is sent instead.
     """
     check_datacenter(context, request.query.get("dc"))
-    wanted, recent = parse_filter(request.query), context.registry.recent
+    event_filter, recent = parse_filter(request.query), context.registry.recent
     await context.registry.check_complete()
     given = request.headers.get("Last-Event-ID", "") or request.query.get("since")
     newest = context.registry.state.index
@@ -39,7 +39,7 @@ async def get_events(context: ApiContext, request: Request) -> Response:
         gone = json_response({"Oldest": recent.floor, "Newest": newest}, status=410)
         gone.headers["X-Raftreg-Hint"] = f"the oldest since that this node can serve is {recent.floor}"
         return gone
-    reader = _EventReader(context, wanted, since, may_reset=may_reset)
+    reader = _EventReader(context, event_filter, since, may_reset=may_reset)
     return Response(200, dict(_HEADERS), stream=_stream(context, request, reader))
 
 
@@ -76,20 +76,22 @@ def _members_message(context: ApiContext) -> bytes:
 class _EventReader:
     """One client's cursor in the event stream. `position` is the last event ID it has reached."""
 
-    def __init__(self, context: ApiContext, wanted: EventFilter, since: int, *, may_reset: bool) -> None:
-        self._context, self._wanted, self._may_reset = context, wanted, may_reset
+    def __init__(
+        self, context: ApiContext, event_filter: EventFilter, since: int, *, may_reset: bool
+    ) -> None:
+        self._context, self._filter, self._may_reset = context, event_filter, may_reset
         self._registry = context.registry
         self._mode = "" if context.access is None else context.access.mode
         self.position = since
         self._progress_at = float("-inf")
         self._members = b""
-        self._use_rights()
+        self._load_permissions()
 
-    def _use_rights(self) -> None:
+    def _load_permissions(self) -> None:
         """Load the token's current permissions."""
         self._rights = self._registry.rights
         self._sees_members = self._registry.may("agent", "read", self._context.node_name)
-        self._view = self._context.event_views.find(self._rights, self._wanted)
+        self._view = self._context.event_views.find(self._rights, self._filter)
 
     def next(self) -> bytes | None:
         """Return the next messages, b"" if there are none yet, or None if the client must reconnect.
@@ -100,7 +102,7 @@ class _EventReader:
         if (access is not None and access.mode != self._mode) or self._registry.consensus.is_removed():
             return None
         if self._registry.rights != self._rights:
-            self._use_rights()
+            self._load_permissions()
             return self._reset()
         if self.position < self._registry.recent.floor:
             return self._reset() if self._may_reset else None
@@ -150,4 +152,4 @@ async def _stream(context: ApiContext, request: Request, reader: _EventReader) -
             if data or reader.position > before:
                 await asyncio.sleep(0)
             else:
-                await recent.wait(LOOK_S)
+                await recent.wait(POLL_S)

@@ -37,36 +37,40 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
     """
     options = parse_options(context, request)
     name = required(request, "service name")
-    answer = await read(context, options, ServiceReasons(name))
+    result = await read(context, options, ServiceReasons(name))
     service_id, node = request.query.get("id"), request.query.get("node")
     rejected = _rejected(context, name, service_id)
-    rows, known = [], []
-    async for row in paced(answer.value, _ROWS_AT_ONCE):
-        known.append(row[1].id)
+    rows, service_names = [], []
+    async for row in paced(result.value, _ROWS_AT_ONCE):
+        service_names.append(row[1].id)
         if service_id in ("", row[1].id) and node.lower() in ("", row[0].name.lower()):
             rows.append(row)
     if not rows:
-        if not known:
-            known = list((await read(context, options, ServiceTags())).value)
-        similar = await _similar(service_id if answer.value else name, known)
+        if not service_names:
+            service_names = list((await read(context, options, ServiceTags())).value)
+        similar = await _similar(service_id if result.value else name, service_names)
         return json_response(
             {"Service": name, "Similar": similar} | rejected, pretty=options.pretty, status=404
         )
-    shown, fault = rows[0][1].name, _fault(context, name)
+    display_name, fault = rows[0][1].name, _fault(context, name)
     catalog, hold = context.registry.state.catalog, context.removal_hold
     outages = outages_of(catalog, (peer.name for peer in context.registry.consensus.status().peers))
     instances = [
         _instance(row) | {"RemovalWaitsFor": _awaited_node(catalog, outages, row)}
         async for row in paced(rows, _ROWS_AT_ONCE)
     ]
-    before: Json = {"Service": shown, "Summary": await _summary(shown, instances), "Fault": fault} | rejected
+    before: Json = {
+        "Service": display_name,
+        "Summary": await _summary(display_name, instances),
+        "Fault": fault,
+    } | rejected
     before["RemovalsHeld"] = None if hold is None else hold.json()
     xds = await diagnose(context.discovery, context.registry, name)
     if any(xds.values()):
         before["XDS"] = xds
     response = rows_response(
         options,
-        answer,
+        result,
         lambda: instances,
         frame=Frame(before=before, name="Instances"),
         variant=(service_id, node, str(fault), hold, tuple(outages.values()), str(xds), str(rejected)),
@@ -117,18 +121,20 @@ def _fault(context: ApiContext, name: str) -> Json | None:
     return next((fault.json() for fault in faults.values()), None)
 
 
-async def _similar(name: str, known: list[str]) -> list[str]:
+async def _similar(name: str, service_names: list[str]) -> list[str]:
     """Return the known names that contain the name or resemble it, the best first."""
     from difflib import get_close_matches  # deferred for faster startup
 
     if len(name) > 256:  # difflib takes quadratic time
         return []
-    wanted = name.lower()
-    found = [one for one in known if len(wanted) > 2 and (wanted in one.lower() or one.lower() in wanted)][
-        :SIMILAR_MAX
-    ]
-    for start in range(0, len(known), _AT_ONCE):
-        found += get_close_matches(name, known[start : start + _AT_ONCE], SIMILAR_MAX)
+    lowered = name.lower()
+    found = [
+        one
+        for one in service_names
+        if len(lowered) > 2 and (lowered in one.lower() or one.lower() in lowered)
+    ][:SIMILAR_MAX]
+    for start in range(0, len(service_names), _AT_ONCE):
+        found += get_close_matches(name, service_names[start : start + _AT_ONCE], SIMILAR_MAX)
         await asyncio.sleep(0)
     best = get_close_matches(name, found, SIMILAR_MAX, cutoff=0.0)
     return list(dict.fromkeys(best))

@@ -21,7 +21,7 @@ from raftreg.model.instances import Instance, has_tags, state_of
 from raftreg.state.queries import ServiceHealth
 
 _PREFIX: Final = "__meta_consul_"
-_UNFIT: Final = re.compile("[^a-zA-Z0-9_]")  # not allowed in a label name
+_INVALID_IN_LABEL: Final = re.compile("[^a-zA-Z0-9_]")  # not allowed in a label name
 
 
 async def get_targets(context: ApiContext, request: Request) -> Response:
@@ -35,10 +35,10 @@ async def get_targets(context: ApiContext, request: Request) -> Response:
     options = replace(options, read=replace(options.read, mode="stale"))
     name = request.query.get("service")
     tags = tuple(tag.lower() for tag in request.query.get_all("tag"))
-    answer = await read(context, options, ServiceHealth(name or SERVER_SERVICE))
+    result = await read(context, options, ServiceHealth(name or SERVER_SERVICE))
 
     def rows() -> Iterator[object]:
-        for instance in answer.value:
+        for instance in result.value:
             node, service, _ = instance
             labels = _labels(context.datacenter, instance)
             if name:
@@ -51,7 +51,7 @@ async def get_targets(context: ApiContext, request: Request) -> Response:
             else:
                 yield LEFT_OUT
 
-    return rows_response(options, answer, rows, variant=("targets", name, tags))
+    return rows_response(options, result, rows, variant=("targets", name, tags))
 
 
 def _labels(datacenter: str, instance: Instance) -> dict[str, str]:
@@ -72,5 +72,5 @@ def _labels(datacenter: str, instance: Instance) -> dict[str, str]:
         ("service_metadata", service.meta),
         ("tagged_address", node.tagged_addresses),
     ):
-        labels |= {f"{kind}_{_UNFIT.sub('_', key)}": value for key, value in (pairs or {}).items()}
+        labels |= {f"{kind}_{_INVALID_IN_LABEL.sub('_', key)}": value for key, value in (pairs or {}).items()}
     return {_PREFIX + label: value for label, value in labels.items()}

@@ -32,10 +32,10 @@ async def get_locks(context: ApiContext, request: Request) -> Response:
     `Token` is the fencing token that `raftreg lock` gives to its command.
     """
     options = parse_options(context, request)
-    answer = await read(context, options, HeldLocks())
+    result = await read(context, options, HeldLocks())
 
     def rows() -> Iterator[object]:
-        for entry, session, index, time in answer.value:
+        for entry, session, index, time in result.value:
             yield {
                 "Key": entry.key,
                 "Session": session.id,
@@ -46,7 +46,7 @@ async def get_locks(context: ApiContext, request: Request) -> Response:
                 "Since": time_text(time),
             }
 
-    return rows_response(options, answer, rows)
+    return rows_response(options, result, rows)
 
 
 # --- /v1/raftreg/sessions
@@ -60,9 +60,9 @@ async def get_sessions(context: ApiContext, request: Request) -> Response:
     `Left` is null if the session has no TTL or the leader did not respond.
     """
     options = parse_options(context, request)
-    wanted = frozenset(filter(None, request.query.get_all("id")))
-    answer = await read(context, options, Sessions())
-    sessions = [session for session in answer.value if not wanted or session.id in wanted]
+    session_ids = frozenset(filter(None, request.query.get_all("id")))
+    result = await read(context, options, Sessions())
+    sessions = [session for session in result.value if not session_ids or session.id in session_ids]
     limited = [session.id for session in sessions if session.ttl_s][:TIMES_MAX]
     left = await _seconds_left(context, limited) if limited else {}
     rows = (
@@ -77,7 +77,7 @@ async def get_sessions(context: ApiContext, request: Request) -> Response:
         for session in sessions
     )
     response = local_rows_response(rows, pretty=options.pretty)
-    response.headers.update(index_headers(options, answer))
+    response.headers.update(index_headers(options, result))
     return response
 
 
@@ -153,16 +153,16 @@ async def get_services(context: ApiContext, request: Request) -> Response:
             options = replace(options, read=replace(options.read, index=0))
         for _ in prepare(context.registry.state):
             await asyncio.sleep(0)
-    answer = await read(context, options, ServiceOverview(names))
+    result = await read(context, options, ServiceOverview(names))
 
     state = context.registry.state
 
     def rows() -> Iterator[object]:
         if not names:
-            for service in answer.value:
+            for service in result.value:
                 yield from _row(state, *service)
             return
-        found = {row[0].lower(): row for row in answer.value}
+        found = {row[0].lower(): row for row in result.value}
         for name in names:
             row = found.get(name.lower())
             if row is None:
@@ -170,7 +170,7 @@ async def get_services(context: ApiContext, request: Request) -> Response:
             else:
                 yield from _row(state, *row)
 
-    return rows_response(options, answer, rows)
+    return rows_response(options, result, rows)
 
 
 def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> Iterator[object]:
@@ -181,12 +181,12 @@ def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> 
     for count, (node, service, checks) in enumerate(instances, 1):
         states[state_of(checks)] += 1
         tags.update(service.tags or ())
-        known = nodes.get(node.name)
-        if known is None:
+        existing = nodes.get(node.name)
+        if existing is None:
             host = state.catalog.host(node.name)
-            known = nodes[node.name] = {} if host is None else host.since
+            existing = nodes[node.name] = {} if host is None else host.since
         for check in checks:
-            times[check.status].append(state.times.corrected(known.get(check.id, 0)))
+            times[check.status].append(state.times.corrected(existing.get(check.id, 0)))
         if count % _PER_ROW == 0:
             yield LEFT_OUT
     yield {
