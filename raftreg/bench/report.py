@@ -28,19 +28,24 @@ def failover(results: BenchResults) -> tuple[str, str]:
     """Draw every write of the median round of the first fault."""
     fault = next(iter(by_fault(results)))
     rounds = sorted((each for each in results.failovers if each.fault == fault), key=lambda r: r.outage_s)
-    shown = rounds[(len(rounds) - 1) // 2]
-    points = [(end * 1000, (end - start) * 1000) for start, end in shown.writes]
-    events = (("detected", shown.detect_s), ("elected", shown.elect_s))
+    median_round = rounds[(len(rounds) - 1) // 2]
+    points = [(end * 1000, (end - start) * 1000) for start, end in median_round.writes]
+    events = (("detected", median_round.detect_s), ("elected", median_round.elect_s))
     notes = Annotations(
         {FAULT_NAMES[fault]: 0.0, **{f"{name}, {seconds(at)}": at * 1000 for name, at in events}},
-        {f"write outage, {seconds(shown.outage_s)}": (shown.gap[0] * 1000, shown.gap[1] * 1000)},
+        {
+            f"write outage, {seconds(median_round.outage_s)}": (
+                median_round.gap[0] * 1000,
+                median_round.gap[1] * 1000,
+            )
+        },
     )
     series = Series("acknowledged write", points, has_line=False, has_dots=True)
     svg = chart(Axis("Time since the fault (ms)"), Axis("Write latency (ms)", is_log=True), [series], notes)
     return svg, (
         f"One failover as clients see it: the median {FAULT_NAMES[fault]} round, at {WRITES_PER_S} writes/s. "
         "No write is acknowledged in the shaded interval; writes that waited for the new leader complete together "
-        f"at its end. {shown.failed_writes} writes failed, including all that were sent to a dead node."
+        f"at its end. {median_round.failed_writes} writes failed, including all that were sent to a dead node."
     )
 
 
@@ -146,23 +151,25 @@ def page(results: BenchResults) -> str:
         *(f'<p class="warning"><b>Warning:</b> {escape(note)}</p>' for note in summary.caveats(results)),
     ]
     if results.failovers:
-        figures = _figure(numbers, *failover(results)), _figure(numbers, *outages(results))
-        parts += ["<h2>Election</h2>", _pair(*figures), _table(summary.election_table(results))]
+        plots = _captioned_plot(numbers, *failover(results)), _captioned_plot(numbers, *outages(results))
+        parts += ["<h2>Election</h2>", _pair(*plots), _table(summary.election_table(results))]
     if results.writes:
-        figures = _figure(numbers, *commits(results)), _figure(numbers, *applies(results))
+        plots = _captioned_plot(numbers, *commits(results)), _captioned_plot(numbers, *applies(results))
         parts += [
             "<h2>Replication</h2>",
-            _pair(*figures),
+            _pair(*plots),
             _table(summary.replication_table(results, by_follower=True)),
         ]
     if results.rates:
-        parts.append(_pair(_figure(numbers, *throughput(results)), _table(summary.rate_table(results))))
+        parts.append(
+            _pair(_captioned_plot(numbers, *throughput(results)), _table(summary.rate_table(results)))
+        )
     if checked:
         caption = (
             "The consistency run. Shaded intervals are faults. Throughput drops while clients wait for a failed "
             "node, and the bottom rows show where leadership moves."
         )
-        parts += ["<h2>Consistency</h2>", _figure(numbers, Timeline(checked.run).draw(), caption)]
+        parts += ["<h2>Consistency</h2>", _captioned_plot(numbers, Timeline(checked.run).draw(), caption)]
         parts += [_definitions(summary.consistency_facts(results)), checks_table(checked.verdicts)]
     if results.impacts:
         parts += ["<h2>Impact</h2>", *map(_table, summary.impact_tables(results))]
@@ -195,7 +202,7 @@ def _definitions(texts: Mapping[str, str]) -> str:
     )
 
 
-def _figure(numbers: Iterator[int], svg: str, caption: str) -> str:
+def _captioned_plot(numbers: Iterator[int], svg: str, caption: str) -> str:
     return (
         svg
         and f"<figure>{svg}<figcaption><b>Figure {next(numbers)}.</b> {escape(caption)}</figcaption></figure>"
