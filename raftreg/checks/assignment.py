@@ -39,8 +39,8 @@ class Assignment(FrozenStruct, frozen=True):
         service = None if host is None else host.services.get(check.service_id)
         if service is None or not service.address:
             return False
-        turn = crc32(service.id.encode("utf-8", "surrogateescape")) % len(self.present)
-        return self.present[turn] == self.node
+        slot = crc32(service.id.encode("utf-8", "surrogateescape")) % len(self.present)
+        return self.present[slot] == self.node
 
 
 def probe_from(catalog: Catalog, node: str, check: Check) -> Probe | None:

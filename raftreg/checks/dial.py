@@ -49,7 +49,7 @@ class HostResolver:
         self._lookup = lookup
         self._running: dict[str, asyncio.Future[list[str]]] = {}
         self._slow: dict[str, None] = {}
-        self._lanes = (_Threads(), _Threads())
+        self._pools = (_Threads(), _Threads())
 
     async def addresses(self, host: str) -> list[str]:
         """Return a host's addresses; an IP address resolves to itself. Raises OSError if there are none."""
@@ -63,7 +63,7 @@ class HostResolver:
 
     def close(self) -> None:
         """Stop the threads after their current lookups."""
-        for lane in self._lanes:
+        for lane in self._pools:
             lane.close()
 
     def _begin(self, host: str) -> asyncio.Future[list[str]]:
@@ -93,7 +93,7 @@ class HostResolver:
             if not loop.is_closed():
                 loop.call_soon_threadsafe(tell, found, failure)
 
-        self._lanes[host in self._slow].do(work)
+        self._pools[host in self._slow].do(work)
         return future
 
 
@@ -110,9 +110,9 @@ class _Threads:
         """Run the work in the next free thread."""
         self._work.put(work)
         with self._lock:
-            wanted = self._work.qsize() > self._idle and self._count < THREADS_MAX
-            self._count += wanted
-        if wanted:
+            needs_thread = self._work.qsize() > self._idle and self._count < THREADS_MAX
+            self._count += needs_thread
+        if needs_thread:
             threading.Thread(target=self._run, name="lookup", daemon=True).start()
 
     def close(self) -> None:
@@ -277,7 +277,7 @@ class TLSContexts:
     def __init__(self, ca_file: Path | None = None) -> None:
         """`ca_file`: certificates to trust besides those that the system trusts."""
         self._ca_file = ca_file
-        self._made: dict[tuple[bool, bool], asyncio.Task[ssl.SSLContext]] = {}
+        self._context_tasks: dict[tuple[bool, bool], asyncio.Task[ssl.SSLContext]] = {}
 
     async def get(self, *, skip_verify: bool, http2: bool = False) -> ssl.SSLContext:
         """Return a client context. `skip_verify` disables verification, and `http2` offers h2 through ALPN.
@@ -285,16 +285,16 @@ class TLSContexts:
         Raises NotProbed if the CA certificates have become unreadable.
         """
         key = (skip_verify, http2)
-        if key not in self._made:
+        if key not in self._context_tasks:
             check_files()  # Without a free file descriptor, Python silently loads no CAs.
             making = asyncio.to_thread(make_context, self._ca_file, skip_verify=skip_verify, http2=http2)
-            self._made[key] = asyncio.create_task(making)
-        made = self._made[key]
+            self._context_tasks[key] = asyncio.create_task(making)
+        made = self._context_tasks[key]
         try:
             return await asyncio.shield(made)
         except ConfigError as error:
-            if self._made.get(key) is made:
-                del self._made[key]
+            if self._context_tasks.get(key) is made:
+                del self._context_tasks[key]
             raise NotProbed(str(error)) from None
 
 

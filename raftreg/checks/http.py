@@ -49,7 +49,7 @@ class ResponseReader:
         self._head_only = head_only
         self._pending = bytearray()
         self.has_head = False
-        self._left: int | None = None  # remaining bytes of the body or the current chunk
+        self._bytes_left: int | None = None  # remaining bytes of the body or the current chunk
         self._chunked = False
 
     def feed(self, data: bytes) -> bool:
@@ -85,8 +85,8 @@ class ResponseReader:
             self._refuse(bytes(self._pending).partition(b"\n")[0])
 
     def _refuse(self, line: bytes) -> None:
-        shown = line[:200].rstrip(b"\r").decode("ascii", "backslashreplace")
-        raise ProbeFailed(f'{_BROKEN}malformed HTTP response "{shown}"')
+        excerpt = line[:200].rstrip(b"\r").decode("ascii", "backslashreplace")
+        raise ProbeFailed(f'{_BROKEN}malformed HTTP response "{excerpt}"')
 
     def _read_lines(self, lines: list[bytes]) -> None:
         found = _STATUS_LINE.fullmatch(lines[0])
@@ -109,27 +109,27 @@ class ResponseReader:
     def _choose_framing(self, headers: dict[bytes, bytes]) -> None:
         """Determine the body's framing: none, chunked, Content-Length, or until EOF."""
         if self._head_only or self.status in (101, 204, 304):
-            self._left = 0
+            self._bytes_left = 0
         elif b"chunked" in headers.get(b"transfer-encoding", b"").lower():
             self._chunked = True
         elif b"content-length" in headers:
             length = headers[b"content-length"]
             if not length.isdigit() or len(length) > 18:
                 raise ProbeFailed(f'{_BROKEN}bad Content-Length "{length[:50].decode("latin-1")}"')
-            self._left = int(length)
+            self._bytes_left = int(length)
 
     def _read_plain(self) -> bool:
-        if self._left is None:
+        if self._bytes_left is None:
             self.body.add(bytes(self._pending))
         else:
-            self.body.add(bytes(self._pending[: self._left]))
-            self._left -= min(self._left, len(self._pending))
+            self.body.add(bytes(self._pending[: self._bytes_left]))
+            self._bytes_left -= min(self._bytes_left, len(self._pending))
         self._pending.clear()
-        return self._left == 0
+        return self._bytes_left == 0
 
     def _read_chunks(self) -> bool:
         while True:
-            if self._left is None:
+            if self._bytes_left is None:
                 line, newline, rest = self._pending.partition(b"\n")
                 if not newline:
                     if len(line) > _LINE_MAX:
@@ -140,17 +140,17 @@ class ResponseReader:
                 size = _CHUNK_SIZE.fullmatch(line)
                 if size is None:
                     raise ProbeFailed("invalid byte in chunk length")
-                self._left = int(size[1], 16)
-                if self._left == 0:
+                self._bytes_left = int(size[1], 16)
+                if self._bytes_left == 0:
                     return True  # A probe ignores trailers.
-            taken = bytes(self._pending[: self._left])
+            taken = bytes(self._pending[: self._bytes_left])
             self.body.add(taken)
             del self._pending[: len(taken)]
-            self._left -= len(taken)
-            if self._left or b"\n" not in self._pending[:2]:
+            self._bytes_left -= len(taken)
+            if self._bytes_left or b"\n" not in self._pending[:2]:
                 return False  # Wait for the rest of the chunk or its line ending.
             del self._pending[: self._pending.index(b"\n") + 1]
-            self._left = None
+            self._bytes_left = None
 
 
 class HttpExchange(asyncio.Protocol):
@@ -312,34 +312,34 @@ class HTTPProbe:
         """Return passing for 2xx, warning for 429, critical for all else, with the response as output."""
         self._deadline = asyncio.get_running_loop().time() + self._timeout_s
         try:
-            answer = await self._ask()
+            result = await self._ask()
         except BadDefinition:
             raise
         except TooManyRedirects as error:
             raise ProbeFailed(f"Get {quoted(error.location)}: {error}") from None
         except ProbeFailed as error:
             raise ProbeFailed(f"{self._method.capitalize()} {quoted(self._url)}: {error}") from None
-        reason = f"{answer.status} {answer.reason}".rstrip()
-        output = f"HTTP {self._method} {self._url}: {reason} Output: {answer.body.text}"
-        return CheckOutcome(_status_of(answer.status), output)
+        reason = f"{result.status} {result.reason}".rstrip()
+        output = f"HTTP {self._method} {self._url}: {reason} Output: {result.body.text}"
+        return CheckOutcome(_status_of(result.status), output)
 
     async def _ask(self) -> ResponseReader:
         """Send the request, follow redirects, and return the final response."""
         target, method, body = parse_target(self._url), self._method, self._body
         headers = self._headers
         for _ in range(REDIRECTS_MAX):
-            answer = await self._exchange(target, method, headers, body)
-            if not self._follows or answer.location is None or answer.status not in (301, 302, 303, 307, 308):
-                return answer
+            result = await self._exchange(target, method, headers, body)
+            if not self._follows or result.location is None or result.status not in (301, 302, 303, 307, 308):
+                return result
             before = target
-            target = parse_target(urljoin(target.url, answer.location))
-            if answer.status in (301, 302, 303):
+            target = parse_target(urljoin(target.url, result.location))
+            if result.status in (301, 302, 303):
                 method, body = ("HEAD" if method == "HEAD" else "GET"), b""
             if target.address.host != before.address.host:
                 headers = {name: value for name, value in headers.items() if name.lower() not in _CREDENTIALS}
             if target.host != before.host:
                 headers = {name: value for name, value in headers.items() if name.lower() != "host"}
-        raise TooManyRedirects(answer.location or "")
+        raise TooManyRedirects(result.location or "")
 
     async def _exchange(
         self, target: HttpTarget, method: str, headers: Mapping[str, list[str]], body: bytes

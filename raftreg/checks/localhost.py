@@ -16,22 +16,22 @@ Options = Mapping[str, object]
 
 
 def targets_localhost(check: Check) -> bool:
-    return bool(_aimed(check, "client"))
+    return bool(_retargeted(check, "client"))
 
 
 def aimed_at(check: Check, address: str) -> Check:
     """Return the check with localhost replaced by `address`. Other checks are returned unchanged."""
-    aimed = _aimed(check, f"[{address}]" if ":" in address else address)
+    aimed = _retargeted(check, f"[{address}]" if ":" in address else address)
     if check.probe is None or not aimed:
         return check
     return replace(check, probe=replace(check.probe, options={**(check.probe.options or {}), **aimed}))
 
 
-def _aimed(check: Check, host: str) -> Options:
+def _retargeted(check: Check, host: str) -> Options:
     """Return the options that change when localhost becomes `host`. Empty if the check does not probe localhost."""
     options = (check.probe.options if check.probe is not None else None) or {}
     if options.get("HTTP"):
-        return _aimed_http(options, host)
+        return _retargeted_http(options, host)
     uses_tls = {
         "TCP": options.get("TCPUseTLS"),
         "UDP": False,
@@ -49,7 +49,7 @@ def _aimed(check: Check, host: str) -> Options:
     return {}
 
 
-def _aimed_http(options: Options, host: str) -> Options:
+def _retargeted_http(options: Options, host: str) -> Options:
     try:
         parts = urlsplit(str(options["HTTP"]))
         old_host, port = parts.hostname or "", parts.port

@@ -32,9 +32,9 @@ FIRST_PART: Final = 0.1  # a check with no known status is first probed within t
 PROMPT_S: Final = 0.5
 _PROMPT_S_EACH: Final = 0.002
 _TAKEOVER_S: Final = 2.0
-_LOOKS_MAX: Final = 128  # changed checks handled per event loop iteration
+_CHANGES_MAX: Final = 128  # changed checks handled per event loop iteration
 _STARTS_MAX: Final = 16  # probes started per event loop iteration
-_TURN_S_MIN: Final = 0.005
+_ITERATION_S_MIN: Final = 0.005
 _READY_PAUSE_S: Final = 0.2
 _SLOTS_MAX: Final = 1024
 
@@ -96,15 +96,15 @@ class Prober:
         self._watched: dict[str, dict[str, ProbedCheck]] = {}  # by folded node name and check id
         self._changed: dict[str, ChangedChecks] = {}  # for the same nodes
         self._follow(self._assignment.node)
-        self._agenda = Deadlines()
+        self._due_checks = Deadlines()
         self._slots: Slots[ProbedCheck] = Slots(_slots_max())
-        self._first_look = True
+        self._is_first_scan = True
         self._moved = 0  # checks in the current burst that moved here from another node
-        self._next_look = 0.0
+        self._next_scan_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = 0.0
         self._running = False
-        self._beginning: asyncio.Task[None] | None = None
+        self._start_task: asyncio.Task[None] | None = None
         registry.on_topics(self._on_topics, keys=False)
 
     @property
@@ -118,7 +118,7 @@ class Prober:
 
     async def start(self) -> None:
         """Start probing once this node has caught up; until then its checks may have moved elsewhere."""
-        self._beginning = asyncio.create_task(self._begin(), name="prober")
+        self._start_task = asyncio.create_task(self._begin(), name="prober")
 
     async def stop(self) -> None:
         self._running = False
@@ -127,8 +127,8 @@ class Prober:
         tasks = [
             one.task for checks in self._watched.values() for one in checks.values() if one.task is not None
         ]
-        if self._beginning is not None:
-            tasks.append(self._beginning)
+        if self._start_task is not None:
+            tasks.append(self._start_task)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -154,7 +154,7 @@ class Prober:
         if ("service", SERVER_SERVICE) in topics or EVERYTHING in topics:
             self._assign()
         if self._has_changes:
-            self._wake_at(self._next_look)
+            self._wake_at(self._next_scan_at)
 
     @property
     def _has_changes(self) -> bool:
@@ -183,17 +183,17 @@ class Prober:
         self._timer = None
         now = self._clock.now()
         try:
-            if self._has_changes and now >= self._next_look:
-                self._look(now)
+            if self._has_changes and now >= self._next_scan_at:
+                self._process_changes(now)
             self._start_due(now)
         except Exception:
             log.exception("checks: scheduling failed; retrying in %.1f s", INTERVAL_S_MIN)
-            self._next_look = now + INTERVAL_S_MIN
-        due = self._agenda.earliest()
+            self._next_scan_at = now + INTERVAL_S_MIN
+        due = self._due_checks.earliest()
         if due is not None:
             self._wake_at(due)
         if self._has_changes:
-            self._wake_at(self._next_look)
+            self._wake_at(self._next_scan_at)
 
     def _wake_at(self, time: float) -> None:
         """Set the timer for `time`, unless it is already set to fire earlier."""
@@ -204,29 +204,29 @@ class Prober:
                 return
             self._timer.cancel()
         self._wakes_at = time
-        delay_s = max(time - self._clock.now(), _TURN_S_MIN)
+        delay_s = max(time - self._clock.now(), _ITERATION_S_MIN)
         self._timer = asyncio.get_running_loop().call_later(delay_s, self.turn)
 
     # The checks to probe.
 
-    def _look(self, now: float) -> None:
-        """Handle new, changed and removed checks, at most _LOOKS_MAX of each node."""
+    def _process_changes(self, now: float) -> None:
+        """Handle new, changed and removed checks, at most _CHANGES_MAX of each node."""
         for node, changed in list(self._changed.items()):
-            for check_id, check in changed.take(_LOOKS_MAX):
+            for check_id, check in changed.take(_CHANGES_MAX):
                 try:
-                    self._see(self._watched[node].get(check_id), check, now)
+                    self._update_check(self._watched[node].get(check_id), check, now)
                 except Exception:
                     log.exception("check %s cannot be probed", check_id)
             if not self._watched[node] and node not in (self._assignment.node, *self._assignment.absent):
                 del self._watched[node], self._changed[node]
         if not self._has_changes:
-            self._first_look = False
+            self._is_first_scan = False
             self._moved = 0
 
     def _is_assigned(self, check: Check) -> bool:
         return self._assignment.includes(self._registry.state.catalog, check)
 
-    def _see(self, watched: ProbedCheck | None, check: Check | None, now: float) -> None:
+    def _update_check(self, watched: ProbedCheck | None, check: Check | None, now: float) -> None:
         """Start, update or stop probing a check to match its current record."""
         if watched is not None and check is not None and watched.check.probe == check.probe:
             watched.check = check
@@ -245,7 +245,7 @@ class Prober:
         watched = self._watched.get(key[0], {}).get(key[1])
         if watched is not None:
             watched.repeats = True
-            if key in self._agenda:
+            if key in self._due_checks:
                 self._schedule(watched, watched.due)
 
     def _schedule(self, watched: ProbedCheck, due: float) -> None:
@@ -253,12 +253,12 @@ class Prober:
         if watched.repeats:
             due, watched.spreads = min(due, now + self._clock.uniform(0.0, PROMPT_S)), True
         watched.due = max(due, now)
-        self._agenda.set(watched.key, watched.due)
+        self._due_checks.set(watched.key, watched.due)
         self._wake_at(watched.due)
 
     def _drop(self, watched: ProbedCheck) -> None:
         watched.wanted = False
-        self._agenda.drop(watched.key)
+        self._due_checks.drop(watched.key)
         if watched.task is not None:
             watched.task.cancel()
         del self._watched[fold(watched.check.node)][watched.check.id]
@@ -270,28 +270,28 @@ class Prober:
         as in Consul. A check with no known status, or one that another node probed before, is probed sooner.
         """
         moves = (_has_moved(check) or fold(check.node) != self._assignment.node) and not changed
-        settled = moves or (self._first_look and check.status != "critical")
+        settled = moves or (self._is_first_scan and check.status != "critical")
         watched = ProbedCheck(check, probe, self._kinds.make(probe), settled=settled)
         start_s, end_s = 0.0, watched.interval_s
-        if moves and not self._first_look:
+        if moves and not self._is_first_scan:
             # Its last probe may be an interval ago, and the failure of its node took a while to detect.
             before_s, end_s = self._moved * _PROMPT_S_EACH, max(PROMPT_S, end_s - _TAKEOVER_S)
             if before_s + PROMPT_S < end_s:
                 start_s, end_s = before_s, before_s + PROMPT_S
             self._moved += 1
             watched.spreads = True
-        elif check.status == "critical" and not check.output and not self._first_look:
+        elif check.status == "critical" and not check.output and not self._is_first_scan:
             end_s *= FIRST_PART
             watched.spreads = True
         watched.due = now + self._clock.uniform(start_s, end_s)
         self._watched[fold(check.node)][check.id] = watched
-        self._agenda.set(watched.key, watched.due)
+        self._due_checks.set(watched.key, watched.due)
 
     # Probes.
 
     def _start_due(self, now: float) -> None:
         """Start up to _STARTS_MAX due probes."""
-        for node, check_id in self._agenda.take_due(now, _STARTS_MAX):
+        for node, check_id in self._due_checks.take_due(now, _STARTS_MAX):
             watched = self._watched[node][check_id]
             if self._slots.enter(watched, slow=watched.is_slow):
                 self._start(watched, slow=watched.is_slow)

@@ -18,18 +18,18 @@ class CheckOutcome(FrozenStruct, frozen=True):
 class Tail:
     """The last bytes of a stream of any length. `total` counts all bytes."""
 
-    __slots__ = ("_kept", "_size", "total")
+    __slots__ = ("_tail", "_size", "total")
 
     def __init__(self, size: int) -> None:
         self._size = size
-        self._kept = bytearray()
+        self._tail = bytearray()
         self.total = 0
 
     def add(self, data: bytes) -> None:
         self.total += len(data)
-        self._kept += data[-self._size :]
-        if len(self._kept) > 2 * self._size:
-            del self._kept[: -self._size]
+        self._tail += data[-self._size :]
+        if len(self._tail) > 2 * self._size:
+            del self._tail[: -self._size]
 
     @property
     def kept(self) -> int:
@@ -39,7 +39,7 @@ class Tail:
     @property
     def text(self) -> str:
         """The retained bytes as text. Invalid UTF-8 becomes U+FFFD."""
-        return bytes(self._kept[-self._size :]).decode("utf-8", "replace")
+        return bytes(self._tail[-self._size :]).decode("utf-8", "replace")
 
 
 def output_max(given: object) -> int:

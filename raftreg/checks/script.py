@@ -62,7 +62,7 @@ class ScriptProbe:
             raise
         finally:
             output.close()
-        return CheckOutcome(_STATUS_OF.get(code, "critical"), _shown(output.tail))
+        return CheckOutcome(_STATUS_OF.get(code, "critical"), _output_text(output.tail))
 
     async def _start(self, output: int) -> asyncio.subprocess.Process:
         """Start the program with stdout and stderr on descriptor `output`. Raises ProbeFailed if it cannot run."""
@@ -82,7 +82,7 @@ class ScriptProbe:
 
     def _too_late(self, tail: Tail) -> str:
         text = f"Timed out ({format_duration(self._timeout_s)}) running check"
-        return f"{text}\n\n{_shown(tail)}" if tail.total else text
+        return f"{text}\n\n{_output_text(tail)}" if tail.total else text
 
 
 class _Output:
@@ -122,7 +122,7 @@ def _unstarted(program: str, error: OSError | ValueError) -> str:
     return f"fork/exec {program}: {system_text(error)}"
 
 
-def _shown(tail: Tail) -> str:
+def _output_text(tail: Tail) -> str:
     if tail.total > tail.kept:
         return f"Captured {tail.kept} of {tail.total} bytes\n...\n{tail.text}"
     return tail.text

@@ -107,5 +107,5 @@ def run(scenario: Callable[[Scene], Awaitable[None]]) -> None:
         await scene.prober.stop()
         assert scene.closed
 
-    with patch.object(prober, "_TURN_S_MIN", 3600.0):
+    with patch.object(prober, "_ITERATION_S_MIN", 3600.0):
         asyncio.run(main())
