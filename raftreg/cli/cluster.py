@@ -135,10 +135,10 @@ def _print_links(links: list[dict[str, Any]]) -> None:
 
 
 def _ask(peer: dict[str, Any], own: dict[str, Any], client: Client) -> _Row:
-    return replace(_asked(peer, own, client), voter=bool(peer["Voter"]))
+    return replace(_peer_row(peer, own, client), voter=bool(peer["Voter"]))
 
 
-def _asked(peer: dict[str, Any], own: dict[str, Any], client: Client) -> _Row:
+def _peer_row(peer: dict[str, Any], own: dict[str, Any], client: Client) -> _Row:
     name, heard = (
         peer["Name"],
         "alive" if peer["Connected"] else "not started" if _is_forming(own) else "failed",
@@ -168,11 +168,11 @@ def _state(view: dict[str, Any]) -> str:
 
 def _node(row: _Row, committed: int) -> dict[str, Any]:
     """Return a node's output fields. Unknown values are missing or None."""
-    shown = {"Name": row.name, "HTTP": None if row.address is None else str(row.address), "State": row.state}
+    fields = {"Name": row.name, "HTTP": None if row.address is None else str(row.address), "State": row.state}
     if row.view is None:
-        return shown
+        return fields
     view = row.view
-    return shown | {
+    return fields | {
         "Role": view["Role"] if row.voter or view["Role"] == "starting" else "learner",
         "Term": view["Term"],
         "CommitIndex": view["CommitIndex"],

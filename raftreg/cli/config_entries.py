@@ -60,17 +60,17 @@ def write(file: str, cas: int | None, http_addr: str | None) -> None:
         raise CommandFailed(f"{source} is a service definition: use raftreg services register")
     if "kind" not in fields:
         raise CommandFailed(f'{source}: Kind is missing, such as Kind = "service-defaults"')
-    answer = client_for(http_addr).put("/v1/config", entry, {"cas": cas}, accept=(200, 400, 500))
-    if answer.status != 200:
-        reason = " ".join(answer.body.decode("utf-8", "replace").split())
+    response = client_for(http_addr).put("/v1/config", entry, {"cas": cas}, accept=(200, 400, 500))
+    if response.status != 200:
+        reason = " ".join(response.body.decode("utf-8", "replace").split())
         for pattern, word in _GO_WORDS.items():
             reason = re.sub(pattern, word, reason)
         raise CommandFailed(f"{source} was not written: {reason.strip()}")
     path = f"{fields['kind']}/{fields.get('name', '')}".rstrip("/")
-    if answer.json() is not True:
+    if response.json() is not True:
         raise CommandFailed(f"not written: {path} is not at index {cas}")
     table.say(f"wrote {path}")
-    for warning in re.findall(r'299 raftreg "(.*?)"(?=, 299|$)', answer.headers.get("warning", "")):
+    for warning in re.findall(r'299 raftreg "(.*?)"(?=, 299|$)', response.headers.get("warning", "")):
         table.warn(warning)
 
 
@@ -95,10 +95,10 @@ def _join_maps(document: Members) -> Members:
 def read(kind: str, name: str, http_addr: str | None, **modes: bool) -> None:
     """Print a configuration entry as JSON, which raftreg config write accepts."""
     client = client_for(http_addr)
-    answer = client.call("GET", f"/v1/config/{kind}/{name}", modes, accept=(200, 404))
-    if answer.status == 404:
+    response = client.call("GET", f"/v1/config/{kind}/{name}", modes, accept=(200, 404))
+    if response.status == 404:
         raise client.not_found(f"no such configuration entry: {kind}/{name}")
-    table.show_json(answer.table("Kind"))
+    table.show_json(response.table("Kind"))
 
 
 @click.command(name="list")

@@ -67,7 +67,7 @@ class DemoNodes:
 # The services that really run: two instances each of `user` and `order`. `order` discovers and calls `user`.
 
 INSTANCES: Final = ("user-1", "user-2", "order-1", "order-2")
-_ANSWER_S: Final = 5.0
+_RESPONSE_TIMEOUT_S: Final = 5.0
 
 
 @contextmanager
@@ -122,12 +122,12 @@ def ask(client: Client, service: str) -> str:
     first = int(SystemClock().uniform(0, len(found)))
     for row in found[first:] + found[:first]:
         address = Address(row["Service"]["Address"], row["Service"]["Port"])
-        connection = http.client.HTTPConnection(*address, timeout=_ANSWER_S)
+        connection = http.client.HTTPConnection(*address, timeout=_RESPONSE_TIMEOUT_S)
         try:
             connection.request("GET", "/")
-            answer = connection.getresponse()
-            text = answer.read().decode("utf-8", "replace")
-            if answer.status == 200:
+            response = connection.getresponse()
+            text = response.read().decode("utf-8", "replace")
+            if response.status == 200:
                 return text
         except (OSError, http.client.HTTPException):
             continue
@@ -141,11 +141,11 @@ def ask(client: Client, service: str) -> str:
 _START_S: Final = 60.0
 _STEP_S: Final = 0.3
 _POLL_S: Final = 0.05
-_SPARED: Final = NODES[0]  # serves the web UI, so it is never killed
-_BACK_S: Final = 5.0  # delay before a killed node is restarted
+_UI_NODE: Final = NODES[0]  # serves the web UI, so it is never killed
+_RESTART_DELAY_S: Final = 5.0  # delay before a killed node is restarted
 _SERVICES_OFFSET: Final = 20
 _PORTS: Final = 24
-_PATIENCE: Final = Timeouts(connect_s=1.0, answer_s=12.0, tells=False)
+_TIMEOUTS: Final = Timeouts(connect_s=1.0, answer_s=12.0, tells=False)
 
 
 @click.command()
@@ -210,7 +210,7 @@ class _Demo:
 
     def _client(self) -> Client:
         addresses = (Address("127.0.0.1", port) for port in self._nodes.ports.values())
-        return Client(*addresses, patience=_PATIENCE)
+        return Client(*addresses, patience=_TIMEOUTS)
 
     def _call_for(self, duration_s: float) -> None:
         """Call the services for `duration_s` seconds, counting failures, and keep the shop busy."""
@@ -231,15 +231,15 @@ class _Demo:
 
     def _hand_over(self) -> None:
         """If the node that is never killed is the leader, transfer leadership to another one."""
-        if self._leader() == _SPARED:
+        if self._leader() == _UI_NODE:
             try:
                 self._client().call("POST", "/v1/operator/raft/transfer-leader")
             except CommandFailed as failed:
-                warn(f"{_SPARED} stays the leader for now: {failed}")
+                warn(f"{_UI_NODE} stays the leader for now: {failed}")
 
     def _lose_leader(self) -> None:
         leader = self._leader()
-        if leader is None or leader == _SPARED:
+        if leader is None or leader == _UI_NODE:
             return
         begun = self._clock.now()
         self._nodes.kill(leader)
@@ -249,7 +249,7 @@ class _Demo:
             f"killed the leader {leader}; {following} was elected after {gap_ms} ms; {self._calls} "
             f"calls so far, {self._failures} failed"
         )
-        self._call_for(_BACK_S)
+        self._call_for(_RESTART_DELAY_S)
         self._nodes.start(leader)
 
     def _wait_for_leader(self, other_than: str, timeout_s: float) -> str:
@@ -268,7 +268,7 @@ class _Demo:
         """Return the name of a node that reports itself as leader, or None."""
         for name in NODES:
             try:
-                client = Client(Address("127.0.0.1", self._nodes.ports[name]), patience=_PATIENCE)
+                client = Client(Address("127.0.0.1", self._nodes.ports[name]), patience=_TIMEOUTS)
                 if client.get("/v1/raftreg/status").table("Role")["Role"] == "leader":
                     return name
             except CommandFailed:

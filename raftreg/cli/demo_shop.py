@@ -153,8 +153,8 @@ class Shop:
         self._client.put(f"/v1/agent/check/update/service:{instance}", {"Status": status, "Output": output})
 
     def _pass_lock(self, number: int) -> None:
-        turn = number % 2
-        self._client.call("PUT", f"/v1/kv/{_LOCK}", {"release": self._sessions[1 - turn]})
+        side = number % 2
+        self._client.call("PUT", f"/v1/kv/{_LOCK}", {"release": self._sessions[1 - side]})
         self._client.call(
-            "PUT", f"/v1/kv/{_LOCK}", {"acquire": self._sessions[turn]}, b"mailer-%d" % (turn + 1)
+            "PUT", f"/v1/kv/{_LOCK}", {"acquire": self._sessions[side]}, b"mailer-%d" % (side + 1)
         )

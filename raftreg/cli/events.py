@@ -36,7 +36,7 @@ _RENEWAL_S: Final = 0.5
 _FEED_SILENT_S: Final = 3.0
 _SAVE_S: Final = 1.0  # minimum interval between position saves
 _SAVE_COMMANDS: Final = 10_000  # save a position this far behind even if nothing was sent
-_ANSWER_S: Final = 30.0
+_RESPONSE_TIMEOUT_S: Final = 30.0
 _FEED_PAUSE_S: Final = 0.1  # initial retry backoff; doubles each time
 _PAUSE_MAX_S: Final = 5.0
 _QUIET_S: Final = 0.1  # a burst ends after this long without changes
@@ -71,7 +71,7 @@ class Webhook:
         if parts.scheme not in ("http", "https") or not parts.hostname:
             raise ConfigError(f'--post: expected a URL such as http://HOST:PORT/PATH, got "{url}"')
         kind = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
-        self._connection = kind(parts.hostname, port, timeout=_ANSWER_S)
+        self._connection = kind(parts.hostname, port, timeout=_RESPONSE_TIMEOUT_S)
         query = f"?{parts.query}" if parts.query else ""
         self._target = quote((parts.path or "/") + query, safe="/%?&=+:;,@!$'()*~")
         self._headers = {"Content-Type": "application/cloudevents+json"}
@@ -82,14 +82,14 @@ class Webhook:
 
     def deliver(self, body: bytes, is_wanted: Callable[[], bool]) -> bool:
         """Send one event, retrying until it is accepted. Return False if `is_wanted` becomes false first."""
-        pause_s, told = 0.0, ""
+        pause_s, last_error = 0.0, ""
         while is_wanted():
             why = self._send(body)
             if not why:
                 return True
             # The first retry is silent, because the server may just have closed an idle connection.
-            if pause_s and why != told:
-                told = why
+            if pause_s and why != last_error:
+                last_error = why
                 output.warn(f"{self.name} {why}; retrying")
             threading.Event().wait(pause_s)
             pause_s = min(max(2 * pause_s, _FEED_PAUSE_S), _PAUSE_MAX_S)
@@ -99,12 +99,12 @@ class Webhook:
         """POST one event. Return the error, or "" on success."""
         try:
             self._connection.request("POST", self._target, body, self._headers)
-            answer = self._connection.getresponse()
-            answer.read()
+            response = self._connection.getresponse()
+            response.read()
         except (OSError, http.client.HTTPException) as error:
             self._connection.close()
             return f"is unreachable: {str(error) or type(error).__name__}"
-        return "" if 200 <= answer.status < 300 else f"returned {answer.status} {answer.reason}"
+        return "" if 200 <= response.status < 300 else f"returned {response.status} {response.reason}"
 
 
 class Feed:
@@ -135,12 +135,12 @@ class Feed:
             except LockTaken as taken:
                 self._end_if_silent(taken.holder)
         self.is_waiting = False
-        answer = self._client.call("GET", self._path, {"raw": True}, accept=(200, 404))
-        if answer.status == 404:
+        response = self._client.call("GET", self._path, {"raw": True}, accept=(200, 404))
+        if response.status == 404:
             return None, held.token
-        if not answer.body.isdigit():
+        if not response.body.isdigit():
             raise ConfigError(f"the key {FEEDS}{self.name}/position is not a number: delete it to start over")
-        self._reached = self._saved = int(answer.body)
+        self._reached = self._saved = int(response.body)
         return self._saved, held.token
 
     def _end_if_silent(self, holder: str) -> None:
@@ -199,15 +199,17 @@ def post(
             if position is None:
                 # Save the start position, so that an early exit loses no events.
                 feed.reach(first, is_news=True)
-            for event, data in _messages_from(follow, first, now, is_known=position is not None):
+            for event, data in _messages_from(follow, first, now, has_position=position is not None):
                 has_begun = True
-                told = _deliverable(event, data)
-                if told is not None and not webhook.deliver(_cloud_event(name, event, told), feed.is_held):
+                payload = _deliverable(event, data)
+                if payload is not None and not webhook.deliver(
+                    _cloud_event(name, event, payload), feed.is_held
+                ):
                     break
                 if not feed.is_held():
                     break
                 if "Index" in data:
-                    feed.reach(data["Index"], is_news=told is not None)
+                    feed.reach(data["Index"], is_news=payload is not None)
         except CommandFailed as failed:
             if isinstance(failed, Forbidden) or not (has_begun or feed.is_waiting):
                 raise
@@ -218,18 +220,18 @@ def post(
 
 
 def _messages_from(
-    follow: Callable[[int, bool], Iterator[Message]], first: int, now: int, *, is_known: bool
+    follow: Callable[[int, bool], Iterator[Message]], first: int, now: int, *, has_position: bool
 ) -> Iterator[Message]:
     """Yield the messages after the position `first`. `now` is the cluster's current index."""
     if first > now:  # The position was restored from a snapshot of another cluster with higher indexes.
         yield "reset", {"Index": now}
         first = now
-    yield from follow(first, is_known)
+    yield from follow(first, has_position)
 
 
 def _cloud_event(name: str, event: str, data: dict[str, Any]) -> bytes:
     """Encode an event in CloudEvents 1.0 structured mode."""
-    told = {
+    envelope = {
         "specversion": "1.0",
         "id": str(data["Index"]),
         "source": f"/raftreg/{quote(name)}",
@@ -238,8 +240,8 @@ def _cloud_event(name: str, event: str, data: dict[str, Any]) -> bytes:
         "data": data,
     }
     if data.get("Time"):
-        told["time"] = data["Time"]
-    return json.dumps(told).encode()
+        envelope["time"] = data["Time"]
+    return json.dumps(envelope).encode()
 
 
 # --- Command
@@ -253,9 +255,9 @@ def run_at_bursts(messages: Iterator[Message], command: str) -> None:
     lines: queue.SimpleQueue[bytes] = queue.SimpleQueue()
     threading.Thread(target=_run_commands, args=(lines, command), daemon=True).start()
     for event, data in messages:
-        told = _deliverable(event, data)
-        if told is not None:
-            lines.put(json.dumps(told).encode() + b"\n")
+        payload = _deliverable(event, data)
+        if payload is not None:
+            lines.put(json.dumps(payload).encode() + b"\n")
 
 
 def _run_commands(lines: "queue.SimpleQueue[bytes]", command: str) -> None:
@@ -336,15 +338,15 @@ def events(
     if command is not None and url is not None:
         raise ConfigError("--post and --exec cannot be used together: run one command for each")
     chosen = {"kind": kinds, "service": services, "node": nodes, "under": under}
-    wanted = {name: values for name, values in chosen.items() if values}
+    filters = {name: values for name, values in chosen.items() if values}
     client = client_for(http_addr)
     try:
         if url is not None and name is not None:
-            post(client, partial(_messages, client, wanted), url, name, since)
+            post(client, partial(_messages, client, filters), url, name, since)
         elif command is not None:
-            run_at_bursts(_messages(client, wanted, since), command)
+            run_at_bursts(_messages(client, filters, since), command)
         else:
-            _print_all(_messages(client, wanted, since), is_json=is_json)
+            _print_all(_messages(client, filters, since), is_json=is_json)
     except KeyboardInterrupt:
         return
 
@@ -373,7 +375,7 @@ def _line(data: dict[str, Any], change: dict[str, Any]) -> str:
 
 
 def _messages(
-    client: Client, wanted: dict[str, tuple[str, ...]], since: int | None, has_begun: bool = False
+    client: Client, filters: dict[str, tuple[str, ...]], since: int | None, has_begun: bool = False
 ) -> Iterator[Message]:
     """Yield the stream's messages, resuming after the last one if the connection fails.
 
@@ -384,7 +386,7 @@ def _messages(
     while True:
         try:
             event, number = "", since
-            parameters = {**wanted, "since": since, "reset": has_begun}
+            parameters = {**filters, "since": since, "reset": has_begun}
             for line in client.lines("/v1/raftreg/events", parameters, _SILENT_S):
                 if not line.endswith(b"\n"):
                     continue  # The node died within this line, so the next one sends it again.

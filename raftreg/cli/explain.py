@@ -31,9 +31,9 @@ def explain(
     """
     parameters = {"id": service_id, "node": node}
     client = client_for(http_addr)
-    answer = client.call("GET", f"/v1/raftreg/explain/{name}", parameters, accept=(200, 404))
-    if answer.status == 404:
-        missing = answer.table("Similar")
+    response = client.call("GET", f"/v1/raftreg/explain/{name}", parameters, accept=(200, 404))
+    if response.status == 404:
+        missing = response.table("Similar")
         if as_json and "Rejected" in missing:
             table.show_json(missing)
         else:
@@ -45,7 +45,7 @@ def explain(
             else f"service {name}"
         )
         raise client.not_found(f"no such {what}", similar and f"did you mean {similar}?")
-    found = answer.table("Summary", "Instances")
+    found = response.table("Summary", "Instances")
     if as_json:
         table.show_json(found)
         return
@@ -57,7 +57,7 @@ def explain(
     for line in xds_lines(found.get("XDS", {})):
         table.say(f"  xDS: {line}")
     for instance in found["Instances"]:
-        _tell(instance)
+        _print_instance(instance)
     _print_rejected(found)
 
 
@@ -71,7 +71,7 @@ def _print_rejected(found: dict[str, Any]) -> None:
         table.say(f"  {one['Status']} {' '.join(one['Reason'].split())}")
 
 
-def _tell(instance: dict[str, Any]) -> None:
+def _print_instance(instance: dict[str, Any]) -> None:
     where = Address(instance["Address"], instance["Port"])
     since = f" since {instance['Since']}" if instance["Since"] else ""
     protocol = f", via {instance['Protocol']}" if "Protocol" in instance else ""
@@ -85,7 +85,7 @@ def _tell(instance: dict[str, Any]) -> None:
         table.say(
             f"    {reason['Name'] or reason['CheckID']} is {reason['Status']}{since} ({reason['Cause']})"
         )
-        said = " ".join(reason["Output"].split())
-        if said:
-            table.say(f"      {'reason' if reason['Cause'] == 'maintenance' else 'output'}: {said}")
+        message = " ".join(reason["Output"].split())
+        if message:
+            table.say(f"      {'reason' if reason['Cause'] == 'maintenance' else 'output'}: {message}")
         table.say(f"      to recover: {reason['Back']}")

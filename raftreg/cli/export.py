@@ -53,18 +53,18 @@ def kubernetes(
     manifests: list[Manifest] = []
     sources: dict[str, str] = {}  # Kubernetes name -> service name
     for name in dict.fromkeys(names):
-        known = _name(name)
-        if known in sources:
+        service_name = _name(name)
+        if service_name in sources:
             raise CommandFailed(
-                f'"{sources[known]}" and "{name}" would both be named "{known}": export them separately'
+                f'"{sources[service_name]}" and "{name}" would both be named "{service_name}": export them separately'
             )
-        sources[known] = name
+        sources[service_name] = name
         response = client.get(f"/v1/health/service/{name}")
         instances = response.rows()
         # Applying empty slices would remove the endpoints of a service that is only hidden.
         if not instances and client.hidden(response):
             raise client.not_found(f'no instance of "{name}"')
-        manifests += make_manifests(known, instances, port)
+        manifests += make_manifests(service_name, instances, port)
     for manifest in manifests:
         if namespace:
             manifest["metadata"]["namespace"] = namespace
@@ -90,8 +90,8 @@ def make_manifests(name: str, instances: list[dict[str, Any]], port: int | None 
         endpoint = {"addresses": [address], "conditions": {"ready": passes(instance)}}
         slices[f"IPv{ipaddress.ip_address(address).version}", found["Port"]].append(endpoint)
     if not slices:
-        kept = "" if port else ", and its Service is not printed: add --port"
-        output.warn(f"{name} has no instance that pods can reach, so it gets no endpoints{kept}")
+        remark = "" if port else ", and its Service is not printed: add --port"
+        output.warn(f"{name} has no instance that pods can reach, so it gets no endpoints{remark}")
         empty = [_slice(f"{name}-{kind.lower()}", name, kind, port, []) for kind in ("IPv4", "IPv6")]
         return [_service(name, [], port), *empty] if port else empty
     called = port or min(number for _, number in slices)

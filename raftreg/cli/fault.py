@@ -77,10 +77,10 @@ def set_fault(
         raise client.not_found(f"no such service {service}", "raftreg services lists them")
     # No checks, so that the session survives a failure of the node that created it.
     ttl = format_duration(max(for_s, _TTL_S_MIN))
-    wanted = {"Name": f"raftreg fault {service}", "TTL": ttl, "Behavior": "delete", "LockDelay": "0s"}
-    answer = client.put("/v1/session/create", wanted | {"Checks": []})
-    session = str(answer.table("ID")["ID"])
-    placed = Fault(delay, abort or 0, percent, _time_of(answer) + for_s)
+    body = {"Name": f"raftreg fault {service}", "TTL": ttl, "Behavior": "delete", "LockDelay": "0s"}
+    response = client.put("/v1/session/create", body | {"Checks": []})
+    session = str(response.table("ID")["ID"])
+    placed = Fault(delay, abort or 0, percent, _time_of(response) + for_s)
     try:
         _replace(client, service.lower(), session, json.dumps(placed.json()).encode())
     except CommandFailed:
@@ -89,20 +89,20 @@ def set_fault(
     table.say(describe_fault(service, placed.json()))
 
 
-def _time_of(answer: CommandResponse) -> float:
+def _time_of(response: CommandResponse) -> float:
     """Return the cluster's time: the local clock, unless the response's Date header differs by more than _SKEW_S."""
     own = SystemClock().wall()
-    date = answer.headers.get("date")
+    date = response.headers.get("date")
     theirs = parsedate_to_datetime(date).timestamp() if date else own
     return theirs if abs(theirs - own) > _SKEW_S else own
 
 
 def _replace(client: Client, service: str, session: str, value: bytes) -> None:
     """Store a service's fault, and destroy the session of the previous one."""
-    key, (_, known) = FAULTS + service, _faults(client)
+    key, (_, faults) = FAULTS + service, _faults(client)
     operation = {"Verb": "lock", "Key": key, "Value": base64.b64encode(value).decode(), "Session": session}
     client.put("/v1/txn", [{"KV": {"Verb": "delete", "Key": key}}, {"KV": operation}])
-    _end_session(client, known.get(service, {}))
+    _end_session(client, faults.get(service, {}))
 
 
 def _end_session(client: Client, entry: dict[str, Any]) -> None:
@@ -113,9 +113,9 @@ def _end_session(client: Client, entry: dict[str, Any]) -> None:
 
 def _faults(client: Client) -> tuple[float, dict[str, dict[str, Any]]]:
     """Return the cluster's time, and the KV entries of all faults by service."""
-    answer = client.call("GET", f"/v1/kv/{FAULTS}", {"recurse": True}, accept=(200, 404))
-    rows = answer.rows() if answer.status == 200 else []
-    return _time_of(answer), {entry["Key"].removeprefix(FAULTS): entry for entry in rows}
+    response = client.call("GET", f"/v1/kv/{FAULTS}", {"recurse": True}, accept=(200, 404))
+    rows = response.rows() if response.status == 200 else []
+    return _time_of(response), {entry["Key"].removeprefix(FAULTS): entry for entry in rows}
 
 
 def describe_fault(service: str, shown: dict[str, Any]) -> str:
@@ -165,6 +165,6 @@ def clear(services: tuple[str, ...], http_addr: str | None) -> None:
 
 def faults_of(client: Client, service: str) -> list[str]:
     """Return the description of the service's active fault, as a list of zero or one."""
-    answer = client.call("GET", f"/v1/raftreg/explain/{service}", accept=(200, 403, 404))
-    fault = answer.table().get("Fault") if answer.status == 200 else None
+    response = client.call("GET", f"/v1/raftreg/explain/{service}", accept=(200, 403, 404))
+    fault = response.table().get("Fault") if response.status == 200 else None
     return [describe_fault(service, fault)] if fault else []

@@ -100,17 +100,17 @@ def export_keys(
     parameters = {"recurse": True, "stale": stale, "consistent": consistent}
     client = client_for(http_addr)
     with progress(lambda: "exporting keys"):
-        answer = client.call("GET", f"/v1/kv/{prefix}", parameters, accept=(200, 404))
-    entries = answer.rows() if answer.status == 200 else []
-    if not entries and client.hidden(answer):  # An empty export would pass for a backup.
+        response = client.call("GET", f"/v1/kv/{prefix}", parameters, accept=(200, 404))
+    entries = response.rows() if response.status == 200 else []
+    if not entries and client.hidden(response):  # An empty export would pass for a backup.
         raise client.not_found("no key to export")
     if directory is not None:
         _export_files(Path(directory), prefix, stored_keys(entries))
         return
-    shown = [
+    rows = [
         {"key": entry["Key"], "flags": entry["Flags"], "value": entry["Value"] or ""} for entry in entries
     ]
-    click.echo(json.dumps(shown, indent="\t"))
+    click.echo(json.dumps(rows, indent="\t"))
     odd = sum("\ufffd" in entry["Key"] for entry in entries)
     if odd:
         table.warn(f"{odd} of the keys are not valid UTF-8, and were exported with replacement characters")
@@ -341,10 +341,10 @@ def _temporary_file(content: bytes, suffix: str) -> Path:
 
 def _read(client: Client, key: str) -> tuple[bytes, dict[str, int]]:
     """Return the value, and the `cas` and `flags` parameters for writing it back."""
-    answer = client.call("GET", f"/v1/kv/{key}", accept=(200, 404))
-    if answer.status == 404:
+    response = client.call("GET", f"/v1/kv/{key}", accept=(200, 404))
+    if response.status == 404:
         return b"", {"cas": 0}
-    (entry,) = answer.rows()
+    (entry,) = response.rows()
     return value_of(entry), {"cas": entry["ModifyIndex"], "flags": entry["Flags"]}
 
 
@@ -361,11 +361,11 @@ def _run_editor(path: Path, before: bytes) -> None:
         raise CommandFailed(f"cannot run the editor {editor}: {why}; set EDITOR to another one") from None
     if not code:
         return
-    said = f"the editor {editor} exited with code {code}, so nothing was stored"
+    summary = f"the editor {editor} exited with code {code}, so nothing was stored"
     if path.read_bytes() == before:
         path.unlink()
-        raise CommandFailed(said)
-    raise CommandFailed(f"{said}; your text is in {path}")
+        raise CommandFailed(summary)
+    raise CommandFailed(f"{summary}; your text is in {path}")
 
 
 @click.group(cls=CommandGroup)
@@ -429,10 +429,10 @@ def get(
     }
     path = "/v1/kv/" if at is None and instance is None else "/v1/raftreg/kv/value/"
     client = client_for(http_addr)
-    answer = client.call("GET", path + key, parameters, accept=(200, 404))
-    if answer.status == 404:
+    response = client.call("GET", path + key, parameters, accept=(200, 404))
+    if response.status == 404:
         raise client.not_found(f'no key starts with "{key}"' if recurse else f'no such key "{key}"')
-    entries = answer.rows()
+    entries = response.rows()
     if as_json:
         table.show_json(entries)
         return
@@ -491,8 +491,8 @@ def put(
       raftreg kv put app/colour red --cas 42
     """
     parameters, body = {"cas": cas, "flags": flags}, read_value(value or "")
-    answer = client_for(http_addr).call("PUT", f"/v1/kv/{key}", parameters, body, headers=author(why))
-    if answer.json() is not True:
+    response = client_for(http_addr).call("PUT", f"/v1/kv/{key}", parameters, body, headers=author(why))
+    if response.json() is not True:
         raise CommandFailed(_refusal("stored", key, cas))
     table.say(f"stored {key}")
     warn_about_keys([key])
@@ -543,8 +543,8 @@ def delete(
     what = _counted(len(found.texts()) if found.status == 200 else 0, key) if recurse else key
     if recurse and not yes and found.status != 404 and sys.stdin.isatty():
         _confirm(what)
-    answer = client.call("DELETE", f"/v1/kv/{key}", {"recurse": recurse, "cas": cas}, headers=author(why))
-    if answer.json() is not True:
+    response = client.call("DELETE", f"/v1/kv/{key}", {"recurse": recurse, "cas": cas}, headers=author(why))
+    if response.json() is not True:
         raise CommandFailed(_refusal("deleted", key, cas))
     table.say(f'no such key "{key}"' if found.status == 404 and not recurse else f"deleted {what}")
 
@@ -580,8 +580,8 @@ def list_keys(
       raftreg kv list app/ --separator /
     """
     parameters = {"keys": True, "separator": separator, "stale": stale, "consistent": consistent}
-    answer = client_for(http_addr).call("GET", f"/v1/kv/{prefix}", parameters, accept=(200, 404))
-    keys = answer.texts() if answer.status == 200 else []
+    response = client_for(http_addr).call("GET", f"/v1/kv/{prefix}", parameters, accept=(200, 404))
+    keys = response.texts() if response.status == 200 else []
     if as_json:
         table.show_json(keys)
         return

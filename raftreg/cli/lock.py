@@ -128,10 +128,10 @@ class SessionLock:
         """Return how many more seconds the lock is guaranteed to be held. Once lost, it stays lost."""
         left_s = min(self._renewed_at, self._seen_at) + self._ttl_s * VALID_PART - self._clock.now()
         if left_s <= 0:
-            self._lose("it could not be renewed and verified within its TTL")
+            self._mark_lost("it could not be renewed and verified within its TTL")
         return 0.0 if self._why_lost else left_s
 
-    def _lose(self, why: str) -> None:
+    def _mark_lost(self, why: str) -> None:
         self._why_lost = self._why_lost or why
 
     def create(self, name: str, ttl: str, lock_delay: str = "15s") -> None:
@@ -225,8 +225,8 @@ class SessionLock:
     def _entry(self, *, index: int = 0, wait_s: float = 0.0) -> tuple[dict[str, Any] | None, int]:
         """Return the key's entry and ModifyIndex, or (None, 0). With `index`, this is a blocking query."""
         parameters = {"index": index, "wait": f"{wait_s:.3f}s"} if index else {}
-        answer = self._client.call("GET", f"/v1/kv/{self._key}", parameters, accept=(200, 404))
-        rows = answer.rows() if answer.status == 200 else []
+        response = self._client.call("GET", f"/v1/kv/{self._key}", parameters, accept=(200, 404))
+        rows = response.rows() if response.status == 200 else []
         return (rows[0], int(rows[0]["ModifyIndex"])) if rows else (None, 0)
 
     def _keep_alive(self) -> None:
@@ -245,7 +245,7 @@ class SessionLock:
             return
         self._has_warned = False
         if status == 404:
-            self._lose("its session has ended")
+            self._mark_lost("its session has ended")
         else:
             self._renewed_at = max(self._renewed_at, sent_at)
 
@@ -265,9 +265,9 @@ class SessionLock:
             self._warn(f"reading the lock: {error}")
             return 0
         if entry is None:
-            self._lose("its key was deleted")
+            self._mark_lost("its key was deleted")
         elif entry.get("Session") != self._session:
-            self._lose("another session holds it" if "Session" in entry else "it was released")
+            self._mark_lost("another session holds it" if "Session" in entry else "it was released")
         else:
             self._seen_at = self._clock.now()
         return index

@@ -68,14 +68,14 @@ def login(
 
 def _log_in(client: Client, body: Mapping[str, object]) -> dict[str, Any]:
     """Log in and return the new token. Raises CommandFailed if the login is rejected."""
-    answer = client.post("/v1/acl/login", body, accept=(200, 403))
-    if answer.status == 200:
-        return answer.table("SecretID")
-    said = answer.body.decode("utf-8", "replace").strip()
-    if said == "ACL not found":
+    response = client.post("/v1/acl/login", body, accept=(200, 403))
+    if response.status == 200:
+        return response.table("SecretID")
+    message = response.body.decode("utf-8", "replace").strip()
+    if message == "ACL not found":
         raise CommandFailed(f'no such auth method "{body["AuthMethod"]}"')
-    hint = answer.headers.get("x-raftreg-hint")
-    raise CommandFailed(f"login rejected: {said}" + (f"; {hint}" if hint else ""))
+    hint = response.headers.get("x-raftreg-hint")
+    raise CommandFailed(f"login rejected: {message}" + (f"; {hint}" if hint else ""))
 
 
 def _store(file: Path, secret: str) -> None:

@@ -15,7 +15,7 @@ from raftreg.consensus.members import goes_by
 
 # --- Waiting for a node to become a voter
 
-_LOOK_S = 0.5
+_POLL_S = 0.5
 _CONNECTING_S = 30.0  # time for a node to start and connect, on a busy machine
 _STILL_PROMOTED = "the leader will promote it when it has caught up; see raftreg operator raft list"
 
@@ -37,18 +37,18 @@ def wait_for_voter(
 def _wait_for_voter(client: Client, member: str, timeout_s: float, left: str) -> list[str]:
     clock, pause = SystemClock(), threading.Event()
     began = clock.now()
-    shown = ""
+    last_message = ""
     while True:
         state, warnings = _member_state(client, member)
-        if state != shown:
+        if state != last_message:
             _show(state)
-            shown = state
+            last_message = state
         if state == "voter":
             table.say(f"{member} is a voter, after {clock.now() - began:.0f} s")
             return warnings
         if clock.now() - began >= timeout_s:
             raise CommandFailed(f"{member} is not a voter yet ({state}); {left}")
-        pause.wait(_LOOK_S)
+        pause.wait(_POLL_S)
 
 
 def wait_until_pending(client: Client, name: str, timeout_s: float) -> None:
@@ -68,7 +68,7 @@ def wait_until_pending(client: Client, name: str, timeout_s: float) -> None:
         if not is_reported:
             is_reported = True
             _show(f"waiting for node {name} to connect")
-        pause.wait(_LOOK_S)
+        pause.wait(_POLL_S)
 
 
 def is_called(row: dict[str, Any], name: str) -> bool:
@@ -204,15 +204,15 @@ def list_members(stale: bool, wide: bool, as_json: bool, http_addr: str | None) 
 
     Lag is the number of Raft log entries that a member is missing. Only the leader knows it.
     """
-    shown = _members(client_for(http_addr), stale=stale)
-    for row in shown["Members"]:
+    listing = _members(client_for(http_addr), stale=stale)
+    for row in listing["Members"]:
         row["State"] = _state(row)
-    for row in shown["Strangers"]:
+    for row in listing["Strangers"]:
         row["State"] = "waiting"
     if as_json:
-        table.show_json(shown)
+        table.show_json(listing)
         return
-    rows = [_member_cells(row) for row in shown["Members"]]
+    rows = [_member_cells(row) for row in listing["Members"]]
     rows += [
         (
             row["Name"],
@@ -223,18 +223,20 @@ def list_members(stale: bool, wide: bool, as_json: bool, http_addr: str | None) 
             row["Address"],
             row["ID"],
         )
-        for row in shown["Strangers"]
+        for row in listing["Strangers"]
     ]
     table.show(("Node", "Role", "State", "Lag", "Contact", "Address", "Id"), rows, long=("Id",), wide=wide)
-    count = sum(row["Role"] == "voter" for row in shown["Members"])
+    count = sum(row["Role"] == "voter" for row in listing["Members"])
     voters = "1 voter" if count == 1 else f"{count} voters"
-    table.say(f"cluster {shown['ClusterID'] or 'in memory'}, leader {shown['Leader'] or 'none'}, {voters}")
-    _print_notes([*shown["Advice"], *shown["Warnings"]])
+    table.say(
+        f"cluster {listing['ClusterID'] or 'in memory'}, leader {listing['Leader'] or 'none'}, {voters}"
+    )
+    _print_notes([*listing["Advice"], *listing["Warnings"]])
 
 
 def _members(client: Client, *, stale: bool = False) -> dict[str, Any]:
-    shown = client.get(MEMBERS, {"stale": stale})
-    return shown.table("Members", "Strangers", "Advice", "Warnings", "Leader", "ClusterID")
+    listing = client.get(MEMBERS, {"stale": stale})
+    return listing.table("Members", "Strangers", "Advice", "Warnings", "Leader", "ClusterID")
 
 
 def _member_cells(row: dict[str, Any]) -> tuple[object, ...]:
@@ -346,7 +348,7 @@ def replace(
         wait_until_pending(client, new, timeout_s)
     if new is not None and not standby:
         rows = _members(client)["Members"]
-        living = _living(rows, old, new)
+        living = _connected_voter(rows, old, new)
         if living is not None:
             if not force:
                 _check_others_live(rows, living)
@@ -367,7 +369,7 @@ def replace(
         _print_notes(wait_for_voter(client, changed["Member"], timeout_s))
 
 
-def _living(rows: list[dict[str, Any]], old: str, new: str) -> dict[str, Any] | None:
+def _connected_voter(rows: list[dict[str, Any]], old: str, new: str) -> dict[str, Any] | None:
     """Return the voter named `old` if it is connected and `new` names a different node, else None."""
     found = [row for row in rows if is_called(row, old)]
     if len(found) != 1 or found[0]["Role"] != "voter" or not found[0]["Connected"]:
@@ -417,8 +419,8 @@ def _replace_living(
 @http_address
 def transfer_leader(name: str | None, http_addr: str | None) -> None:
     """Transfer leadership to the voter NAME, or to the most up-to-date voter."""
-    answer = client_for(http_addr).call("POST", "/v1/operator/raft/transfer-leader", {"id": name})
-    table.say(f"{answer.table('Leader')['Leader']} is the leader")
+    response = client_for(http_addr).call("POST", "/v1/operator/raft/transfer-leader", {"id": name})
+    table.say(f"{response.table('Leader')['Leader']} is the leader")
 
 
 def _change(client: Client, kind: str, body: dict[str, object]) -> dict[str, Any]:

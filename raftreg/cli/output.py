@@ -29,9 +29,12 @@ def show(
     edge = None
     if not wide and sys.stdout.isatty():
         edge = shutil.get_terminal_size().columns if cut else None
-        kept = [column for column, name in enumerate(header) if name not in long]
-        header, rows = [header[column] for column in kept], [[row[column] for column in kept] for row in rows]
-    texts = [list(header)] + [[_shown(cell) for cell in row] for row in rows]
+        columns = [column for column, name in enumerate(header) if name not in long]
+        header, rows = (
+            [header[column] for column in columns],
+            [[row[column] for column in columns] for row in rows],
+        )
+    texts = [list(header)] + [[_format_cell(cell) for cell in row] for row in rows]
     widths = [max(_width(row[column]) for row in texts) for column in range(len(header))]
     for row in texts:
         cells = (cell + " " * (width - _width(cell)) for cell, width in zip(row, widths, strict=True))
@@ -73,7 +76,7 @@ def plain(text: str, keep: str = "") -> str:
     return "".join(char if char.isprintable() or char in keep else ascii(char)[1:-1] for char in text)
 
 
-def _shown(cell: object) -> str:
+def _format_cell(cell: object) -> str:
     return "-" if cell is None or cell == "" else plain(str(cell))
 
 

@@ -13,8 +13,8 @@ from raftreg.cli.transport import Client, CommandFailed, Timeouts
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError
 
-_PATIENCE: Final = Timeouts(connect_s=5.0, answer_s=15.0, tells=False)
-_LOOK_S: Final = 0.5
+_TIMEOUTS: Final = Timeouts(connect_s=5.0, answer_s=15.0, tells=False)
+_POLL_S: Final = 0.5
 
 
 @click.command()
@@ -41,7 +41,7 @@ def ready(to_stop: bool, wait: float, as_json: bool, http_addr: str | None) -> N
     \b
       raftreg ready --to-stop --wait 5m && systemctl restart raftreg && raftreg ready --wait 5m
     """
-    client = client_for(http_addr, _PATIENCE)
+    client = client_for(http_addr, _TIMEOUTS)
     if to_stop and len(client.addresses) > 1:
         raise ConfigError("--to-stop checks one node: choose it with --http-addr HOST:PORT")
     nodes = [client.beside(address) for address in client.addresses] if client.addresses[1:] else [client]
@@ -55,7 +55,7 @@ def ready(to_stop: bool, wait: float, as_json: bool, http_addr: str | None) -> N
         if reasons != previous:
             previous = reasons
             table.warn(f"waiting: {reasons}")
-        threading.Event().wait(_LOOK_S)
+        threading.Event().wait(_POLL_S)
     if as_json or len(results) > 1:
         table.show_records(("Address", "Message"), results, as_json=as_json)
     elif not reasons:
@@ -73,9 +73,9 @@ def _result(node: Client, check: Callable[[Client], str]) -> dict[str, Any]:
 
 def _check_ready(client: Client) -> str:
     """Return the node's /readyz message. Raises CommandFailed with the reason if it is not ready."""
-    answer = client.call("GET", "/readyz", accept=(200, 503))
-    text = answer.body.decode("utf-8", "replace").strip()
-    if answer.status != 200:
+    response = client.call("GET", "/readyz", accept=(200, 503))
+    text = response.body.decode("utf-8", "replace").strip()
+    if response.status != 200:
         raise CommandFailed(f"{client.address} is {text}")
     return text
 
@@ -94,9 +94,9 @@ def _check_stop(client: Client) -> str:
     needed = len(voters) // 2 + 1
     healthy = sum(server["Healthy"] for server in others)
     if healthy < needed:
-        sick = ", ".join(server["Name"] for server in others if not server["Healthy"])
+        unhealthy = ", ".join(server["Name"] for server in others if not server["Healthy"])
         raise CommandFailed(
             f"{own['Node']} must not stop now: {healthy} of {len(voters)} voters would be left, and {needed} are needed"
-            + (f"; {sick} failed or is still catching up" if sick else "")
+            + (f"; {unhealthy} failed or is still catching up" if unhealthy else "")
         )
     return f"{own['Node']} may stop: {healthy} of {len(voters)} voters are left"

@@ -66,8 +66,8 @@ def recover(
         _check_first(remains)
         _warn(first)
         _confirm(first.survivor.cluster_id, word)
-        cluster_id, former = first.make_cluster()
-        _print_next_steps(first, cluster_id, former)
+        cluster_id, previous = first.make_cluster()
+        _print_next_steps(first, cluster_id, previous)
 
 
 def _show(remains: list[RecoveryDirectory], as_json: bool, wide: bool) -> None:
@@ -153,10 +153,10 @@ def _confirm(expected: str, word: str | None) -> None:
         raise CommandFailed(f'nothing was changed: "{word}" is not the cluster ID {expected}')
 
 
-def _print_next_steps(one: RecoveryDirectory, cluster_id: str, former: Path) -> None:
+def _print_next_steps(one: RecoveryDirectory, cluster_id: str, previous: Path) -> None:
     name = one.survivor.name
     click.echo(
-        f"\n{name} is the only voter of the new cluster {cluster_id}. Its old files are in {former}; "
+        f"\n{name} is the only voter of the new cluster {cluster_id}. Its old files are in {previous}; "
         "delete them once the cluster works.\n"
         f"Start {name} as before. Then move the other nodes' data directories away, start each with "
         f"--join and the Raft address of {name},\n"

@@ -333,7 +333,7 @@ def say(text: str) -> None:
 
 # --- Supervision while COMMAND runs
 
-LOOK_S: Final = 0.2  # probe interval until the port responds
+POLL_S: Final = 0.2  # probe interval until the port responds
 RETRY_S: Final = 1.0  # after a failed registration
 SILENT_S: Final = 10.0  # warn if the port has not responded by then
 REPORT_S: Final = 3.0  # short enough to fail over to another node within the TTL
@@ -371,7 +371,7 @@ class InstanceReporter:
                 say(
                     f"{one.id} is not registered yet, because port {one.port} does not respond: {seen.output}"
                 )
-            every_s = REPORT_S if is_registered else RETRY_S if seen.answers else LOOK_S
+            every_s = REPORT_S if is_registered else RETRY_S if seen.answers else POLL_S
             pause_s = max(0.0, began + every_s - self._clock.now())
 
     def leave(self, drain_s: float = 0.0) -> None:
@@ -410,7 +410,7 @@ class _LoopbackWarning:
 
 NOT_RUNNABLE: Final = 126  # exit codes as in a shell
 NO_PROGRAM: Final = 127
-_PATIENCE: Final = Timeouts(connect_s=1.0, answer_s=3.0, tells=False)
+_TIMEOUTS: Final = Timeouts(connect_s=1.0, answer_s=3.0, tells=False)
 _NAMES_S: Final = 1.0  # DNS resolution timeout
 
 
@@ -488,19 +488,19 @@ def run(
         raise ConfigError(f'--check: expected http:/PATH, tcp or none, got "{check}"')
     if problem := host_problem(address or ""):
         raise ConfigError(f"--address: {problem}")
-    client = client_for(http_addr, _PATIENCE)
-    known = address or call_with_timeout(_NAMES_S, partial(address_towards, client.addresses))
+    client = client_for(http_addr, _TIMEOUTS)
+    own_address = address or call_with_timeout(_NAMES_S, partial(address_towards, client.addresses))
     instance = Instance(
         name=name,
         id=service_id or f"{name}-{socket.gethostname()}-{port}",
-        address=known or likely_address(),
+        address=own_address or likely_address(),
         port=port,
         tags=tags or _listed("SERVICE_TAGS"),
         meta=parse_pairs(meta) if meta else parse_pairs(_listed("SERVICE_META"), "SERVICE_META"),
     )
     warn_about_name(name)
     warn_about_lists(instance.tags, instance.meta)
-    keeper = InstanceReporter(client, instance, check, is_guess=known is None)
+    keeper = InstanceReporter(client, instance, check, is_guess=own_address is None)
     sys.exit(_run(command, os.environ | instance.environment(), keeper, drain))
 
 

@@ -64,28 +64,28 @@ def wait(
       raftreg services wait web --count 3 --meta version=7
       raftreg services wait web --count 0 --meta version=6
     """
-    wanted = _Wanted(name, count, tags, parse_pairs(meta))
-    warn_about_lists(tags, wanted.meta)
+    condition = _WaitCondition(name, count, tags, parse_pairs(meta))
+    warn_about_lists(tags, condition.meta)
     client = client_for(http_addr)
-    for answer in _answers(client, name, timeout):
-        found = answer.rows()
-        instances = [instance for instance in found if wanted.fits(instance)]
-        if not count and not instances and (why := client.hidden(answer)):
-            raise CommandFailed(f"{wanted}: cannot verify that no instance is left: {why}")
-        if wanted.is_reached(instances):
-            table.say(f"{wanted}: {wanted.state(instances)}")
+    for result in _watch_instances(client, name, timeout):
+        found = result.rows()
+        instances = [instance for instance in found if condition.fits(instance)]
+        if not count and not instances and (why := client.hidden(result)):
+            raise CommandFailed(f"{condition}: cannot verify that no instance is left: {why}")
+        if condition.is_reached(instances):
+            table.say(f"{condition}: {condition.state(instances)}")
             return
     for instance in instances:
         click.echo(table.plain(_describe(instance)), err=True)
     others = len(found) - len(instances)
     more = f"; {others} without these tags and metadata" if others and count else ""
     raise CommandFailed(
-        f"{wanted}: {wanted.state(instances)} after {format_duration(timeout)}, not {count}{more}"
+        f"{condition}: {condition.state(instances)} after {format_duration(timeout)}, not {count}{more}"
     )
 
 
 @dataclass(frozen=True, slots=True)
-class _Wanted:
+class _WaitCondition:
     """The condition to wait for: `count` passing instances with these tags and metadata."""
 
     name: str
@@ -113,7 +113,7 @@ class _Wanted:
         return f"{self.name} ({', '.join(features)})" if features else self.name
 
 
-def _answers(client: Client, name: str, timeout_s: float) -> Iterator[CommandResponse]:
+def _watch_instances(client: Client, name: str, timeout_s: float) -> Iterator[CommandResponse]:
     """Yield the service's instances now and after each change. Errors are retried until the timeout, then raised."""
     clock = SystemClock()
     end, index, has_warned = clock.now() + timeout_s, 0, False
@@ -124,7 +124,7 @@ def _answers(client: Client, name: str, timeout_s: float) -> Iterator[CommandRes
             "wait": f"{max(_BLOCK_S_MIN, min(_BLOCK_S, left_s)):.3f}s",
         }
         try:
-            answer = client.get(f"/v1/health/service/{name}", parameters)
+            response = client.get(f"/v1/health/service/{name}", parameters)
         except CommandFailed as failure:
             if left_s <= _RETRY_S:
                 raise
@@ -134,8 +134,8 @@ def _answers(client: Client, name: str, timeout_s: float) -> Iterator[CommandRes
             threading.Event().wait(_RETRY_S)
             continue
         has_warned = False
-        index = answer.index if answer.index >= index else 0  # A restored cluster may have a lower index.
-        yield answer
+        index = response.index if response.index >= index else 0  # A restored cluster may have a lower index.
+        yield response
         if clock.now() >= end:
             return
 
@@ -375,11 +375,11 @@ def _reject_duplicates(definitions: list[tuple[str, str, dict[str, Any]]]) -> No
 def _register(client: Client, kind: str, definition: dict[str, Any]) -> None:
     """Register a service or a standalone check."""
     client = client.with_default_token(definition.pop("Token", ""))
-    answer = client.put(f"/v1/agent/{kind}/register", definition)
-    verb = "replaced" if answer.headers.get("x-raftreg-replaced") == "true" else "registered"
+    response = client.put(f"/v1/agent/{kind}/register", definition)
+    verb = "replaced" if response.headers.get("x-raftreg-replaced") == "true" else "registered"
     table.say(f"{verb} {'check ' if kind == 'check' else ''}{definition_id(definition)}")
-    if "x-raftreg-hint" in answer.headers:
-        table.say(f"hint: {answer.headers['x-raftreg-hint']}")
+    if "x-raftreg-hint" in response.headers:
+        table.say(f"hint: {response.headers['x-raftreg-hint']}")
 
 
 @services.command()
@@ -405,9 +405,9 @@ def deregister(names: tuple[str, ...], http_addr: str | None) -> None:
     for kind, definition in targets:
         one = definition_id(definition)
         sender = client.with_default_token(definition.get("Token", ""))
-        answer = sender.call("PUT", f"/v1/agent/{kind}/deregister/{one}", accept=(200, 404))
+        response = sender.call("PUT", f"/v1/agent/{kind}/deregister/{one}", accept=(200, 404))
         # Nodes of older releases return 200 with this header.
-        if answer.status == 404 or answer.headers.get("x-raftreg-found") == "false":
+        if response.status == 404 or response.headers.get("x-raftreg-found") == "false":
             missing.append(f'"{one}"')
         else:
             table.say(f"deregistered {'check ' if kind == 'check' else ''}{one}")

@@ -65,8 +65,8 @@ def destroy(session_id: str, http_addr: str | None) -> None:
       raftreg session destroy 5d4e1f2a-0000-0000-0000-000000000000
     """
     client = client_for(http_addr)
-    known = client.get(f"/v1/session/info/{session_id}").rows()
-    if not known:
+    existing = client.get(f"/v1/session/info/{session_id}").rows()
+    if not existing:
         raise client.not_found(f"no such session {session_id}")
     client.call("PUT", f"/v1/session/destroy/{session_id}")
     click.echo(f"destroyed {session_id}")

@@ -150,9 +150,9 @@ class _Job:
         for one in old:
             table.say(f"deleted {one}")
         if higher:
-            kept = ", ".join(one.name for one in higher)
+            names = ", ".join(one.name for one in higher)
             why = "the cluster is now at a lower index and may lack their data"
-            table.warn(f"kept, because {why}: {kept}")
+            table.warn(f"kept, because {why}: {names}")
 
 
 @snapshot.command()

@@ -79,10 +79,10 @@ def _show(client: Client) -> None:
 
 def _show_services(services: list[dict[str, Any]]) -> None:
     worst = sorted(services, key=lambda row: [-row[state] for state in _STATES[:2]] + [row["Name"]])
-    shown = worst[:_SERVICES_MAX]
-    table.show(("Service", *_STATES), [(row["Name"], *(row[state] for state in _STATES)) for row in shown])
-    if len(services) > len(shown):
-        click.echo(f"and {len(services) - len(shown)} more")
+    rows = worst[:_SERVICES_MAX]
+    table.show(("Service", *_STATES), [(row["Name"], *(row[state] for state in _STATES)) for row in rows])
+    if len(services) > len(rows):
+        click.echo(f"and {len(services) - len(rows)} more")
 
 
 def _summary(view: dict[str, Any]) -> Iterator[str]:

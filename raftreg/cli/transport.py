@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 # --- Hints for requests that ACLs deny or filter
 
-_GIVE: Final = "set RAFTREG_HTTP_TOKEN, or use --token-file FILE"
+_TOKEN_HINT: Final = "set RAFTREG_HTTP_TOKEN, or use --token-file FILE"
 _BOOTSTRAP: Final = "run `raftreg acl bootstrap` first"
 _EMPTY: Final = (b"[]", b"{}", b"null", b"")
 
@@ -52,7 +52,9 @@ def advice(status: int, text: str, headers: Mapping[str, str], *, has_token: boo
     if has_token:
         return f"the token lacks {right}" if right else ""
     return (
-        f"this requires {right}, but no token was sent: {_GIVE}" if right else f"no token was sent: {_GIVE}"
+        f"this requires {right}, but no token was sent: {_TOKEN_HINT}"
+        if right
+        else f"no token was sent: {_TOKEN_HINT}"
     )
 
 
@@ -62,7 +64,7 @@ def hidden(body: bytes, headers: Mapping[str, str], *, has_token: bool) -> str:
         return "some results are hidden because the token lacks permission to read them"
     denies_by_default = headers.get("x-consul-default-acl-policy") == "deny"
     if denies_by_default and not has_token and body.strip() in _EMPTY:
-        return f"ACLs are enabled, so a token is needed to see results: {_GIVE}"
+        return f"ACLs are enabled, so a token is needed to see results: {_TOKEN_HINT}"
     return ""
 
 
@@ -102,7 +104,7 @@ class CommandAttempt:
     def __init__(
         self, exchange: Callable[[], Reply | NodeFailure], some_is_done: threading.Condition
     ) -> None:
-        self._exchange, self._some_is_done = exchange, some_is_done
+        self._exchange, self._attempt_finished = exchange, some_is_done
         self._result: Reply | NodeFailure | None = None
         self._error: BaseException | None = None
         threading.Thread(target=self._run, daemon=True).start()
@@ -126,8 +128,8 @@ class CommandAttempt:
             self._result = self._exchange()
         except BaseException as error:
             self._error = error
-        with self._some_is_done:
-            self._some_is_done.notify_all()
+        with self._attempt_finished:
+            self._attempt_finished.notify_all()
 
 
 class NodesFailed(Exception):
@@ -149,8 +151,8 @@ class CommandRequests(Sender[CommandAttempt]):
         self._by_url = {address.url: address for address in addresses}
         clock = SystemClock()
         super().__init__(KnownNodes(list(self._by_url), clock, in_given_order=True), clock, token)
-        self._some_is_done = threading.Condition()
-        self._patience, self._tls, self._explained = patience, cache(tls), explained
+        self._attempt_finished = threading.Condition()
+        self._timeouts, self._tls, self._explained = patience, cache(tls), explained
 
     @property
     def addresses(self) -> tuple[Address, ...]:
@@ -198,7 +200,7 @@ class CommandRequests(Sender[CommandAttempt]):
     @contextmanager
     def connected(self, address: Address, tls: ClientTls | None) -> Iterator[http.client.HTTPConnection]:
         """Open a connection to a node, and close it on exit."""
-        connect_s, has_others = self._patience.connect_s, len(self._by_url) > 1
+        connect_s, has_others = self._timeouts.connect_s, len(self._by_url) > 1
         if has_others:
             connect_s = min(connect_s, NEXT_S)
         connection = http.client.HTTPConnection(*address, timeout=connect_s)
@@ -209,44 +211,44 @@ class CommandRequests(Sender[CommandAttempt]):
                 _connect_within(connect_s, connection)
             else:
                 connection.connect()
-            connection.sock.settimeout(self._patience.answer_s)
+            connection.sock.settimeout(self._timeouts.answer_s)
             yield connection
         finally:
             connection.close()
 
-    def _begin(self, node: KnownNode, asked: RegistryRequest, headers: Mapping[str, str]) -> CommandAttempt:
+    def _begin(self, node: KnownNode, request: RegistryRequest, headers: Mapping[str, str]) -> CommandAttempt:
         address = self._by_url[node.url]
         tls, sent = self.tls_for(address), {**headers, **self._credentials()}
-        return CommandAttempt(partial(self.exchange, address, tls, asked, sent), self._some_is_done)
+        return CommandAttempt(partial(self.exchange, address, tls, request, sent), self._attempt_finished)
 
     async def _wait(self, attempts: Collection[CommandAttempt], seconds: float) -> Collection[CommandAttempt]:
         def done() -> list[CommandAttempt]:
             return [attempt for attempt in attempts if attempt.is_done]
 
-        with self._some_is_done:
-            return self._some_is_done.wait_for(done, min(seconds, threading.TIMEOUT_MAX))
+        with self._attempt_finished:
+            return self._attempt_finished.wait_for(done, min(seconds, threading.TIMEOUT_MAX))
 
     async def _pause(self, seconds: float) -> None:
         threading.Event().wait(seconds)
 
-    def _no_answer(self, asked: RegistryRequest, timeout_s: float) -> Exception:
+    def _no_answer(self, request: RegistryRequest, timeout_s: float) -> Exception:
         return NodesFailed()
 
-    def _accepted(self, reply: Reply, asked: RegistryRequest) -> Reply:
+    def _accepted(self, reply: Reply, request: RegistryRequest) -> Reply:
         """Accept any status, because commands format their own errors."""
         return reply
 
 
-def _hedge_s(asked: RegistryRequest) -> float:
+def _hedge_s(request: RegistryRequest) -> float:
     """Return the delay before the request is hedged to the next node, or infinity for never.
 
     Not hedged: /v1/agent reads (node-specific), blocking queries, snapshots, and writes other than keys and session
     renewals.
     """
-    is_read = asked.method == "GET" and not asked.path.startswith(("/v1/agent/", "/v1/snapshot"))
+    is_read = request.method == "GET" and not request.path.startswith(("/v1/agent/", "/v1/snapshot"))
     is_quick = (
-        is_read or asked.path.startswith(("/v1/kv/", "/v1/session/renew/"))
-    ) and not asked.parameters.get("index")
+        is_read or request.path.startswith(("/v1/kv/", "/v1/session/renew/"))
+    ) and not request.parameters.get("index")
     return HEDGE_S if is_quick else float("inf")
 
 
@@ -398,7 +400,7 @@ class CommandClient:
         `tls` is called once, before the first HTTPS request. `datacenter` is sent as `?dc` with each `call`.
         """
         self.datacenter = datacenter
-        self._patience = patience or Timeouts()
+        self._timeouts = patience or Timeouts()
         self._token = token
         self._tls = tls
         self._has_warned = False
@@ -406,7 +408,7 @@ class CommandClient:
         self._addresses = addresses
         self._is_default = is_default
         self._requests = CommandRequests(
-            addresses, self._patience, token, tls, partial(explain, is_default=is_default)
+            addresses, self._timeouts, token, tls, partial(explain, is_default=is_default)
         )
 
     @property
@@ -421,8 +423,8 @@ class CommandClient:
 
     def beside(self, address: Address) -> "CommandClient":
         """Return a client for another node, with the same token. It does not warn if that node has no leader."""
-        patience = replace(self._patience, tells=False)
-        return CommandClient(address, patience=patience, token=self._token, tls=self._tls)
+        timeouts = replace(self._timeouts, tells=False)
+        return CommandClient(address, patience=timeouts, token=self._token, tls=self._tls)
 
     def without_token(self) -> "Client":
         """Return a client for the same nodes that sends no token."""
@@ -436,7 +438,7 @@ class CommandClient:
         return Client(
             *self.addresses,
             is_default=self._is_default,
-            patience=self._patience,
+            patience=self._timeouts,
             token=token,
             tls=self._tls,
             datacenter=self.datacenter,
@@ -461,19 +463,19 @@ class CommandClient:
         reply = self._ask(
             RegistryRequest(method, path, parameters or {}, body, accept, headers=headers or {})
         )
-        answer = _answer(reply)
-        if answer.status == 301:
+        response = _command_response(reply)
+        if response.status == 301:
             raise CommandFailed(
                 f"invalid path {path}: a name must not start with / or contain //, /./ or /../"
             )
         # With ACLs enabled, release 0.1.0 returns 500 instead of 404 for an unknown service or check.
-        if answer.status == 500 and answer.body.startswith((b"Unknown service ", b"Unknown check ")):
-            answer = replace(answer, status=404)
-        if answer.status not in accept:
-            raise self._refusal(answer, self._requests.address_of(reply.node))
-        if method == "GET" and answer.status in (200, 404):
-            self._warn_if_filtered(answer)
-        return answer
+        if response.status == 500 and response.body.startswith((b"Unknown service ", b"Unknown check ")):
+            response = replace(response, status=404)
+        if response.status not in accept:
+            raise self._refusal(response, self._requests.address_of(reply.node))
+        if method == "GET" and response.status in (200, 404):
+            self._warn_if_filtered(response)
+        return response
 
     def get(self, path: str, parameters: Mapping[str, object] | None = None) -> CommandResponse:
         return self.call("GET", path, parameters)
@@ -520,23 +522,23 @@ class CommandClient:
                 )
                 response = connection.getresponse()
                 if response.status != 200:
-                    raise self._refusal(_answer(received(response, address)), address)
+                    raise self._refusal(_command_response(received(response, address)), address)
                 while line := response.readline():
                     yield line
         except (OSError, http.client.HTTPException) as error:
             raise Unreachable(explain(error, address, is_default=self._is_default)) from None
         raise Unreachable(f"{address} closed the stream, probably because it is shutting down")
 
-    def _ask(self, asked: RegistryRequest) -> Reply:
+    def _ask(self, request: RegistryRequest) -> Reply:
         """Send a request with failover. A "no leader" response is returned only if no other node does better."""
-        can_be_stale = "stale" in asked.parameters and not asked.parameters["stale"]
+        can_be_stale = "stale" in request.parameters and not request.parameters["stale"]
         try:
             with self._warning_if_slow(self.address, can_be_stale):
-                reply = self._requests.ask(asked)
+                reply = self._requests.ask(request)
         except NodesFailed:
-            if asked.last_choice is not None:
-                return asked.last_choice
-            why = next(iter(asked.tries.values())).why
+            if request.last_choice is not None:
+                return request.last_choice
+            why = next(iter(request.tries.values())).why
             if len(self._addresses) == 1:
                 raise Unreachable(why) from None
             raise Unreachable(f"none of {', '.join(map(str, self._addresses))} responds; {why}") from None
@@ -559,27 +561,29 @@ class CommandClient:
         """Return the error that `call` would have raised for the last response, had its status not been accepted."""
         return self._refusal(response, self.address)
 
-    def _warn_if_filtered(self, answer: CommandResponse) -> None:
+    def _warn_if_filtered(self, response: CommandResponse) -> None:
         """Warn once if ACLs filtered a response, because an empty list looks like an empty registry."""
-        warning = self.hidden(answer)
+        warning = self.hidden(response)
         if warning and not self._has_warned:
             self._has_warned = True
             output.warn(f"{warning}")
 
-    def _refusal(self, answer: CommandResponse, address: Address) -> CommandFailed:
-        text = error_text(answer.body).splitlines()
+    def _refusal(self, response: CommandResponse, address: Address) -> CommandFailed:
+        text = error_text(response.body).splitlines()
         hint = "raftreg status shows why" if text[:1] == [NO_LEADER.decode()] else ""
         if text[:1] == ["No path to datacenter"]:
             hint = "raftreg status lists the linked datacenters"
-        hint = answer.headers.get("x-raftreg-hint", hint)
-        right = advice(answer.status, text[0] if text else "", answer.headers, has_token=bool(self._token()))
+        hint = response.headers.get("x-raftreg-hint", hint)
+        right = advice(
+            response.status, text[0] if text else "", response.headers, has_token=bool(self._token())
+        )
         hint = right or hint
-        if "x-raftreg-missing" in answer.headers and not self._token() and self._awaits_bootstrap(address):
+        if "x-raftreg-missing" in response.headers and not self._token() and self._awaits_bootstrap(address):
             hint = f"no token exists yet: {_BOOTSTRAP}"
         reason = " ".join(map(str.strip, text[:_ERROR_LINES_MAX])) or "empty response"
-        said = f"{address} returned {answer.status}: {reason}"
-        kind = Forbidden if answer.status == 403 else CommandFailed
-        return kind(f"{said.removesuffix('.')}; {hint}" if hint else said)
+        summary = f"{address} returned {response.status}: {reason}"
+        kind = Forbidden if response.status == 403 else CommandFailed
+        return kind(f"{summary.removesuffix('.')}; {hint}" if hint else summary)
 
     def _awaits_bootstrap(self, address: Address) -> bool:
         """Return whether the cluster enforces ACLs but has not issued its first token."""
@@ -590,7 +594,7 @@ class CommandClient:
     @contextmanager
     def _warning_if_slow(self, address: Address, can_be_stale: bool) -> Iterator[None]:
         """If the request is slow because there is no leader, warn the user and suggest --stale."""
-        if not self._patience.tells:
+        if not self._timeouts.tells:
             yield
             return
         tls = self._requests.tls_for(address)
@@ -613,5 +617,5 @@ class CommandClient:
 Client = CommandClient  # short alias; the public client is `raftreg.client.Client`
 
 
-def _answer(reply: Reply) -> CommandResponse:
+def _command_response(reply: Reply) -> CommandResponse:
     return CommandResponse(reply.status, reply.body, reply.headers)

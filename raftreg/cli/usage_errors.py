@@ -50,7 +50,7 @@ _SUGGESTIONS = {
 }
 _SUGGESTION_FOR = {word: command for words, command in _SUGGESTIONS.items() for word in words}
 # Options of `consul` -> what to use instead.
-_INSTEAD = {
+_ALTERNATIVES = {
     "dev": "raftreg dev runs one node in memory",
     "server": "every node is a server: leave it out",
     "bootstrap": "raftreg init creates a single-node cluster",
@@ -104,33 +104,33 @@ def _unknown_command(error: click.UsageError) -> str | None:
 
 def _on_command(where: click.Context, name: str) -> str:
     path = " ".join([*where.command_path.split()[1:], name])
-    said = f'unknown command "raftreg {path}"'
+    summary = f'unknown command "raftreg {path}"'
     group = where.command
-    known = group.list_commands(where) if isinstance(group, click.Group) else []
+    candidates = group.list_commands(where) if isinstance(group, click.Group) else []
     meant = _SUGGESTION_FOR.get(path)
     if meant is None:
-        close = difflib.get_close_matches(name, known, n=1)
+        close = difflib.get_close_matches(name, candidates, n=1)
         meant = " ".join([*where.command_path.split()[1:], *close]) if close else None
     if meant is None:
-        return f"{said}; the commands are {', '.join(known)}"
-    return f"{said}: did you mean raftreg {meant}?"
+        return f"{summary}; the commands are {', '.join(candidates)}"
+    return f"{summary}: did you mean raftreg {meant}?"
 
 
 def _on_option(where: click.Context, name: str, words: Sequence[str]) -> str:
-    known = [option for parameter in where.command.params for option in parameter.opts]
+    candidates = [option for parameter in where.command.params for option in parameter.opts]
     # click parses -recurse as -r -e ..., and reports only the first unknown letter.
     given = next((word for word in words if word[:1] == "-" and word[1:2] != "-" and len(word) > 2), "")
     # The value may be secret.
     typed = (name if name.startswith("--") or not given else given).partition("=")[0]
     bare = typed.lstrip("-")
-    said = f'{where.command_path} has no option "{typed}"'
-    if f"--{bare}" in known and typed != f"--{bare}":
-        return f"{said}: use --{bare}, with two hyphens"
-    if bare in _INSTEAD:
-        return f"{said}: {_INSTEAD[bare]}"
-    close = _closest(f"--{bare}", known)
-    return f"{said}: did you mean {close}?" if close else f"{said}; see {where.command_path} --help"
+    summary = f'{where.command_path} has no option "{typed}"'
+    if f"--{bare}" in candidates and typed != f"--{bare}":
+        return f"{summary}: use --{bare}, with two hyphens"
+    if bare in _ALTERNATIVES:
+        return f"{summary}: {_ALTERNATIVES[bare]}"
+    close = _closest(f"--{bare}", candidates)
+    return f"{summary}: did you mean {close}?" if close else f"{summary}; see {where.command_path} --help"
 
 
-def _closest(word: str, known: Iterable[str]) -> str | None:
-    return next(iter(difflib.get_close_matches(word, list(known), n=1)), None)
+def _closest(word: str, candidates: Iterable[str]) -> str | None:
+    return next(iter(difflib.get_close_matches(word, list(candidates), n=1)), None)

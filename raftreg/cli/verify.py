@@ -55,7 +55,7 @@ class ProgressLine:
         self._is_quiet, self._is_terminal = is_quiet, sys.stderr.isatty()
         self._clock = SystemClock()
         self._width = 0
-        self._stage, self._shown_s = "", 0.0
+        self._stage, self._printed_at_s = "", 0.0
 
     def show(self, progress: RunProgress) -> None:
         self.update(progress.stage, self._words(progress))
@@ -68,9 +68,9 @@ class ProgressLine:
             words = words[: shutil.get_terminal_size().columns - 1]
             click.echo(f"\r{words:{self._width}}", nl=False, err=True)
             self._width = len(words)
-        elif stage != self._stage or self._clock.now() > self._shown_s + EVERY_S:
+        elif stage != self._stage or self._clock.now() > self._printed_at_s + EVERY_S:
             click.echo(words, err=True)
-            self._shown_s = self._clock.now()
+            self._printed_at_s = self._clock.now()
         self._stage = stage
 
     def end(self) -> None:
@@ -82,8 +82,8 @@ class ProgressLine:
     def _words(progress: RunProgress) -> str:
         if progress.share is None:
             return f"{progress.stage} ..."
-        figures = f"{progress.calls:,} operations, {progress.unknown:,} unknown, leader {progress.leader or 'none':4}"
-        return f"{bar(progress.share)}  {figures}  {progress.fault}"
+        summary = f"{progress.calls:,} operations, {progress.unknown:,} unknown, leader {progress.leader or 'none':4}"
+        return f"{bar(progress.share)}  {summary}  {progress.fault}"
 
 
 def show_verdict(finished: Finished) -> None:
@@ -94,7 +94,7 @@ def show_verdict(finished: Finished) -> None:
         word = click.style(f"{verdict.outcome:5}", fg=COLOURS[verdict.outcome], bold=True)
         click.echo(f"{word}  {verdict.title:{width}}  {verdict.text}")
     click.echo()
-    click.echo("load       " + ", ".join(f"{figure} {meaning}" for figure, meaning in tried(run)))
+    click.echo("load       " + ", ".join(f"{value} {meaning}" for value, meaning in tried(run)))
     click.echo(f"faults     {fault_counts(run)}")
     if finished.staleness is not None:
         click.echo(f"?stale     {finished.staleness}")
@@ -141,17 +141,17 @@ Exit codes: 0 every check passed; 1 a check failed or had no evidence, or the ru
 """
 
 
-def _names(known: tuple[str, ...]) -> Any:
+def _names(choices: tuple[str, ...]) -> Any:
     """Return an option callback that parses a comma-separated list of names, `all` or `none`."""
 
     def parse(context: click.Context, parameter: click.Parameter, text: str) -> tuple[str, ...]:
         if text in ("all", "none"):
-            return known if text == "all" else ()
+            return choices if text == "all" else ()
         chosen = [word.strip() for word in text.split(",")]
         for word in chosen:
-            if word not in known:
-                raise click.BadParameter(f'"{word}" is not one of {", ".join(known)}', context, parameter)
-        return tuple(name for name in known if name in chosen)
+            if word not in choices:
+                raise click.BadParameter(f'"{word}" is not one of {", ".join(choices)}', context, parameter)
+        return tuple(name for name in choices if name in chosen)
 
     return parse
 

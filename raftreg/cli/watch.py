@@ -77,8 +77,8 @@ def watch(
             raise ConfigError("--instance applies only to watch key and watch prefix")
         path = f"/v1/raftreg/kv/value/{name}"
     try:
-        for index, answer in _changes(client_for(http_addr), path, what, instance):
-            _deliver(context.meta[_COMMAND], index, json.dumps(answer))
+        for index, response in _changes(client_for(http_addr), path, what, instance):
+            _deliver(context.meta[_COMMAND], index, json.dumps(response))
     except KeyboardInterrupt:
         return
 
@@ -90,7 +90,7 @@ def _changes(client: Client, path: str, what: str, instance: str | None) -> Iter
         wait = {"index": index, "wait": _WAIT} if index else {}
         try:
             parameters = {"recurse": what == "prefix", "instance": instance, **wait}
-            answer = client.call("GET", path, parameters, accept=(200, 404))
+            response = client.call("GET", path, parameters, accept=(200, 404))
         except CommandFailed as failed:
             if is_first:
                 raise
@@ -99,12 +99,12 @@ def _changes(client: Client, path: str, what: str, instance: str | None) -> Iter
                 output.warn(f"{failure}; retrying")
             threading.Event().wait(_PAUSE_S)
             continue
-        new_index = answer.index
+        new_index = response.index
         # A restored cluster may have a lower index.
         index, failure = (new_index if new_index >= index else 0), ""
-        found = answer.json() if answer.status == 200 else []
+        found = response.json() if response.status == 200 else []
         if what == "key":
-            found = answer.rows()[0] if found else None
+            found = response.rows()[0] if found else None
         if is_first or found != last:
             yield new_index, found
         last, is_first = found, False

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from raftreg.cli.cluster import _asked
+from raftreg.cli.cluster import _peer_row
 from raftreg.cli.doctor import _ask
 from raftreg.cli.root import raftreg
 from raftreg.formats.addresses import HttpsAddress
@@ -154,7 +154,7 @@ def test_https_token_is_never_sent_to_a_plain_http_port():
     peer = {"Name": "n2", "Voter": True, "HTTP": "127.0.0.1:1", "HTTPS": None}
     client = SimpleNamespace(address=HttpsAddress("127.0.0.1", 2))
     assert "its HTTPS port is not known" == _ask(client, "n1", peer).error
-    assert _asked({**peer, "Connected": True}, {"Node": "n1"}, client).address is None
+    assert _peer_row({**peer, "Connected": True}, {"Node": "n1"}, client).address is None
 
 
 def test_a_disk_with_few_inodes_is_reported():

@@ -91,13 +91,13 @@ def _save_token(file: Path, create: Callable[[], dict[str, Any]]) -> dict[str, A
 
 
 def _bootstrap(client: Client) -> dict[str, Any]:
-    answer = client.call("PUT", "/v1/acl/bootstrap", {"mode": "allow"}, accept=(200, 403))
-    if answer.status == 403:
+    response = client.call("PUT", "/v1/acl/bootstrap", {"mode": "allow"}, accept=(200, 403))
+    if response.status == 403:
         raise CommandFailed(
             "ACLs are already bootstrapped; if the token is lost, run this on a node: raftreg acl "
             "bootstrap --reset --data-dir DIR"
         )
-    return answer.table(TOKEN.key)
+    return response.table(TOKEN.key)
 
 
 def _reset(client: Client, folder: Path) -> dict[str, Any]:
@@ -109,14 +109,14 @@ def _reset(client: Client, folder: Path) -> dict[str, Any]:
     except OSError as error:
         raise CommandFailed(f"{file} cannot be written: {error.strerror}") from None
     try:
-        answer = client.call("PUT", "/v1/acl/bootstrap", {"mode": "allow"}, accept=(200, 403))
+        response = client.call("PUT", "/v1/acl/bootstrap", {"mode": "allow"}, accept=(200, 403))
     finally:
         file.unlink(missing_ok=True)  # Otherwise anyone could bootstrap next.
-    if answer.status == 403:
+    if response.status == 403:
         raise CommandFailed(
             f"{folder} is not the data directory of {client.address}: choose the right node with --http-addr"
         )
-    return answer.table(TOKEN.key)
+    return response.table(TOKEN.key)
 
 
 @click.command()
@@ -136,12 +136,12 @@ def mode(client: Client, wanted: str | None, as_json: bool) -> None:
     The mode cannot be lower than the acl setting of any node.
     """
     try:
-        answer = client.put(f"{_SUMMARY}/mode", {"Mode": wanted}) if wanted else client.get(_SUMMARY)
+        response = client.put(f"{_SUMMARY}/mode", {"Mode": wanted}) if wanted else client.get(_SUMMARY)
     except Forbidden:
         if client.get(_SUMMARY).table("Bootstrapped")["Bootstrapped"]:
             raise
         raise CommandFailed("there is no management token yet; run `raftreg acl bootstrap` first") from None
-    found = answer.table("Mode")
+    found = response.table("Mode")
     if as_json:
         table.show_json(found)
     else:
@@ -162,10 +162,10 @@ def missing(client: Client, clear: bool, as_json: bool) -> None:
         raise CommandFailed("ACLs are disabled, so nothing is counted; run `raftreg acl bootstrap` first")
     own = client.get("/v1/raftreg/status").table("Node", "Peers")
     with ThreadPoolExecutor() as pool:  # Query in parallel, so that the timeouts of failed hosts overlap.
-        answers = list(pool.map(lambda peer: _ask(client, own["Node"], peer, clear), own["Peers"]))
+        responses = list(pool.map(lambda peer: _ask(client, own["Node"], peer, clear), own["Peers"]))
     if not clear:
-        _show([row for answer in answers for row in answer or ()], as_json)
-    silent = [peer["Name"] for peer, answer in zip(own["Peers"], answers, strict=True) if answer is None]
+        _show([row for rows in responses for row in rows or ()], as_json)
+    silent = [peer["Name"] for peer, rows in zip(own["Peers"], responses, strict=True) if rows is None]
     if silent:
         raise CommandFailed(f"{', '.join(silent)} did not respond, so the list may be incomplete; try again")
 

@@ -118,8 +118,8 @@ def update_method(
 ) -> None:
     """Update an auth method. Fields that are not given are kept."""
     old = AUTH_METHOD.read(client, AUTH_METHOD.find(client, None, name))
-    kept = {"Name": name, "Type": old["Type"]} if no_merge else old
-    form.show(AUTH_METHOD, AUTH_METHOD.put(client, _with_keys(kept | given(fields), key_set), name))
+    preserved = {"Name": name, "Type": old["Type"]} if no_merge else old
+    form.show(AUTH_METHOD, AUTH_METHOD.put(client, _with_keys(preserved | given(fields), key_set), name))
 
 
 @click.group(cls=CommandGroup, name="binding-rule")
@@ -127,10 +127,10 @@ def binding_rule() -> None:
     """Manage binding rules, which grant permissions to tokens from a login."""
 
 
-_of_method = click.option(
+_method_option = click.option(
     "--method", "authmethod", metavar="NAME", help="Only the rules of this auth method."
 )
-add_shared(binding_rule, BINDING_RULE, _of_method)
+add_shared(binding_rule, BINDING_RULE, _method_option)
 _rule_fields = with_options(
     (
         description,
@@ -191,5 +191,5 @@ def update_rule(
     """Update a binding rule. Fields that are not given are kept."""
     key = BINDING_RULE.find(client, begin)
     old = BINDING_RULE.read(client, key)
-    kept = {name: old[name] for name in ("ID", "AuthMethod", "BindType")} if no_merge else old
-    form.show(BINDING_RULE, BINDING_RULE.put(client, kept | given(fields) | _bound(bind_vars), key))
+    preserved = {name: old[name] for name in ("ID", "AuthMethod", "BindType")} if no_merge else old
+    form.show(BINDING_RULE, BINDING_RULE.put(client, preserved | given(fields) | _bound(bind_vars), key))

@@ -184,8 +184,8 @@ def read_object(context: click.Context, parameter: click.Parameter, text: str | 
 
 # --- Links to policies, roles and identities
 
-Rights = dict[str, list[dict[str, Any]]]  # link fields of a token or role
-LinksSource = Callable[[Client], Rights]  # needs a client to resolve ID prefixes
+LinkFields = dict[str, list[dict[str, Any]]]  # link fields of a token or role
+LinksSource = Callable[[Client], LinkFields]  # needs a client to resolve ID prefixes
 FIELDS: Final = ("Policies", "Roles", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies")
 
 
@@ -218,8 +218,10 @@ def link_options(*kinds: ObjectKind) -> Callable[[Callable[..., None]], Callable
 
 
 def _fields(
-    links: Mapping[ObjectKind, tuple[tuple[str, ...], tuple[str, ...]]], identities: Rights, client: Client
-) -> Rights:
+    links: Mapping[ObjectKind, tuple[tuple[str, ...], tuple[str, ...]]],
+    identities: LinkFields,
+    client: Client,
+) -> LinkFields:
     """Return the non-empty link fields, with ID prefixes resolved. Raises CommandFailed for an unknown ID."""
     fields = {
         kind.many.capitalize(): [{"ID": kind.find(client, begin)} for begin in ids]
@@ -255,14 +257,14 @@ def _options(kinds: Iterable[ObjectKind]) -> Iterable[Callable[[Any], Any]]:
     yield template_variables
 
 
-def require_links(rights: Rights, what: str) -> Rights:
+def require_links(rights: LinkFields, what: str) -> LinkFields:
     """Return `rights`, or raise ConfigError if it is empty."""
     if not rights:
         raise ConfigError(f"a {what} needs at least one permission: give --policy-name NAME, or see --help")
     return rights
 
 
-def merged(old: Mapping[str, Any], rights: Rights, fields: Iterable[str] = FIELDS) -> Rights:
+def merged(old: Mapping[str, Any], rights: LinkFields, fields: Iterable[str] = FIELDS) -> LinkFields:
     """Return `rights`, with the existing links of `old` preserved in `fields`."""
     found = dict(rights)
     for field in fields:

@@ -62,7 +62,7 @@ def table_of(kind: ObjectKind, rows: Iterable[dict[str, Any]]) -> tuple[tuple[st
     """Return the header and the rows of a list."""
     columns = _COLUMNS[kind]
     return columns, [
-        [_grants(row) if name == "Grants" else _shown(name, row.get(name)) for name in columns]
+        [_grants(row) if name == "Grants" else _format_field(name, row.get(name)) for name in columns]
         for row in rows
     ]
 
@@ -78,7 +78,7 @@ def _lines(kind: ObjectKind, one: dict[str, Any], with_meta: bool, heading: str 
         if is_here and field != heading:
             is_spaced = field in _META or (kind is TOKEN and not field.endswith("ID"))
             label = re.sub("(?<=[a-z])(?=[A-Z])", " ", field) if is_spaced else field
-            yield f"{label + ':':<{width - 1}} {plain(_shown(field, one.get(field)))}"
+            yield f"{label + ':':<{width - 1}} {plain(_format_field(field, one.get(field)))}"
     yield from _rights(one)
     yield from _section("BindVars", [f"{name}: {value}" for name, value in one.get("BindVars", {}).items()])
     if "Config" in one:
@@ -88,7 +88,7 @@ def _lines(kind: ObjectKind, one: dict[str, Any], with_meta: bool, heading: str 
         yield from ("\t".join(map(plain, line.split("\t"))) for line in one["Rules"].splitlines())
 
 
-def _shown(field: str, value: object) -> str:
+def _format_field(field: str, value: object) -> str:
     if value is None:
         return ""
     if isinstance(value, bool):
@@ -107,7 +107,7 @@ def _rights(one: dict[str, Any]) -> Iterator[str]:
     for title in ("Policies", "Roles"):
         yield from _section(title, [f"{link['ID']} - {link['Name']}" for link in one.get(title) or ()])
     services = one.get("ServiceIdentities") or ()
-    named = [f"{row['ServiceName']} (Datacenters: {_places(row)})" for row in services]
+    named = [f"{row['ServiceName']} (Datacenters: {_format_datacenters(row)})" for row in services]
     yield from _section("Service Identities", named)
     nodes = one.get("NodeIdentities") or ()
     named = [f"{row['NodeName']} (Datacenter: {row['Datacenter']})" for row in nodes]
@@ -119,11 +119,11 @@ def _rights(one: dict[str, Any]) -> Iterator[str]:
             row["TemplateName"],
             *(f"{_INDENT}{name.capitalize()}: {value}" for name, value in variables),
         ]
-        named.append(f"{_INDENT}Datacenters: {_places(row)}")
+        named.append(f"{_INDENT}Datacenters: {_format_datacenters(row)}")
     yield from _section("Templated Policies", named)
 
 
-def _places(row: dict[str, Any]) -> str:
+def _format_datacenters(row: dict[str, Any]) -> str:
     return ", ".join(row.get("Datacenters") or ["all"])
 
 

@@ -94,8 +94,8 @@ def update(client: Client, form: OutputFormat, begin: str | None, no_merge: bool
     """Update a policy. Fields that are not given are kept."""
     key = POLICY.find(client, begin, fields["Name"])
     old = POLICY.read(client, key)
-    kept = {"ID": key, "Name": old["Name"]} if no_merge else old
-    form.show(POLICY, POLICY.put(client, kept | given(fields), key))
+    preserved = {"ID": key, "Name": old["Name"]} if no_merge else old
+    form.show(POLICY, POLICY.put(client, preserved | given(fields), key))
 
 
 @click.group(cls=CommandGroup, name="templated-policy")

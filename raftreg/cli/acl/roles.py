@@ -58,5 +58,5 @@ def update(
     """Update a role. The given policies and identities are added to the existing ones."""
     key = ROLE.find(client, begin, fields["Name"])
     old = ROLE.read(client, key)
-    kept = {"ID": key, "Name": old["Name"]} if no_merge else old
-    form.show(ROLE, ROLE.put(client, kept | merged(kept, rights(client)) | given(fields), key))
+    preserved = {"ID": key, "Name": old["Name"]} if no_merge else old
+    form.show(ROLE, ROLE.put(client, preserved | merged(preserved, rights(client)) | given(fields), key))

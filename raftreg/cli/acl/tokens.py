@@ -108,8 +108,8 @@ def update(
     new = rights(client)
     if new:
         fields = [field for name, is_set in merges.items() if is_set for field in _MERGES[name]]
-        kept = {name: value for name, value in old.items() if name not in FIELDS}
-        old = kept | merged(old, new, fields)
+        preserved = {name: value for name, value in old.items() if name not in FIELDS}
+        old = preserved | merged(old, new, fields)
     form.show(TOKEN, TOKEN.put(client, old | given({"Description": Description}), key))
 
 
