@@ -64,8 +64,8 @@ class AsyncClient:
         self._requests = Requests(
             node_urls(addresses), clock, token_source(token), partial(tls_from, os.environ)
         )
-        self._kept = DiskCache(cache_dir, clock)
-        self._lookups = Lookups(self._requests, self._kept, timeout)
+        self._disk_cache = DiskCache(cache_dir, clock)
+        self._lookups = Lookups(self._requests, self._disk_cache, timeout)
         self._followed: list[FollowedSettings[Any]] = []
         self._sessions: dict[Hashable, aiohttp.ClientSession] = {}
         self.kv = AsyncKeyValues(self._requests, timeout)
@@ -89,9 +89,9 @@ class AsyncClient:
         await self._requests.close()
         await asyncio.sleep(0)  # transports close in the next event loop iteration
 
-    async def _inherit(self, former: "AsyncClient") -> None:
+    async def _inherit(self, previous: "AsyncClient") -> None:
         """Take over the cached lookups of the parent process's client after a fork."""
-        self._lookups.inherit(former._lookups)
+        self._lookups.inherit(previous._lookups)
 
     @property
     def stats(self) -> Stats:
@@ -199,7 +199,7 @@ class AsyncClient:
         last valid one. If no node is reachable, the disk cache is used, or else the defaults. With `instance`, the
         ID of this program's service instance, the settings also follow the rollouts that choose it.
         """
-        settings = FollowedSettings(self._requests, self._kept, prefix, model, instance)
+        settings = FollowedSettings(self._requests, self._disk_cache, prefix, model, instance)
         self._followed.append(settings)
         await settings.begin(self._timeout_s)
         return settings

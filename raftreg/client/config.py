@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 _DISK_S: Final = 0.5  # wait for a node this long before using the disk cache
 _ABSENT: Final = object()
-_TRUTH: Final = {
+_BOOLEANS: Final = {
     "true": True,
     "1": True,
     "yes": True,
@@ -40,22 +40,22 @@ class FollowedSettings(Generic[T]):
     def __init__(
         self, requests: Requests, kept: DiskCache, prefix: str, model: type[T], instance: str | None = None
     ) -> None:
-        self._requests, self._kept, self._prefix, self._model = requests, kept, prefix, model
+        self._requests, self._disk_cache, self._prefix, self._model = requests, kept, prefix, model
         self._instance = instance
-        self._good: dict[str, Any] = {}
+        self._last_valid: dict[str, Any] = {}
         self._unknown: set[str] = set()  # keys without a field, about which there was a warning
         self.value: T = model()
-        self._answered = asyncio.Event()
+        self._loaded = asyncio.Event()
         self._task = asyncio.create_task(self._follow(), name=f"raftreg: {prefix}")
 
     async def begin(self, timeout_s: float) -> None:
         """Wait for the first response. Fall back to the disk cache, then to the defaults."""
-        if self._kept.is_used and not await self._has_answer(_DISK_S):
-            stored = await self._kept.load(self._name)
-            if stored is not None and not self._answered.is_set():
+        if self._disk_cache.is_used and not await self._wait_until_loaded(_DISK_S):
+            stored = await self._disk_cache.load(self._name)
+            if stored is not None and not self._loaded.is_set():
                 self._take(json.loads(stored[0]))
                 return
-        if not await self._has_answer(timeout_s):
+        if not await self._wait_until_loaded(timeout_s):
             log.warning("no node is reachable, so the settings under %s use their defaults", self._prefix)
 
     async def close(self) -> None:
@@ -70,17 +70,17 @@ class FollowedSettings(Generic[T]):
             f"config {self._prefix}" if self._instance is None else f"staged {self._instance} {self._prefix}"
         )
 
-    async def _has_answer(self, timeout_s: float) -> bool:
+    async def _wait_until_loaded(self, timeout_s: float) -> bool:
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._answered.wait(), timeout_s)
-        return self._answered.is_set()
+            await asyncio.wait_for(self._loaded.wait(), timeout_s)
+        return self._loaded.is_set()
 
     async def _follow(self) -> None:
         path = "/v1/kv/" if self._instance is None else "/v1/raftreg/kv/value/"
         parameters = {"recurse": True, "instance": self._instance}
-        asked = RegistryRequest("GET", path + self._prefix, parameters, accept=(200, 404))
+        request = RegistryRequest("GET", path + self._prefix, parameters, accept=(200, 404))
         last = None
-        async for reply in follow(self._requests, asked, self._refused):
+        async for reply in follow(self._requests, request, self._refused):
             body = reply.body if reply.status == 200 else b"[]"
             if body != last:
                 last = body
@@ -89,12 +89,12 @@ class FollowedSettings(Generic[T]):
                 except (KeyError, TypeError, ValueError):
                     self._refused(Refused(502, f"{reply.node} did not return a valid registry response"))
                     continue
-            self._answered.set()
-            await self._kept.store(self._name, body)
+            self._loaded.set()
+            await self._disk_cache.store(self._name, body)
 
     def _refused(self, refusal: RaftregError) -> None:
         log.warning("%s; the settings stay as they are", refusal)
-        self._answered.set()
+        self._loaded.set()
 
     def _take(self, rows: list[dict[str, Any]]) -> None:
         """Rebuild the model. An invalid key keeps its last valid value; a deleted key reverts to its default."""
@@ -113,8 +113,8 @@ class FollowedSettings(Generic[T]):
                 values[name] = _read(self._model, name, entry.value)
             except (TypeError, ValueError) as error:
                 self._warn(entry.key, _reason(error))
-                if name in self._good:
-                    values[name] = self._good[name]
+                if name in self._last_valid:
+                    values[name] = self._last_valid[name]
         for key in sorted(unknown - self._unknown):
             self._warn(key, "there is no such field")
         self._unknown = unknown
@@ -125,15 +125,15 @@ class FollowedSettings(Generic[T]):
         error = self._try(values)
         if error is None:
             return
-        names = [*values, *(name for name in self._good if name not in values)]
-        changed = [name for name in names if values.get(name, _ABSENT) != self._good.get(name, _ABSENT)]
+        names = [*values, *(name for name in self._last_valid if name not in values)]
+        changed = [name for name in names if values.get(name, _ABSENT) != self._last_valid.get(name, _ABSENT)]
         # Fields may depend on each other, so first look for a single culprit, then apply one change after another.
         for culprit in changed:
-            if self._try(_with_field(values, self._good, culprit)) is None:
+            if self._try(_with_field(values, self._last_valid, culprit)) is None:
                 self._warn(keys.get(culprit, self._prefix + culprit), error)
                 return
         while True:
-            errors = {name: self._try(_with_field(self._good, values, name)) for name in changed}
+            errors = {name: self._try(_with_field(self._last_valid, values, name)) for name in changed}
             if all(errors.values()):
                 break
             changed = [name for name in changed if errors[name]]
@@ -143,7 +143,7 @@ class FollowedSettings(Generic[T]):
     def _try(self, values: dict[str, Any]) -> str | None:
         """Make these the current values, or return why the model rejects them."""
         try:
-            self.value, self._good = self._model(**values), values
+            self.value, self._last_valid = self._model(**values), values
         except (TypeError, ValueError) as error:
             return _reason(error) or type(error).__name__
         return None
@@ -181,18 +181,18 @@ def _read(model: type[Any], name: str, value: bytes) -> Any:
         # pydantic converts strings itself, except to lists and dicts.
         return json.loads(text) if text.lstrip()[:1] in ("[", "{") else text
     hints = get_type_hints(model)
-    return value if hints[name] is bytes else _fitted(value.decode(), hints[name])
+    return value if hints[name] is bytes else _convert(value.decode(), hints[name])
 
 
-def _fitted(value: Any, hint: Any) -> Any:
+def _convert(value: Any, hint: Any) -> Any:
     """Convert a string or a JSON value to the annotated type."""
     origin, arguments = get_origin(hint), get_args(hint)
     if origin in (Union, types.UnionType):
-        return _first_fitting(value, arguments)
+        return _convert_union(value, arguments)
     if hint is Any or (isinstance(hint, type) and type(value) is hint):
         return value
-    if hint is bool and str(value).strip().lower() in _TRUTH:
-        return _TRUTH[str(value).strip().lower()]
+    if hint is bool and str(value).strip().lower() in _BOOLEANS:
+        return _BOOLEANS[str(value).strip().lower()]
     if hint in (int, float) and isinstance(value, str | int | float) and not isinstance(value, bool):
         with contextlib.suppress(ValueError):
             return hint(value)
@@ -201,17 +201,17 @@ def _fitted(value: Any, hint: Any) -> Any:
     if isinstance(value, str) and (origin or hint) in (list, tuple, set, frozenset, dict):
         value = json.loads(value)
     if (origin or hint) in (list, tuple, set, frozenset) and isinstance(value, list):
-        return (origin or hint)(_fitted(one, arguments[0]) if arguments else one for one in value)
+        return (origin or hint)(_convert(one, arguments[0]) if arguments else one for one in value)
     if (origin or hint) is dict and isinstance(value, Mapping):
-        return {key: _fitted(one, arguments[1]) if arguments else one for key, one in value.items()}
+        return {key: _convert(one, arguments[1]) if arguments else one for key, one in value.items()}
     raise ValueError(f"expected {getattr(hint, '__name__', hint)}")
 
 
-def _first_fitting(value: Any, hints: tuple[Any, ...]) -> Any:
+def _convert_union(value: Any, hints: tuple[Any, ...]) -> Any:
     """Convert to the first matching type of a union. None is tried first, and str last since it always matches."""
     for hint in sorted(hints, key=lambda one: (one is str) - (one is type(None))):
         with contextlib.suppress(ValueError):
-            return _fitted(value, hint)
+            return _convert(value, hint)
     raise ValueError(f"expected one of {', '.join(getattr(one, '__name__', str(one)) for one in hints)}")
 
 

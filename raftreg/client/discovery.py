@@ -19,7 +19,7 @@ from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
 from raftreg.client.errors import NoInstance, Unavailable
 from raftreg.client.failover import RegistryRequest, Reply, Try
 from raftreg.client.load_balancing import Calls, Picker
-from raftreg.client.loop_thread import on_loop, portal
+from raftreg.client.loop_thread import on_loop, shared_loop_thread
 from raftreg.client.records import Instances, ServiceInstance, instances_of
 from raftreg.client.transport import Requests, follow
 from raftreg.clock import Clock
@@ -133,7 +133,7 @@ class Lookups:
     """Serves lookups from memory, except for the first one of each service."""
 
     def __init__(self, requests: Requests, kept: DiskCache, timeout_s: float, dc: str | None = None) -> None:
-        self._requests, self._kept, self._timeout_s = requests, kept, timeout_s
+        self._requests, self._disk_cache, self._timeout_s = requests, kept, timeout_s
         self._clock = requests.clock
         self._watched: dict[str, _Watched] = {}
         self._dc = dc
@@ -144,7 +144,7 @@ class Lookups:
         if not dc:
             return self
         return self._remote.get(dc) or self._remote.setdefault(
-            dc, Lookups(self._requests, self._kept, self._timeout_s, dc)
+            dc, Lookups(self._requests, self._disk_cache, self._timeout_s, dc)
         )
 
     async def close(self) -> None:
@@ -171,7 +171,7 @@ class Lookups:
             await on_loop()
             watched = self._watched.get(name) or self._begin(name)
         if watched.all is None:
-            await self._first_answer(name, watched)
+            await self._first_result(name, watched)
         watched.used_at = self._clock.now()
         age = self._age(watched)
         if max_age is not None and age > max_age:
@@ -212,8 +212,8 @@ class Lookups:
         return self._watched[name].calls
 
     def _begin(self, name: str) -> _Watched:
-        asked = RegistryRequest("GET", f"/v1/health/service/{name}", {"dc": self._dc})
-        watched = _Watched(asked, Calls(self._clock))
+        request = RegistryRequest("GET", f"/v1/health/service/{name}", {"dc": self._dc})
+        watched = _Watched(request, Calls(self._clock))
         watched.task = asyncio.create_task(self._follow(name, watched), name=f"raftreg: {name}")
         self._watched[name] = watched
         return watched
@@ -236,7 +236,7 @@ class Lookups:
                 watched.refuse(refusal)
                 continue
             last = reply.body
-            await self._kept.store(self._cache_key(name), last)
+            await self._disk_cache.store(self._cache_key(name), last)
 
     def _cache_key(self, name: str) -> str:
         return f"datacenter {self._dc} service {name}" if self._dc else f"service {name}"
@@ -249,12 +249,15 @@ class Lookups:
     def _age(self, watched: _Watched) -> float:
         return max(0.0, self._clock.now() - watched.confirmed_at)
 
-    async def _first_answer(self, name: str, watched: _Watched) -> None:
+    async def _first_result(self, name: str, watched: _Watched) -> None:
         """Wait for the first response, falling back to the disk cache after _DISK_S."""
-        if self._kept.is_used:
+        if self._disk_cache.is_used:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(watched.changed.wait(), _DISK_S)
-            if watched.all is None and (stored := await self._kept.load(self._cache_key(name))) is not None:
+            if (
+                watched.all is None
+                and (stored := await self._disk_cache.load(self._cache_key(name))) is not None
+            ):
                 body, age = stored
                 if watched.all is None:
                     watched.take(instances_of(body), self._clock.now() - age)
@@ -270,8 +273,8 @@ class Lookups:
         tries = tuple(watched.asked.tries.values())
         if len(tries) == self._requests.nodes.count:
             raise Unavailable(f"lookup of {watched.asked.path.rpartition('/')[2]}", self._timeout_s, tries)
-        asked = RegistryRequest("GET", watched.asked.path, watched.asked.parameters)
-        reply = await self._requests.send(asked, self._timeout_s)
+        request = RegistryRequest("GET", watched.asked.path, watched.asked.parameters)
+        reply = await self._requests.send(request, self._timeout_s)
         watched.take(instances_of(reply.body), self._confirmed_at(reply))
 
 
@@ -390,7 +393,7 @@ class HttpSession:
             async with self._session().request(method, path, **options) as response:
                 return Fetched(response.status, response.headers, await response.read())
 
-        return portal().run(fetch())
+        return shared_loop_thread().run(fetch())
 
     def get(self, path: str, **options: Any) -> Fetched:
         """Send a GET, and retry on another instance if it fails."""

@@ -94,10 +94,12 @@ class NoInstance(ClientError):
         if not self.instances:
             return f'the registry has no service "{self.service}"'
         count = len(self.instances)
-        said = f"none of {count} instances" if count > 1 else "the only instance"
+        subject = f"none of {count} instances" if count > 1 else "the only instance"
         why = "".join(f"; {one.id}: {one.why}" for one in self.instances[:_LISTED_MAX])
         more = f"; and {count - _LISTED_MAX} others" if count > _LISTED_MAX else ""
-        return f'{said} of "{self.service}" is healthy{self.wanted and f" and has {self.wanted}"}{why}{more}'
+        return (
+            f'{subject} of "{self.service}" is healthy{self.wanted and f" and has {self.wanted}"}{why}{more}'
+        )
 
 
 @dataclass(eq=False)

@@ -55,11 +55,11 @@ async def _messages(
     requests: Requests, node: KnownNode, position: int | None, filters: Mapping[str, object]
 ) -> AsyncIterator[tuple[int, str, Any]]:
     """Yield the ID (0 if absent), name and data of each server-sent event."""
-    asked = RegistryRequest("GET", _PATH, {**filters, "since": position})
-    async with requests.streamed(node, asked, _SILENT_S) as response:
+    request = RegistryRequest("GET", _PATH, {**filters, "since": position})
+    async with requests.streamed(node, request, _SILENT_S) as response:
         if response.status == 410:
-            kept = await response.json()
-            raise TooOld(position or 0, kept["Oldest"], kept["Newest"])
+            body = await response.json()
+            raise TooOld(position or 0, body["Oldest"], body["Newest"])
         rest = b""
         async for chunk in response.content.iter_any():
             *messages, rest = (rest + chunk).split(b"\n\n")

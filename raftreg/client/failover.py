@@ -179,7 +179,7 @@ class Sender(ABC, Generic[A]):
         self._counts = dict.fromkeys(("requests", "tries", "failures", "hedges"), 0)
 
     @abstractmethod
-    def _begin(self, node: KnownNode, asked: RegistryRequest, headers: Mapping[str, str]) -> A:
+    def _begin(self, node: KnownNode, request: RegistryRequest, headers: Mapping[str, str]) -> A:
         """Start an attempt on one node without waiting."""
 
     @abstractmethod
@@ -191,7 +191,7 @@ class Sender(ABC, Generic[A]):
         """Sleep in the way that suits the transport."""
 
     @abstractmethod
-    def _no_answer(self, asked: RegistryRequest, timeout_s: float) -> Exception:
+    def _no_answer(self, request: RegistryRequest, timeout_s: float) -> Exception:
         """Return the error for a request to which no node responded."""
 
     @property
@@ -230,7 +230,7 @@ class Sender(ABC, Generic[A]):
                     self._give_up(asked, timeout_s, running)
                 # Every node has now been tried. Jitter keeps clients from retrying in lockstep.
                 until = min(deadline, self.clock.now() + pause_s * self.clock.uniform(0.5, 1.0))
-                reply = await self._first(running, asked, until, goes_on=True)
+                reply = await self._first(running, asked, until, continues=True)
                 if reply is not None:
                     return reply
                 if self.clock.now() >= deadline:
@@ -241,11 +241,11 @@ class Sender(ABC, Generic[A]):
                 task.cancel()
 
     async def _before_hedge(
-        self, running: dict[A, KnownNode], asked: RegistryRequest, deadline: float
+        self, running: dict[A, KnownNode], request: RegistryRequest, deadline: float
     ) -> Reply | None:
         """Wait longer if the hedging budget is spent. Return the response if one arrives meanwhile."""
         if self._hedges_left < 1:
-            reply = await self._first(running, asked, min(deadline, self.clock.now() + _LATE_HEDGE_S))
+            reply = await self._first(running, request, min(deadline, self.clock.now() + _LATE_HEDGE_S))
             if reply is not None:
                 return reply
         self._counts["hedges"] += 1
@@ -255,12 +255,12 @@ class Sender(ABC, Generic[A]):
     async def _first(
         self,
         running: dict[A, KnownNode],
-        asked: RegistryRequest,
+        request: RegistryRequest,
         until: float,
         *,
-        goes_on: bool = False,
+        continues: bool = False,
     ) -> Reply | None:
-        """Return the first response, or None at `until`. Without `goes_on`, also None once an attempt fails."""
+        """Return the first response, or None at `until`. Without `continues`, also None once an attempt fails."""
         while (left_s := until - self.clock.now()) > 0:
             if not running:
                 await self._pause(left_s)
@@ -272,39 +272,41 @@ class Sender(ABC, Generic[A]):
                     for slow in running.values():
                         self.nodes.failed(slow)
                     self.nodes.answered(node)
-                    asked.tries.clear()
-                    return self._accepted(result, asked)
+                    request.tries.clear()
+                    return self._accepted(result, request)
                 self._counts["failures"] += 1
                 self.nodes.failed(node)
-                asked.tries[node.url] = Try(node.url, result.why)
-                asked.may_have_happened |= not result.is_definite
-                asked.last_choice = result.reply or asked.last_choice
-            if done and not goes_on:
+                request.tries[node.url] = Try(node.url, result.why)
+                request.may_have_happened |= not result.is_definite
+                request.last_choice = result.reply or request.last_choice
+            if done and not continues:
                 return None
         return None
 
-    def _give_up(self, asked: RegistryRequest, timeout_s: float, running: Mapping[A, KnownNode]) -> NoReturn:
+    def _give_up(
+        self, request: RegistryRequest, timeout_s: float, running: Mapping[A, KnownNode]
+    ) -> NoReturn:
         for node in running.values():
             self.nodes.failed(node)
-            asked.tries[node.url] = Try(node.url, "did not respond in time")
-        asked.may_have_happened |= bool(running)
-        raise self._no_answer(asked, timeout_s)
+            request.tries[node.url] = Try(node.url, "did not respond in time")
+        request.may_have_happened |= bool(running)
+        raise self._no_answer(request, timeout_s)
 
     def _credentials(self) -> dict[str, str]:
         token = self._token()
         return {"X-Consul-Token": token} if token else {}
 
-    def _accepted(self, reply: Reply, asked: RegistryRequest) -> Reply:
+    def _accepted(self, reply: Reply, request: RegistryRequest) -> Reply:
         """Return the reply if its status is accepted, otherwise raise Refused or Denied with the node's message."""
-        if reply.status in asked.accept:
+        if reply.status in request.accept:
             return reply
         text = error_text(reply.body).partition("\n")[0] or "no text"
         hint = reply.headers.get("X-Raftreg-Hint", "")
-        said = f"{asked.what}: {reply.node} returned {reply.status}: {text}{f'; {hint}' if hint else ''}"
+        summary = f"{request.what}: {reply.node} returned {reply.status}: {text}{f'; {hint}' if hint else ''}"
         if reply.status == 403:
             missing = reply.headers.get("X-Raftreg-Missing", "")
-            raise Denied(missing, text=f"{said}; the token lacks {missing}" if missing else said)
-        raise Refused(reply.status, said)
+            raise Denied(missing, text=f"{summary}; the token lacks {missing}" if missing else summary)
+        raise Refused(reply.status, summary)
 
 
 def error_text(body: bytes) -> str:

@@ -17,8 +17,8 @@ from raftreg.errors import RaftregError, Refused
 
 log = logging.getLogger("raftreg.client")
 
-_AGAIN_S: Final = 0.01  # initial backoff after a conflict in `update`
-_AGAIN_MAX_S: Final = 0.5
+_BACKOFF_S: Final = 0.01  # initial backoff after a conflict in `update`
+_BACKOFF_MAX_S: Final = 0.5
 
 
 class AsyncKeyValues:
@@ -32,14 +32,14 @@ class AsyncKeyValues:
 
         The return type is not `Entry | None`, so that type checkers do not force a None check on every caller.
         """
-        asked = RegistryRequest("GET", f"/v1/kv/{key}", accept=(200, 404))
-        reply = await self._requests.send(asked, self._timeout_s)
+        request = RegistryRequest("GET", f"/v1/kv/{key}", accept=(200, 404))
+        reply = await self._requests.send(request, self._timeout_s)
         return entry_of(reply.json()[0]) if reply.status == 200 else None
 
     async def list(self, prefix: str = "") -> tuple[Entry, ...]:
         """Return all entries under the prefix, sorted by key."""
-        asked = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
-        reply = await self._requests.send(asked, self._timeout_s)
+        request = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
+        reply = await self._requests.send(request, self._timeout_s)
         return tuple(map(entry_of, reply.json())) if reply.status == 200 else ()
 
     async def put(
@@ -54,8 +54,8 @@ class AsyncKeyValues:
         if not isinstance(body, bytes | bytearray | memoryview):
             raise TypeError(f"the value of {key} is {type(value).__name__}: write bytes or text")
         parameters = {"cas": cas, "flags": flags or None}
-        asked = RegistryRequest("PUT", f"/v1/kv/{key}", parameters, body, headers=author_headers(None, why))
-        reply = await self._requests.send(asked, self._timeout_s)
+        request = RegistryRequest("PUT", f"/v1/kv/{key}", parameters, body, headers=author_headers(None, why))
+        reply = await self._requests.send(request, self._timeout_s)
         if reply.json() is not True:
             raise Conflict(key, cas or 0)
         return reply.index
@@ -65,8 +65,8 @@ class AsyncKeyValues:
     ) -> None:
         """Delete a key, or with `recurse` all keys that begin with it. Raises Conflict as `put` does."""
         parameters = {"cas": cas, "recurse": recurse}
-        asked = RegistryRequest("DELETE", f"/v1/kv/{key}", parameters, headers=author_headers(None, why))
-        reply = await self._requests.send(asked, self._timeout_s)
+        request = RegistryRequest("DELETE", f"/v1/kv/{key}", parameters, headers=author_headers(None, why))
+        reply = await self._requests.send(request, self._timeout_s)
         if reply.json() is not True:
             raise Conflict(key, cas or 0)
 
@@ -78,7 +78,7 @@ class AsyncKeyValues:
         `change` gets None if the key does not exist. It is called again after a concurrent modification.
         """
         clock = self._requests.clock
-        deadline, pause_s = clock.now() + self._timeout_s, _AGAIN_S
+        deadline, pause_s = clock.now() + self._timeout_s, _BACKOFF_S
         while True:
             entry = await self.get(key)
             value = change(None if entry is None else entry.value)
@@ -89,7 +89,7 @@ class AsyncKeyValues:
                 if clock.now() >= deadline:
                     raise
                 await asyncio.sleep(pause_s * clock.uniform(0.0, 1.0))
-                pause_s = min(2 * pause_s, _AGAIN_MAX_S)
+                pause_s = min(2 * pause_s, _BACKOFF_MAX_S)
             else:
                 return value
 
@@ -140,23 +140,23 @@ class AsyncKeyValues:
 
         Deletions are reported with `deleted` set. Rapid changes of one key may be coalesced.
         """
-        known: dict[str, Entry] = {}
+        previous: dict[str, Entry] = {}
         async for entries in follow_keys(self._requests, prefix):
             now = {entry.key: entry for entry in entries}
-            for key, entry in known.items():
+            for key, entry in previous.items():
                 if key not in now:
                     yield Entry(key, b"", entry.modify_index, entry.create_index, deleted=True)
             for key, entry in now.items():
-                if entry != known.get(key):
+                if entry != previous.get(key):
                     yield entry
-            known = now
+            previous = now
 
 
 async def follow_keys(requests: Requests, prefix: str) -> AsyncIterator[tuple[Entry, ...]]:
     """Yield all entries whose key begins with the prefix, and again whenever one changes."""
-    asked = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
+    request = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
     last = None
-    async for reply in follow(requests, asked, _log_refusal):
+    async for reply in follow(requests, request, _log_refusal):
         entries = tuple(map(entry_of, reply.json())) if reply.status == 200 else ()
         if entries != last:
             last = entries

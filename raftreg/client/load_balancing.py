@@ -12,15 +12,15 @@ from raftreg.client.records import ServiceInstance
 from raftreg.clock import Clock
 
 _FAILURES_MAX: Final = 5  # consecutive failures that eject an instance
-_OUT_S: Final = 30.0  # first ejection time; doubles on each repeat
-_OUT_MAX_S: Final = 600.0
+_EJECTION_S: Final = 30.0  # first ejection time; doubles on each repeat
+_EJECTION_MAX_S: Final = 600.0
 _RECENT: Final = 0.3  # the weight of the newest call in the average latency
 
 Place = tuple[str, str, int]
 
 
 @dataclass(slots=True)
-class _Seen:
+class _CallStats:
     """The call statistics of one instance."""
 
     failures: int = 0  # in a row
@@ -35,14 +35,14 @@ class Calls:
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
-        self._seen: dict[Place, _Seen] = {}
+        self._seen: dict[Place, _CallStats] = {}
         # A random start, so that programs do not all pick the same instance first.
-        self._turn = int(clock.uniform(0, 1_000_000))
+        self._next_position = int(clock.uniform(0, 1_000_000))
 
     def next_turn(self) -> int:
         """Advance and return the round-robin counter."""
-        self._turn += 1
-        return self._turn
+        self._next_position += 1
+        return self._next_position
 
     def load(self, instance: ServiceInstance) -> float:
         """Return the expected latency, given the calls in progress. 0 for an instance that was never called."""
@@ -51,7 +51,7 @@ class Calls:
 
     def begin(self, instance: ServiceInstance) -> float:
         """Record the start of a call, and return the start time."""
-        self._seen.setdefault(_place(instance), _Seen()).calls += 1
+        self._seen.setdefault(_place(instance), _CallStats()).calls += 1
         return self.clock.now()
 
     def end(self, instance: ServiceInstance, began: float, *, succeeded: bool | None) -> None:
@@ -67,7 +67,7 @@ class Calls:
             return
         seen.failures += 1
         if seen.failures >= _FAILURES_MAX:
-            seen.out_until = self.clock.now() + min(_OUT_S * 2**seen.outs, _OUT_MAX_S)
+            seen.out_until = self.clock.now() + min(_EJECTION_S * 2**seen.outs, _EJECTION_MAX_S)
             # One more failure ejects it again.
             seen.outs, seen.failures = (
                 min(seen.outs + 1, 10),
@@ -77,11 +77,11 @@ class Calls:
     def usable(self, instances: Sequence[ServiceInstance]) -> Sequence[ServiceInstance]:
         """Return the instances that are not ejected. At most half of them are left out."""
         now = self.clock.now()
-        out = [one for one in instances if self._out_until(one) > now]
+        out = [one for one in instances if self._ejected_until(one) > now]
         if not out:
             return instances
         # Readmit first those whose ejection ends soonest.
-        avoided = sorted(out, key=self._out_until, reverse=True)[: len(instances) // 2]
+        avoided = sorted(out, key=self._ejected_until, reverse=True)[: len(instances) // 2]
         return [one for one in instances if one not in avoided]
 
     def keep_only(self, instances: Sequence[ServiceInstance]) -> None:
@@ -89,7 +89,7 @@ class Calls:
         places = {_place(one) for one in instances}
         self._seen = {place: seen for place, seen in self._seen.items() if place in places or seen.calls}
 
-    def _out_until(self, instance: ServiceInstance) -> float:
+    def _ejected_until(self, instance: ServiceInstance) -> float:
         seen = self._seen.get(_place(instance))
         return 0.0 if seen is None else seen.out_until
 

@@ -115,10 +115,10 @@ class Lock:
     async def _acquire(self, holder: Entry | None = None) -> None:
         holder = holder or await self._try()
         while holder is not None:
-            asked = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404))
+            request = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404))
             index = holder.modify_index
             while holder is not None and holder.session is not None:
-                reply = await self._requests.watch(asked, index)
+                reply = await self._requests.watch(request, index)
                 index = reply.index
                 holder = entry_of(reply.json()[0]) if reply.status == 200 else None
             # A lock delay may block a lock that has no holder.
@@ -138,8 +138,8 @@ class Lock:
             raise Refused(409, semaphore_conflict(self.key))
         if entry.session is None:
             body = json.dumps(acquire_operations(self.key, self._session, entry.modify_index)).encode()
-            asked = RegistryRequest("PUT", "/v1/txn", body=body, accept=(200, 409))
-            reply = await self._requests.send(asked, self._timeout_s)
+            request = RegistryRequest("PUT", "/v1/txn", body=body, accept=(200, 409))
+            reply = await self._requests.send(request, self._timeout_s)
             errors = reply.json()["Errors"] if reply.status == 409 else []
             if problem := acquire_error(self.key, errors):
                 raise Refused(409, problem)
@@ -154,35 +154,35 @@ class Lock:
 
     async def _read(self) -> Entry:
         """Return the entry of the key; an empty one with index 0 if it does not exist."""
-        asked = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404))
-        found = await self._requests.send(asked, self._timeout_s)
+        request = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404))
+        found = await self._requests.send(request, self._timeout_s)
         return entry_of(found.json()[0]) if found.status == 200 else Entry(self.key, b"", 0)
 
     async def _begin(self) -> None:
         """Create a session and start renewing it."""
         body = {"Name": self.key, "TTL": f"{self._ttl_s:g}s", "Checks": [], "LockDelay": "0s"}
-        asked_at = self._clock.now()
-        asked = RegistryRequest("PUT", "/v1/session/create", body=json.dumps(body).encode())
-        reply = await self._requests.send(asked, self._timeout_s)
+        sent_at = self._clock.now()
+        request = RegistryRequest("PUT", "/v1/session/create", body=json.dumps(body).encode())
+        reply = await self._requests.send(request, self._timeout_s)
         self._session = str(reply.json()["ID"])
-        self._valid_until = asked_at + self._ttl_s * VALID_PART
+        self._valid_until = sent_at + self._ttl_s * VALID_PART
         if self._renewing is not None:
             self._renewing.cancel()
         self._renewing = asyncio.create_task(self._renew(), name=f"raftreg: lock {self.key}")
 
     async def _renew(self) -> None:
         """Renew the session until it is lost. Then cancel the body."""
-        asked = RegistryRequest("PUT", f"/v1/session/renew/{self._session}", accept=(200, 404))
+        request = RegistryRequest("PUT", f"/v1/session/renew/{self._session}", accept=(200, 404))
         interval_s = self._ttl_s / RENEWALS_PER_TTL
         while (left_s := self._valid_until - self._clock.now()) > 0:
             due_s = left_s - self._ttl_s * VALID_PART + interval_s
             await asyncio.sleep(min(left_s, max(RETRY_S, due_s)))
-            asked_at = self._clock.now()
-            if asked_at >= self._valid_until:
+            sent_at = self._clock.now()
+            if sent_at >= self._valid_until:
                 break
             try:
-                async with asyncio.timeout(self._valid_until - asked_at):
-                    reply = await self._requests.send(asked, interval_s)
+                async with asyncio.timeout(self._valid_until - sent_at):
+                    reply = await self._requests.send(request, interval_s)
             except TimeoutError:
                 break
             except RaftregError as failure:
@@ -190,17 +190,17 @@ class Lock:
                 continue
             if reply.status == 404:
                 break
-            self._valid_until = asked_at + self._ttl_s * VALID_PART
-        self._lose()
+            self._valid_until = sent_at + self._ttl_s * VALID_PART
+        self._mark_lost()
 
     async def _watch(self, index: int) -> None:
         """Watch the key, and cancel the body if the session loses it or it cannot be read for a TTL."""
         seen_at = self._clock.now()
         while (began := self._clock.now()) < seen_at + self._ttl_s * VALID_PART:
-            asked, previous = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404)), index
+            request, previous = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404)), index
             try:
                 async with asyncio.timeout(WATCH_TIMEOUT_S):
-                    reply = await self._requests.watch(asked, index, WATCH_S)
+                    reply = await self._requests.watch(request, index, WATCH_S)
                 if reply.status == 404 or reply.json()[0].get("Session") != self._session:
                     break
                 index, seen_at = reply.index, self._clock.now()
@@ -210,9 +210,9 @@ class Lock:
                 index = 0
             if index in (0, previous):
                 await asyncio.sleep(max(0.0, began + RETRY_S - self._clock.now()))
-        self._lose()
+        self._mark_lost()
 
-    def _lose(self) -> None:
+    def _mark_lost(self) -> None:
         self._valid_until = 0.0
         self._stop_tasks()
         if self._token is not None and self._body is not None and not self._cancelled:
@@ -229,8 +229,8 @@ class Lock:
         self._stop_tasks()
         self._valid_until = 0.0
         if self._session:
-            asked = RegistryRequest("PUT", f"/v1/session/destroy/{self._session}")
+            request = RegistryRequest("PUT", f"/v1/session/destroy/{self._session}")
             try:
-                await self._requests.send(asked, _RELEASE_S)
+                await self._requests.send(request, _RELEASE_S)
             except RaftregError as failure:
                 log.warning("cannot release the lock %s, so it expires with its TTL: %s", self.key, failure)

@@ -101,44 +101,44 @@ async def on_loop() -> None:
         await _Pause()
 
 
-_portal: LoopThread | None = None
+_shared_thread: LoopThread | None = None
 _abandoned: list[LoopThread] = []  # prevents finalization of the parent's loop in a child
 _lock = threading.Lock()
 
 
-def portal() -> LoopThread:
+def shared_loop_thread() -> LoopThread:
     """Return this process's background loop, starting it on first use."""
-    global _portal
+    global _shared_thread
     with _lock:
-        if _portal is None:
-            _portal = LoopThread()
-        return _portal
+        if _shared_thread is None:
+            _shared_thread = LoopThread()
+        return _shared_thread
 
 
 def _before_fork() -> None:
     _lock.acquire()
-    if _portal is not None:
-        _portal.stop()
+    if _shared_thread is not None:
+        _shared_thread.stop()
 
 
 def _after_in_parent() -> None:
-    if _portal is not None:
-        _portal.start()
+    if _shared_thread is not None:
+        _shared_thread.start()
     _lock.release()
 
 
 def _after_in_child() -> None:
-    global _portal
-    if _portal is not None:
-        _portal.abandon()
-        _abandoned.append(_portal)
-        _portal = None
+    global _shared_thread
+    if _shared_thread is not None:
+        _shared_thread.abandon()
+        _abandoned.append(_shared_thread)
+        _shared_thread = None
     _lock.release()
 
 
 def _at_exit() -> None:
-    if _portal is not None:
-        _portal.close()
+    if _shared_thread is not None:
+        _shared_thread.close()
 
 
 os.register_at_fork(before=_before_fork, after_in_parent=_after_in_parent, after_in_child=_after_in_child)

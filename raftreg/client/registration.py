@@ -32,7 +32,7 @@ log = logging.getLogger("raftreg.client")
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 # Handlers that are not replaced. By default, Ctrl-C raises KeyboardInterrupt, which exits the `registered` block or
 # interrupts a notebook cell.
-_LEFT_ALONE: Final = (None, signal.SIG_IGN, signal.default_int_handler)
+_DEFAULT_HANDLERS: Final = (None, signal.SIG_IGN, signal.default_int_handler)
 
 
 class OwnInstance(Protocol):
@@ -49,13 +49,13 @@ class GracefulShutdown:
 
     def __init__(self) -> None:
         self._registrations: set[OwnInstance] = set()
-        self._former: dict[int, tuple[asyncio.AbstractEventLoop | None, Any]] = {}
-        self._heard: set[int] = set()
+        self._previous_handlers: dict[int, tuple[asyncio.AbstractEventLoop | None, Any]] = {}
+        self._received_signals: set[int] = set()
 
     @property
     def precedes_server(self) -> bool:
         """Whether this module has intercepted a server's SIGTERM handler."""
-        return self._former.get(signal.SIGTERM, (None, signal.SIG_DFL))[1] is not signal.SIG_DFL
+        return self._previous_handlers.get(signal.SIGTERM, (None, signal.SIG_DFL))[1] is not signal.SIG_DFL
 
     def add(self, registration: OwnInstance) -> None:
         self._registrations.add(registration)
@@ -64,7 +64,7 @@ class GracefulShutdown:
         """Stop tracking a registration, and restore the signal handlers after the last one."""
         self._registrations.discard(registration)
         if not self._registrations and threading.current_thread() is threading.main_thread():
-            self._let_go()
+            self._restore_handlers()
 
     def come_first(self, *, without_handler: bool = False) -> None:
         """Install this module's signal handlers in front of the current ones. Works only in the main thread.
@@ -75,30 +75,30 @@ class GracefulShutdown:
             return
         loop = asyncio._get_running_loop()
         for number in _SIGNALS:
-            handler, of_loop = signal.getsignal(number), _of_loop(loop, number)
+            handler, of_loop = signal.getsignal(number), _loop_handler(loop, number)
             if of_loop is not None and loop is not None:
-                if of_loop._callback != self._hear:
-                    self._former[number] = loop, of_loop
-                    loop.add_signal_handler(number, self._hear, number)
-            elif handler not in (*_LEFT_ALONE, self._hear) and (
-                _is_known(handler, loop) or (without_handler and _is_unhandled(number))
+                if of_loop._callback != self._on_signal:
+                    self._previous_handlers[number] = loop, of_loop
+                    loop.add_signal_handler(number, self._on_signal, number)
+            elif handler not in (*_DEFAULT_HANDLERS, self._on_signal) and (
+                _is_replaceable(handler, loop) or (without_handler and _is_unhandled(number))
             ):
-                self._former[number] = None, handler
-                signal.signal(number, self._hear)
+                self._previous_handlers[number] = None, handler
+                signal.signal(number, self._on_signal)
 
     def forget(self) -> None:
         """In a forked child, drop the parent's registrations."""
         self._registrations.clear()
 
-    def _hear(self, number: int, frame: FrameType | None = None) -> None:
+    def _on_signal(self, number: int, frame: FrameType | None = None) -> None:
         """Handle a signal: start deregistration the first time, and pass it on the second time."""
-        if number in self._heard or not self._registrations:
-            self._heard.clear()
-            self._let_go()
+        if number in self._received_signals or not self._registrations:
+            self._received_signals.clear()
+            self._restore_handlers()
             signal.raise_signal(number)
             return
-        self._heard.add(number)
-        if len(self._heard) == 1:  # Ctrl-C reaches a worker, and then its parent sends SIGTERM.
+        self._received_signals.add(number)
+        if len(self._received_signals) == 1:  # Ctrl-C reaches a worker, and then its parent sends SIGTERM.
             registrations = list(self._registrations)
             asyncio.run_coroutine_threadsafe(self._end(registrations, number), registrations[0].loop)
 
@@ -108,24 +108,26 @@ class GracefulShutdown:
         for result in await asyncio.gather(*map(asyncio.wrap_future, leaving), return_exceptions=True):
             if result is not None:
                 log.error("cannot deregister an instance, so it expires with its TTL", exc_info=result)
-        if number in self._heard:
+        if number in self._received_signals:
             os.kill(os.getpid(), number)
 
-    def _let_go(self) -> None:
+    def _restore_handlers(self) -> None:
         """Restore the previous handlers, except where ours has since been replaced.
 
         Main thread only. Signal handlers always run there, although under gevent `threading` may report a greenlet.
         """
-        for number, (loop, handler) in self._former.items():
+        for number, (loop, handler) in self._previous_handlers.items():
             if loop is None:
-                if signal.getsignal(number) == self._hear:
+                if signal.getsignal(number) == self._on_signal:
                     signal.signal(number, handler)
-            elif (present := _of_loop(loop, number)) is not None and present._callback == self._hear:
+            elif (
+                present := _loop_handler(loop, number)
+            ) is not None and present._callback == self._on_signal:
                 loop.add_signal_handler(number, handler._callback, *handler._args)
-        self._former.clear()
+        self._previous_handlers.clear()
 
 
-def _is_known(handler: Any, loop: asyncio.AbstractEventLoop | None) -> bool:
+def _is_replaceable(handler: Any, loop: asyncio.AbstractEventLoop | None) -> bool:
     """Return whether this module can safely replace a Python signal handler.
 
     It cannot replace uvloop's, which hides its callback. Without a loop, the default action is left alone, because the
@@ -143,7 +145,7 @@ def _is_unhandled(number: int) -> bool:
     return not int(status.partition(b"\nSigCgt:")[2].partition(b"\n")[0] or b"0", 16) >> (number - 1) & 1
 
 
-def _of_loop(loop: asyncio.AbstractEventLoop | None, number: int) -> Any:
+def _loop_handler(loop: asyncio.AbstractEventLoop | None, number: int) -> Any:
     """Return the event loop's handler for a signal. asyncio has no public API for this, and uvloop hides it."""
     return getattr(loop, "_signal_handlers", {}).get(number)
 
@@ -153,7 +155,7 @@ os.register_at_fork(after_in_child=stopping.forget)
 
 
 _BEATS_PER_TTL: Final = 3
-_LOOK_S: Final = 0.05  # poll interval while the port is not yet listening
+_POLL_S: Final = 0.05  # poll interval while the port is not yet listening
 _STARTS_S: Final = 5.0  # warn if the port is not listening after this long
 _RETRY_S: Final = 1.0  # after a registration that failed
 _LEAVE_S: Final = 2.0  # timeout for deregistration; after that the TTL expires
@@ -209,8 +211,8 @@ class RegisteredProgram:
     ) -> None:
         """A `worker` exits after its server has closed the port, unless a signal arrives first."""
         self._requests, self._what, self._timeout_s, self._worker = requests, what, timeout_s, worker
-        self._over = asyncio.Event()
-        self._keeping: asyncio.Task[None] | None = None
+        self._finished = asyncio.Event()
+        self._heartbeat_task: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[bool] | None = None
         self._address = what.address
         self._may_be_there = False
@@ -228,7 +230,9 @@ class RegisteredProgram:
         stopping.add(self)
         if self._worker is not None:
             stopping.come_first()  # servers install their signal handlers before they run start-up hooks
-        self._keeping = asyncio.create_task(self._keep(), name=f"raftreg: {self._what.service} is registered")
+        self._heartbeat_task = asyncio.create_task(
+            self._keep(), name=f"raftreg: {self._what.service} is registered"
+        )
         return self
 
     async def __aexit__(
@@ -248,23 +252,27 @@ class RegisteredProgram:
         if is_first and was_registered and (told or self._worker is None):
             await asyncio.sleep(self._what.drain)
 
-    async def _deregister(self, told: bool) -> bool:
+    async def _deregister(self, is_explicit: bool) -> bool:
         """Deregister unless other workers remain. Return whether the instance was registered."""
-        self._over.set()
-        if self._keeping is not None:
+        self._finished.set()
+        if self._heartbeat_task is not None:
             # Let a pending registration finish, or it could arrive after the deregistration.
-            await asyncio.wait({self._keeping}, timeout=_LEAVE_S)
-            self._keeping.cancel()
+            await asyncio.wait({self._heartbeat_task}, timeout=_LEAVE_S)
+            self._heartbeat_task.cancel()
         was_registered, self.registered = self.registered, False
         try:
             if self.id is None or not (self._may_be_there or self._worker):
                 return False  # Another worker may have registered the instance.
             # A worker that exits before registering was signalled before our handler was installed.
-            told = told or not was_registered
-            left = AfterWorkerExit.NOTHING if self._worker is None else await self._worker.leave(told=told)
+            is_explicit = is_explicit or not was_registered
+            left = (
+                AfterWorkerExit.NOTHING
+                if self._worker is None
+                else await self._worker.leave(told=is_explicit)
+            )
             if left is AfterWorkerExit.NOTHING:
-                asked = RegistryRequest("PUT", f"/v1/agent/service/deregister/{self.id}", accept=(200, 404))
-                await self._requests.send(asked, _LEAVE_S)
+                request = RegistryRequest("PUT", f"/v1/agent/service/deregister/{self.id}", accept=(200, 404))
+                await self._requests.send(request, _LEAVE_S)
             elif left is AfterWorkerExit.A_GAP:
                 await self._register(max(self._what.ttl, _BEGINS_S))
         except RaftregError as failure:
@@ -276,13 +284,13 @@ class RegisteredProgram:
 
     async def _keep(self) -> None:
         """Register the instance and send heartbeats. Register again if the registry has lost it."""
-        while not self._over.is_set():
+        while not self._finished.is_set():
             pause_s = _RETRY_S
             try:
                 await self._find_address()
                 if not self.registered:
                     await self._until_listening()
-                    if self._over.is_set():
+                    if self._finished.is_set():
                         return
                     stopping.come_first()  # a listening server has installed its signal handlers
                     await self._register(self._what.ttl)
@@ -293,7 +301,9 @@ class RegisteredProgram:
             except RaftregError as failure:
                 log.warning("%s: %s", self.id or self._what.service, failure)
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._over.wait(), pause_s * self._requests.clock.uniform(0.8, 1.0))
+                await asyncio.wait_for(
+                    self._finished.wait(), pause_s * self._requests.clock.uniform(0.8, 1.0)
+                )
 
     async def _find_address(self) -> None:
         """Find the local address that reaches the nodes. Raises Unavailable if no node name resolves."""
@@ -305,7 +315,7 @@ class RegisteredProgram:
     async def _until_listening(self) -> None:
         """Return once the port accepts connections, because frameworks run their start-up hooks before they listen."""
         warn_at = self._requests.clock.now() + _STARTS_S
-        while not self._over.is_set():
+        while not self._finished.is_set():
             if self._requests.clock.now() > warn_at:
                 warn_at = math.inf
                 log.warning(
@@ -319,13 +329,13 @@ class RegisteredProgram:
                         _, writer = await asyncio.open_connection(host, self._what.port)
                     writer.close()
                     return
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
     async def _register(self, ttl_s: float) -> None:
         self._may_be_there = True
         body = json.dumps(self._definition(ttl_s)).encode()
-        asked = RegistryRequest("PUT", "/v1/agent/service/register", body=body)
-        await self._requests.send(asked, self._timeout_s)
+        request = RegistryRequest("PUT", "/v1/agent/service/register", body=body)
+        await self._requests.send(request, self._timeout_s)
         self.registered = True
         log.info("registered %s", self.id)
         await self._beat()  # a record from a previous run may still have its old status

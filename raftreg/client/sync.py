@@ -12,7 +12,7 @@ from raftreg.client.discovery import HttpSession
 from raftreg.client.failover import Stats
 from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.load_balancing import Picker, round_robin
-from raftreg.client.loop_thread import LoopThread, _calling, portal
+from raftreg.client.loop_thread import LoopThread, _calling, shared_loop_thread
 
 T = TypeVar("T")
 
@@ -24,7 +24,7 @@ P = ParamSpec("P")
 class Blocking:
     """A synchronous wrapper around an asynchronous object."""
 
-    def _behind(self) -> Any:
+    def _wrapped(self) -> Any:
         """Return the wrapped object."""
         raise NotImplementedError
 
@@ -36,7 +36,7 @@ def called(
 
     @functools.wraps(function)
     def call(self: Blocking, /, *arguments: P.args, **named: P.kwargs) -> T:
-        return portal().run(function(self._behind(), *arguments, **named))
+        return shared_loop_thread().run(function(self._wrapped(), *arguments, **named))
 
     return call
 
@@ -51,7 +51,7 @@ def called_here(
 
     @functools.wraps(function)
     def call(self: Blocking, /, *arguments: P.args, **named: P.kwargs) -> T:
-        coroutine = function(self._behind(), *arguments, **named)
+        coroutine = function(self._wrapped(), *arguments, **named)
         _calling.is_here = True
         try:
             coroutine.send(None)
@@ -59,7 +59,7 @@ def called_here(
             return result.value  # type: ignore[no-any-return]
         finally:
             _calling.is_here = False
-        return portal().run(coroutine)
+        return shared_loop_thread().run(coroutine)
 
     return call
 
@@ -72,15 +72,15 @@ def entered(
     @functools.wraps(function)
     @contextmanager
     def enter(self: Blocking, /, *arguments: P.args, **named: P.kwargs) -> Iterator[T]:
-        manager = function(self._behind(), *arguments, **named)
-        value = portal().run(manager.__aenter__())
+        manager = function(self._wrapped(), *arguments, **named)
+        value = shared_loop_thread().run(manager.__aenter__())
         try:
             yield value
         except BaseException as error:
-            if not portal().run(manager.__aexit__(type(error), error, error.__traceback__)):
+            if not shared_loop_thread().run(manager.__aexit__(type(error), error, error.__traceback__)):
                 raise
         else:
-            portal().run(manager.__aexit__(None, None, None))
+            shared_loop_thread().run(manager.__aexit__(None, None, None))
 
     return enter
 
@@ -92,15 +92,15 @@ def iterated(
 
     @functools.wraps(function)
     def iterate(self: Blocking, /, *arguments: P.args, **named: P.kwargs) -> Iterator[T]:
-        values: Any = function(self._behind(), *arguments, **named)
+        values: Any = function(self._wrapped(), *arguments, **named)
         try:
             while True:
                 try:
-                    yield portal().run(values.__anext__())
+                    yield shared_loop_thread().run(values.__anext__())
                 except StopAsyncIteration:
                     return
         finally:
-            portal().run(values.aclose())
+            shared_loop_thread().run(values.aclose())
 
     return iterate
 
@@ -111,8 +111,8 @@ class KeyValues(Blocking):
     def __init__(self, client: "Client") -> None:
         self._client = client
 
-    def _behind(self) -> AsyncKeyValues:
-        return self._client._behind().kv
+    def _wrapped(self) -> AsyncKeyValues:
+        return self._client._wrapped().kv
 
     get = called(AsyncKeyValues.get)
     list = called(AsyncKeyValues.list)
@@ -145,17 +145,17 @@ class Client(Blocking):
             "token": token,
         }
         self._client = AsyncClient(**self._arguments)
-        self._portal: LoopThread | None = None
+        self._loop_thread: LoopThread | None = None
         self.kv = KeyValues(self)
 
-    def _behind(self) -> AsyncClient:
+    def _wrapped(self) -> AsyncClient:
         """Return the wrapped client. After a fork, create a new one that inherits the cached lookups."""
-        present = portal()
-        if self._portal is not present:
-            if self._portal is not None:
-                former, self._client = self._client, AsyncClient(**self._arguments)
-                present.run(self._client._inherit(former))
-            self._portal = present
+        present = shared_loop_thread()
+        if self._loop_thread is not present:
+            if self._loop_thread is not None:
+                previous, self._client = self._client, AsyncClient(**self._arguments)
+                present.run(self._client._inherit(previous))
+            self._loop_thread = present
             present.at_exit(self._client.close)
         return self._client
 
@@ -174,10 +174,10 @@ class Client(Blocking):
 
     def close(self) -> None:
         """Stop all watches and close the connections."""
-        if self._portal is portal():
-            self._portal.not_at_exit(self._client.close)
-            self._portal.run(self._client.close())
-            self._portal = None
+        if self._loop_thread is shared_loop_thread():
+            self._loop_thread.not_at_exit(self._client.close)
+            self._loop_thread.run(self._client.close())
+            self._loop_thread = None
 
     lookup = called_here(AsyncClient.lookup)
     pick = called_here(AsyncClient.pick)
@@ -218,4 +218,4 @@ class Client(Blocking):
 
         A failed GET is retried on another instance. The session is closed with this client.
         """
-        return HttpSession(lambda: self._behind().http(service, tag=tag, by=by, prefer=prefer))
+        return HttpSession(lambda: self._wrapped().http(service, tag=tag, by=by, prefer=prefer))

@@ -86,8 +86,8 @@ class Requests(Sender[ProgramAttempt]):
                 self._accepted(reply, asked)
             yield response
 
-    def _begin(self, node: KnownNode, asked: RegistryRequest, headers: Mapping[str, str]) -> ProgramAttempt:
-        return asyncio.create_task(self._try(node, asked, headers))
+    def _begin(self, node: KnownNode, request: RegistryRequest, headers: Mapping[str, str]) -> ProgramAttempt:
+        return asyncio.create_task(self._try(node, request, headers))
 
     async def _wait(self, attempts: Collection[ProgramAttempt], seconds: float) -> Collection[ProgramAttempt]:
         done, _ = await asyncio.wait(attempts, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
@@ -96,35 +96,35 @@ class Requests(Sender[ProgramAttempt]):
     async def _pause(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    def _no_answer(self, asked: RegistryRequest, timeout_s: float) -> Exception:
+    def _no_answer(self, request: RegistryRequest, timeout_s: float) -> Exception:
         """Return Unknown for a write that may have happened, else Unavailable."""
-        error = Unknown if asked.method != "GET" and asked.may_have_happened else Unavailable
-        return error(redact(asked.what), timeout_s, tuple(asked.tries.values()))
+        error = Unknown if request.method != "GET" and request.may_have_happened else Unavailable
+        return error(redact(request.what), timeout_s, tuple(request.tries.values()))
 
     async def _try(
-        self, node: KnownNode, asked: RegistryRequest, headers: Mapping[str, str]
+        self, node: KnownNode, request: RegistryRequest, headers: Mapping[str, str]
     ) -> Reply | NodeFailure:
         """Send the request to one node."""
         began = self.clock.now()
-        result = await self._exchange(node, asked, headers)
+        result = await self._exchange(node, request, headers)
         if log.isEnabledFor(logging.DEBUG):
-            said = result.status if isinstance(result, Reply) else result.why
+            outcome = result.status if isinstance(result, Reply) else result.why
             log.debug(
                 "%s, %.0f ms",
-                redact(f"{asked.what} at {node.url}: {said}"),
+                redact(f"{request.what} at {node.url}: {outcome}"),
                 1000 * (self.clock.now() - began),
             )
         return result
 
     async def _exchange(
-        self, node: KnownNode, asked: RegistryRequest, headers: Mapping[str, str]
+        self, node: KnownNode, request: RegistryRequest, headers: Mapping[str, str]
     ) -> Reply | NodeFailure:
         named = {**headers, **self._credentials()}
         try:
             async with self._opened().request(
-                asked.method,
-                self._url(node, asked),
-                data=asked.body or None,
+                request.method,
+                self._url(node, request),
+                data=request.body or None,
                 headers=named,
                 allow_redirects=False,
                 **self._trust(node),
@@ -137,11 +137,11 @@ class Requests(Sender[ProgramAttempt]):
             if isinstance(cause, ssl.SSLError) and rejects_client(cause):
                 return NodeFailure(_tls_reason(cause), is_definite=True)
             return NodeFailure(f"broke off: {redact(str(error)) or type(error).__name__}", is_definite=False)
-        return find_failure(reply, asked) or reply
+        return find_failure(reply, request) or reply
 
     @staticmethod
-    def _url(node: KnownNode, asked: RegistryRequest) -> URL:
-        return URL(node.url + request_target(asked.path, asked.parameters), encoded=True)
+    def _url(node: KnownNode, request: RegistryRequest) -> URL:
+        return URL(node.url + request_target(request.path, request.parameters), encoded=True)
 
     def _trust(self, node: KnownNode) -> dict[str, Any]:
         """Return aiohttp's TLS arguments for the node."""

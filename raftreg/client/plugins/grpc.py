@@ -24,7 +24,7 @@ _KINDS: Final = {
     "stream_unary": grpc.aio.StreamUnaryClientInterceptor,
     "stream_stream": grpc.aio.StreamStreamClientInterceptor,
 }
-_NOWHERE: Final = "127.0.0.1:9"  # never dialled: the interceptors redirect every call
+_PLACEHOLDER_TARGET: Final = "127.0.0.1:9"  # never dialled: the interceptors redirect every call
 _GRACE_S: Final = 3600.0  # for calls in progress on an instance that was removed
 _TRIES: Final = 3  # instances to try while connections fail
 _POLL_S: Final = 0.05
@@ -63,7 +63,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         self._closing: set[asyncio.Task[None]] = set()
         self._codecs: dict[str, tuple[Any, Any]] = {}
         interceptors = [self._interceptor(name, base) for name, base in _KINDS.items()]
-        self._base = grpc.aio.insecure_channel(_NOWHERE, interceptors=interceptors)
+        self._base = grpc.aio.insecure_channel(_PLACEHOLDER_TARGET, interceptors=interceptors)
 
     def unary_unary(self, method: str, *codec: Any, **named: Any) -> Any:
         return self._calls("unary_unary", method, *codec, **named)

@@ -4,7 +4,7 @@ import atexit
 import os
 from typing import TypeVar, Unpack
 
-from raftreg.client.loop_thread import portal
+from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.plugins.workers import Options, registered_worker
 from raftreg.client.registration import stopping
 from raftreg.client.sync import Client
@@ -21,9 +21,9 @@ def registered(
 
     With gunicorn's `--preload` this runs in the master process, otherwise in each worker.
     """
-    behind = None if registry is None else registry._behind()
+    behind = None if registry is None else registry._wrapped()
     worker = registered_worker(behind, service, port, options)
-    portal().run(worker.__aenter__())
+    shared_loop_thread().run(worker.__aenter__())
     stopping.come_first(without_handler=True)
     # With `--preload`, gunicorn has installed its signal handlers by the first fork.
     os.register_at_fork(after_in_parent=stopping.come_first)
@@ -31,7 +31,7 @@ def registered(
 
     def leave() -> None:
         if os.getpid() == process:  # forked children inherit the atexit hook
-            portal().run(worker.__aexit__(None, None, None))
+            shared_loop_thread().run(worker.__aexit__(None, None, None))
 
     atexit.register(leave)
     return app
