@@ -122,8 +122,8 @@ def load(
 
     `flags` maps names of settings to text; None means not given. `file` overrides RAFTREG_CONFIG.
     """
-    known = [*(setting.variable for setting in SETTINGS), *OTHER_VARIABLES]
-    warnings = list(misspelt_variables(environ, known))
+    variables = [*(setting.variable for setting in SETTINGS), *OTHER_VARIABLES]
+    warnings = list(misspelt_variables(environ, variables))
     file = file or file_of(environ)
     values = SettingValues(given_values(flags, environ, file))
     config = _dev_config(values, warnings) if in_dev else _agent_config(values, warnings)
@@ -154,14 +154,14 @@ def explain(
 ) -> tuple[list[EffectiveSetting], tuple[str, ...]]:
     """Return an agent's effective settings and warnings. Raises one ConfigError for all malformed values."""
     given = given_values(flags, environ, file)
-    mistakes = []
+    errors = []
     for setting in SETTINGS:
         try:
             SettingValues.parse(setting, given.get(setting.name))
         except ConfigError as error:
-            mistakes.append(str(error))
-    if mistakes:
-        raise ConfigError("; ".join(mistakes))
+            errors.append(str(error))
+    if errors:
+        raise ConfigError("; ".join(errors))
     warnings = load(flags, environ, file).warnings
     return [_used(setting, given.get(setting.name)) for setting in SETTINGS], warnings
 

@@ -16,11 +16,11 @@ T = TypeVar("T")
 # --- Warnings and spelling suggestions
 
 
-def _close(word: str, known: Iterable[str], cutoff: float) -> list[str]:
+def _close(word: str, candidates: Iterable[str], cutoff: float) -> list[str]:
     """Return a list with the closest match, or an empty list."""
     import difflib  # imported late, since it is rarely needed
 
-    return difflib.get_close_matches(word, list(known), n=1, cutoff=cutoff)
+    return difflib.get_close_matches(word, list(candidates), n=1, cutoff=cutoff)
 
 
 def did_you_mean(word: str, known: Sequence[str]) -> str:
