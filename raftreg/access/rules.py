@@ -11,7 +11,7 @@ from raftreg.access import catalog_rules
 from raftreg.access.authorizer import HIDDEN as HIDDEN
 from raftreg.access.authorizer import Authorizer
 from raftreg.duties.autopilot import HEALTH_CALL
-from raftreg.duties.cluster_history import FIGURES_CALL, VIEW_CALL
+from raftreg.duties.cluster_history import STATS_CALL, VIEW_CALL
 from raftreg.duties.feature_levels import LEVEL_CALL
 from raftreg.duties.messages import AGAIN_CALL, RENEWAL_CALL, TTL_CALL
 from raftreg.duties.sessions import TIMES_CALL
@@ -334,7 +334,7 @@ MESSAGES: Final[Mapping[str, Rule]] = {
     TIMES_CALL: _needs("operator", "read"),
     HEALTH_CALL: _needs("operator", "read"),
     VIEW_CALL: _needs("operator", "read"),
-    FIGURES_CALL: _needs("operator", "write"),
+    STATS_CALL: _needs("operator", "write"),
     LEVEL_CALL: _needs("operator", "write"),
 }
 

@@ -12,7 +12,7 @@ from raftreg.state.queries import RestoreProgress
 log = logging.getLogger(__name__)
 
 ABANDONED_AFTER_S: Final = 60.0  # since the last chunk
-_LOOK_S: Final = 5.0
+_POLL_S: Final = 5.0
 
 
 class RestoreDuty:
@@ -36,4 +36,4 @@ class RestoreDuty:
         elif progress is not None and now - self._since >= ABANDONED_AFTER_S:
             log.warning("a restore was never finished: dropping its %d parts", progress[1])
             await self._registry.write(RestoreAbandon(progress[0]), as_leader=True)
-        return _LOOK_S
+        return _POLL_S

@@ -11,7 +11,7 @@ from raftreg.state.features.acl import AclBootstrap, AclModeSet, TokenDelete
 from raftreg.versions import TOKENS
 
 log = logging.getLogger(__name__)
-_LOOK_S: Final = 5.0
+_POLL_S: Final = 5.0
 _SOON_S: Final = 0.2  # while a setting is waiting to be applied
 _FOLLOWS_S: Final = 3600.0  # on a follower; a leader change wakes all duties anyway
 _REMOVED_MAX: Final = 100  # tokens per step
@@ -44,7 +44,7 @@ class AclDuty:
         lacks_token = self.secret is not None and self.secret not in acl.accessors
         lacks_mode = stricter(acl.mode, self._mode) != acl.mode
         if registry.state.level < TOKENS:
-            return _SOON_S if lacks_token or lacks_mode else _LOOK_S
+            return _SOON_S if lacks_token or lacks_mode else _POLL_S
         if lacks_token:
             await self._create_token(str(self.secret))
         if lacks_mode:
@@ -52,7 +52,7 @@ class AclDuty:
             log.info("access control is %s: required by this node's acl setting", self._mode)
         for accessor in self._expired()[:_REMOVED_MAX]:
             await registry.write(TokenDelete(accessor), as_leader=True)
-        return _LOOK_S
+        return _POLL_S
 
     def _expired(self) -> list[str]:
         """Return the accessors of the tokens that can be deleted.

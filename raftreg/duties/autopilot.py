@@ -46,7 +46,7 @@ _HEALTH_POLL_S: Final = 1.0
 _IDLE_S: Final = 5.0
 
 
-class _Seen(MutableStruct):
+class _ServerHealth(MutableStruct):
     """A server's health. `since` is the Unix time at which `healthy` last changed."""
 
     healthy: bool
@@ -60,7 +60,7 @@ class ServerHealthDuty:
 
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
-        self._seen: dict[str, _Seen] = {}
+        self._seen: dict[str, _ServerHealth] = {}
         self._leads = False
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
@@ -71,13 +71,13 @@ class ServerHealthDuty:
         if status.role != "leader":
             self._seen.clear()
             return _IDLE_S
-        self._look(status)
+        self._update_health(status)
         return _HEALTH_POLL_S
 
     async def on_call(self, caller: str, payload: object) -> object:
         """Return one row per server, sorted by name, with the fields of `ServerHealth`."""
         status = self._registry.consensus.status()
-        self._look(status)
+        self._update_health(status)
         return [
             [
                 peer.id,
@@ -91,14 +91,14 @@ class ServerHealthDuty:
             for peer in status.peers
         ]
 
-    def _look(self, status: Status) -> None:
+    def _update_health(self, status: Status) -> None:
         settings = self._registry.local(AutopilotConfig()).value
-        seen: dict[str, _Seen] = {}
+        seen: dict[str, _ServerHealth] = {}
         for peer in status.peers:
             healthy = is_healthy(peer, status, settings)
             before = self._seen.get(peer.id)
             if before is None or before.healthy != healthy:
-                before = _Seen(healthy, self._registry.clock.wall())
+                before = _ServerHealth(healthy, self._registry.clock.wall())
             seen[peer.id] = before
         self._seen = seen
 
@@ -117,7 +117,7 @@ LAPSE_S: Final = 2.0  # a shorter lag does not restart a learner's stabilization
 URGENT_S: Final = 3.0  # maximum stabilization time while the number of voters is even
 STAYS_S: Final = 5.0  # a pending node must stay connected this long before it is added
 VOTERS_MIN: Final = 3  # cleanup leaves at least this many
-_LOOK_S: Final = 0.5
+_POLL_S: Final = 0.5
 
 _REFUSED_S: Final = 5.0  # retry interval for a rejected change
 
@@ -131,18 +131,18 @@ class MemberWatch:
 
     def __init__(self, began: float) -> None:
         self._began = began
-        self._kept_up: dict[str, tuple[float, float]] = {}  # first and last time seen caught up
+        self._caught_up_spans: dict[str, tuple[float, float]] = {}  # first and last time seen caught up
 
     def look(self, status: Status, now: float) -> None:
         """Record which members are caught up now."""
         for peer in status.peers:
             if peer.connected and peer.caught_up and not is_silent(peer, status):
-                since, _ = self._kept_up.get(peer.id, (now, now))
-                self._kept_up[peer.id] = since, now
+                since, _ = self._caught_up_spans.get(peer.id, (now, now))
+                self._caught_up_spans[peer.id] = since, now
         members = {peer.id for peer in status.peers}
-        self._kept_up = {
+        self._caught_up_spans = {
             member: (since, seen)
-            for member, (since, seen) in self._kept_up.items()
+            for member, (since, seen) in self._caught_up_spans.items()
             if member in members and now - seen <= LAPSE_S
         }
 
@@ -158,7 +158,7 @@ class MemberWatch:
 
     def kept_up_s(self, peer: PeerStatus, now: float) -> float:
         """Return the seconds for which a learner has been caught up, or 0."""
-        return now - self._kept_up.get(peer.id, (now, now))[0]
+        return now - self._caught_up_spans.get(peer.id, (now, now))[0]
 
 
 class AutopilotOptions(FrozenStruct, frozen=True):
@@ -197,14 +197,14 @@ def _rejoin(status: Status, dead: Sequence[PeerStatus]) -> MemberChange | None:
             continue
         if _learners(status, others):
             continue  # Another learner is catching up already.
-        for stranger in status.strangers:
-            if _comes_for(stranger, old):
-                return MemberChange("replace", stranger.id, old.id, not old.voter and old.standby)
+        for pending_node in status.strangers:
+            if _is_replacement_for(pending_node, old):
+                return MemberChange("replace", pending_node.id, old.id, not old.voter and old.standby)
     return None
 
 
-def _comes_for(stranger: StrangerStatus, old: PeerStatus) -> bool:
-    return stranger.name.lower() == old.name.lower() and stranger.connected_s >= STAYS_S
+def _is_replacement_for(pending_node: StrangerStatus, old: PeerStatus) -> bool:
+    return pending_node.name.lower() == old.name.lower() and pending_node.connected_s >= STAYS_S
 
 
 def _learners(status: Status, peers: Iterable[PeerStatus]) -> list[PeerStatus]:
@@ -216,20 +216,20 @@ def _admission(status: Status) -> MemberChange | None:
     """Add a pending node whose name no member has, unless a learner is still catching up."""
     if not all(peer.caught_up for peer in _learners(status, status.peers)):
         return None
-    for stranger in status.strangers:
-        if stranger.connected_s >= STAYS_S and _may_come(status, stranger):
-            return MemberChange("add", stranger.id)
+    for pending_node in status.strangers:
+        if pending_node.connected_s >= STAYS_S and _may_join(status, pending_node):
+            return MemberChange("add", pending_node.id)
     return None
 
 
-def _may_come(status: Status, stranger: StrangerStatus) -> bool:
+def _may_join(status: Status, pending_node: StrangerStatus) -> bool:
     """Return False if a member has the node's name, or if it was removed and has not restarted since."""
     names = {peer.name.lower() for peer in status.peers}
-    return stranger.name.lower() not in names and not stranger.was_removed
+    return pending_node.name.lower() not in names and not pending_node.was_removed
 
 
 def _promotion(
-    status: Status, settings: Autopilot, watch: MemberWatch, now: float, wishes: AutopilotOptions
+    status: Status, settings: Autopilot, watch: MemberWatch, now: float, options: AutopilotOptions
 ) -> MemberChange | None:
     is_odd = sum(peer.voter for peer in status.peers) % 2 == 1
     needed_s = settings.server_stabilization_ns / 1e9
@@ -240,8 +240,8 @@ def _promotion(
         for peer in status.peers
         if not peer.voter and not peer.standby and peer.caught_up and watch.kept_up_s(peer, now) >= needed_s
     ]
-    if wishes.admit and is_odd and len(ready) == 1:
-        ready = [member for member in ready if member in wishes.called]
+    if options.admit and is_odd and len(ready) == 1:
+        ready = [member for member in ready if member in options.called]
     return MemberChange("promote", ready[0]) if ready else None
 
 
@@ -266,11 +266,11 @@ class AutopilotDuty:
     def __init__(self, registry: Registry, *, rejoin: bool = False, admit: bool = False) -> None:
         """`rejoin` replaces wiped members automatically; `admit` adds new nodes automatically."""
         self._registry = registry
-        self._wishes = AutopilotOptions(rejoin, admit, registry.membership.called)
+        self._options = AutopilotOptions(rejoin, admit, registry.membership.called)
         self._watch: MemberWatch | None = None
         self._epoch: Epoch | None = None
         self._refused = ""
-        self._told: set[str] = set()
+        self._logged: set[str] = set()
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         pass
@@ -288,11 +288,11 @@ class AutopilotDuty:
         self._watch.look(status, now)
         self._log_pending_nodes(status)
         settings = self._registry.local(AutopilotConfig()).value
-        step = next_step(status, settings, self._watch, now, self._wishes)
+        step = next_step(status, settings, self._watch, now, self._options)
         if step is None:
             # Without pending nodes, learners or unreachable members, no change can be needed soon.
             busy = status.strangers or any(not peer.voter or is_silent(peer, status) for peer in status.peers)
-            return _LOOK_S if busy else 2 * _LOOK_S
+            return _POLL_S if busy else 2 * _POLL_S
         return await self._take(step)
 
     async def _take(self, step: MemberChange) -> float:
@@ -311,17 +311,17 @@ class AutopilotDuty:
     def _log_pending_nodes(self, status: Status) -> None:
         """Log advice once for each pending node."""
         waiting = {node.id for node in status.strangers}
-        self._told &= waiting
+        self._logged &= waiting
         for node in status.strangers:
-            if node.id in self._told:
+            if node.id in self._logged:
                 continue
-            self._told.add(node.id)
+            self._logged.add(node.id)
             back = is_back(status, node)
-            if back and self._wishes.rejoin:
+            if back and self._options.rejoin:
                 log.info(
                     "%s is back with an empty data directory: it will replace its old member soon", node.name
                 )
-            elif self._wishes.admit and _may_come(status, node):
+            elif self._options.admit and _may_join(status, node):
                 log.info("%s waits to be added, which happens soon", node.name)
             else:
                 log.log(logging.WARNING if back else logging.INFO, "%s", advice_on_pending_node(status, node))

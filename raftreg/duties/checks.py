@@ -122,7 +122,7 @@ class CheckDuty:
         self._seen = CheckChangeTracker(registry)
         self._leading = False
         self._epoch: Epoch | None = None
-        self._next_look = 0.0
+        self._next_scan_at = 0.0
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         """Wake the duty after a change of nodes or checks."""
@@ -189,25 +189,25 @@ class CheckDuty:
     async def step(self) -> float:
         """Apply all due deadlines. Return the seconds until the next one."""
         if not self._registry.is_leader():
-            self._rest()
+            self._drop_deadlines()
             return _IDLE_S
         now, epoch = self._clock.now(), self._registry.standing.epoch()
         if not self._leading or epoch != self._epoch:
-            self._rest()
+            self._drop_deadlines()
             self._leading, self._epoch = True, epoch
             self._seen.forget()
-            self._next_look = now
+            self._next_scan_at = now
         updates: list[Action] = []
-        if now >= self._next_look:
-            updates = await self._look(now)
-            self._next_look = now + max(_PAUSE_S_MIN, (self._clock.now() - now) * _PAUSE_FACTOR)
+        if now >= self._next_scan_at:
+            updates = await self._process_changes(now)
+            self._next_scan_at = now + max(_PAUSE_S_MIN, (self._clock.now() - now) * _PAUSE_FACTOR)
         actions = [*self._expiries(now), *updates]
         for begin in range(0, len(actions), AT_ONCE_MAX):
             some = actions[begin : begin + AT_ONCE_MAX]
-            await asyncio.gather(*(self._carry_out(command, again) for command, again in some))
+            await asyncio.gather(*(self._write_action(command, again) for command, again in some))
         return self._pause_s()
 
-    def _rest(self) -> None:
+    def _drop_deadlines(self) -> None:
         """Drop all deadlines after losing leadership, or after a pause."""
         if self._leading:
             self._leading = False
@@ -217,7 +217,7 @@ class CheckDuty:
             self._aliases.clear()
             self._seen.forget()
 
-    async def _look(self, now: float) -> list[Action]:
+    async def _process_changes(self, now: float) -> list[Action]:
         """Process changed checks in batches, and return the resulting alias check updates."""
         targets: set[str] = set()
         effort = 0
@@ -262,7 +262,7 @@ class CheckDuty:
             actions.append((deregister, partial(self._reaping.retry, key, now)))
         return actions
 
-    async def _carry_out(self, command: Command, again: Callable[[], None]) -> None:
+    async def _write_action(self, command: Command, again: Callable[[], None]) -> None:
         """Write a command, and schedule a retry if the write failed or its precondition was stale."""
         try:
             written = await self._registry.write(command, as_leader=True)
@@ -286,5 +286,5 @@ class CheckDuty:
         times = [now + _IDLE_S]
         times.extend(time for time in (self._ttl.next_due(), self._reaping.next_due()) if time is not None)
         if self._seen.pending:
-            times.append(self._next_look)
+            times.append(self._next_scan_at)
         return max(min(times) - now, 0.0)

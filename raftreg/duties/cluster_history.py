@@ -16,21 +16,21 @@ from raftreg.structs import MutableStruct
 from raftreg.versions import TIMES
 
 VIEW_CALL: Final = "cluster-view"
-FIGURES_CALL: Final = "node-figures"
+STATS_CALL: Final = "node-figures"
 SAMPLES_MAX: Final = 900  # one per second for 15 minutes
 ELECTIONS_MAX: Final = 100
 _SILENT_S: Final = 1.0  # a member with no contact for this long is not shown as alive
-_FIGURES_S: Final = 5.0
-_SHARED_SAMPLES: Final = 8  # more than are taken in _FIGURES_S
+_STATS_S: Final = 5.0
+_SHARED_SAMPLES: Final = 8  # more than are taken in _STATS_S
 _NEARBY_MS: Final = 1000
 _QUOTA_S: Final = 1.0
 _QUOTA_RETRY_S: Final = 0.1
 _JUMP: Final = 500_000  # a larger jump of the index is a restore, not writes
 
-Figures = list[object]  # version, last snapshot index, free disk bytes
+NodeStats = list[object]  # version, last snapshot index, free disk bytes
 
 
-class _Led(MutableStruct):
+class _LeaderTerm(MutableStruct):
     """The last known leader, its term, and the time of its last contact in seconds."""
 
     name: str | None = None
@@ -48,11 +48,11 @@ class ClusterDuty:
         self._registry = registry
         self._samples: deque[list[object]] = deque(maxlen=SAMPLES_MAX)
         self._elections: deque[list[object]] = deque(maxlen=ELECTIONS_MAX)
-        self._figures: dict[str, Figures] = {}  # by node name
+        self._stats: dict[str, NodeStats] = {}  # by node name
         self._seen = registry.clock.now(), registry.state.index
         self._was_caught_up = registry.standing.has_caught_up
-        self._led = _Led()
-        registry.consensus.on_change(self._look_at_leader)
+        self._last_leader = _LeaderTerm()
+        registry.consensus.on_change(self._track_leader)
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         pass
@@ -60,7 +60,7 @@ class ClusterDuty:
     async def step(self) -> float:
         registry = self._registry
         status, now, index = registry.consensus.status(), registry.clock.now(), registry.state.index
-        self._look_at_leader()
+        self._track_leader()
         (since, before), leads = self._seen, status.role == "leader"
         if now - since < 0.9:  # Woken early by a leader change.
             return 1.0 - (now - since)
@@ -92,10 +92,10 @@ class ClusterDuty:
     def _wall_ms(self) -> int:
         return int(self._registry.clock.wall() * 1000)
 
-    def _look_at_leader(self) -> None:
+    def _track_leader(self) -> None:
         """Record a new election, even of the same leader, with the time spent without a leader."""
         status, now = self._registry.consensus.status(), self._registry.clock.now()
-        led, leader = self._led, status.leader_name
+        led, leader = self._last_leader, status.leader_name
         if leader != led.name and not led.is_lost:
             # The last sample is up to a second old, and the leader may have been in contact since.
             for peer in status.peers:
@@ -105,7 +105,7 @@ class ClusterDuty:
         if leader is not None and (leader, status.term) != (led.name, led.term):
             gap_ms = None if led.name is None else max(0, round((now - led.heard_at) * 1000))
             self._elections.append([self._wall_ms(), status.term, leader, led.name, gap_ms])
-            self._led = _Led(leader, status.term, now)
+            self._last_leader = _LeaderTerm(leader, status.term, now)
         elif leader is not None:
             led.heard_at = now - min(status.leader_contact_s, now - led.heard_at)
 
@@ -118,7 +118,7 @@ class ClusterDuty:
             self._registry.quota.learn(payload)
             return self._registry.quota.reports()
         if isinstance(payload, list):
-            self._figures[caller] = payload
+            self._stats[caller] = payload
             return list(self._samples)[-_SHARED_SAMPLES:]
         return None
 
@@ -163,7 +163,7 @@ class ClusterDuty:
                     "Role": "voter" if peer.voter else "standby" if peer.standby else "learner",
                     "Alive": is_alive,
                     "Lag": None if match is None else max(0, status.last_index - match),
-                    **_named(self._figures.get(peer.name)),
+                    **_named(self._stats.get(peer.name)),
                 }
             )
         return {
@@ -199,14 +199,14 @@ class NodeStatsDuty:
         """Send the statistics, if the feature level supports the message."""
         if self._registry.state.level >= TIMES:
             status = self._registry.consensus.status()
-            figures = [__version__, status.snapshot_index, self._free_bytes()]
-            samples = await self._registry.tell_leader(FIGURES_CALL, figures)
+            measurements = [__version__, status.snapshot_index, self._free_bytes()]
+            samples = await self._registry.tell_leader(STATS_CALL, measurements)
             if self._on_samples is not None:
                 self._on_samples(samples)
             if self._take_over is not None:
                 self._take_over(await self._registry.tell_leader(VIEW_CALL, None))
                 self._take_over = None
-        return _FIGURES_S
+        return _STATS_S
 
 
 class QuotaDuty:
@@ -226,7 +226,7 @@ class QuotaDuty:
         registry, quota = self._registry, self._registry.quota
         await quota.measure()
         if registry.state.level >= TIMES:
-            reports = await registry.tell_leader(FIGURES_CALL, quota.reports())
+            reports = await registry.tell_leader(STATS_CALL, quota.reports())
             if isinstance(reports, dict):
                 quota.learn(reports)
         await quota.save()
@@ -236,8 +236,8 @@ class QuotaDuty:
         return _QUOTA_S
 
 
-def _named(figures: Figures | None) -> dict[str, object]:
-    version, snapshot_index, free_bytes = figures or (None, None, None)
+def _named(measurements: NodeStats | None) -> dict[str, object]:
+    version, snapshot_index, free_bytes = measurements or (None, None, None)
     return {"Version": version, "SnapshotIndex": snapshot_index, "DiskFree": free_bytes}
 
 

@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 LEVEL_CALL: Final = "max-feature-level"
 _REPORT_S: Final = 1.0
 _REPORT_VALID_S: Final = 3.0
-_LOOK_S: Final = 0.2  # while the level can still rise
+_POLL_S: Final = 0.2  # while the level can still rise
 _DONE_S: Final = 3600.0
 _FOLLOWS_S: Final = 3600.0  # on a follower; a leader change wakes all duties anyway
 
@@ -118,7 +118,7 @@ class LevelDuty:
         if self._hold is not None:
             common = min(common, self._hold.allowed(status))
         if common <= level or not status.members_committed:
-            return _LOOK_S
+            return _POLL_S
         result = await self._registry.write(LevelRaise(common), as_leader=True)
         log.info("the feature level is %s: every member supports it", result.value)
         return 0.0

@@ -173,13 +173,13 @@ class ServiceMetrics:
             return
         services: Counter[str] = Counter()
         instances: Counter[str] = Counter()
-        judged = 0
+        evaluated = 0
         for _, _, ones in found.value:
             states = []
             for _, _, checks in ones:
                 states.append(state_of(checks))
-                judged += 1
-                if judged % _AT_ONCE == 0:
+                evaluated += 1
+                if evaluated % _AT_ONCE == 0:
                     await asyncio.sleep(0)
             if states:
                 services[min(states, key=_STATES.index)] += 1

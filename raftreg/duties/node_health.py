@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 ALIVE: Final = "Agent alive and reachable"
 LOST: Final = "Agent not live or unreachable"
 GRACE_S: Final = 60.0  # the default of the setting member-grace
-_LOOK_S: Final = 0.2  # also the pause between two batches of moves
+_POLL_S: Final = 0.2  # also the pause between two batches of moves
 _IDLE_S: Final = 5.0
 _SESSIONS_MAX: Final = 256  # that one command moves
 
@@ -110,7 +110,7 @@ class LivenessDuty:
         for name, since in silent_since.items():
             if self._is_lost(name, now - since):
                 await self._evacuate(name, since, heard, status)
-        return _LOOK_S
+        return _POLL_S
 
     @property
     def _has_grace(self) -> bool:
@@ -281,22 +281,22 @@ class OwnNodeDuty:
 
         Other changes are caught by polling once a second, which costs four lookups.
         """
-        if EVERYTHING in topics or (("service", SERVER_SERVICE) in topics and self._is_shown_absent()):
+        if EVERYTHING in topics or (("service", SERVER_SERVICE) in topics and self._is_marked_absent()):
             self._wake()
 
     async def step(self) -> float:
         """Write the record if it is missing or different, and remove the checks of an absence."""
         if not self._is_registered():
             await self._register()
-        if self._is_shown_absent():
+        if self._is_marked_absent():
             # The others stop probing for this node, so it must have caught up.
             await self._registry.read(Nothing())
-            while self._is_shown_absent():
+            while self._is_marked_absent():
                 await self._registry.write(AbsenceSet(self._node.name, False))
             log.info("this node is back, and runs its own probes again")
         return _OWN_NODE_POLL_S
 
-    def _is_shown_absent(self) -> bool:
+    def _is_marked_absent(self) -> bool:
         state = self._registry.state
         host = state.catalog.host(self._node.name)
         return state.level >= MEMBER_GRACE and host is not None and any(absence_checks(host))

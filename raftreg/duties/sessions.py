@@ -40,7 +40,7 @@ RETRY_S: Final = 0.1
 TIMES_CALL: Final = "session-times"
 TIMES_MAX: Final = 5_000  # sessions per call (2 ms)
 _IDLE_S: Final = 5.0
-LOOKS_MAX: Final = 250  # sessions or lock delays to process per event loop iteration
+CHANGES_AT_ONCE: Final = 250  # sessions or lock delays to process per event loop iteration
 _CUT_OFF_S: Final = 0.5  # a member that is silent for this long may be cut off
 _TTL, _DELAY = "ttl", "delay"  # kinds of deadlines
 _KINDS: Final = frozenset(("session", "lock-delay", MANY_DELAYS[0], EVERYTHING[0]))
@@ -64,7 +64,7 @@ class SessionDuty:
         self._leading = False
         self._epoch: Epoch | None = None
         self._began = 0.0  # of the epoch
-        self._keeper: int | None = None  # the index of this node's SessionsKeep
+        self._takeover_index: int | None = None  # the index of this node's SessionsKeep
         self._dirty: set[str] = set()
         self._dirty_delays: set[str] = set()
         self._all_dirty = True
@@ -102,7 +102,7 @@ class SessionDuty:
             self._renewals[session.id] = self._clock.now()
         if not session.ttl_s:
             return True
-        if not self._keeps():
+        if not self._owns_deadlines():
             self._wake()
             raise NotLeader("this node does not keep the deadlines of sessions yet")
         self._watch(session, self._clock.now())
@@ -112,7 +112,7 @@ class SessionDuty:
 
     async def on_times(self, caller: str, payload: object) -> object:
         """Return the remaining seconds of each given session, or None for one without a deadline."""
-        if not self._keeps() or not isinstance(payload, list):
+        if not self._owns_deadlines() or not isinstance(payload, list):
             raise NotLeader("this node does not keep the deadlines of sessions yet")
         now = self._clock.now()
         due = [self._deadlines.due((_TTL, str(session_id))) for session_id in payload[:TIMES_MAX]]
@@ -134,7 +134,11 @@ class SessionDuty:
                 moving.append(session.id)
             elif session.ttl_s:
                 is_expiring = True
-                if self._keeps() and session.id in self._sessions and session.id not in self._expiring:
+                if (
+                    self._owns_deadlines()
+                    and session.id in self._sessions
+                    and session.id not in self._expiring
+                ):
                     self._deadlines.set((_TTL, session.id), now)
                     self._abandoned.add(session.id)
                     self._wake()
@@ -143,17 +147,21 @@ class SessionDuty:
     async def step(self) -> float:
         """End all due sessions and lock delays. Return the seconds until the next step."""
         if not self._registry.is_leader():
-            self._rest()
+            self._drop_deadlines()
             return _IDLE_S
         epoch = self._registry.standing.epoch()
-        if not self._leading or epoch != self._epoch or (self._keeper is not None and not self._keeps()):
-            self._rest()
+        if (
+            not self._leading
+            or epoch != self._epoch
+            or (self._takeover_index is not None and not self._owns_deadlines())
+        ):
+            self._drop_deadlines()
             self._leading = self._all_dirty = True
             self._epoch, self._began = epoch, self._clock.now()
-        await self._look()
+        await self._process_changes()
         if not self._registry.is_leader():
             return 0.0
-        if self._sessions and self._keeper is None:
+        if self._sessions and self._takeover_index is None:
             await self._keep()
         now = self._clock.now()
         if self._registry.standing.epoch() != epoch:
@@ -162,30 +170,30 @@ class SessionDuty:
         due = self._deadlines.next_due()
         return _IDLE_S if due is None else min(max(due - self._clock.now(), 0.0), _IDLE_S)
 
-    def _keeps(self) -> bool:
+    def _owns_deadlines(self) -> bool:
         """Return whether this node is the leader and its SessionsKeep is the latest that it has applied."""
-        return self._leading and self._keeper == self._registry.state.sessions.keeper
+        return self._leading and self._takeover_index == self._registry.state.sessions.keeper
 
-    def _rest(self) -> None:
+    def _drop_deadlines(self) -> None:
         """Drop all deadlines after a change of leader, or after a pause."""
         self._leading = False
-        self._keeper = None
+        self._takeover_index = None
         self._deadlines.clear()
         self._renewals.clear()
         self._abandoned.clear()
-        for known in (self._sessions, self._delays, self._expiring, self._dirty, self._dirty_delays):
-            known.clear()
+        for table in (self._sessions, self._delays, self._expiring, self._dirty, self._dirty_delays):
+            table.clear()
 
     async def _keep(self) -> None:
         """Write SessionsKeep to fence earlier leaders, and give each session one full TTL."""
         written = await self._registry.write(SessionsKeep(), as_leader=True)
-        self._keeper = written.index
+        self._takeover_index = written.index
         for number, session in enumerate(tuple(self._sessions.values()), 1):
             self._watch(session, self._clock.now())
-            if number % LOOKS_MAX == 0:
+            if number % CHANGES_AT_ONCE == 0:
                 await asyncio.sleep(0)
 
-    async def _look(self) -> None:
+    async def _process_changes(self) -> None:
         """Process changed sessions and lock delays in batches. A new leader processes all of them."""
         if self._all_dirty:
             self._dirty.update(self._sessions, self._renewals)
@@ -208,15 +216,15 @@ class SessionDuty:
                 self._watch(session, self._clock.now())
             else:
                 self._sessions[session_id] = session  # It has moved.
-            if number % LOOKS_MAX == 0:
+            if number % CHANGES_AT_ONCE == 0:
                 await asyncio.sleep(0)
         delays, self._dirty_delays = self._dirty_delays, set()
         for number, key in enumerate(delays, 1):
-            self._look_at_delay(key, self._clock.now())
-            if number % LOOKS_MAX == 0:
+            self._process_delay(key, self._clock.now())
+            if number % CHANGES_AT_ONCE == 0:
                 await asyncio.sleep(0)
 
-    def _look_at_delay(self, key: str, now: float) -> None:
+    def _process_delay(self, key: str, now: float) -> None:
         delay = self._registry.local(LockDelayOf(key)).value
         if delay is None:
             self._delays.pop(key, None)
@@ -259,15 +267,15 @@ class SessionDuty:
 
     async def _expire(self, session: Session) -> None:
         """Expire a session, and schedule a retry if the write fails."""
-        assert self._keeper is not None, "deadlines are set by the keeper only"
+        assert self._takeover_index is not None, "deadlines are set by the keeper only"
         reason = f"expired after {session.ttl}"
         if session.id in self._abandoned:
             reason = "ended: the node is lost, and no renewal has arrived since"
         try:
-            written = await self._registry.write(SessionExpire(session.id, self._keeper))
+            written = await self._registry.write(SessionExpire(session.id, self._takeover_index))
         except RaftregError as error:
             log.debug("expiring session %s will be retried: %s", session.id, error)
-            self._again((_TTL, session.id), session.id in self._sessions)
+            self._retry_later((_TTL, session.id), session.id in self._sessions)
         else:
             if written.value is True:
                 self.expired += 1
@@ -280,8 +288,8 @@ class SessionDuty:
         except RaftregError as error:
             log.debug("ending %d lock delays will be retried: %s", len(delays), error)
             for key, _ in delays:
-                self._again((_DELAY, key), key in self._delays)
+                self._retry_later((_DELAY, key), key in self._delays)
 
-    def _again(self, key: tuple[str, str], still_there: bool) -> None:
+    def _retry_later(self, key: tuple[str, str], still_there: bool) -> None:
         if still_there and key not in self._deadlines:
             self._deadlines.set(key, self._clock.now() + RETRY_S)

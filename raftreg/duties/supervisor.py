@@ -10,7 +10,7 @@ from raftreg.duties.abandoned_restores import RestoreDuty
 from raftreg.duties.acl import AclDuty
 from raftreg.duties.autopilot import HEALTH_CALL, AutopilotDuty, ServerHealthDuty
 from raftreg.duties.checks import CheckDuty
-from raftreg.duties.cluster_history import FIGURES_CALL, VIEW_CALL, ClusterDuty, NodeStatsDuty, QuotaDuty
+from raftreg.duties.cluster_history import STATS_CALL, VIEW_CALL, ClusterDuty, NodeStatsDuty, QuotaDuty
 from raftreg.duties.feature_levels import LevelDuty, LevelHold
 from raftreg.duties.messages import AGAIN_CALL, RENEWAL_CALL, TTL_CALL
 from raftreg.duties.node_health import GRACE_S, LivenessDuty, OwnNodeDuty
@@ -153,7 +153,7 @@ class Duties:
         registry.on_leader_call(TIMES_CALL, self.sessions.on_times)
         registry.on_leader_call(HEALTH_CALL, health.on_call)
         registry.on_leader_call(VIEW_CALL, self.cluster.on_view)
-        registry.on_leader_call(FIGURES_CALL, self.cluster.on_figures)
+        registry.on_leader_call(STATS_CALL, self.cluster.on_figures)
         registry.consensus.on_change(self._wake_all)
 
     async def start(self) -> None:

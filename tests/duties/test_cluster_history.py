@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from raftreg import __version__
-from raftreg.duties.cluster_history import FIGURES_CALL, VIEW_CALL, ClusterDuty, NodeStatsDuty
+from raftreg.duties.cluster_history import STATS_CALL, VIEW_CALL, ClusterDuty, NodeStatsDuty
 from raftreg.state.commands import KVSet, LevelRaise
 from raftreg.versions import LEVEL_MAX
 from tests.api.in_process import Node, run
@@ -16,7 +16,7 @@ async def test_view_reports_samples_elections_and_members(node: Node, *, monkeyp
     monkeypatch.setattr(registry.clock, "now", lambda: now)
     duty = ClusterDuty(registry)
     registry.on_leader_call(VIEW_CALL, duty.on_view)
-    registry.on_leader_call(FIGURES_CALL, duty.on_figures)
+    registry.on_leader_call(STATS_CALL, duty.on_figures)
     await registry.write(LevelRaise(LEVEL_MAX))
     await NodeStatsDuty(registry, lambda: 7).step()
     await duty.step()
@@ -89,7 +89,7 @@ async def test_restarted_node_inherits_the_leaders_history(node: Node):
         return None
 
     registry.on_leader_call(VIEW_CALL, view)
-    registry.on_leader_call(FIGURES_CALL, figures)
+    registry.on_leader_call(STATS_CALL, figures)
     figures_duty = NodeStatsDuty(registry, lambda: 7, duty.take_over)
     await figures_duty.step()
     samples.clear()
@@ -104,7 +104,7 @@ async def test_a_follower_copies_the_leaders_commit_latencies_and_lags(node: Nod
     leader, follower = ClusterDuty(node.registry), ClusterDuty(node.registry)
     leader._samples.append([2300, 5.0, 1.5, 4.0, 3, {"n2": 3}])
     follower._samples.extend([time, 5.0, None, None, None, {}] for time in (1000, 2000))
-    node.registry.on_leader_call(FIGURES_CALL, leader.on_figures)
+    node.registry.on_leader_call(STATS_CALL, leader.on_figures)
     await NodeStatsDuty(node.registry, lambda: 7, on_samples=follower.copy_latencies).step()
     assert [[None, None, None, {}], [1.5, 4.0, 3, {"n2": 3}]] == [
         row[2:] for row in follower.view()["Samples"]

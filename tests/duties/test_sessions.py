@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from raftreg.duties.deadlines import AT_ONCE_MAX
-from raftreg.duties.sessions import LOOKS_MAX, SLACK_S_MAX, SessionDuty
+from raftreg.duties.sessions import CHANGES_AT_ONCE, SLACK_S_MAX, SessionDuty
 from raftreg.errors import NotLeader, Refused
 from raftreg.model import Node, Session
 from raftreg.state import sessions
@@ -198,7 +198,7 @@ async def test_many_sessions_expire_in_batches(scene: Scene) -> None:
 def test_new_leader_scans_thousands_of_sessions_over_several_loop_iterations() -> None:
 
     async def scenario(scene: Scene) -> None:
-        for number in range(3 * LOOKS_MAX):
+        for number in range(3 * CHANGES_AT_ONCE):
             await scene.create(f"s{number}")
         turns = 0
 

@@ -15,7 +15,7 @@ from raftreg.api.schema.snapshot_archive import Meta, pack
 from raftreg.config.parsers import AUTO, OFF, parse_quota
 from raftreg.consensus import PeerStatus
 from raftreg.consensus.storage.metrics import add_disk_gauges
-from raftreg.duties.cluster_history import FIGURES_CALL, ClusterDuty, QuotaDuty
+from raftreg.duties.cluster_history import STATS_CALL, ClusterDuty, QuotaDuty
 from raftreg.errors import Refused
 from raftreg.model import Check, Service
 from raftreg.model import Node as NodeRecord
@@ -141,7 +141,7 @@ async def _exchange(cluster: trio.Trio) -> dict[str, Registry]:
     peers = tuple(PeerStatus(name, name, "", True, True, 0.0) for name in registries)
     for registry in registries.values():
         registry.consensus.status = partial(replace, registry.consensus.status(), peers=peers)
-        registry.on_leader_call(FIGURES_CALL, ClusterDuty(registry).on_figures)
+        registry.on_leader_call(STATS_CALL, ClusterDuty(registry).on_figures)
     for _ in range(2):
         await asyncio.gather(*(QuotaDuty(registry).step() for registry in registries.values()))
     return registries
