@@ -86,8 +86,8 @@ def check_lengths(value: object) -> None:
 
 def too_long(name: str, length: int, limit: int) -> Refused:
     """Return the error for a list or a map with too many entries."""
-    shown = name[:64].encode("utf-8", "replace").decode()
-    return Refused(413, f"Request too large: {shown} has {length} entries (limit: {limit})")
+    excerpt = name[:64].encode("utf-8", "replace").decode()
+    return Refused(413, f"Request too large: {excerpt} has {length} entries (limit: {limit})")
 
 
 def _too_many(what: str, limit: int) -> Refused:

@@ -10,7 +10,7 @@ from typing import Any, Final
 from raftreg.errors import Refused
 from raftreg.formats.lazy_regex import lazy_pattern
 
-_KEPT_MAX: Final = 128  # cached expressions, as many as in the library's own cache
+_CACHED_MAX: Final = 128  # cached expressions, as many as in the library's own cache
 # Without these limits, RE2 takes seconds and gigabytes to reject a repeated `x{0,1000}`.
 _LENGTH_MAX: Final = 512  # characters
 _MEMORY_MAX: Final = 256 * 1024  # bytes of each compiled expression
@@ -94,7 +94,7 @@ def _encode(text: str) -> bytes:
     return text.encode("utf-8", "surrogatepass")
 
 
-@lru_cache(_KEPT_MAX)
+@lru_cache(_CACHED_MAX)
 def _compile(text: str) -> Any:
     if len(text) > _LENGTH_MAX:
         raise PatternError(f"expression too large: {len(text)} characters, limit {_LENGTH_MAX}")
