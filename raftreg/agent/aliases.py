@@ -24,23 +24,25 @@ def scope_aliases(context: LocalNode, command: Register) -> Register:
     registry = context.registry
     if not isinstance(registry, GuardedRegistry) or all(check.type != "alias" for check in command.checks):
         return command
-    rights, catalog = registry.caller.rights, registry.state.catalog
-    checks = (_scoped(rights, catalog, check, command.service) for check in command.checks)
+    permissions, catalog = registry.caller.rights, registry.state.catalog
+    checks = (_scoped(permissions, catalog, check, command.service) for check in command.checks)
     return replace(command, checks=tuple(checks))
 
 
-def _scoped(rights: PermissionSet, catalog: Catalog, check: Check, own: Service | None) -> Check:
+def _scoped(permissions: PermissionSet, catalog: Catalog, check: Check, own: Service | None) -> Check:
     if check.probe is None or check.probe.kind != "alias":
         return check
     options = dict(check.probe.options or {})
-    if "node" not in rights.open and not option(check, "AliasNode"):
+    if "node" not in permissions.open and not option(check, "AliasNode"):
         options[HIDES_NODE] = True
-    if "service" not in rights.open and option(check, "AliasService"):
-        options[ALLOWED_SERVICES] = _service_names(rights, catalog, check, own)
+    if "service" not in permissions.open and option(check, "AliasService"):
+        options[ALLOWED_SERVICES] = _service_names(permissions, catalog, check, own)
     return replace(check, probe=replace(check.probe, options=options))
 
 
-def _service_names(rights: PermissionSet, catalog: Catalog, alias: Check, own: Service | None) -> list[str]:
+def _service_names(
+    permissions: PermissionSet, catalog: Catalog, alias: Check, own: Service | None
+) -> list[str]:
     """Return the service names an alias check may follow: its current target, and likely future ones.
 
     Likely names are the check's own service, the target ID and its prefixes (`db` for `db-1`), if the token may read
@@ -50,7 +52,7 @@ def _service_names(rights: PermissionSet, catalog: Catalog, alias: Check, own: S
     likely = {target_id, *(target_id[: word.end()] for word in islice(_WORD.finditer(target_id), _WORDS_MAX))}
     if own is not None:
         likely.add(own.name)
-    names = {fold(name) for name in likely if rights.level("service", name)}
+    names = {fold(name) for name in likely if permissions.level("service", name)}
     is_own = own is not None and own.id == target_id and not option(alias, "AliasNode")
     target = None if is_own else target_of(catalog, alias, own)[0]
     if target is not None:

@@ -113,9 +113,9 @@ def permitted(
     """Keep the records on which the token has `access`. If there are none, return all for the caller to reject."""
     if len(found) < 2 or not context.registry.is_guarded:
         return found
-    rights = [permission_for(record, access) for _, record in found]
-    allowed = {right for right in dict.fromkeys(rights) if context.registry.may(*right)}
-    return [row for row, right in zip(found, rights, strict=True) if right in allowed] or found
+    permissions = [permission_for(record, access) for _, record in found]
+    allowed = {right for right in dict.fromkeys(permissions) if context.registry.may(*right)}
+    return [row for row, right in zip(found, permissions, strict=True) if right in allowed] or found
 
 
 def _claimed(
