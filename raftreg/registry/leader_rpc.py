@@ -43,18 +43,18 @@ class LeaderChanges:
         waiter: asyncio.Future[None] = loop.create_future()
         self._waiters[waiter] = None
         if self._timer is None:
-            self._timer = loop.call_later(RETRY_S, self._look)
+            self._timer = loop.call_later(RETRY_S, self._poll_for_leader)
         try:
             await waiter
         finally:
             self._waiters.pop(waiter, None)  # The caller's timeout may have cancelled the wait.
 
-    def _look(self) -> None:
+    def _poll_for_leader(self) -> None:
         self._timer = None
         if self._consensus.has_leader() or self._consensus.is_removed():
             self._wake()
         elif self._waiters:
-            self._timer = asyncio.get_running_loop().call_later(RETRY_S, self._look)
+            self._timer = asyncio.get_running_loop().call_later(RETRY_S, self._poll_for_leader)
 
     def _wake(self) -> None:
         waiters, self._waiters = self._waiters, {}
@@ -200,7 +200,7 @@ class LeaderRpc:
         if not batch:
             return []
         try:
-            answer = await self._changes.call_leader(MESSAGES + _array([one.data for one in batch]))
+            reply = await self._changes.call_leader(MESSAGES + _array([one.data for one in batch]))
         except (NoLeader, NotLeader, OutcomeUnknown) as error:
             for message in batch:
                 message.note(error)
@@ -209,7 +209,7 @@ class LeaderRpc:
             for message in batch:
                 message.note(OutcomeUnknown("the leader did not respond in time"))
             raise
-        outcomes = _lists(answer)
+        outcomes = _lists(reply)
         if len(outcomes) != len(batch):
             raise Refused(500, "the leader's response is malformed")
         return [one for one, outcome in zip(batch, outcomes, strict=True) if not one.settle(outcome)]

@@ -14,7 +14,7 @@ from raftreg.structs import FrozenStruct
 
 # --- Whether this node is a member and in contact with a leader
 
-REMOVED_LOOK_S = 0.2  # how often pending reads and writes check for this node's removal
+REMOVAL_POLL_S = 0.2  # how often pending reads and writes check for this node's removal
 
 
 NOT_CAUGHT_UP = "this node has not caught up with a leader since it started, so its data is incomplete"
@@ -80,11 +80,11 @@ class LeaderContact:
 
 def non_member_reason(status: Status) -> str | None:
     """Explain why this node is not a member and which command adds it. Returns None for a member."""
-    known = {peer.id for peer in status.peers}
-    inside = status.role == "starting" or status.id in known
-    if (inside or not known) and not status.removed:
+    member_ids = {peer.id for peer in status.peers}
+    inside = status.role == "starting" or status.id in member_ids
+    if (inside or not member_ids) and not status.removed:
         return None
-    command = what_to_run(status.name, status.id, known)
+    command = what_to_run(status.name, status.id, member_ids)
     if status.removed:
         return (
             f"this node was removed from cluster {status.cluster_id}: stop it, or to add it again: {command}"
@@ -147,10 +147,10 @@ def voter_notes(status: Status) -> list[Note]:
 def levels_of(status: Status) -> tuple[int, tuple[str, ...]]:
     """Return the highest feature level that all members support, and the members that hold it back."""
     missing = tuple(f"{peer.name} is not connected" for peer in status.peers if peer.levels is None)
-    known = [peer.levels[1] for peer in status.peers if peer.levels is not None]
-    if missing or not known:
+    max_levels = [peer.levels[1] for peer in status.peers if peer.levels is not None]
+    if missing or not max_levels:
         return status.level, missing
-    common = min(min(known), versions.LEVEL_MAX)
+    common = min(min(max_levels), versions.LEVEL_MAX)
     older = tuple(
         f"{peer.name} knows {peer.levels[1]}"
         for peer in status.peers
@@ -192,12 +192,12 @@ def advice_notes(status: Status) -> list[Note]:
     no_majority, level = _on_majority(status), _waits_for_level(status)
     notes = [*too_old, *no_majority, *([level] if level else [])]
     notes += [
-        _on_stranger(status, stranger)
-        for stranger in status.strangers
-        if not no_majority or _living_namesakes(status, stranger)
+        _pending_node_note(status, pending_node)
+        for pending_node in status.strangers
+        if not no_majority or _living_namesakes(status, pending_node)
     ]
     if status.role == "leader":
-        back = {stranger.name.lower() for stranger in status.strangers}
+        back = {pending_node.name.lower() for pending_node in status.strangers}
         for peer in status.peers:
             if peer.voter and is_silent(peer, status) and peer.name.lower() not in back:
                 text = (
@@ -218,23 +218,25 @@ def is_back(status: Status, stranger: StrangerStatus) -> bool:
 
 def advice_on_pending_node(status: Status, stranger: StrangerStatus) -> str:
     """Return advice on a pending node: one that is connected but not a member."""
-    return _on_stranger(status, stranger).text
+    return _pending_node_note(status, stranger).text
 
 
-def _on_stranger(status: Status, stranger: StrangerStatus) -> Note:
-    alive = _living_namesakes(status, stranger)
+def _pending_node_note(status: Status, pending_node: StrangerStatus) -> Note:
+    alive = _living_namesakes(status, pending_node)
     if alive:
-        text = f"{alive[0].name} is a member and alive, and {second_process(stranger)}"
-        return Note("second-process", text, {"Name": alive[0].name, "ID": stranger.id})
-    command = what_to_run(stranger.name, stranger.id, [peer.id for peer in status.peers])
-    values = {"Name": stranger.name, "Command": command}
-    if is_back(status, stranger):
-        return Note("back-empty", f"{stranger.name} is back with an empty data directory: {command}", values)
-    return Note("waits", f"{stranger.name} waits to be added: {command}", values)
+        text = f"{alive[0].name} is a member and alive, and {second_process(pending_node)}"
+        return Note("second-process", text, {"Name": alive[0].name, "ID": pending_node.id})
+    command = what_to_run(pending_node.name, pending_node.id, [peer.id for peer in status.peers])
+    values = {"Name": pending_node.name, "Command": command}
+    if is_back(status, pending_node):
+        return Note(
+            "back-empty", f"{pending_node.name} is back with an empty data directory: {command}", values
+        )
+    return Note("waits", f"{pending_node.name} waits to be added: {command}", values)
 
 
-def _living_namesakes(status: Status, stranger: StrangerStatus) -> list[PeerStatus]:
-    return [peer for peer in status.peers if is_namesake(status, peer, stranger)]
+def _living_namesakes(status: Status, pending_node: StrangerStatus) -> list[PeerStatus]:
+    return [peer for peer in status.peers if is_namesake(status, peer, pending_node)]
 
 
 def _on_majority(status: Status) -> list[Note]:
@@ -251,7 +253,7 @@ def _on_majority(status: Status) -> list[Note]:
         "start them again; only if they are lost permanently: raftreg recover"
     )
     notes = [Note("no-majority", text, {"Names": missing, "Voters": len(voters), "Needed": needed})]
-    waiting = {stranger.name.lower() for stranger in status.strangers}
+    waiting = {pending_node.name.lower() for pending_node in status.strangers}
     back = [name for name in missing if name.lower() in waiting]
     if back:
         text = (

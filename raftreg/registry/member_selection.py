@@ -22,7 +22,7 @@ class NoPendingNode(Refused):
         super().__init__(404, text)
 
 
-Known = PeerStatus | StrangerStatus
+NodeStatus = PeerStatus | StrangerStatus
 K = TypeVar("K", PeerStatus, StrangerStatus)
 
 
@@ -41,7 +41,7 @@ class MemberChangeRequest(FrozenStruct, frozen=True):
     force: bool = False
 
 
-def is_called(node: Known, which: str) -> bool:
+def is_called(node: NodeStatus, which: str) -> bool:
     """Return whether `which` is the name, id, UUID or address of the node."""
     return goes_by(which, node.id, node.name, node.address)
 
@@ -78,21 +78,21 @@ def resolve(status: Status, wish: MemberChangeRequest) -> MemberChange:
     if not wish.which:
         raise Refused(400, "which node? Give its name, id or Raft address")
     members = [peer for peer in status.peers if is_called(peer, wish.which)]
-    strangers = [node for node in status.strangers if is_called(node, wish.which)]
+    pending_nodes = [node for node in status.strangers if is_called(node, wish.which)]
     match wish.kind:
         case "add":
-            return _add(status, wish, members, strangers)
+            return _add(status, wish, members, pending_nodes)
         case "promote":
-            _refuse_strangers(wish, members, strangers, "it is not a member yet: add it first")
-            return MemberChange("promote", _only(status, wish.which, members).id)
+            _reject_pending_nodes(wish, members, pending_nodes, "it is not a member yet: add it first")
+            return MemberChange("promote", _single_match(status, wish.which, members).id)
         case "remove":
-            _refuse_strangers(wish, members, strangers, "it is not a member: just stop it")
-            peer = _only(status, wish.which, members)
+            _reject_pending_nodes(wish, members, pending_nodes, "it is not a member: just stop it")
+            peer = _single_match(status, wish.which, members)
             if not wish.force:
                 _check_removal(status, peer)
             return MemberChange("remove", peer.id)
         case "replace":
-            old = _only(status, wish.which, members)
+            old = _single_match(status, wish.which, members)
             if not wish.force:
                 _check_removal(status, old)
             standby = is_standby(old) if wish.standby is None else wish.standby
@@ -101,7 +101,7 @@ def resolve(status: Status, wish: MemberChangeRequest) -> MemberChange:
 
 def voter_called(status: Status, which: str) -> str:
     """Return the id of the voter with this name, id or address. Raises Refused if no voter has it."""
-    peer = _only(status, which, [peer for peer in status.peers if is_called(peer, which)])
+    peer = _single_match(status, which, [peer for peer in status.peers if is_called(peer, which)])
     if not peer.voter:
         raise Refused(409, f"{peer.name} is a learner and cannot lead: promote it first")
     return peer.id
@@ -109,47 +109,51 @@ def voter_called(status: Status, which: str) -> str:
 
 def _add(
     status: Status,
-    wish: MemberChangeRequest,
+    change_request: MemberChangeRequest,
     members: Sequence[PeerStatus],
-    strangers: Sequence[StrangerStatus],
+    pending_nodes: Sequence[StrangerStatus],
 ) -> MemberChange:
-    if not strangers and members:
-        peer = _only(status, wish.which, members)
-        if wish.standby and not is_standby(peer):
+    if not pending_nodes and members:
+        peer = _single_match(status, change_request.which, members)
+        if change_request.standby and not is_standby(peer):
             role = "a voter" if peer.voter else "a learner that will vote"
             raise Refused(409, f"{peer.name} is {role}: remove it, then add it with --standby")
         return MemberChange("add", peer.id, standby=is_standby(peer))
-    if not strangers:
-        raise NoPendingNode(f'no node "{wish.which}" waits to be added ({_waiting(status)}): {_START_IT}')
-    stranger = _one(wish.which, strangers)
-    namesakes = [peer for peer in status.peers if peer.name.lower() == stranger.name.lower()]
+    if not pending_nodes:
+        raise NoPendingNode(
+            f'no node "{change_request.which}" waits to be added ({_waiting(status)}): {_START_IT}'
+        )
+    pending_node = _one(change_request.which, pending_nodes)
+    namesakes = [peer for peer in status.peers if peer.name.lower() == pending_node.name.lower()]
     if namesakes:
         raise Refused(
             409,
-            f"{stranger.name} is a member already, with another data directory ({namesakes[0].id}): if that is lost, "
-            f"replace it: raftreg operator raft replace {stranger.name}",
+            f"{pending_node.name} is a member already, with another data directory ({namesakes[0].id}): if that is lost, "
+            f"replace it: raftreg operator raft replace {pending_node.name}",
         )
-    return MemberChange("add", stranger.id, standby=bool(wish.standby))
+    return MemberChange("add", pending_node.id, standby=bool(change_request.standby))
 
 
-def _substitute(status: Status, old: PeerStatus, by: str) -> Known:
+def _substitute(status: Status, old: PeerStatus, by: str) -> NodeStatus:
     """Return the pending node that replaces `old`."""
     named = by or old.name
-    strangers = [node for node in status.strangers if is_called(node, named)]
-    if strangers:
-        stranger = _one(named, strangers)
-        if is_namesake(status, old, stranger):
+    pending_nodes = [node for node in status.strangers if is_called(node, named)]
+    if pending_nodes:
+        pending_node = _one(named, pending_nodes)
+        if is_namesake(status, old, pending_node):
             raise Refused(
-                409, f"{old.name} is alive, so its namesake cannot replace it: {second_process(stranger)}"
+                409, f"{old.name} is alive, so its namesake cannot replace it: {second_process(pending_node)}"
             )
-        others = [peer for peer in status.peers if same_name(peer.name, stranger.name) and peer.id != old.id]
+        others = [
+            peer for peer in status.peers if same_name(peer.name, pending_node.name) and peer.id != old.id
+        ]
         if others:
             raise Refused(
                 409,
-                f"{stranger.id} has the name of another member, {others[0].id}: replace that one by it, or start it "
+                f"{pending_node.id} has the name of another member, {others[0].id}: replace that one by it, or start it "
                 "with another --node",
             )
-        return stranger
+        return pending_node
     present = [peer for peer in status.peers if is_called(peer, named) and peer.id != old.id]
     if present:
         raise Refused(409, f"{present[0].name} is a member already: once it is a voter, remove {old.name}")
@@ -172,14 +176,17 @@ def _check_removal(status: Status, peer: PeerStatus) -> None:
         )
 
 
-def _refuse_strangers(
-    wish: MemberChangeRequest, members: Sequence[PeerStatus], strangers: Sequence[StrangerStatus], text: str
+def _reject_pending_nodes(
+    change_request: MemberChangeRequest,
+    members: Sequence[PeerStatus],
+    pending_nodes: Sequence[StrangerStatus],
+    text: str,
 ) -> None:
-    if strangers and not members:
-        raise Refused(404, f"cannot {wish.kind} {strangers[0].name}: {text}")
+    if pending_nodes and not members:
+        raise Refused(404, f"cannot {change_request.kind} {pending_nodes[0].name}: {text}")
 
 
-def _only(status: Status, which: str, found: Sequence[PeerStatus]) -> PeerStatus:
+def _single_match(status: Status, which: str, found: Sequence[PeerStatus]) -> PeerStatus:
     if not found:
         names = ", ".join(_names(status.peers))
         raise Refused(404, f'no member "{which}"; members are {names}')
@@ -198,5 +205,5 @@ def _waiting(status: Status) -> str:
     return f"pending: {', '.join(names)}" if names else "none is pending"
 
 
-def _names(nodes: Iterable[Known]) -> list[str]:
+def _names(nodes: Iterable[NodeStatus]) -> list[str]:
     return sorted({node.name for node in nodes})

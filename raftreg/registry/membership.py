@@ -23,13 +23,13 @@ from raftreg.structs import FrozenStruct
 
 _RESOLVE: Final = "members-resolve"
 _CHANGE: Final = "members-change"
-_HEIR: Final = "leader-resolve"
+_RESOLVE_SUCCESSOR: Final = "leader-resolve"
 _TRANSFER: Final = "leader-transfer"
 _VIEW: Final = "members-view"
 _SETTLE_S: Final = 2.0  # how long to wait for the previous change to commit
 # How long a change waits for a node to connect, but at most half of the change's timeout.
-_PATIENCE_S: Final = 5.0
-_LOOK_S: Final = 0.02
+_CALL_TIMEOUT_S: Final = 5.0
+_POLL_S: Final = 0.02
 _NOTICE_S: Final = 0.1
 
 
@@ -59,13 +59,13 @@ class Membership:
     def __init__(self, consensus: Consensus, messenger: LeaderRpc, timeout_s: float) -> None:
         """`timeout_s` is the RPC timeout. It applies to each of the two calls of a change."""
         self._consensus = consensus
-        self._patience_s = min(_PATIENCE_S, timeout_s / 2)
-        self._messenger = messenger
+        self._call_timeout_s = min(_CALL_TIMEOUT_S, timeout_s / 2)
+        self._leader_rpc = messenger
         self.called: set[str] = set()  # IDs of the nodes that an operator added while this node was leader
         for kind, handler in (
             (_RESOLVE, self._on_resolve),
             (_CHANGE, self._on_change),
-            (_HEIR, self._on_heir),
+            (_RESOLVE_SUCCESSOR, self._on_resolve_successor),
             (_TRANSFER, self._on_transfer),
         ):
             messenger.on_call(kind, handler, slow=True)
@@ -78,39 +78,39 @@ class Membership:
         Raises Refused (400, 404, 409) or NoLeader if nothing changed, otherwise OutcomeUnknown, within twice the write
         timeout.
         """
-        self._check_inside()
-        asked = [wish.kind, wish.which, wish.by, wish.standby, wish.force]
-        kind, member, old, standby = _fields(await self._messenger.tell(_RESOLVE, asked), 4)
+        self._require_membership()
+        payload = [wish.kind, wish.which, wish.by, wish.standby, wish.force]
+        kind, member, old, standby = _fields(await self._leader_rpc.tell(_RESOLVE, payload), 4)
         step = MemberChange(kind, str(member), str(old), bool(standby))
-        done, warnings = await self._carry_out(step)
+        done, warnings = await self._apply_change(step)
         return MemberChangeResult(step.kind, step.member, step.old, done, warnings, step.standby)
 
-    async def _carry_out(self, step: MemberChange) -> tuple[bool, tuple[str, ...]]:
+    async def _apply_change(self, step: MemberChange) -> tuple[bool, tuple[str, ...]]:
         """Apply a resolved change. Return whether anything changed, and any warnings.
 
         A node that removes itself may never get the leader's response, so it also watches for its own removal.
         """
         own = self._consensus.status().id
-        told = asyncio.ensure_future(
-            self._messenger.tell(_CHANGE, [step.kind, step.member, step.old, step.standby])
+        call = asyncio.ensure_future(
+            self._leader_rpc.tell(_CHANGE, [step.kind, step.member, step.old, step.standby])
         )
         try:
-            while own in (step.old, step.member) and step.kind in ("remove", "replace") and not told.done():
-                await asyncio.wait([told], timeout=_NOTICE_S)
-                if self._is_out(own):
+            while own in (step.old, step.member) and step.kind in ("remove", "replace") and not call.done():
+                await asyncio.wait([call], timeout=_NOTICE_S)
+                if self._is_removed(own):
                     return True, ()
-            done, warnings = _fields(await told, 2)
+            done, warnings = _fields(await call, 2)
         finally:
-            told.cancel()
+            call.cancel()
         return bool(done), tuple(map(str, warnings))
 
     async def leave(self) -> None:
         """Remove this node from the cluster, if it is a member. Raises the same errors as `change`."""
         own = self._consensus.status().id
-        if not self._is_out(own):
+        if not self._is_removed(own):
             await self.change(MemberChangeRequest("remove", own))
 
-    def _is_out(self, own: str) -> bool:
+    def _is_removed(self, own: str) -> bool:
         status = self._consensus.status()
         return status.removed or (status.members_committed and all(peer.id != own for peer in status.peers))
 
@@ -119,17 +119,17 @@ class Membership:
 
         Raises the same errors as `change`.
         """
-        self._check_inside()
-        step = await self._messenger.tell(_HEIR, to)
-        return name_of(str(await self._messenger.tell(_TRANSFER, _fields(step, 2))))
+        self._require_membership()
+        step = await self._leader_rpc.tell(_RESOLVE_SUCCESSOR, to)
+        return name_of(str(await self._leader_rpc.tell(_TRANSFER, _fields(step, 2))))
 
     async def view(self) -> MembersView:
         """Return the leader's view of the members, their progress and the pending nodes. Raises NoLeader."""
-        self._check_inside()
-        status, warnings = _fields(await self._messenger.tell(_VIEW, None), 2)
+        self._require_membership()
+        status, warnings = _fields(await self._leader_rpc.tell(_VIEW, None), 2)
         return MembersView(_unpacked(status), tuple(map(str, warnings)))
 
-    def _check_inside(self) -> None:
+    def _require_membership(self) -> None:
         """Raise Refused if this node is not a member, since it then has no leader to call."""
         status = self._consensus.status()
         outside = non_member_reason(status)
@@ -158,17 +158,17 @@ class Membership:
         )
         return [step.kind, step.member, step.old, step.standby]
 
-    async def _step(self, wish: MemberChangeRequest) -> MemberChange:
+    async def _step(self, change_request: MemberChangeRequest) -> MemberChange:
         """Resolve a request. If its node is not connected, wait for it: it may just have been started."""
         loop = asyncio.get_running_loop()
-        end = loop.time() + self._patience_s
+        end = loop.time() + self._call_timeout_s
         while True:
             try:
-                return resolve(self._leading(), wish)
+                return resolve(self._leading(), change_request)
             except NoPendingNode:
                 if loop.time() >= end:
                     raise
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
     async def _on_change(self, caller: str, payload: object) -> object:
         kind, member, old, standby = _fields(payload, 4)
@@ -191,9 +191,9 @@ class Membership:
         while True:
             if self._leading().members_committed or loop.time() >= end:
                 return
-            await asyncio.sleep(_LOOK_S)
+            await asyncio.sleep(_POLL_S)
 
-    async def _on_heir(self, caller: str, payload: object) -> object:
+    async def _on_resolve_successor(self, caller: str, payload: object) -> object:
         status = self._leading()
         await self._consensus.read_index(confirm=True)
         return [status.id, voter_called(status, str(payload)) if payload else ""]
@@ -203,11 +203,11 @@ class Membership:
 
         Returns the id of the present leader.
         """
-        before, heir = map(str, _fields(payload, 2))
+        before, successor = map(str, _fields(payload, 2))
         status = self._leading()
-        if heir == status.id or (not heir and before != status.id):
+        if successor == status.id or (not successor and before != status.id):
             return status.id  # An earlier attempt transferred it.
-        return await self._consensus.transfer_leadership(heir or None)
+        return await self._consensus.transfer_leadership(successor or None)
 
     async def _on_view(self, caller: str, payload: object) -> object:
         return [_packed(self._leading()), self._warnings()]
@@ -247,7 +247,7 @@ _PEER: Final = (
     "caught_up",
     "standby",
 )
-_STRANGER: Final = ("id", "name", "address", "connected_s")
+_PENDING_NODE_FIELDS: Final = ("id", "name", "address", "connected_s")
 _STATUS: Final = (
     *("id", "name", "role", "term", "leader_id", "leader_name", "leader_address", "commit_index", "applied_index"),
     *("last_index", "durable_index", "snapshot_index", "cluster_id", "leader_contact_s", "members_index"),
@@ -259,7 +259,9 @@ def _packed(status: Status) -> dict[str, object]:
     """Encode a status for the wire. Fields are keyed by name, so that newer releases can add more."""
     return {name: getattr(status, name) for name in _STATUS} | {
         "peers": [{name: getattr(peer, name) for name in _PEER} for peer in status.peers],
-        "strangers": [{name: getattr(node, name) for name in _STRANGER} for node in status.strangers],
+        "strangers": [
+            {name: getattr(node, name) for name in _PENDING_NODE_FIELDS} for node in status.strangers
+        ],
     }
 
 
@@ -270,7 +272,8 @@ def _unpacked(value: object) -> Status:
             **{name: fields[name] for name in _STATUS},
             peers=tuple(PeerStatus(**{name: row[name] for name in _PEER}) for row in fields["peers"]),
             strangers=tuple(
-                StrangerStatus(**{name: row[name] for name in _STRANGER}) for row in fields["strangers"]
+                StrangerStatus(**{name: row[name] for name in _PENDING_NODE_FIELDS})
+                for row in fields["strangers"]
             ),
         )
     except (KeyError, TypeError):

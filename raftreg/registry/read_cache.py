@@ -91,7 +91,7 @@ class CachedRead(MutableStruct, gc=False, eq=False):
         return self.freshness.contact(self.mode)
 
 
-_ANSWERS_MAX = 1024  # distinct cached queries
+_RESULTS_MAX = 1024  # distinct cached queries
 _SMALL_VALUE = 1024  # bytes of a key's value up to which encoding it is cheaper than caching it
 _ENCODED_MAX = 32 * 1024 * 1024  # bytes of cached response bodies
 _ROW_BYTES = 320  # memory of a cached row beside its encoding
@@ -129,7 +129,7 @@ class ReadOptions(FrozenStruct, frozen=True):
 class Encodings:
     """Caches the encoded response bodies of one query result, and its encoded rows."""
 
-    __slots__ = ("_charge", "_kept", "_old_rows", "_rows", "_shared", "_subject")
+    __slots__ = ("_charge", "_cached", "_old_rows", "_rows", "_shared", "_subject")
 
     def __init__(
         self,
@@ -138,7 +138,7 @@ class Encodings:
         subject: Hashable = None,
     ) -> None:
         """`shared` is common to all results. `subject` identifies this result, even across unrelated writes."""
-        self._kept: dict[Hashable, object] = {}
+        self._cached: dict[Hashable, object] = {}
         self._charge = charge
         self._shared = shared
         self._subject = subject
@@ -158,8 +158,8 @@ class Encodings:
 
     def row(self, key: Hashable, record: T, encode: Callable[[T], bytes]) -> bytes:
         """Return the encoding of a record, which is reused while the record under `key` is unchanged."""
-        kept = self._rows.get(key) or self._old_rows.pop(key, None)
-        reused = kept[1] if kept is not None and kept[0] == record else None
+        cached = self._rows.get(key) or self._old_rows.pop(key, None)
+        reused = cached[1] if cached is not None and cached[0] == record else None
         encoded = reused or encode(record)
         size = _ROW_BYTES + len(encoded)
         if len(self._rows) * size < _ROWS_BYTES_MAX:  # an estimate: the rows of a result are of similar size
@@ -170,14 +170,14 @@ class Encodings:
 
     def get(self, key: Hashable) -> object:
         """Return the cached or shared body for the key, or None."""
-        kept = self._kept.get(key)
-        if kept is None and self._shared:
+        cached = self._cached.get(key)
+        if cached is None and self._shared:
             return self._shared.get((self._subject, key))
-        return kept
+        return cached
 
     def keep(self, key: Hashable, body: object, size: int = 0) -> None:
         """Cache a body while the result is current. `size` is its size in bytes if it is not a `bytes` object."""
-        self._kept[key] = body
+        self._cached[key] = body
         self._charge(_key_size(key) + (len(body) if isinstance(body, bytes) else size))
 
     def share(self, key: Hashable, body: object) -> None:
@@ -191,7 +191,7 @@ def _key_size(key: Hashable) -> int:
     return 256 + getsizeof(repr(key))
 
 
-def _free_of_charge(size: int) -> None:
+def _skip_accounting(size: int) -> None:
     """Skip memory accounting, for results that are not cached."""
 
 
@@ -207,7 +207,7 @@ class _NoEncodings(Encodings):
         """Discard the body."""
 
 
-_NO_ENCODINGS = _NoEncodings(_free_of_charge)
+_NO_ENCODINGS = _NoEncodings(_skip_accounting)
 
 
 @dataclass(slots=True)  # not frozen, which would make each twice as expensive
@@ -222,7 +222,7 @@ class ReadResult(Generic[T]):
     known_leader: bool = True
     last_contact_ms: int = 0
     encodings: Encodings = field(
-        default_factory=lambda: Encodings(_free_of_charge), compare=False, repr=False
+        default_factory=lambda: Encodings(_skip_accounting), compare=False, repr=False
     )
     filtered: bool = False
     repeat: CachedRead | None = field(default=None, compare=False, repr=False)
@@ -238,7 +238,7 @@ class ResultCache:
         self._state = state
         self._index = -1
         self._found: dict[StateQuery[Any], tuple[QueryResult[Any], Encodings]] = {}
-        self._lasting: dict[StateQuery[Any], tuple[QueryResult[Any], Encodings]] = {}
+        self._long_lived: dict[StateQuery[Any], tuple[QueryResult[Any], Encodings]] = {}
         self._shared: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
         self._encoded = 0
 
@@ -250,23 +250,23 @@ class ResultCache:
             found = query.run(self._state)
             if found.value is None or len(found.value.value) <= _SMALL_VALUE:
                 return cast("QueryResult[T]", found), _NO_ENCODINGS
-        kept = self._found.get(query)
-        if kept is None:
-            if len(self._found) >= _ANSWERS_MAX:
+        cached = self._found.get(query)
+        if cached is None:
+            if len(self._found) >= _RESULTS_MAX:
                 self._found.clear()
-            kept = self._found[query] = (
-                self._find_lasting(query) if isinstance(query, CacheableQuery) else self._run(query)
+            cached = self._found[query] = (
+                self._find_long_lived(query) if isinstance(query, CacheableQuery) else self._run(query)
             )
-        return cast("tuple[QueryResult[T], Encodings]", kept)
+        return cast("tuple[QueryResult[T], Encodings]", cached)
 
-    def _find_lasting(self, query: Any) -> tuple[QueryResult[Any], Encodings]:
-        kept = self._lasting.get(query)
-        if kept is None or kept[0].index != query.index(self._state):
-            previous, kept = kept, self._run(query)
+    def _find_long_lived(self, query: Any) -> tuple[QueryResult[Any], Encodings]:
+        cached = self._long_lived.get(query)
+        if cached is None or cached[0].index != query.index(self._state):
+            previous, cached = cached, self._run(query)
             if previous is not None:
-                kept[1].inherit(previous[1])
-            put_bounded(self._lasting, query, kept, _ANSWERS_MAX)
-        return kept
+                cached[1].inherit(previous[1])
+            put_bounded(self._long_lived, query, cached, _RESULTS_MAX)
+        return cached
 
     def _run(self, query: Any) -> tuple[QueryResult[Any], Encodings]:
         self._charge(_key_size(query))
@@ -276,7 +276,7 @@ class ResultCache:
     def forget(self) -> None:
         """Clear the cache, because the state was replaced or the cache is full."""
         self._found.clear()
-        self._lasting.clear()
+        self._long_lived.clear()
         self._encoded = 0
         self._index = self._state.index
 

@@ -19,7 +19,7 @@ from raftreg.clock import Clock
 from raftreg.consensus import Consensus
 from raftreg.errors import NoLeader, Refused, Removed, copy_error
 from raftreg.registry.leader_rpc import LeaderChanges
-from raftreg.registry.member_advice import NOT_CAUGHT_UP, REMOVED_LOOK_S, LeaderContact, check_not_removed
+from raftreg.registry.member_advice import NOT_CAUGHT_UP, REMOVAL_POLL_S, LeaderContact, check_not_removed
 from raftreg.registry.read_cache import CachedRead, Encodings, ReadMode, ReadOptions, ReadResult, ResultCache
 from raftreg.registry.replica import EVERY_COMMAND, Replica
 from raftreg.registry.watch import BESIDE, Waiter
@@ -50,16 +50,16 @@ class _Round(MutableStruct):
         if self.timer is not None:
             self.timer.cancel()
         readers, self.readers = self.readers, []
-        spread(map(partial(_tell, error), readers))
+        spread(map(partial(_end_readers, error), readers))
         self.let_go(is_fresh=error is None)
 
     def let_go(self, *, is_fresh: bool) -> None:
         """Run the callbacks that were registered with `ReadRounds.ride_along`."""
-        riders, self.riders = self.riders, []
-        spread((rider(is_fresh) for rider in riders), RIDERS)
+        readers, self.riders = self.riders, []
+        spread((reader(is_fresh) for reader in readers), RIDERS)
 
 
-def _tell(error: BaseException | None, reader: Wake) -> None:
+def _end_readers(error: BaseException | None, reader: Wake) -> None:
     reader.end(None if error is None else copy_error(error))
 
 
@@ -78,8 +78,8 @@ class ReadRounds:
         self._confirm, self._timeout_s = confirm, timeout_s
         # Saves a timer per round. The `Consensus` protocol does not require the method.
         self._has_applied: Callable[[int], bool] = getattr(consensus, "has_applied", lambda index: False)
-        self._joining: _Round | None = None
-        self._gathering: asyncio.Handle | None = None  # starts `_joining` if the previous round is slow
+        self._next_round: _Round | None = None
+        self._round_timer: asyncio.Handle | None = None  # starts `_next_round` if the previous round is slow
         self._failed: list[_Round] = []  # a single task retries all of these after a pause
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -103,14 +103,14 @@ class ReadRounds:
 
     def _next(self) -> _Round:
         """Return the round whose request has not been sent yet."""
-        if self._joining is None:
+        if self._next_round is None:
             loop = asyncio.get_running_loop()
-            self._joining = _Round(loop.time() + self._wait_s())
+            self._next_round = _Round(loop.time() + self._wait_s())
             if self._tasks and not self._failed:
-                self._gathering = loop.call_later(GATHER_S, self._begin)
+                self._round_timer = loop.call_later(GATHER_S, self._begin)
             else:
                 loop.call_soon(self._begin)
-        return self._joining
+        return self._next_round
 
     def _wait_s(self) -> float:
         """Return a new round's timeout. It counts from the loss of the leader, so that lock holders notice in time."""
@@ -119,7 +119,7 @@ class ReadRounds:
         return max(self._timeout_s - self._standing.leaderless_s(), min(self._timeout_s, CUT_OFF_WAIT_S))
 
     def _begin(self) -> None:
-        joined, self._joining, self._gathering = self._joining, None, None
+        joined, self._next_round, self._round_timer = self._next_round, None, None
         assert joined is not None
         task = asyncio.get_running_loop().create_task(self._run([joined]))
         self._tasks.add(task)
@@ -127,8 +127,8 @@ class ReadRounds:
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
-        if self._gathering is not None and not task.cancelled():
-            self._gathering.cancel()
+        if self._round_timer is not None and not task.cancelled():
+            self._round_timer.cancel()
             self._begin()
 
     async def _run(self, rounds: list[_Round]) -> None:
@@ -158,7 +158,7 @@ class ReadRounds:
         """Return once this node applied the entry. Raises Removed if the node was removed, since it then never will."""
         while not self._has_applied(index):
             try:
-                async with asyncio.timeout(REMOVED_LOOK_S):
+                async with asyncio.timeout(REMOVAL_POLL_S):
                     await self._consensus.wait_applied(index)
                 return
             except TimeoutError:
@@ -202,7 +202,7 @@ class Reader:
         self._watch = replica.watch
         self._clock = clock
         self._timeout_s = timeout_s
-        self._answers = ResultCache(replica.state)
+        self._results = ResultCache(replica.state)
         self.standing = LeaderContact(consensus, clock, timeout_s)
         self._rounds = {
             confirm: ReadRounds(consensus, changes, confirm, timeout_s, self.standing)
@@ -211,13 +211,13 @@ class Reader:
         self._is_unreachable = False  # whether the last `try_catch_up` failed
         self._contact: tuple[float, bool, float] = (float("-inf"), False, 0.0)
         self._leased = False  # whether the last read was a lease read; the next likely is too
-        self._is_looking = False  # whether a timer runs for `_look_for_removal`
+        self._has_removal_timer = False  # whether a timer runs for `_check_removal`
         self.stopping = False
-        replica.on_topics(lambda topics: self._answers.forget() if EVERYTHING in topics else None, keys=False)
+        replica.on_topics(lambda topics: self._results.forget() if EVERYTHING in topics else None, keys=False)
 
     def find(self, query: "StateQuery[T]") -> QueryResult[T]:
         """Run the query on the local state, without a freshness check."""
-        return self._answers.find(query)[0]
+        return self._results.find(query)[0]
 
     async def read(self, query: "StateQuery[T]", options: ReadOptions) -> ReadResult[T]:
         if options.min_index > self._state.index:
@@ -228,7 +228,7 @@ class Reader:
             if not self.standing.has_caught_up and not await self.try_catch_up():
                 check_not_removed(self._consensus)
                 raise NoLeader(NOT_CAUGHT_UP)
-            found, encodings = self._answers.find(query)
+            found, encodings = self._results.find(query)
         else:
             leased = None if confirm else self._find_leased(query)
             found, encodings = leased if leased is not None else await self._find_fresh(query, confirm)
@@ -237,12 +237,12 @@ class Reader:
             found, encodings = await self._block(query, options)
             if found.index <= options.index and not stale and not self.stopping:
                 await self._catch_up(confirm)
-                found, encodings = self._answers.find(query)
-        known_leader, contact_ms = self.contact("stale") if stale else (True, 0)
+                found, encodings = self._results.find(query)
+        has_leader, contact_ms = self.contact("stale") if stale else (True, 0)
         repeat = None
         if not options.min_index and options.max_stale_s is None:
             repeat = CachedRead(self._state, self, query, options.mode, found.index, not options.index)
-        return ReadResult(found.index, found.value, known_leader, contact_ms, encodings, False, repeat)
+        return ReadResult(found.index, found.value, has_leader, contact_ms, encodings, False, repeat)
 
     async def try_catch_up(self) -> bool:
         if self._consensus.read_index_now() is not None:
@@ -278,14 +278,14 @@ class Reader:
         """
         if not self._leased:
             return None
-        result = self._answers.find(query)
+        result = self._results.find(query)
         return result if self._consensus.read_index_now() is not None else None
 
     async def _find_fresh(self, query: "StateQuery[T]", confirm: bool) -> tuple[QueryResult[T], Encodings]:
         """Catch up with all writes that were acknowledged before the call, then run the query."""
         while True:
             leased = await self._catch_up(confirm)
-            result = self._answers.find(query)
+            result = self._results.find(query)
             # Recheck the lease: the process may have been paused.
             if not leased or self._consensus.read_index_now() is not None:
                 self._leased = leased
@@ -307,8 +307,8 @@ class Reader:
     def contact(self, mode: ReadMode) -> tuple[bool, int]:
         if mode != "stale":
             return True, 0
-        known, contact_s = self._leader_contact()
-        return known, min(int(min(contact_s, 1e9) * 1000), _CONTACT_MS_MAX)
+        has_leader, contact_s = self._leader_contact()
+        return has_leader, min(int(min(contact_s, 1e9) * 1000), _CONTACT_MS_MAX)
 
     async def _block(self, query: "StateQuery[T]", options: ReadOptions) -> tuple[QueryResult[T], Encodings]:
         """Wait until the query's index exceeds `options.index`, `options.wait_s` elapses or the permissions change.
@@ -325,26 +325,26 @@ class Reader:
             sharing.begin(self, options.mode, deadline)
         try:
             while True:
-                result = self._answers.find(query)
+                result = self._results.find(query)
                 if result[0].index > options.index or self.stopping or (permit and not permit.is_current()):
                     return result
-                beside = self._beside(query, result[0])
+                beside = self._sibling_topic(query, result[0])
                 del result  # as in `read`
                 if options.mode != "stale":
                     check_not_removed(self._consensus)
                     self.standing.check_not_cut_off()
-                    self._look_later()
+                    self._schedule_removal_check()
                 waiter = self._watch.register(topics + beside)
                 try:
                     if not await self._woken(waiter, deadline):
-                        return self._answers.find(query)
+                        return self._results.find(query)
                 finally:
                     self._watch.remove(waiter)
         finally:
             if sharing is not None:
                 sharing.end()
 
-    def _beside(self, query: "StateQuery[T]", found: QueryResult[T]) -> tuple[Topic, ...]:
+    def _sibling_topic(self, query: "StateQuery[T]", found: QueryResult[T]) -> tuple[Topic, ...]:
         """Return the further topic of a query for a prefix without keys: a write beside it ends the wait, as in Consul.
 
         Spring Cloud depends on that. It waits on its folders in turn, and most of them do not exist.
@@ -353,18 +353,18 @@ class Reader:
             return ((BESIDE, self._state.kv.folder_around(query.prefix)),)
         return ()
 
-    def _look_later(self) -> None:
-        if not self._is_looking:
-            self._is_looking = True
-            asyncio.get_running_loop().call_later(REMOVED_LOOK_S, self._look_for_removal)
+    def _schedule_removal_check(self) -> None:
+        if not self._has_removal_timer:
+            self._has_removal_timer = True
+            asyncio.get_running_loop().call_later(REMOVAL_POLL_S, self._check_removal)
 
-    def _look_for_removal(self) -> None:
+    def _check_removal(self) -> None:
         """Wake the blocking queries if this node is removed or partitioned, since no new entry will wake them."""
-        self._is_looking = False
+        self._has_removal_timer = False
         if self._consensus.is_removed() or self.standing.is_cut_off():
             self._watch.notify_all()
         elif len(self._watch):
-            self._look_later()
+            self._schedule_removal_check()
 
     async def _woken(self, waiter: Waiter, deadline: float) -> bool:
         """Return whether the waiter was woken before the deadline (in loop time)."""
@@ -394,8 +394,8 @@ class Reader:
         """Return whether the last contact with the leader is recent enough for a stale read with this bound."""
         if max_stale_s is None:
             return True
-        known, contact_s = self._leader_contact()
-        return known and contact_s <= max_stale_s
+        has_leader, contact_s = self._leader_contact()
+        return has_leader and contact_s <= max_stale_s
 
     def _leader_contact(self) -> tuple[bool, float]:
         """Return whether a leader is known, and the seconds since its last message.
@@ -403,12 +403,12 @@ class Reader:
         The values may be _CONTACT_AGE_S old.
         """
         now = self._clock.now()
-        seen, known, contact_s = self._contact
+        seen, has_leader, contact_s = self._contact
         if now - seen > _CONTACT_AGE_S:
             status = self._consensus.status()
-            known, contact_s = status.leader_name is not None, status.leader_contact_s
-            self._contact = now, known, contact_s
-        return known, contact_s
+            has_leader, contact_s = status.leader_name is not None, status.leader_contact_s
+            self._contact = now, has_leader, contact_s
+        return has_leader, contact_s
 
     async def _catch_up(self, confirm: bool) -> bool:
         """Wait until the local state includes every write that was acknowledged before the call.

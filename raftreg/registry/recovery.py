@@ -74,5 +74,5 @@ class RecoveryDirectory:
 
     def make_cluster(self) -> tuple[str, Path]:
         """Convert the directory to a new single-member cluster. Return its ID and the location of the old files."""
-        members, former = self._opened.make_cluster(self.survivor, self._replica, self._clock)
-        return members.cluster_id, former
+        members, previous = self._opened.make_cluster(self.survivor, self._replica, self._clock)
+        return members.cluster_id, previous

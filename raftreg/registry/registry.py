@@ -115,11 +115,11 @@ class Registry:
         )
         replica.on_applied = self._writer.note_applied
         replica.watch.is_writing = lambda: self._writer.in_flight > 0
-        self._messenger = LeaderRpc(self._changes, write_timeout_s)
-        self.membership = Membership(consensus, self._messenger, write_timeout_s)
+        self._leader_rpc = LeaderRpc(self._changes, write_timeout_s)
+        self.membership = Membership(consensus, self._leader_rpc, write_timeout_s)
         self._reader = Reader(consensus, replica, self._changes, clock, read_timeout_s)
         self.standing = self._reader.standing
-        self._messenger.on_call(_CONDITIONAL_CALL, self._on_conditional_call)
+        self._leader_rpc.on_call(_CONDITIONAL_CALL, self._on_conditional_call)
         consensus.on_change(self.recent.notify)
         consensus.serve_calls(self._serve)
 
@@ -161,12 +161,12 @@ class Registry:
                 ):
                     continue
                 checked = with_rules(command, rules_index, author)
-            pieces = self._encode(checked, request_id, precondition)
-            if len(pieces) > 1:
+            chunks = self._encode(checked, request_id, precondition)
+            if len(chunks) > 1:
                 await asyncio.sleep(0)
             cascade = command_effort(state.catalog, checked)
             result = await self._writer.submit(
-                b"".join(pieces), once=as_leader, reads=_reads(command), timing=timing, cascade=cascade
+                b"".join(chunks), once=as_leader, reads=_reads(command), timing=timing, cascade=cascade
             )
             if not isinstance(result, Failed):
                 return result
@@ -222,14 +222,14 @@ class Registry:
         check_feature_level(command, self.state.level)
         identity = request_id if request_id is not None else self.clock.token(_REQUEST_ID_BYTES)
         try:
-            pieces = request_pieces(WriteRequest(identity, self.state.index, command, precondition))
+            chunks = request_pieces(WriteRequest(identity, self.state.index, command, precondition))
         except ValueError as error:
             raise Refused(400, str(error)) from None
-        if (size := sum(map(len, pieces))) > COMMAND_BYTES_MAX:
+        if (size := sum(map(len, chunks))) > COMMAND_BYTES_MAX:
             text = f"Request too large: {size} bytes in the log, max size: {COMMAND_BYTES_MAX} bytes"
             raise Refused(413, text)
         admitted = self.quota.admit(command, identity, size)
-        return pieces if admitted is command else self._encode(admitted, identity, precondition)
+        return chunks if admitted is command else self._encode(admitted, identity, precondition)
 
     def _evict_histories(self, bytes_max: int) -> None:
         self._writer.begin(b"".join(self._encode(HistoryEvict(bytes_max), None, None)), _EvictionListener())
@@ -294,7 +294,7 @@ class Registry:
         Overloaded if the handler raised it.
         """
         check_not_removed(self.consensus)
-        return await self._messenger.tell(kind, payload)
+        return await self._leader_rpc.tell(kind, payload)
 
     async def tell_leader_if(self, precondition: Precondition, kind: str, payload: object) -> object:
         """Like `tell_leader`, but raise PermissionsChanged unless the precondition holds at the leader."""
@@ -307,11 +307,11 @@ class Registry:
         state = self.state
         if not holds(precondition_of(row), state.acl, state.core, state.times.now):
             raise PermissionsChanged
-        return await self._messenger.handle(caller, kind, payload)
+        return await self._leader_rpc.handle(caller, kind, payload)
 
     def on_leader_call(self, kind: str, handler: LeaderCall) -> None:
         """Register the leader's handler for a message kind: (calling node's name, payload) -> result."""
-        self._messenger.on_call(kind, handler)
+        self._leader_rpc.on_call(kind, handler)
 
     def on_topics(self, callback: Callable[[Sequence[Topic]], None], *, keys: bool = True) -> None:
         """Call back with the topics that each entry changed, or with (EVERYTHING,) when the state is replaced.
@@ -436,7 +436,7 @@ class Registry:
                 for span in spans.values():
                     span.end()
         if data[:1] == MESSAGES:
-            return await self._messenger.serve(caller, data[1:])
+            return await self._leader_rpc.serve(caller, data[1:])
         raise Refused(500, "a call to the leader of an unknown form")
 
 

@@ -18,10 +18,10 @@ from raftreg.state.deferred_free import free_some
 from raftreg.state.machine import Decoded, Entry, read_entry
 
 EVERY_COMMAND: Topic = ("*", "index")  # for waiters that wake after every entry
-_NOTHING: Final[tuple[int, Entry]] = (0, (0, []))
+_NO_ENTRY: Final[tuple[int, Entry]] = (0, (0, []))
 _KEY_KINDS: Final = frozenset({KEY, TREE})
 _kind: Final = itemgetter(0)
-CLEARING_REST_S = 0.002  # pause between the 0.5 ms steps that free deleted records
+CLEARING_PAUSE_S = 0.002  # pause between the 0.5 ms steps that free deleted records
 
 
 class Replica:
@@ -34,7 +34,7 @@ class Replica:
         self._listeners: list[Callable[[Sequence[Topic]], None]] = []
         self._key_listeners: list[Callable[[Sequence[Topic]], None]] = []
         self._clearing = False
-        self._prepared = _NOTHING  # a log index and its pre-decoded entry
+        self._prepared = _NO_ENTRY  # a log index and its pre-decoded entry
         self._uncollected = 0  # bytes of entries and changes since young objects were last collected
         self.now: Callable[[], float] = lambda: 0.0  # set by the registry
         # Called after each entry with its index and the time at which applying began. Must not raise.
@@ -53,16 +53,16 @@ class Replica:
     def apply(self, index: int, data: bytes | memoryview) -> list[Result]:
         """Apply one log entry, which is a batch of requests. Return the result of each."""
         began = self.now()
-        (prepared, entry), self._prepared = self._prepared, _NOTHING
+        (prepared, entry), self._prepared = self._prepared, _NO_ENTRY
         applied = self.state.apply_entry(entry if prepared == index else data)
-        self._clear_away()
+        self._free_deleted()
         self._uncollected += len(data) + self.recent.add(applied, self.state.times.now)
         topics = [topic for one in applied for topic in one.topics]
         if EVERYTHING in topics:  # a restore
-            self._tell(topics)
+            self._notify(topics)
             self.watch.notify_all()
         elif topics:
-            self._tell(topics)
+            self._notify(topics)
             self.watch.notify(topics)
         self.watch.notify((EVERY_COMMAND,))
         self.on_applied(index, began)
@@ -91,19 +91,19 @@ class Replica:
         """Replace the state, and wake all waiters."""
         self.state.become(decoded)
         self.state.debris.append(self.recent.begin(self.state.index))
-        self._clear_away()
+        self._free_deleted()
         self.watch.notify_all()
-        self._tell((EVERYTHING,))
+        self._notify((EVERYTHING,))
 
     def load(self, data: bytes) -> None:
         """Decode a snapshot and replace the state by it."""
         self.become(self.decode([data]))
 
-    def _clear_away(self) -> None:
+    def _free_deleted(self) -> None:
         """Free deleted records incrementally, a few per event loop iteration."""
         if self.state.debris and not self._clearing:
             self._clearing = True
-            spread(self._clear(), 1, CLEARING_REST_S)
+            spread(self._clear(), 1, CLEARING_PAUSE_S)
 
     def _clear(self) -> Iterator[None]:
         while self.state.debris:
@@ -111,7 +111,7 @@ class Replica:
             yield
         self._clearing = False
 
-    def _tell(self, topics: Sequence[Topic]) -> None:
+    def _notify(self, topics: Sequence[Topic]) -> None:
         is_of_keys = _KEY_KINDS.issuperset(map(_kind, topics))
         for callback in self._key_listeners if is_of_keys else self._listeners:
             callback(topics)

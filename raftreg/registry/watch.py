@@ -30,7 +30,7 @@ BESIDE_INTERVAL_S = 0.25
 BESIDE_BATCH = 100  # waiters that are woken in each interval
 _PREFIX_KINDS = (UNDER, BESIDE)
 WOKEN = 4  # waiters woken per event loop iteration; their responses take about 1 ms
-BETWEEN_RESTS = 3 * WOKEN
+BETWEEN_PAUSES = 3 * WOKEN
 MANY = 100  # pause for writes only while every pending change has this many waiters
 
 
@@ -52,7 +52,9 @@ class Watches:
         self._prefix_lengths: dict[int, int] = {}  # bytes -> how many prefixes of that length are watched
         self._fresh: deque[Waiter] = deque()  # waiters of the current change
         self._due: deque[deque[Waiter]] = deque()  # waiters by change, woken round-robin
-        self._beside: deque[set[Waiter]] = deque()  # woken by the timer, which runs while there are any
+        self._sibling_waiters: deque[set[Waiter]] = (
+            deque()
+        )  # woken by the timer, which runs while there are any
         self._is_waking = False  # whether `_wake_due` is scheduled
         self.is_writing: Callable[[], bool] = bool  # whether writes are in flight at this node
 
@@ -124,19 +126,19 @@ class Watches:
         if topic[0] != BESIDE:
             self._fresh.extend(waiters)
             return
-        if not self._beside:
+        if not self._sibling_waiters:
             asyncio.get_running_loop().call_later(BESIDE_INTERVAL_S, self._wake_beside)
-        self._beside.append(waiters)
+        self._sibling_waiters.append(waiters)
 
     def _wake_beside(self) -> None:
         """Wake one batch of the waiters beside which a key changed, the oldest sets first."""
-        while self._beside and len(self._fresh) < BESIDE_BATCH:
-            waiter = self._beside[0].pop()
-            if not self._beside[0]:
-                self._beside.popleft()
+        while self._sibling_waiters and len(self._fresh) < BESIDE_BATCH:
+            waiter = self._sibling_waiters[0].pop()
+            if not self._sibling_waiters[0]:
+                self._sibling_waiters.popleft()
             if not waiter.future.done():
                 self._fresh.append(waiter)
-        if self._beside:
+        if self._sibling_waiters:
             asyncio.get_running_loop().call_later(BESIDE_INTERVAL_S, self._wake_beside)
         self._begin()
 
@@ -148,9 +150,9 @@ class Watches:
         self._fresh = deque()
         if not self._is_waking:
             self._is_waking = True
-            fan_out(self._wake_due(), WOKEN, BETWEEN_RESTS, self._may_rest)
+            fan_out(self._wake_due(), WOKEN, BETWEEN_PAUSES, self._may_pause)
 
-    def _may_rest(self) -> bool:
+    def _may_pause(self) -> bool:
         return self.is_writing() and min(map(len, self._due), default=0) >= MANY
 
     def _wake_due(self) -> Iterator[None]:

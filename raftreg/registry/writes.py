@@ -29,7 +29,7 @@ from raftreg.errors import (
     copy_error,
 )
 from raftreg.registry.leader_rpc import LeaderChanges
-from raftreg.registry.member_advice import REMOVED_LOOK_S
+from raftreg.registry.member_advice import REMOVAL_POLL_S
 from raftreg.registry.write_timing import BatchTiming, TimedResults, WriteTiming
 from raftreg.runtime.event_loop import WRITTEN, Wake, spread
 from raftreg.runtime.memory import LARGE_BYTES
@@ -238,7 +238,7 @@ DRAIN_WITHOUT_LEADER_S = 1.0  # how long a stopping node waits for a leader
 STOPPING = "this node is stopping"
 COMMIT_TIMES_MAX = 4096  # latency samples per second
 NO_SPANS: Final[Mapping[int, Span]] = MappingProxyType({})
-_DRAIN_LOOK_S = 0.1
+_DRAIN_POLL_S = 0.1
 _TIMER_S = 0.001  # a timer may fire this much too early
 _INDEX_BYTES = 8
 _UNTRACED_S: Final = 60.0
@@ -274,9 +274,9 @@ class Writer:
         self._batches = 0  # in flight
         self._proposed = 0  # commands in these batches
         self._flushing: asyncio.Handle | None = None  # flush at the end of this iteration
-        self._gathering: asyncio.Handle | None = None  # flush after GATHER_S
+        self._flush_timer: asyncio.Handle | None = None  # flush after GATHER_S
         # The task and deadline of each batch, oldest first. They share one timer, which is cheaper.
-        self._under_way: dict[Attempts, tuple[asyncio.Task[None], float]] = {}
+        self._batches_in_flight: dict[Attempts, tuple[asyncio.Task[None], float]] = {}
         self._timer: asyncio.Handle | None = None
         self._forwarded: dict[Attempts, float] = {}  # forwarded batches and their send times
         self.result_of, self.cascade_effort = result_of, cascade_effort
@@ -351,26 +351,28 @@ class Writer:
     async def drain(self) -> None:
         """Wait for all accepted writes to complete. Abandon them after DRAIN_WITHOUT_LEADER_S without a leader."""
         self._flush()
-        waiting = {task for task, _ in self._under_way.values()}
+        waiting = {task for task, _ in self._batches_in_flight.values()}
         leaderless_s = 0.0
         while waiting:
-            _, waiting = await asyncio.wait(waiting, timeout=_DRAIN_LOOK_S)
+            _, waiting = await asyncio.wait(waiting, timeout=_DRAIN_POLL_S)
             is_led = self._consensus.has_leader()
-            leaderless_s = 0.0 if is_led else leaderless_s + _DRAIN_LOOK_S
+            leaderless_s = 0.0 if is_led else leaderless_s + _DRAIN_POLL_S
             if leaderless_s >= DRAIN_WITHOUT_LEADER_S:
                 self.abandon()
                 return
 
     def abandon(self) -> None:
         """Stop accepting and retrying writes. Pending ones fail with NoLeader or OutcomeUnknown."""
-        unknown = sum(len(attempts.open) for attempts in self._under_way if attempts.may_have_happened)
+        unknown = sum(
+            len(attempts.open) for attempts in self._batches_in_flight if attempts.may_have_happened
+        )
         if unknown:
             log.warning(
                 "writes left without an outcome: %d; their clients cannot know whether they happened", unknown
             )
         self._abandoned = True
         self._flush()
-        for attempts, (task, _) in list(self._under_way.items()):
+        for attempts, (task, _) in list(self._batches_in_flight.items()):
             attempts.give_up(STOPPING)
             task.cancel()
 
@@ -396,9 +398,9 @@ class Writer:
         self._queued_bytes += size
         self._commands_in_flight += 1
         self._bytes_in_flight += size
-        self._look()
+        self._schedule_flush()
 
-    def _look(self) -> None:
+    def _schedule_flush(self) -> None:
         """Schedule a flush: at the end of this event loop iteration, or after GATHER_S to grow the batch."""
         if self._flushing is not None or not self._queue:
             return
@@ -406,15 +408,15 @@ class Writer:
         is_time = len(self._queue) >= self._proposed and self._batches < BATCHES_MAX
         if is_time or self._queued_bytes >= GATHERED_BYTES_MAX:
             self._flushing = loop.call_soon(self._flush)
-        elif self._gathering is None:
-            self._gathering = loop.call_later(GATHER_S, self._flush)
+        elif self._flush_timer is None:
+            self._flush_timer = loop.call_later(GATHER_S, self._flush)
 
     def _flush(self) -> None:
         """Propose the writes in the queue, in as few batches as the limits allow."""
-        for handle in (self._flushing, self._gathering):
+        for handle in (self._flushing, self._flush_timer):
             if handle is not None:
                 handle.cancel()
-        self._flushing = self._gathering = None
+        self._flushing = self._flush_timer = None
         if not self._queue:
             return
         queue, self._queue, self._queued_bytes = self._queue, [], 0
@@ -439,7 +441,7 @@ class Writer:
         task = loop.create_task(self._run(attempts))
         # runs even if cancelled before it starts
         task.add_done_callback(partial(self._ended, attempts, attempts.open))
-        self._under_way[attempts] = task, loop.time() + self._timeout_s
+        self._batches_in_flight[attempts] = task, loop.time() + self._timeout_s
         if self._timer is None:
             self._timer = loop.call_later(self._timeout_s, self._time_out)
 
@@ -447,7 +449,7 @@ class Writer:
         """Fail the expired batches, and set the timer for the oldest remaining one."""
         loop, self._timer = asyncio.get_running_loop(), None
         within = f"within {self._timeout_s:g} s"
-        for attempts, (task, due) in list(self._under_way.items()):
+        for attempts, (task, due) in list(self._batches_in_flight.items()):
             if due > loop.time() + _TIMER_S:
                 self._timer = loop.call_at(due, self._time_out)
                 return
@@ -468,7 +470,7 @@ class Writer:
             raise
 
     def _ended(self, attempts: Attempts, batch: list[PendingWrite], _: object) -> None:
-        del self._under_way[attempts]
+        del self._batches_in_flight[attempts]
         self._commands_in_flight -= len(batch)
         self._bytes_in_flight -= sum([len(write.data) for write in batch])
 
@@ -482,7 +484,7 @@ class Writer:
         finally:
             self._proposed -= proposed
             self._batches -= 1
-            self._look()
+            self._schedule_flush()
 
     async def _propose(self, attempts: Attempts) -> None:
         attempts.pending = True
@@ -570,7 +572,7 @@ class Writer:
         """Wait until this node has applied the entry or was removed."""
         while True:
             try:
-                async with asyncio.timeout(REMOVED_LOOK_S):
+                async with asyncio.timeout(REMOVAL_POLL_S):
                     await self._consensus.wait_applied(raft_index)
                 return
             except TimeoutError:

@@ -42,7 +42,7 @@ FULL: Final = 507  # HTTP status: Insufficient Storage
 HEADROOM: Final = 1.25
 _OVERSHOOT_BYTES: Final = 4 << 20  # Nodes admit concurrent writes without knowing of each other's.
 _SMALL_BYTES: Final = 1024  # A smaller command is not examined while the state is well below the quota.
-_WELL_BELOW: Final = 0.9
+_SAFE_USAGE: Final = 0.9
 _TRACKED_BYTES: Final = 4096  # Growth above this counts while its write is in flight.
 _IN_FLIGHT_S: Final = 10.0
 _DISK_MARGIN_BYTES: Final = 64 << 20  # one segment of the Raft log
@@ -132,7 +132,7 @@ class Quota:
             self.refresh()
         limit = self.limit
         if not self._low_disks and (
-            limit is None or (size < _SMALL_BYTES and self.used < limit * _WELL_BELOW)
+            limit is None or (size < _SMALL_BYTES and self.used < limit * _SAFE_USAGE)
         ):
             return command
         growth = growth_of(self._state, command)
@@ -153,23 +153,25 @@ class Quota:
 
     def _has_room(self, command: Command, growth: int, size: int) -> bool:
         self._forget_finished()
-        is_upkeep = _is_upkeep(self._state, command)
+        is_maintenance_write = _is_maintenance_write(self._state, command)
         # Overwriting a large value does not grow the state, but it does grow the Raft log on disk.
         if (
             self._low_disks
-            and not is_upkeep
+            and not is_maintenance_write
             and (growth > 0 or (size > _TRACKED_BYTES and _stores(unwrapped(command))))
         ):
             return False
         if growth <= 0 or self.limit is None:
             return True
-        return self.used + self._in_flight_bytes + growth <= self.limit * (HEADROOM if is_upkeep else 1)
+        return self.used + self._in_flight_bytes + growth <= self.limit * (
+            HEADROOM if is_maintenance_write else 1
+        )
 
     def _make_room(self, command: Command, growth: int) -> bool:
         """Evict histories of deleted keys ahead of the command, if that is enough for it. Return whether it is."""
         if self._low_disks or self.limit is None or self.evict_histories is None:
             return False
-        limit = int(self.limit * (HEADROOM if _is_upkeep(self._state, command) else 1))
+        limit = int(self.limit * (HEADROOM if _is_maintenance_write(self._state, command) else 1))
         others = self.used - self._state.kv_history.deleted_bytes
         room = limit - others - self._in_flight_bytes - growth
         if room < 0 or self._state.level < HISTORY_GAPS:
@@ -293,8 +295,8 @@ class Quota:
         """Merge the `reports` of another node, keeping the newer entry for each member."""
         now = self._now()
         for name, (limit, is_low, age_s, *_) in reports.items():
-            known = self._members.get(name)
-            if known is None or known[2] < now - age_s:
+            existing = self._members.get(name)
+            if existing is None or existing[2] < now - age_s:
                 self._members[name] = limit, is_low, now - age_s
         self.refresh()
 
@@ -320,7 +322,7 @@ class Quota:
         metrics.add_counter("writes_over_quota", text, lambda: self.rejected)
 
 
-def _is_upkeep(state: State, command: Command) -> bool:
+def _is_maintenance_write(state: State, command: Command) -> bool:
     """Return whether the command reports health, registers a known instance again, changes permissions or logs in."""
     match command:
         case CheckUpdate() | Login():

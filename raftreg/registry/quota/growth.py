@@ -93,17 +93,19 @@ def _service(host: Host | None, service: Service) -> int:
 def _check(host: Host | None, check: Check, service: Service | None, *, keep_status: bool = False) -> int:
     old = None if host is None else host.checks.get(check.id)
     if old is not None and old.service_id == check.service_id:
-        told = old if keep_status else check
+        status_source = old if keep_status else check
         label = {"service_name": old.service_name, "service_tags": old.service_tags}
-        return check_size(replace(check, node=old.node, output=told.output, **label)) - check_size(old)
+        return check_size(replace(check, node=old.node, output=status_source.output, **label)) - check_size(
+            old
+        )
     if host is not None and (service is None or service.id != check.service_id):
         service = host.services.get(check.service_id)
     return check_size(check) + (0 if service is None else label_size(service.name, service.tags))
 
 
 def _register(state: State, command: Register) -> int:
-    host, service, kept = state.catalog.host(command.node_name), command.service, set(command.keep_status)
-    growth = sum(_check(host, one, service, keep_status=one.id in kept) for one in command.checks)
+    host, service, existing = state.catalog.host(command.node_name), command.service, set(command.keep_status)
+    growth = sum(_check(host, one, service, keep_status=one.id in existing) for one in command.checks)
     growth += 0 if command.node is None else _node(host, command.node)
     return growth + (0 if service is None else _service(host, service))
 

@@ -14,8 +14,8 @@ from raftreg.state.sizes import KEY_BYTES, check_size, entry_size, service_size
 from raftreg.state.tombstones import as_name
 from raftreg.structs import FrozenStruct
 
-_KEPT: Final = 3  # of each kind
-_SHOWN: Final = 5
+_TRACKED_MAX: Final = 3  # of each kind
+_LISTED_MAX: Final = 5
 _AT_ONCE: Final = 500  # records per event loop iteration
 _DEPTH_MAX: Final = 4
 _DOMINANT: Final = 0.8  # A subfolder with this share of a folder is named instead.
@@ -69,7 +69,7 @@ class SpaceUsage:
         scan = self._scan
         if not scan.done():
             await asyncio.wait([scan], timeout=wait_s)
-        return list(filter(may_read, scan.result()))[:_SHOWN] if scan.done() else []
+        return list(filter(may_read, scan.result()))[:_LISTED_MAX] if scan.done() else []
 
 
 async def _consumers(state: State) -> list[Consumer]:
@@ -112,12 +112,12 @@ async def _folders(rows: Iterable[Row], skip: int, size_of: Callable[[Row], int]
     for count, row in enumerate(rows, 1):
         folder = row.key[: row.key.find("/", skip) + 1] or row.key
         if folder != name:
-            (heappush if len(heap) < _KEPT else heappushpop)(heap, (size, name))
+            (heappush if len(heap) < _TRACKED_MAX else heappushpop)(heap, (size, name))
             name, size = folder, 0
         size += size_of(row)
         if count % _AT_ONCE == 0:
             await asyncio.sleep(0)
-    return [group for group in sorted([*heap, (size, name)], reverse=True)[:_KEPT] if group[0]]
+    return [group for group in sorted([*heap, (size, name)], reverse=True)[:_TRACKED_MAX] if group[0]]
 
 
 async def _services(state: State) -> list[Consumer]:
@@ -134,4 +134,4 @@ async def _services(state: State) -> list[Consumer]:
             count += 1
             if count % _AT_ONCE == 0:
                 await asyncio.sleep(0)
-    return [Consumer("service", name, size) for name, size in sizes.most_common(_KEPT) if size]
+    return [Consumer("service", name, size) for name, size in sizes.most_common(_TRACKED_MAX) if size]
