@@ -14,7 +14,7 @@ from raftreg.sim.run import RunOutcome, run, shrink
 from raftreg.sim.schedules import SCHEDULES
 from raftreg.sim.sweep import ALL, Sum, SweepPlan, sweep
 
-STORY_LINES = 60
+TRACE_LINES = 60
 PROGRESS_S = 60.0
 
 
@@ -31,7 +31,7 @@ def _cpu_s() -> float:
     return times.user + times.system + times.children_user + times.children_system
 
 
-def _tell(outcome: RunOutcome, mutant: str | None, shrinking: bool) -> None:
+def _print_failure(outcome: RunOutcome, mutant: str | None, shrinking: bool) -> None:
     """Print a failure, its fault schedule and trace, and the command that reproduces it."""
     click.echo(f"seed {outcome.seed}, profile {outcome.profile}: {outcome.failure}")
     best = outcome
@@ -46,12 +46,12 @@ def _tell(outcome: RunOutcome, mutant: str | None, shrinking: bool) -> None:
     for fault in best.faults:
         click.echo(f"  {fault}")
     click.echo("story (its end):")
-    for line in best.story[-STORY_LINES:]:
+    for line in best.story[-TRACE_LINES:]:
         click.echo(f"  {line}")
-    click.echo(f"again: {_again(outcome, mutant)}")
+    click.echo(f"again: {_replay_command(outcome, mutant)}")
 
 
-def _again(outcome: RunOutcome, mutant: str | None) -> str:
+def _replay_command(outcome: RunOutcome, mutant: str | None) -> str:
     options = f" --mutant {mutant}" if mutant else ""
     place = f"--seed {outcome.seed} --seconds {outcome.asked_s:g} --profile {outcome.profile}"
     return f"python -m raftreg.sim {place}{options}"
@@ -134,23 +134,23 @@ def main(
         return
     total = _run_all(SweepPlan(profile, seconds, mutant), numbers, jobs, keep_going, within)
     if total.failed:
-        _tell(total.failed[0], mutant, not no_shrink)
+        _print_failure(total.failed[0], mutant, not no_shrink)
         for outcome in total.failed[1:]:
-            click.echo(f"also: {outcome.failure}\n  {_again(outcome, mutant)}")
+            click.echo(f"also: {outcome.failure}\n  {_replay_command(outcome, mutant)}")
         sys.exit(1)
 
 
 def _run_all(plan: SweepPlan, seeds: range, jobs: int, keep_going: bool, within: float | None) -> Sum:
     """Run the seeds, printing progress periodically, and return the totals."""
     clock, cpu_begun, total = SystemClock(), _cpu_s(), Sum()
-    begun = told = clock.now()
+    begun = reported_at = clock.now()
     for outcome in sweep(plan, seeds, jobs):
         total.add(outcome)
         if outcome.failure is not None and not keep_going:
             break
         now = clock.now()
-        if now - told > PROGRESS_S:
-            told = now
+        if now - reported_at > PROGRESS_S:
+            reported_at = now
             click.echo(f"so far {total}; {len(total.failed)} violations")
         if within is not None and now - begun > within:
             break

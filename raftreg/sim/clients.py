@@ -35,7 +35,7 @@ LOCK = "lock"
 NODE = "lockers"
 HOLD_S = 0.3
 PAUSE_S = 0.5
-PATIENCE_S = 6.0
+CALL_TIMEOUT_S = 6.0
 
 
 class Locker:
@@ -45,9 +45,9 @@ class Locker:
         self.cluster, self.loop = cluster, cluster.loop
         self.chance = cluster.chance.stream("locker", number)
         self.number, self._round = number, 0
-        self._later(1.0 + self.chance.random(), self._begin)
+        self._schedule(1.0 + self.chance.random(), self._begin)
 
-    def _later(self, seconds: float, step: object, *args: object) -> None:
+    def _schedule(self, seconds: float, step: object, *args: object) -> None:
         self.loop.at(self.loop.now + seconds, self.loop.world, self._spawn, step, args)
 
     def _spawn(self, step: object, args: tuple[object, ...]) -> None:
@@ -62,20 +62,22 @@ class Locker:
         host = self.cluster.hosts[self.chance.choice(self.cluster.doors)]
         if not host.up or host.registry is None:
             return None
-        answer: asyncio.Future[object] = self.loop.create_future()
-        self.loop.soon(host.life, self._send, host.registry, command, answer)
-        self.loop.at(self.loop.now + PATIENCE_S, self.loop.world, _settle, answer, None)
-        return await answer
+        pending_result: asyncio.Future[object] = self.loop.create_future()
+        self.loop.soon(host.life, self._send, host.registry, command, pending_result)
+        self.loop.at(self.loop.now + CALL_TIMEOUT_S, self.loop.world, _settle, pending_result, None)
+        return await pending_result
 
-    def _send(self, registry: Registry, command: Command, answer: asyncio.Future[object]) -> None:
-        self.loop.spawn(self._call(registry, command, answer))
+    def _send(self, registry: Registry, command: Command, pending_result: asyncio.Future[object]) -> None:
+        self.loop.spawn(self._call(registry, command, pending_result))
 
-    async def _call(self, registry: Registry, command: Command, answer: asyncio.Future[object]) -> None:
+    async def _call(
+        self, registry: Registry, command: Command, pending_result: asyncio.Future[object]
+    ) -> None:
         try:
             result = (await in_time(self.cluster, registry, registry.write(command), TIMEOUT_S)).value
         except (NotApplied, OutcomeUnknown, Refused):
             result = None
-        self.loop.soon(self.loop.world, _settle, answer, result)
+        self.loop.soon(self.loop.world, _settle, pending_result, result)
 
     async def _begin(self) -> None:
         self._round += 1
@@ -85,9 +87,9 @@ class Locker:
         for _ in range(5):
             if await self._write(KVLock(LOCK, session.encode(), 0, session)) is True:
                 self.cluster.checks.holds(session)
-                self._later(self.chance.random() * HOLD_S, self._end, session)
+                self._schedule(self.chance.random() * HOLD_S, self._end, session)
                 return
-        self._later(0.0, self._end, session)
+        self._schedule(0.0, self._end, session)
 
     async def _end(self, session: str) -> None:
         """Release the lock. From now on another session may have it, whatever the outcome of this call."""
@@ -95,12 +97,12 @@ class Locker:
         if self.chance.random() < 0.5:
             await self._write(KVUnlock(LOCK, b"", 0, session))
         await self._write(SessionDestroy(session))
-        self._later(self.chance.random() * PAUSE_S, self._begin)
+        self._schedule(self.chance.random() * PAUSE_S, self._begin)
 
 
-def _settle(answer: asyncio.Future[object], result: object) -> None:
-    if not answer.done():
-        answer.set_result(result)
+def _settle(pending_result: asyncio.Future[object], result: object) -> None:
+    if not pending_result.done():
+        pending_result.set_result(result)
 
 
 REGISTERS = ("r0", "r1", "r2", "r3")
@@ -117,7 +119,7 @@ class SimulatedClient:
         self.chance = cluster.chance.stream("client", number)
         self.number = number
         self._seen: dict[str, int] = {}  # register -> its last observed index
-        self._told = 0  # index of the client's newest acknowledged write
+        self._acked_index = 0  # index of the client's newest acknowledged write
         self._call = 0  # sequence number of the call in flight
         self._count = 0
         self.probing = 0  # extra calls in flight
@@ -136,9 +138,9 @@ class SimulatedClient:
 
     def _pause(self) -> None:
         delay = self.chance.expovariate(1.0 / self.cluster.profile.think_s)
-        self.loop.at(self.loop.now + delay, self.loop.world, self._go)
+        self.loop.at(self.loop.now + delay, self.loop.world, self._start_call)
 
-    def _go(self) -> None:
+    def _start_call(self) -> None:
         """Start a call on a random host, unless that host is down."""
         cluster = self.cluster
         if not cluster.busy:
@@ -150,12 +152,12 @@ class SimulatedClient:
         work = self.chance.choices(self._kinds, self._weights)[0]
         self._call += 1
         self.loop.soon(host.life, self._begin, work, host, host.registry, self._call)
-        self.loop.at(self.loop.now + PATIENCE_S, self.loop.world, self._give_up, self._call)
+        self.loop.at(self.loop.now + CALL_TIMEOUT_S, self.loop.world, self._give_up, self._call)
 
     def _begin(self, work: Any, host: SimulatedHost, registry: Registry, call: int) -> None:
-        self.loop.spawn(self._do(work, host, registry, call))
+        self.loop.spawn(self._run_call(work, host, registry, call))
 
-    async def _do(self, work: Any, host: SimulatedHost, registry: Registry, call: int) -> None:
+    async def _run_call(self, work: Any, host: SimulatedHost, registry: Registry, call: int) -> None:
         try:
             await work(host, registry)
         finally:
@@ -175,7 +177,9 @@ class SimulatedClient:
 
     def read_now(self, registry: Registry, mode: ReadMode) -> None:
         self.probing += 1
-        self.loop.spawn(self._look(registry, KVGet(REGISTERS[0]), mode)).add_done_callback(self._probed)
+        self.loop.spawn(self._checked_read(registry, KVGet(REGISTERS[0]), mode)).add_done_callback(
+            self._probed
+        )
 
     def overwrite_now(self, host: SimulatedHost, registry: Registry) -> None:
         """Make an additional write to a key that no other call uses."""
@@ -200,7 +204,7 @@ class SimulatedClient:
         cluster, number, invoked = self.cluster, self.number, self.loop.now
         slot = cluster.open_call(Operation(number, kind, key, argument, None, invoked, None, None))
         try:
-            answer = await in_time(cluster, registry, registry.write(command), TIMEOUT_S)
+            read_result = await in_time(cluster, registry, registry.write(command), TIMEOUT_S)
         except NotApplied:
             cluster.close_call(
                 slot, Operation(number, kind, key, argument, None, invoked, self.loop.now, False)
@@ -208,18 +212,18 @@ class SimulatedClient:
             return None
         except (OutcomeUnknown, Refused):
             return None
-        result: object = answer.index
+        result: object = read_result.index
         if kind == "cas":
-            result = (bool(answer.value), answer.index if answer.value else None)
+            result = (bool(read_result.value), read_result.index if read_result.value else None)
         cluster.acknowledged += 1
-        self._told = max(self._told, answer.index)
+        self._acked_index = max(self._acked_index, read_result.index)
         if cluster.trapped == host.name:
             cluster.trapped = None
             self.loop.at(self.loop.now + self.chance.random() * 0.0006, self.loop.world, host.crash)
             self.loop.at(self.loop.now + 0.6, self.loop.world, host.start)
-        cluster.checks.acked_index = max(cluster.checks.acked_index, answer.index)
+        cluster.checks.acked_index = max(cluster.checks.acked_index, read_result.index)
         cluster.close_call(slot, Operation(number, kind, key, argument, result, invoked, self.loop.now, True))
-        return answer
+        return read_result
 
     def _value(self) -> bytes:
         self._count += 1
@@ -227,18 +231,18 @@ class SimulatedClient:
 
     async def _write(self, host: SimulatedHost, registry: Registry) -> None:
         key, value = self.chance.choice(REGISTERS), self._value()
-        answer = await self._change(host, registry, "write", key, value, KVSet(key, value))
-        if answer is not None:
-            self._seen[key] = answer.index
+        pending_result = await self._change(host, registry, "write", key, value, KVSet(key, value))
+        if pending_result is not None:
+            self._seen[key] = pending_result.index
 
     async def _cas(self, host: SimulatedHost, registry: Registry) -> None:
         key, value = self.chance.choice(REGISTERS), self._value()
         expected = self._seen.get(key, 0)
-        answer = await self._change(
+        result = await self._change(
             host, registry, "cas", key, (expected, value), KVSet(key, value, cas=expected)
         )
-        if answer is not None and answer.value:
-            self._seen[key] = answer.index
+        if result is not None and result.value:
+            self._seen[key] = result.index
 
     async def _delete(self, host: SimulatedHost, registry: Registry) -> None:
         key = REGISTERS[-1]
@@ -251,9 +255,9 @@ class SimulatedClient:
         slot = len(cluster.ledger)
         cluster.ledger.append((key, False))
         value = key.encode() + bytes(LARGE_BYTES if self.chance.random() < LARGE else 0)
-        answer = await self._change(host, registry, "ledger", key, None, KVSet(key, value, cas=0))
-        if answer is not None:
-            if not answer.value:
+        result = await self._change(host, registry, "ledger", key, None, KVSet(key, value, cas=0))
+        if result is not None:
+            if not result.value:
                 text = f"{key} already existed when its only write was applied"
                 cluster.checks.violated("applied once", text)
             cluster.ledger[slot] = (key, True)
@@ -280,9 +284,9 @@ class SimulatedClient:
             )
             command = Register(node, Node(node, "", "10.0.0.1"), service, (check,))
         await self._change(host, registry, "register", node, None, command)
-        await self._look(registry, ServiceHealth("web"))
+        await self._checked_read(registry, ServiceHealth("web"))
 
-    async def _look(self, registry: Registry, query: Any, mode: ReadMode = "default") -> None:
+    async def _checked_read(self, registry: Registry, query: Any, mode: ReadMode = "default") -> None:
         """Make a read, and check that it reflects every acknowledged write."""
         needed = self.cluster.checks.acked_index
         try:
@@ -308,26 +312,26 @@ class SimulatedClient:
         key = self.chance.choice(REGISTERS)
         mode = self.chance.choice(("default", "default", "consistent", "stale"))
         cluster, number, invoked = self.cluster, self.number, self.loop.now
-        needed, life = cluster.checks.acked_index, host.life
-        least = self._told if mode == "stale" and self.chance.random() < 0.5 else 0
+        needed, process = cluster.checks.acked_index, host.life
+        least = self._acked_index if mode == "stale" and self.chance.random() < 0.5 else 0
         try:
             options = ReadOptions(mode=mode, min_index=least)  # type: ignore[arg-type]  # one of three
-            answer = await in_time(cluster, registry, registry.read(KVGet(key), options), TIMEOUT_S)
+            read_result = await in_time(cluster, registry, registry.read(KVGet(key), options), TIMEOUT_S)
         except (NotApplied, Refused):
             return
-        entry, now = answer.value, self.loop.now
+        entry, now = read_result.value, self.loop.now
         result = None if entry is None else (entry.value, entry.modify_index)
         if mode == "stale":
             self._check_own_writes(registry, least)
-            place = f"{life.name}/{life.number}"  # A restarted process goes back to its snapshot.
-            cluster.sightings.append(ObservedRead(place, key, answer.index, result, invoked, now))
+            place = f"{process.name}/{process.number}"  # A restarted process goes back to its snapshot.
+            cluster.sightings.append(ObservedRead(place, key, read_result.index, result, invoked, now))
             return
         self._check_fresh(registry, needed, mode)
         if entry is not None:
             self._seen[key] = entry.modify_index
         slot = cluster.open_call(Operation(number, "read", key, None, result, invoked, now, True))
         cluster.close_call(slot, cluster.operations[slot])
-        cluster.sightings.append(ObservedRead(life.name, key, answer.index, result, invoked, now))
+        cluster.sightings.append(ObservedRead(process.name, key, read_result.index, result, invoked, now))
 
 
 class Watcher:
@@ -339,9 +343,9 @@ class Watcher:
         self._next()
 
     def _next(self) -> None:
-        self.loop.at(self.loop.now + self.chance.uniform(0.1, 0.6), self.loop.world, self._go)
+        self.loop.at(self.loop.now + self.chance.uniform(0.1, 0.6), self.loop.world, self._start_call)
 
-    def _go(self) -> None:
+    def _start_call(self) -> None:
         cluster = self.cluster
         if not cluster.busy:
             return
@@ -356,22 +360,22 @@ class Watcher:
 
     async def _watch(self, host: SimulatedHost, registry: Registry) -> None:
         """Make stale blocking queries, which must return as soon as the local value changes."""
-        key, life = self.chance.choice(WATCHED_KEYS), f"{host.name}/{host.life.number}"
+        key, process = self.chance.choice(WATCHED_KEYS), f"{host.name}/{host.life.number}"
         first = registry.local(KVGet(key))
         if first.value is None or not registry.standing.has_caught_up:
             return
         after = first.index
         for _ in range(3):
             invoked = self.loop.now
-            asked = registry.read(KVGet(key), ReadOptions("stale", after, WATCH_S))
-            answer = await in_time(self.cluster, registry, asked, WATCH_S)
-            if host.stopping or answer.value is None:
+            reading = registry.read(KVGet(key), ReadOptions("stale", after, WATCH_S))
+            result = await in_time(self.cluster, registry, reading, WATCH_S)
+            if host.stopping or result.value is None:
                 return
             watch = WatchedRead(
-                life, key, after, WATCH_S, answer.index, answer.value.value, invoked, self.loop.now
+                process, key, after, WATCH_S, result.index, result.value.value, invoked, self.loop.now
             )
             self.cluster.watches.append(watch)
-            after = max(after, answer.index)
+            after = max(after, result.index)
 
     async def _watch_prefix(self, host: SimulatedHost, registry: Registry) -> None:
         """Make a blocking query with default consistency.
@@ -381,12 +385,12 @@ class Watcher:
         needed = self.cluster.checks.acked_index
         index = registry.local(KVList("ledger/")).index
         try:
-            asked = registry.read(KVList("ledger/"), ReadOptions("default", index, WATCH_S))
-            answer = await in_time(self.cluster, registry, asked, TIMEOUT_S + WATCH_S + TIMEOUT_S)
+            reading = registry.read(KVList("ledger/"), ReadOptions("default", index, WATCH_S))
+            result = await in_time(self.cluster, registry, reading, TIMEOUT_S + WATCH_S + TIMEOUT_S)
         except (NotApplied, asyncio.CancelledError):
             return
-        if not host.stopping and answer.index < index:
-            text = f"{host.name} answers index {answer.index} after {index}"
+        if not host.stopping and result.index < index:
+            text = f"{host.name} answers index {result.index} after {index}"
             self.cluster.checks.violated("steps back", text)
         if not host.stopping:
             self.cluster.reads += 1

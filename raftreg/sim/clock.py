@@ -14,7 +14,7 @@ class HostClock:
 
     def __init__(self, loop: SimLoop, chance: Stream, rate: float) -> None:
         self._loop = loop
-        self._chance = chance
+        self._rng = chance
         self.rate = rate
         self._base = chance.uniform(10.0, 100_000.0)
         self.suspended_s = 0.0
@@ -30,11 +30,11 @@ class HostClock:
         return EPOCH_S + self._loop.now + self.wall_offset_s
 
     def uniform(self, low: float, high: float) -> float:
-        return low + (high - low) * self._chance.random()
+        return low + (high - low) * self._rng.random()
 
     def token(self, size: int) -> bytes:
-        return self._chance.randbytes(size)
+        return self._rng.randbytes(size)
 
     def uuid(self) -> str:
-        text = self._chance.randbytes(16).hex()
+        text = self._rng.randbytes(16).hex()
         return f"{text[:8]}-{text[8:12]}-4{text[13:16]}-a{text[17:20]}-{text[20:32]}"

@@ -38,15 +38,17 @@ class ConfigurationClient:
         self._rejected: set[str] = set()  # the reasons of writes that definitely failed
         self._count = 0
         self._joined: dict[str, Registry] = {}  # by host, for its current process
-        self._later()
+        self._schedule()
 
-    def _later(self) -> None:
-        self.loop.at(self.loop.now + self.chance.expovariate(1.0 / _PAUSE_S), self.loop.world, self._go)
+    def _schedule(self) -> None:
+        self.loop.at(
+            self.loop.now + self.chance.expovariate(1.0 / _PAUSE_S), self.loop.world, self._start_call
+        )
 
-    def _go(self) -> None:
+    def _start_call(self) -> None:
         if not self.cluster.busy:
             return
-        self._later()
+        self._schedule()
         host = self.cluster.hosts[self.chance.choice(self.cluster.doors)]
         if host.up and host.registry is not None:
             self.loop.soon(host.life, self._begin, host, host.registry)

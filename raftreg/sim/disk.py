@@ -73,7 +73,7 @@ class SimDisk:
     """The file systems of one host; implements `raftreg.consensus.storage.disk.Disk`."""
 
     def __init__(self, chance: Stream, preallocates: bool) -> None:
-        self._chance = chance
+        self._rng = chance
         self._preallocates = preallocates
         self._directories: dict[str, Directory] = {}
         self._handles: dict[int, File] = {}
@@ -102,7 +102,7 @@ class SimDisk:
         for op in job:
             op()
 
-    def _do(self, op: Op) -> None:
+    def _perform(self, op: Op) -> None:
         if self._job is None:
             op()
         else:
@@ -111,13 +111,13 @@ class SimDisk:
     def crash(self, power: bool) -> None:
         """Simulate a process crash, or with `power` a power cut, which may lose any unsynced data."""
         for job in self._jobs:
-            for op in job[: self._chance.randint(0, len(job))]:
+            for op in job[: self._rng.randint(0, len(job))]:
                 op()
         self._jobs.clear()
         self._job = None
         self._handles.clear()
         self.full = self.failing = False
-        mode = self._chance.choice(("nothing", "prefix", "subset", "all")) if power else "all"
+        mode = self._rng.choice(("nothing", "prefix", "subset", "all")) if power else "all"
         for directory in self._directories.values():
             self._settle_names(directory, mode)
             for file in {id(file): file for file in directory.safe.values()}.values():
@@ -131,14 +131,14 @@ class SimDisk:
 
     def _settle_bytes(self, file: File, mode: str, power: bool) -> None:
         for offset, data in self._survivors(file.waiting, mode):
-            if data is None or not power or self._chance.random() < 0.5:
+            if data is None or not power or self._rng.random() < 0.5:
                 _put(file.safe, offset, data)
                 continue
             self.torn += 1
             start = 0
             while start < len(data):
                 end = start + SECTOR_BYTES - (offset + start) % SECTOR_BYTES
-                if self._chance.random() < 0.5:
+                if self._rng.random() < 0.5:
                     _put(file.safe, offset + start, data[start:end])
                 start = end
         file.waiting.clear()
@@ -152,8 +152,8 @@ class SimDisk:
         if mode == "nothing":
             return []
         if mode == "prefix":
-            return waiting[: self._chance.randint(0, len(waiting))]
-        return [change for change in waiting if self._chance.random() < 0.5]
+            return waiting[: self._rng.randint(0, len(waiting))]
+        return [change for change in waiting if self._rng.random() < 0.5]
 
     # -- Disk --
     def _directory(self, path: Path) -> Directory:
@@ -168,13 +168,13 @@ class SimDisk:
             raise FileNotFoundError(errno.ENOENT, "No such file or directory", str(path))
         return file
 
-    def _need_room(self) -> None:
+    def _require_space(self) -> None:
         if self.full:
             raise OSError(errno.ENOSPC, "No space left on device")
 
     def open(self, path: Path, *, create: bool = False) -> int:
         if create:
-            self._need_room()
+            self._require_space()
             file = File()
             self._change(path.parent, {path.name: file})
         else:
@@ -199,7 +199,7 @@ class SimDisk:
         """Rewriting identical bytes succeeds even on a full disk."""
         file = self._handles[handle]
         if file.view[offset : offset + len(data)] != data:
-            self._need_room()
+            self._require_space()
         self._change_bytes(file, offset, data)
 
     def _change_bytes(self, file: File, offset: int, data: bytes | None) -> None:
@@ -209,12 +209,12 @@ class SimDisk:
             _put(file.cache, offset, data)
             file.waiting.append((offset, data))
 
-        self._do(change)
+        self._perform(change)
 
     def allocate(self, handle: int, offset: int, length: int) -> bool:
         if not self._preallocates:
             return False
-        self._need_room()
+        self._require_space()
         if offset + length > len(self._handles[handle].view):
             self.truncate(handle, offset + length)
         return True
@@ -226,7 +226,7 @@ class SimDisk:
         self.syncs += 1
         file = self._handles[handle]
         if self.failing:
-            self._do(file.waiting.clear)
+            self._perform(file.waiting.clear)
             raise SyncFailed("fdatasync failed: Input/output error")
 
         def sync() -> None:
@@ -234,12 +234,12 @@ class SimDisk:
                 _put(file.safe, offset, data)
             file.waiting.clear()
 
-        self._do(sync)
+        self._perform(sync)
 
     def _change(self, path: Path, change: dict[str, File | None]) -> None:
         directory = self._directory(path)
         _rename(directory.view, change)
-        self._do(lambda: directory.waiting.append(change))
+        self._perform(lambda: directory.waiting.append(change))
 
     def rename(self, source: Path, target: Path) -> None:
         self._change(source.parent, {source.name: None, target.name: self._file(source)})
@@ -270,7 +270,7 @@ class SimDisk:
                 _rename(directory.safe, change)
             directory.waiting.clear()
 
-        self._do(sync)
+        self._perform(sync)
 
 
 # --- A host's disks: the installed one, replaced ones, and copies

@@ -10,7 +10,7 @@ from raftreg.sim.loop import SimLoop
 from raftreg.sim.network import Network
 from raftreg.sim.profiles import Profile
 
-STORY_MAX = 400  # lines
+TRACE_MAX = 400  # lines
 
 
 class SimEnvironment(ABC):
@@ -68,5 +68,5 @@ class SimEnvironment(ABC):
 
     def log(self, name: str, text: str) -> None:
         """Add a line to the run's trace."""
-        if len(self.story) < STORY_MAX:
+        if len(self.story) < TRACE_MAX:
             self.story.append(f"{self.loop.now:9.4f} s  {name:<4} {text}")

@@ -97,14 +97,14 @@ class FaultInjector:
         self._healed = True
         self.cluster.trapped = None
 
-    def _later(self, seconds: float, undo: Callable[..., object], *args: object) -> None:
+    def _schedule(self, seconds: float, undo: Callable[..., object], *args: object) -> None:
         self.loop.at(self.loop.now + seconds, self.loop.world, undo, *args)
 
     def _end_busy(self, fault: SimulatedFault, kind: str, leader: str) -> None:
         """Crash the leader with writes in flight."""
-        dice = self.cluster.chance.stream("fault", fault.dice, leader)
-        self.cluster.write_at(leader, dice.choice((0, 1, 3)))
-        self._later(dice.uniform(0.0, 0.006), self.kinds[kind], fault, leader, dice)
+        rng = self.cluster.chance.stream("fault", fault.dice, leader)
+        self.cluster.write_at(leader, rng.choice((0, 1, 3)))
+        self._schedule(rng.uniform(0.0, 0.006), self.kinds[kind], fault, leader, rng)
 
     def _probe(self, fault: SimulatedFault, leader: str) -> None:
         """Read from an isolated or paused leader while writing through the others, to expose stale reads."""
@@ -112,139 +112,139 @@ class FaultInjector:
         self.cluster.probe_reads(leader, seconds)
         self.cluster.probe_writes(leader, seconds)
 
-    def _kill(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _kill(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].crash(power=False)
-        self._later(
-            dice.uniform(0.02, 0.5) if dice.random() < 0.7 else fault.lasts_s, self.cluster.revive, name
+        self._schedule(
+            rng.uniform(0.02, 0.5) if rng.random() < 0.7 else fault.lasts_s, self.cluster.revive, name
         )
 
-    def _power(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _power(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].crash(power=True)
-        self._later(
-            dice.uniform(0.05, 1.0) if dice.random() < 0.7 else fault.lasts_s, self.cluster.revive, name
+        self._schedule(
+            rng.uniform(0.05, 1.0) if rng.random() < 0.7 else fault.lasts_s, self.cluster.revive, name
         )
 
-    def _restart(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _restart(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].stop_orderly()
 
-    def _wipe(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _wipe(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         if self.cluster.wiped is None:  # A second wipe would lose the majority of a three-node cluster.
             self.cluster.wiped = name
             self.cluster.hosts[name].crash(power=True)
             self.cluster.hosts[name].wipe()
-            self._later(0.1, self.cluster.revive, name)
+            self._schedule(0.1, self.cluster.revive, name)
 
-    def _pause(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _pause(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].pause(fault.lasts_s, suspended=False)
 
-    def _suspend(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _suspend(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].pause(fault.lasts_s, suspended=True)
 
     # -- network --
-    def _cut_ways(self, ways: list[tuple[str, str]], lasts_s: float) -> None:
+    def _cut_paths(self, ways: list[tuple[str, str]], lasts_s: float) -> None:
         for way in ways:
             self.network.cut(*way)
-            self._later(lasts_s, self._mend, *way)
+            self._schedule(lasts_s, self._repair, *way)
 
-    def _mend(self, source: str, target: str) -> None:
+    def _repair(self, source: str, target: str) -> None:
         if not self._healed:
             self.network.mend(source, target)
 
     def _others(self, name: str) -> list[str]:
         return [other for other in self.cluster.hosts if other != name]
 
-    def _cut(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _cut(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Partition the hosts into two random groups."""
         names = list(self.cluster.hosts)
-        side = set(dice.sample(names, dice.randint(1, max(1, len(names) - 1))))
+        side = set(rng.sample(names, rng.randint(1, max(1, len(names) - 1))))
         ways = [(a, b) for a in names for b in names if (a in side) != (b in side)]
-        self._cut_ways(ways, fault.lasts_s * 2)
+        self._cut_paths(ways, fault.lasts_s * 2)
 
-    def _isolate(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _isolate(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         ways = [way for other in self._others(name) for way in ((name, other), (other, name))]
-        self._cut_ways(ways, fault.lasts_s * 2)
+        self._cut_paths(ways, fault.lasts_s * 2)
 
-    def _one_way(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _one_way(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Create an asymmetric partition: drop traffic either to or from the host."""
-        others = [other for other in self._others(name) if dice.random() < 0.7]
-        hears = dice.random() < 0.5
-        self._cut_ways([(other, name) if hears else (name, other) for other in others], fault.lasts_s * 2)
+        others = [other for other in self._others(name) if rng.random() < 0.7]
+        hears = rng.random() < 0.5
+        self._cut_paths([(other, name) if hears else (name, other) for other in others], fault.lasts_s * 2)
 
-    def _bridge(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _bridge(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Partition the other hosts into two groups, both of which can still reach this host."""
         others = self._others(name)
         side = set(others[: len(others) // 2])
         ways = [(a, b) for a in others for b in others if (a in side) != (b in side)]
-        self._cut_ways(ways, fault.lasts_s * 2)
+        self._cut_paths(ways, fault.lasts_s * 2)
 
-    def _reset(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _reset(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         others = self._others(name)
         if fault.kind == "reset-leader":  # The others notice at once, the leader does not.
-            self._later(0.02, self._deafen, fault, name, dice)
+            self._schedule(0.02, self._deafen, fault, name, rng)
         elif others:
-            self.network.break_connection(name, dice.choice(others))
+            self.network.break_connection(name, rng.choice(others))
 
-    def _deafen(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _deafen(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         if not self._healed:
             for other in self._others(name):
-                self.network.break_end(other, name, dice.uniform(0.0, 0.003))
-            self._isolate(fault, name, dice)
+                self.network.break_end(other, name, rng.uniform(0.0, 0.003))
+            self._isolate(fault, name, rng)
 
-    def _stall(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _stall(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Stall one direction. Then all data arrive at once, perhaps terms later."""
         others = self._others(name)
-        for other in dice.sample(others, min(len(others), 1 + (dice.random() < 0.4))):
-            path = self.network.paths[(name, other) if dice.random() < 0.5 else (other, name)]
-            lasts = dice.uniform(0.7, 1.9) if fault.kind == "long-stall" else min(fault.lasts_s, 1.9)
+        for other in rng.sample(others, min(len(others), 1 + (rng.random() < 0.4))):
+            path = self.network.paths[(name, other) if rng.random() < 0.5 else (other, name)]
+            lasts = rng.uniform(0.7, 1.9) if fault.kind == "long-stall" else min(fault.lasts_s, 1.9)
             path.stalled_until = self.loop.now + lasts
 
-    def _flap(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _flap(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Repeatedly cut and restore a host's links."""
         if self._healed or fault.lasts_s <= 0:
             return
         at, end = 0.0, fault.lasts_s * 2
         ways = [way for other in self._others(name) for way in ((name, other), (other, name))]
         while at < end:
-            down = dice.uniform(0.01, 0.3)
-            self._later(at, self._flap_down, ways, down)
-            if dice.random() < 0.5:
-                self._later(at, self._reset, fault, name, dice)
-            at += down + dice.uniform(0.01, 0.4)
+            down = rng.uniform(0.01, 0.3)
+            self._schedule(at, self._flap_down, ways, down)
+            if rng.random() < 0.5:
+                self._schedule(at, self._reset, fault, name, rng)
+            at += down + rng.uniform(0.01, 0.4)
 
     def _flap_down(self, ways: list[tuple[str, str]], down: float) -> None:
         if not self._healed:
-            self._cut_ways(ways, down)
+            self._cut_paths(ways, down)
 
-    def _duplicate(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _duplicate(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         for path in self.network.paths.values():
             if name in (path.source, path.target):
                 path.duplicating_until = self.loop.now + fault.lasts_s * 2
 
-    def _late(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _late(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Replace a connection, and deliver its last data after newer data of the next one."""
-        other = dice.choice(self._others(name) or [name])
+        other = rng.choice(self._others(name) or [name])
         if other != name:
-            self.network.leak(name, other, dice.uniform(0.05, 0.8))
-            self._later(dice.uniform(0.02, 0.2), self.network.break_connection, name, other)
+            self.network.leak(name, other, rng.uniform(0.05, 0.8))
+            self._schedule(rng.uniform(0.02, 0.2), self.network.break_connection, name, other)
 
     # -- disks and clocks --
-    def _slow(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _slow(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         pace = self.cluster.hosts[name].pace
         pace.slow_until = self.loop.now + fault.lasts_s * 2
-        pace.slow_s, pace.hangs = dice.choice((0.05, 0.5, 3.0)), False
+        pace.slow_s, pace.hangs = rng.choice((0.05, 0.5, 3.0)), False
 
-    def _hang(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _hang(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Block disk I/O until the fault ends."""
         pace = self.cluster.hosts[name].pace
         pace.slow_until, pace.hangs = self.loop.now + fault.lasts_s, True
 
-    def _io_error(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _io_error(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].disk.failing = True
 
-    def _full(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _full(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         host = self.cluster.hosts[name]
         host.disk.full = True
-        self._later(fault.lasts_s, host.make_room)
+        self._schedule(fault.lasts_s, host.make_room)
 
-    def _wall_jump(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
-        self.cluster.hosts[name].clock.wall_offset_s += dice.uniform(-4000.0, 4000.0)
+    def _wall_jump(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+        self.cluster.hosts[name].clock.wall_offset_s += rng.uniform(-4000.0, 4000.0)

@@ -3,9 +3,9 @@
 from raftreg.checkers import linearizability, monotonic, watches
 from raftreg.sim.cluster import Cluster
 from raftreg.sim.host import SimulatedHost
-from raftreg.sim.member_checks import shown
+from raftreg.sim.member_checks import format_members
 
-WAKE_PATIENCE_S = 0.01  # a blocking query must return as soon as the value changes
+WAKE_TIMEOUT_S = 0.01  # a blocking query must return as soon as the value changes
 
 
 def _members(cluster: Cluster) -> list[SimulatedHost]:
@@ -15,7 +15,7 @@ def _members(cluster: Cluster) -> list[SimulatedHost]:
     return [host for host in found if host is not None]
 
 
-def _story(cluster: Cluster) -> str:
+def _describe_hosts(cluster: Cluster) -> str:
     """Summarize the state of all hosts for a failure message."""
     rows = []
     for host in cluster.hosts.values():
@@ -23,7 +23,7 @@ def _story(cluster: Cluster) -> str:
         if raft is not None:
             state = f"term {raft.member.term}, last {raft.member.log.last}, commit {raft.member.commit_index}"
             rows.append(
-                f"{host.name}{'*' if raft.member.leading else ''} {state} {shown(raft.member.members)}"
+                f"{host.name}{'*' if raft.member.leading else ''} {state} {format_members(raft.member.members)}"
             )
     return "; ".join(rows)
 
@@ -34,7 +34,9 @@ def check_led(cluster: Cluster) -> None:
     for host in _members(cluster):
         views[host.name] = host.node.status().leader_name if host.node is not None else None
     if cluster.profile.membership is not None and not cluster.operator.done():
-        cluster.checks.violated("liveness", f"after healing the members are not in order: {_story(cluster)}")
+        cluster.checks.violated(
+            "liveness", f"after healing the members are not in order: {_describe_hosts(cluster)}"
+        )
     if len(set(views.values())) != 1 or None in views.values():
         cluster.checks.violated("liveness", f"after healing the nodes follow {views}")
 
@@ -69,5 +71,5 @@ def _check_history(cluster: Cluster) -> None:
         cluster.checks.violated("linearizability", str(proof))
     for step in monotonic.check(cluster.sightings):
         cluster.checks.violated("steps back", str(step))
-    for fault in watches.check(cluster.watches, cluster.checks.changes, WAKE_PATIENCE_S):
+    for fault in watches.check(cluster.watches, cluster.checks.changes, WAKE_TIMEOUT_S):
         cluster.checks.violated("blocking query", str(fault))

@@ -36,9 +36,9 @@ class SimulatedHost:
 
     def __init__(self, cluster: "HostGroup", name: str) -> None:
         self.cluster, self.name = cluster, name
-        chance = cluster.chance.stream("host", name)
+        rng = cluster.chance.stream("host", name)
         drift = cluster.profile.drift
-        self.clock = HostClock(cluster.loop, chance, 1.0 + chance.uniform(-drift, drift))
+        self.clock = HostClock(cluster.loop, rng, 1.0 + rng.uniform(-drift, drift))
         self.pace = DiskLatency(cluster.chance.stream("pace", name), cluster.profile.slow_syncs)
         self._disks = 0
         self.media = self._new_media()
@@ -52,9 +52,9 @@ class SimulatedHost:
         self.troubled_at = 0.0  # when its process last started or exited
 
     def _new_media(self) -> Media:
-        chance = self.cluster.chance.stream("disk", self.name, self._disks)
+        rng = self.cluster.chance.stream("disk", self.name, self._disks)
         self._disks += 1
-        return Media(SimDisk(chance, preallocates=chance.random() < 0.5))
+        return Media(SimDisk(rng, preallocates=rng.random() < 0.5))
 
     @property
     def disk(self) -> SimDisk:
@@ -112,17 +112,17 @@ class SimulatedHost:
 
     def _start(self) -> None:
         cluster, profile, settings = self.cluster, self.cluster.profile, self._settings()
-        life = self.life
+        process = self.life
         environment = Environment(
             self.disk,
             lambda _: SimWriter(cluster.loop, self.disk, self.pace),
             lambda delegate, clock, name, *_: self._wire(
-                SimTransport(cluster.network, life, delegate, clock, name)
+                SimTransport(cluster.network, process, delegate, clock, name)
             ),
             exclusive=False,
         )
         replica = WatchedReplica(State(results_max=profile.results_max), cluster.checks, self)
-        node = RaftNode(settings, replica, self.clock, lambda error: self._ended(life, error), environment)
+        node = RaftNode(settings, replica, self.clock, lambda error: self._ended(process, error), environment)
         replica.node = node
         self.registry = Registry(
             node,
@@ -144,23 +144,23 @@ class SimulatedHost:
         profile, founders = self.cluster.profile, self.cluster.founders
         founds = self.name in founders and (len(founders) > 1 or self._disks == 1)
         hosts = self.cluster.names if self.name in founders and not founds else founders
-        known = {name: address_of(name) for name in hosts if founds or name != self.name}
+        peers = {name: address_of(name) for name in hosts if founds or name != self.name}
         return RaftSettings(
             self.name,
             DATA / self.name,
             address_of(self.name),
-            known if founds else {},
+            peers if founds else {},
             None,
             election_timeout_min_s=0.15 * profile.timing,
             election_timeout_max_s=0.30 * profile.timing,
             heartbeat_s=0.06 * profile.timing,
             snapshot_entries=profile.snapshot_entries,
-            join=() if founds else tuple(known.values()),
+            join=() if founds else tuple(peers.values()),
         )
 
-    def _wire(self, wires: SimTransport) -> SimTransport:
-        self.wires = wires
-        return wires
+    def _wire(self, transport: SimTransport) -> SimTransport:
+        self.wires = transport
+        return transport
 
     async def _run(self, node: RaftNode) -> None:
         try:
@@ -185,9 +185,9 @@ class SimulatedHost:
             self.cluster.checks.violated("kept on disk", f"{self.name} voted {vote}, and starts with {found}")
 
     # -- ends --
-    def _ended(self, life: SimProcess, error: BaseException) -> None:
+    def _ended(self, process: SimProcess, error: BaseException) -> None:
         """Handle a fatal error, which is expected only after a disk fault or if peers reject an old disk copy."""
-        if not life.alive:
+        if not process.alive:
             return
         self.cluster.log(self.name, f"ends itself: {error}")
         outdated = self.media.copied and isinstance(error, StartRefused)
@@ -196,8 +196,8 @@ class SimulatedHost:
             self.cluster.loop.fail(error)
             return
         broken = isinstance(error, SyncFailed) or self.disk.failing
-        dice = self.cluster.chance.stream("broken", self.name, self.life.number)
-        self.crash(power=broken and dice.random() < 0.5)
+        rng = self.cluster.chance.stream("broken", self.name, self.life.number)
+        self.crash(power=broken and rng.random() < 0.5)
         if outdated:
             self.wipe()  # As an operator would, replace the rejected disk copy.
         self.cluster.loop.at(

@@ -53,8 +53,8 @@ class Checks:
 
     def violated(self, rule: str, text: str) -> None:
         """Fail the run, even if the code under test catches the exception. Does nothing for a disabled rule."""
-        wanted = rule not in self.cluster.profile.without if self.rules is None else rule in self.rules
-        if wanted:
+        is_enabled = rule not in self.cluster.profile.without if self.rules is None else rule in self.rules
+        if is_enabled:
             violation = Violation(rule, text)
             self.cluster.loop.fail(violation)
             raise violation
@@ -62,12 +62,12 @@ class Checks:
     # -- state machines --
     def applied(self, replica: "WatchedReplica", index: int, data: bytes, before: int) -> None:
         name, state = replica.host.name, replica.state
-        known = self.entries.get(index)
-        if known is None:
+        existing = self.entries.get(index)
+        if existing is None:
             self.entries[index] = data
             self.committed_at_s, self.newest = self.cluster.loop.now, max(self.newest, index)
             self._note_commit(replica, index)
-        elif known != data:
+        elif existing != data:
             self.violated("state-machine safety", f"{name} applies a different entry at index {index}")
         if state.index <= before:
             self.violated("indexes", f"{name} went from {before} to {state.index}")
@@ -78,8 +78,8 @@ class Checks:
         """Check that states which applied the same entries are equal."""
         self.sums += 1
         name, digest = replica.host.name, replica.state.digest()
-        who, known = self.digests.setdefault(index, (name, digest))
-        if known != digest:
+        who, first_digest = self.digests.setdefault(index, (name, digest))
+        if first_digest != digest:
             self.violated("digests", f"{name} and {who} differ after entry {index}")
 
     def _note_commit(self, replica: "WatchedReplica", index: int) -> None:
@@ -146,11 +146,11 @@ class Checks:
             if not everything and ("kv", key) not in topics:
                 continue
             entry: KVEntry | None = replica.state.kv.get(key)
-            life = f"{replica.host.name}/{replica.life.number}"
-            if entry is not None and self._newest.get((life, key)) != entry.modify_index:
-                self._newest[life, key] = entry.modify_index
+            process = f"{replica.host.name}/{replica.life.number}"
+            if entry is not None and self._newest.get((process, key)) != entry.modify_index:
+                self._newest[process, key] = entry.modify_index
                 now = self.cluster.loop.now
-                self.changes.append(Change(life, key, entry.modify_index, entry.value, now))
+                self.changes.append(Change(process, key, entry.modify_index, entry.value, now))
 
     # -- elections --
     def elected(self, raft: Raft) -> None:
@@ -160,10 +160,10 @@ class Checks:
         term, name = int(raft.member.term), name_of(raft.member.id)
         self.terms_began_s[term] = self.elected_at_s
         self.cluster.log(name, f"leads term {term}")
-        known = self.leaders.setdefault(term, raft)
-        if known is not raft:
+        existing = self.leaders.setdefault(term, raft)
+        if existing is not raft:
             self.violated(
-                "election safety", f"{name_of(known.member.id)} and {name} (of now) both lead term {term}"
+                "election safety", f"{name_of(existing.member.id)} and {name} (of now) both lead term {term}"
             )
         self.cluster.elected(name)
         self._check_complete(raft, term, name)

@@ -21,7 +21,7 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
 EXECUTOR_S = (0.0005, 0.02)
-TURNS_MAX = 200_000  # more callbacks than this at one instant mean an infinite loop
+CALLBACKS_MAX = 200_000  # more callbacks than this at one instant mean an infinite loop
 
 
 class SimProcess:
@@ -65,7 +65,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         self.failure: BaseException | None = None
         self.world = SimProcess("world")
         self.life = self.world
-        self._chance = chance
+        self._rng = chance
         self._ready: deque[SimHandle] = deque()
         self._heap: list[SimHandle] = []
         self._order = 0
@@ -146,7 +146,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         task._log_destroy_pending = False  # type: ignore[attr-defined]  # its process may crash
         self._tasks.append(task)
         if len(self._tasks) > 4096:
-            self._tasks = [kept for kept in self._tasks if not kept.done()]
+            self._tasks = [other for other in self._tasks if not other.done()]
         return task
 
     def spawn(self, coro: Any) -> "asyncio.Task[Any]":
@@ -165,7 +165,7 @@ class SimLoop(asyncio.AbstractEventLoop):
     ) -> "asyncio.Future[T]":
         """Run the function on the loop after a short random delay."""
         future = self.create_future()
-        self.call_later(self._chance.uniform(*EXECUTOR_S), _execute, future, func, args)
+        self.call_later(self._rng.uniform(*EXECUTOR_S), _execute, future, func, args)
         return future
 
     get_debug = staticmethod(bool)  # Always False. This is fast, because every future and task calls it.
@@ -199,32 +199,32 @@ class SimLoop(asyncio.AbstractEventLoop):
 
     def _run(self, end: float) -> None:
         ready, heap = self._ready, self._heap
-        turns = 0
+        iterations = 0
         while self.failure is None:
             if ready:
                 handle = ready.popleft()
-                _, _, callback, args, life = handle
-                turns += 1
-                if turns > TURNS_MAX:
+                _, _, callback, args, process = handle
+                iterations += 1
+                if iterations > CALLBACKS_MAX:
                     self.fail(RuntimeError(f"no end of callbacks at {self.now:.6f}: {callback!r}"))
                     return
             elif heap and heap[0][0] <= end:
                 handle = heappop(heap)
-                when, _, callback, args, life = handle
+                when, _, callback, args, process = handle
                 if when > self.now:
-                    self.now, turns = when, 0
+                    self.now, iterations = when, 0
             else:
                 self.now = max(self.now, end)
                 return
-            if callback is None or not life.alive:
+            if callback is None or not process.alive:
                 continue
-            if life.paused_until > self.now:
+            if process.paused_until > self.now:
                 self._order += 1
-                handle[0], handle[1] = life.paused_until, self._order
+                handle[0], handle[1] = process.paused_until, self._order
                 heappush(heap, handle)
                 continue
             self.events += 1
-            self.life = life
+            self.life = process
             try:
                 callback(*args)
             except BaseException as error:

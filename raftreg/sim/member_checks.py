@@ -10,7 +10,7 @@ from raftreg.consensus.storage.raft_log import MembersEntry, RaftLog
 from raftreg.sim.host import HostGroup
 from raftreg.sim.patches import Patches
 
-LOOK_S = 0.5
+POLL_S = 0.5
 MEMBERS_WEIGHT = 12  # clients call members this many times more often than other hosts
 _LEADER = 2  # pysyncobj's number for the role
 
@@ -27,7 +27,7 @@ class MemberChecks:
         self.moved_at_s = 0.0  # when a node last changed its configuration, or committed one
         self._durable_to = 0  # the last index that was checked on the disks
         if cluster.profile.membership is not None:
-            cluster.loop.at(LOOK_S, cluster.loop.world, self._look)
+            cluster.loop.at(POLL_S, cluster.loop.world, self._check_periodically)
 
     # -- view --
     @property
@@ -59,18 +59,18 @@ class MemberChecks:
         placed = raft.member.log.latest
         if not self.committed and placed.index == 1:
             self.committed[1] = (placed.members, placed.term)
-        known = self.newest
-        if known is not None and known.cluster_id != placed.members.cluster_id:
+        existing = self.newest
+        if existing is not None and existing.cluster_id != placed.members.cluster_id:
             mine, name = placed.members.cluster_id, name_of(raft.member.id)
-            text = f"{name} is in cluster {mine}, others are in {known.cluster_id}"
+            text = f"{name} is in cluster {mine}, others are in {existing.cluster_id}"
             self.cluster.checks.violated("one cluster", text)
 
     def applied(self, raft: Raft, index: int, members: Members) -> None:
         """Check a configuration that a node sees as committed."""
         checks = self.cluster.checks
-        known = self.committed.get(index)
-        if known is not None:
-            if known[0] != members:
+        existing = self.committed.get(index)
+        if existing is not None:
+            if existing[0] != members:
                 checks.violated("state-machine safety", f"two member sets are committed at {index}")
             return
         before = self.committed.get(max((at for at in self.committed if at < index), default=0))
@@ -79,9 +79,11 @@ class MemberChecks:
         checks.newest = max(checks.newest, index)
         checks.note_commit(raft, index)
         if before is not None and len(before[0].voters ^ members.voters) > 1:
-            text = f"{shown(members)} at {index} follow {shown(before[0])}"
+            text = f"{format_members(members)} at {index} follow {format_members(before[0])}"
             checks.violated("one at a time", text)
-        self.cluster.log(name_of(raft.member.id), f"has members committed at {index}: {shown(members)}")
+        self.cluster.log(
+            name_of(raft.member.id), f"has members committed at {index}: {format_members(members)}"
+        )
         inside = {name_of(member) for member in members.all}
         self.cluster.doors = sorted(inside) * MEMBERS_WEIGHT + self.cluster.names
 
@@ -98,7 +100,7 @@ class MemberChecks:
         # This commit may include a newer configuration, which is only reported when it is applied.
         later = raft.member.log.members_at(index).index > self.newest_index
         if newest is not None and not later and raft.member.id not in newest.voters:
-            text = f"{name_of(raft.member.id)} commits {index}, but the voters are {shown(newest)}"
+            text = f"{name_of(raft.member.id)} commits {index}, but the voters are {format_members(newest)}"
             checks.violated("removed node commits", text)
 
     def elected(self, raft: Raft) -> None:
@@ -107,22 +109,24 @@ class MemberChecks:
         name, members = name_of(raft.member.id), placed.members
         votes = {voter for cast, voter in raft.replication.votes if cast == term} | {raft.member.id}
         if raft.member.id not in members.voters or not members.majority(votes):
-            text = f"{name} leads term {term} by {sorted(map(name_of, votes))} of {shown(members)}"
+            text = f"{name} leads term {term} by {sorted(map(name_of, votes))} of {format_members(members)}"
             self.cluster.checks.violated("elected by a majority", text)
         # A late vote may elect the leader of an old term, which lacks the commits of later ones.
         index = max((at for at, (_, its) in self.committed.items() if its < term), default=0)
         if index and (placed.index < index or len(members.voters ^ self.committed[index][0].voters) > 1):
             text = (
-                f"{name} leads term {term} with {shown(members)} of {placed.index}; committed are "
-                f"{shown(self.committed[index][0])} at {index}"
+                f"{name} leads term {term} with {format_members(members)} of {placed.index}; committed are "
+                f"{format_members(self.committed[index][0])} at {index}"
             )
             self.cluster.checks.violated("overlapping majorities", text)
         self.check_sets()
 
     # -- by a timer --
-    def _look(self) -> None:
+    def _check_periodically(self) -> None:
         self.check_sets()
-        self.cluster.loop.at(self.cluster.loop.now + LOOK_S, self.cluster.loop.world, self._look)
+        self.cluster.loop.at(
+            self.cluster.loop.now + POLL_S, self.cluster.loop.world, self._check_periodically
+        )
 
     def check_sets(self) -> None:
         """Check that each node uses the configuration from its snapshot and log.
@@ -133,17 +137,19 @@ class MemberChecks:
             raft = host.raft if host.up else None
             if raft is None:
                 continue
-            said = _said_by_log(raft.member.log)
-            if said is not None and (said != raft.member.members or said != raft.member.log.latest.members):
-                text = f"{host.name} uses {shown(raft.member.members)}, its log says {shown(said)}"
+            logged = _members_in_log(raft.member.log)
+            if logged is not None and (
+                logged != raft.member.members or logged != raft.member.log.latest.members
+            ):
+                text = f"{host.name} uses {format_members(raft.member.members)}, its log says {format_members(logged)}"
                 self.cluster.checks.violated("set of the log", text)
             applied = int(raft.member.applied_index)
             index = max((at for at in self.committed if at <= applied), default=0)
             committed = raft.member.log.members_at(applied).members
             if index and self.committed[index][0] != committed:
                 text = (
-                    f"{host.name} applied {applied} and holds {shown(committed)} for committed; "
-                    f"it is {shown(self.committed[index][0])} of {index}"
+                    f"{host.name} applied {applied} and holds {format_members(committed)} for committed; "
+                    f"it is {format_members(self.committed[index][0])} of {index}"
                 )
                 self.cluster.checks.violated("set of the log", text)
 
@@ -152,7 +158,7 @@ def _placed(journal: RaftLog) -> list[MembersEntry]:
     return [*journal._members, *([journal.base] if journal.base is not None else [])]
 
 
-def _said_by_log(journal: RaftLog) -> Members | None:
+def _members_in_log(journal: RaftLog) -> Members | None:
     """Return the newest configuration in the log, else that of the snapshot; None without both."""
     floor = journal.base.index if journal.base is not None else 0
     for data, index, _ in reversed(journal.entries):
@@ -161,7 +167,7 @@ def _said_by_log(journal: RaftLog) -> Members | None:
     return journal.base.members if journal.base is not None else None
 
 
-def shown(members: Members) -> str:
+def format_members(members: Members) -> str:
     """Format a configuration for the trace: each name with a prefix of its incarnation."""
     learners = f" (learners {', '.join(map(_short, sorted(members.learners)))})" if members.learners else ""
     return ", ".join(map(_short, sorted(members.voters))) + learners

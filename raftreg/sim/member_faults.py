@@ -30,7 +30,7 @@ class MemberFaultInjector(DirectedFaultInjector):
                 "change-kill": self._change_and_kill,
                 "change-cut": self._change_and_cut,
                 "lose-disk": self._lose_disk,
-                "former-disk": self._former_disk,
+                "former-disk": self._previous_disk,
                 "old-copy": self._old_copy,
             }
         )
@@ -40,41 +40,43 @@ class MemberFaultInjector(DirectedFaultInjector):
             super().do(fault)
 
     # -- changes --
-    def _change(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
-        self.cluster.operator.act(dice)
+    def _change(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+        self.cluster.operator.act(rng)
 
-    def _change_and_kill(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _change_and_kill(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Kill the leader just after it appended a membership change."""
-        done = self.cluster.operator.act(dice)
+        done = self.cluster.operator.act(rng)
         if done is not None:
-            self._later(dice.uniform(0.0, 0.006), self._kill_life, done.leader, done.leader.life, fault, dice)
+            self._schedule(
+                rng.uniform(0.0, 0.006), self._kill_life, done.leader, done.leader.life, fault, rng
+            )
 
-    def _kill_life(self, host: SimulatedHost, life: object, fault: SimulatedFault, dice: Stream) -> None:
-        if host.life is life and host.up and not self._healed:
-            self._kill(fault, host.name, dice)
+    def _kill_life(self, host: SimulatedHost, process: object, fault: SimulatedFault, rng: Stream) -> None:
+        if host.life is process and host.up and not self._healed:
+            self._kill(fault, host.name, rng)
 
-    def _change_and_cut(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _change_and_cut(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Partition off the leader during a change, alone or with the affected member, and maybe kill it."""
-        done = self.cluster.operator.act(dice)
+        done = self.cluster.operator.act(rng)
         if done is None:
             return
-        side = {done.leader.name, *self._concerned(done, dice)}
+        side = {done.leader.name, *self._concerned(done, rng)}
         names = list(self.cluster.hosts)
         ways = [(a, b) for a in names for b in names if (a in side) != (b in side)]
-        lasts_s = dice.uniform(0.3, 3.0)
-        self._later(dice.uniform(0.0, 0.003), self._cut_ways, ways, lasts_s)
-        if dice.random() < 0.5:
-            at = dice.uniform(0.3, 1.5)
-            self._later(at, self._kill_life, done.leader, done.leader.life, fault, dice)
+        lasts_s = rng.uniform(0.3, 3.0)
+        self._schedule(rng.uniform(0.0, 0.003), self._cut_paths, ways, lasts_s)
+        if rng.random() < 0.5:
+            at = rng.uniform(0.3, 1.5)
+            self._schedule(at, self._kill_life, done.leader, done.leader.life, fault, rng)
 
-    def _concerned(self, done: Done, dice: Stream) -> list[str]:
-        if done.change is None or dice.random() < 0.5:
+    def _concerned(self, done: Done, rng: Stream) -> list[str]:
+        if done.change is None or rng.random() < 0.5:
             return []
         host = self.cluster.host_of(done.change.member)
         return [host.name] if host is not None else []
 
     # -- disks --
-    def _bearable(self, host: SimulatedHost, back: str | None = None) -> bool:
+    def _keeps_quorum_without(self, host: SimulatedHost, back: str | None = None) -> bool:
         """Return whether every current or possible configuration keeps a majority without the host's disk."""
         checks, member = self.cluster.member_checks, host.media.member
         if self.cluster.operator.waits:
@@ -86,14 +88,18 @@ class MemberFaultInjector(DirectedFaultInjector):
         live = [members for members in checks.live() if member in members.voters]
         return all(2 * len(members.voters - lost) > len(members.voters) for members in live)
 
-    def _lose_disk(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _lose_disk(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Replace a host's disk by an empty one."""
         host = self.cluster.hosts[name]
-        if host.media.member is None or not self._bearable(host) or not self._some_founder_knows(host):
+        if (
+            host.media.member is None
+            or not self._keeps_quorum_without(host)
+            or not self._some_founder_knows(host)
+        ):
             return
         host.crash(power=True)
         host.wipe()
-        self._later(dice.uniform(0.05, 2.0), self.cluster.revive, name)
+        self._schedule(rng.uniform(0.05, 2.0), self.cluster.revive, name)
 
     def _some_founder_knows(self, lost: SimulatedHost) -> bool:
         """Return whether another initial member still has its data.
@@ -103,37 +109,37 @@ class MemberFaultInjector(DirectedFaultInjector):
         others = [self.cluster.hosts[name] for name in self.cluster.founders if name != lost.name]
         return not others or any(other.journal is not None for other in others)
 
-    def _former_disk(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _previous_disk(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Reinsert a replaced disk, bringing back a member that may have been removed."""
         host = self.cluster.hosts[name]
-        former = [media for media in host.shelf if not media.copied and media.member is not None]
-        if not former or not self._bearable(host, former[0].member):
+        previous = [media for media in host.shelf if not media.copied and media.member is not None]
+        if not previous or not self._keeps_quorum_without(host, previous[0].member):
             return
         host.crash(power=True)
-        host.shelf.remove(former[0])
-        host.put_in(former[0])
-        self._later(dice.uniform(0.05, 2.0), self.cluster.revive, name)
+        host.shelf.remove(previous[0])
+        host.put_in(previous[0])
+        self._schedule(rng.uniform(0.05, 2.0), self.cluster.revive, name)
 
-    def _old_copy(self, fault: SimulatedFault, name: str, dice: Stream) -> None:
+    def _old_copy(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Roll a host's disk back to a copy from before its latest process.
 
         The other members must reject it, although some may be slow and some have never met that process.
         """
         host, leader = self.cluster.hosts[name], self.cluster.leader()
-        if leader in (None, name) or not self._bearable(host) or not self._all_know(host):
+        if leader in (None, name) or not self._keeps_quorum_without(host) or not self._all_know(host):
             return
         timing = self.cluster.profile.timing
-        quiet_s = dice.choice((0.0, ALONE_S * timing))
+        quiet_s = rng.choice((0.0, ALONE_S * timing))
         self._probation_until = self.loop.now + quiet_s + PROBATION_S * timing
         if quiet_s:
-            self._leave_some_behind(leader, name, quiet_s, dice)
-            self._later(quiet_s, self._pause_unless_healed, leader, dice.uniform(0.5, 1.2))
+            self._leave_some_behind(leader, name, quiet_s, rng)
+            self._schedule(quiet_s, self._pause_unless_healed, leader, rng.uniform(0.5, 1.2))
         elif host.media.take_outdated() is None:
             host.stop_orderly()  # The restart makes the latest copy stale.
             return
-        self._later(quiet_s, self._put_copy_in, host, dice.uniform(0.01, 0.1))
+        self._schedule(quiet_s, self._put_copy_in, host, rng.uniform(0.01, 0.1))
 
-    def _leave_some_behind(self, leader: str, name: str, seconds: float, dice: Stream) -> None:
+    def _leave_some_behind(self, leader: str, name: str, seconds: float, rng: Stream) -> None:
         """Let a bare majority continue without the other hosts, and restart the host `name` meanwhile.
 
         Together with that host, the others would form a majority too.
@@ -143,26 +149,26 @@ class MemberFaultInjector(DirectedFaultInjector):
         others = [host.name for host in map(self.cluster.host_of, sorted(newest.voters)) if host is not None]
         others = [other for other in others if other not in (leader, name)]
         count = len(newest.voters) // 2 - 1
-        friends = [leader, name, *dice.sample(others, min(count, len(others)))]
+        friends = [leader, name, *rng.sample(others, min(count, len(others)))]
         rest = [other for other in self.cluster.hosts if other not in friends]
-        self._cut_ways([way for a in friends for b in rest for way in ((a, b), (b, a))], seconds)
+        self._cut_paths([way for a in friends for b in rest for way in ((a, b), (b, a))], seconds)
         self.cluster.hosts[name].crash(power=False)
-        self._later(0.02, self.cluster.revive, name)
+        self._schedule(0.02, self.cluster.revive, name)
         for step in range(6):
-            self._later(seconds - 0.3 + 0.04 * step, self.cluster.write_at, leader, 2)
+            self._schedule(seconds - 0.3 + 0.04 * step, self.cluster.write_at, leader, 2)
 
     def _pause_unless_healed(self, name: str, seconds: float) -> None:
         if not self._healed:
             self.cluster.hosts[name].pause(seconds, suspended=False)
 
     def _put_copy_in(self, host: SimulatedHost, back: float) -> None:
-        if self._healed or not self._bearable(host):
+        if self._healed or not self._keeps_quorum_without(host):
             return
         host.crash(power=True)
         copy = host.media.take_outdated()
         if copy is not None:
             host.put_in(copy)
-        self._later(back, self.cluster.revive, host.name)
+        self._schedule(back, self.cluster.revive, host.name)
 
     def _all_know(self, host: SimulatedHost) -> bool:
         """Return whether all voters are fault-free and connected to the host's current process."""

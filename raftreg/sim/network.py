@@ -69,12 +69,12 @@ class Path:
 
     def delay_s(self) -> float:
         """Return how long the next packet takes."""
-        weather, random = self.weather, self.chance.random
-        chance = random()
-        delay = weather.delay_s + random() * weather.spread_s
-        if chance < weather.loss:
+        conditions, random = self.weather, self.chance.random
+        draw = random()
+        delay = conditions.delay_s + random() * conditions.spread_s
+        if draw < conditions.loss:
             return delay + RETRANSMISSION_S
-        if chance < weather.loss + weather.late:
+        if draw < conditions.loss + conditions.late:
             return delay + random() * 0.05
         return delay
 
@@ -82,8 +82,8 @@ class Path:
         """Return whether this packet arrives twice."""
         if now < self.duplicating_until:
             return self.chance.random() < 0.6
-        chance = self.weather.duplicate
-        return chance > 0.0 and self.chance.random() < chance
+        probability = self.weather.duplicate
+        return probability > 0.0 and self.chance.random() < probability
 
 
 class Network:
@@ -136,8 +136,8 @@ class Network:
     def break_connection(self, one: str, other: str) -> None:
         """Reset a connection: each end notices independently, and data in flight is lost."""
         self.paths[one, other].troubled_at = self.loop.now
-        wires = self.wires.get(one)
-        for end in list(wires.live.values()) if wires is not None else []:
+        transport = self.wires.get(one)
+        for end in list(transport.live.values()) if transport is not None else []:
             if end.other.wires.name == other:
                 for side in (end, end.other):
                     delay = self.chance.random() * 0.05
@@ -146,18 +146,18 @@ class Network:
     def leak(self, one: str, other: str, detour_s: float) -> None:
         """Delay the current connection's data, so that it may arrive after the connection was replaced."""
         for source, target in ((one, other), (other, one)):
-            wires = self.wires.get(source)
+            transport = self.wires.get(source)
             path = self.paths[source, target]
             path.detour_s, path.troubled_at = detour_s, self.loop.now + detour_s
-            for end in list(wires.live.values()) if wires is not None else []:
+            for end in list(transport.live.values()) if transport is not None else []:
                 if end.other.wires.name == target:
                     end.leaks = end.other.leaks = True
 
     def break_end(self, name: str, peer: str, delay: float) -> None:
         """Close only one end of a connection, leaving it half-open."""
         self.paths[name, peer].troubled_at = self.loop.now
-        wires = self.wires.get(name)
-        for end in list(wires.live.values()) if wires is not None else []:
+        transport = self.wires.get(name)
+        for end in list(transport.live.values()) if transport is not None else []:
             if end.other.wires.name == peer:
                 self.loop.at(self.loop.now + delay, end.wires.life, end.lost)
 
@@ -184,9 +184,9 @@ class Network:
         pair = frozenset((one, other))
         if pair not in self._dialing:
             self._dialing.add(pair)
-            self._later(pair)
+            self._retry_later(pair)
 
-    def _later(self, pair: frozenset[str]) -> None:
+    def _retry_later(self, pair: frozenset[str]) -> None:
         delay = self.chance.uniform(*HANDSHAKE_RETRY_S)
         self.loop.at(self.loop.now + delay, self.loop.world, self._dial, pair)
 
@@ -203,7 +203,7 @@ class Network:
             dialer, acceptor = (one, other) if self.chance.random() < 0.5 else (other, one)
             dialer.greet(acceptor)
         else:
-            self._later(pair)
+            self._retry_later(pair)
 
     def calm_since(self, one: str, other: str) -> float:
         """Return the time since which the link has been fault-free. It is in the future during a fault."""
@@ -226,22 +226,22 @@ class Network:
     def _sweep(self) -> None:
         """Close ends that were silent for too long. Running processes send keepalives."""
         now = self.loop.now
-        for wires in list(self.wires.values()):
-            for end in list(wires.live.values()):
+        for transport in list(self.wires.values()):
+            for end in list(transport.live.values()):
                 peer = end.other
                 talks = peer.live and peer.wires.life.alive and peer.wires.life.paused_until <= now
-                if talks and self.is_open(peer.wires.name, wires.name):
+                if talks and self.is_open(peer.wires.name, transport.name):
                     end.heard_at = now
-                elif now - end.heard_at > self.silence_s and wires.life.paused_until <= now - SWEEP_S:
-                    self.loop.soon(wires.life, end.lost)
+                elif now - end.heard_at > self.silence_s and transport.life.paused_until <= now - SWEEP_S:
+                    self.loop.soon(transport.life, end.lost)
         self.loop.at(now + SWEEP_S, self.loop.world, self._sweep)
 
     def sent(self, name: str, kind: str) -> None:
         """Resume the faults that wait for this host to send this kind of message."""
         due = [waiting for waiting in self.when_sent if waiting[:2] == (kind, name)]
         self.when_sent = [waiting for waiting in self.when_sent if waiting not in due]
-        for _, _, go_on in due:
-            self.loop.soon(self.loop.world, go_on)
+        for _, _, resume in due:
+            self.loop.soon(self.loop.world, resume)
 
     def note(self, end: "End", messages: list[Any]) -> None:
         """Count a delivery, and add it to the trace."""
@@ -330,12 +330,12 @@ class End:
         self.deliver(packet)
 
     def deliver(self, packet: Packet) -> None:
-        wires = self.wires
+        transport = self.wires
         self.heard_at = self.loop.now
         if self.other.packet is packet:
             self.other.packet = []
-        wires.network.note(self, packet)
-        delegate, member = wires.delegate, self.peer.member_id
+        transport.network.note(self, packet)
+        delegate, member = transport.delegate, self.peer.member_id
         for message in packet:
             if not self.live:
                 return
@@ -345,30 +345,30 @@ class End:
     # -- life --
     def become_live(self) -> None:
         """Use this connection from now on, instead of an older one."""
-        wires = self.wires
-        older = wires.live.get(self.peer.member_id)
+        transport = self.wires
+        older = transport.live.get(self.peer.member_id)
         if older is not None:
             if older.peer.nonce == self.peer.nonce and older.number > self.number:
                 return
             older.retire(by_peer=False)
         self.live = True
         self.heard_at = self.loop.now
-        wires.live[self.peer.member_id] = self
-        wires.delegate.connected(self.peer)
+        transport.live[self.peer.member_id] = self
+        transport.delegate.connected(self.peer)
 
     def retire(self, *, by_peer: bool) -> None:
         """Stop using this connection."""
         if not self.live:
             return
         self.live = False
-        wires = self.wires
-        del wires.live[self.peer.member_id]
-        wires.heard[self.peer.member_id] = self.heard_at
+        transport = self.wires
+        del transport.live[self.peer.member_id]
+        transport.heard[self.peer.member_id] = self.heard_at
         if not by_peer:
             self.say_goodbye(abrupt=False)
-        if not wires.stopping:
-            wires.delegate.disconnected(self.peer.member_id, by_peer)
-            wires.network.want(wires.name, self.peer.name)
+        if not transport.stopping:
+            transport.delegate.disconnected(self.peer.member_id, by_peer)
+            transport.network.want(transport.name, self.peer.name)
 
     def lost(self) -> None:
         """Handle a close by the other end, or a timeout."""
@@ -450,9 +450,9 @@ class SimulatedHandshake:
 
     def begin(self) -> None:
         """Send the dialer's hello."""
-        self._go(self.dialer, self._dialed)
+        self._deliver_step(self.dialer, self._dialed)
 
-    def _go(self, at: SimTransport, step: Any) -> None:
+    def _deliver_step(self, at: SimTransport, step: Any) -> None:
         """Run a step on one side after its packet has travelled. Give up if it cannot arrive."""
         network, loop = self.network, self.network.loop
         source = self.acceptor if at is self.dialer else self.dialer
@@ -460,9 +460,9 @@ class SimulatedHandshake:
         if network.is_open(source.name, at.name) and self._alive():
             loop.at(loop.now + path.delay_s(), at.life, self._step, step)
         else:
-            loop.at(loop.now + 1e-4, loop.world, self._again)
+            loop.at(loop.now + 1e-4, loop.world, self._redial)
         # If one side dies or pauses mid-handshake, the other times out.
-        loop.at(loop.now + 1.0, loop.world, self._again)
+        loop.at(loop.now + 1.0, loop.world, self._redial)
 
     def _alive(self) -> bool:
         return all(
@@ -470,18 +470,18 @@ class SimulatedHandshake:
             for side in (self.dialer, self.acceptor)
         )
 
-    def _again(self) -> None:
+    def _redial(self) -> None:
         self.network.want(self.dialer.name, self.acceptor.name)
 
     def _step(self, step: Any) -> None:
         if self._alive():
             step()
         else:
-            self._again()
+            self._redial()
 
     def _dialed(self) -> None:
         self.hello = self.dialer.delegate.own_hello()
-        self._go(self.acceptor, self._accepted)
+        self._deliver_step(self.acceptor, self._accepted)
 
     def _accepted(self) -> None:
         refusal = self.acceptor.delegate.judge(self.hello)
@@ -489,9 +489,9 @@ class SimulatedHandshake:
             self._refuse(self.dialer, self.acceptor.name, refusal)
             return
         self.answer = self.acceptor.delegate.own_hello()
-        self._go(self.dialer, self._answered)
+        self._deliver_step(self.dialer, self._on_hello_reply)
 
-    def _answered(self) -> None:
+    def _on_hello_reply(self) -> None:
         refusal = self.dialer.delegate.judge(self.answer)
         if refusal is not None:
             self._refuse(self.acceptor, self.dialer.name, refusal)
@@ -501,11 +501,11 @@ class SimulatedHandshake:
         self.far = End(self.acceptor, self.hello, network.paths[self.acceptor.name, self.dialer.name])
         self.near.other, self.far.other = self.far, self.near
         if self.dialer.name > self.acceptor.name:
-            self._use(self.near)
+            self._assign_number(self.near)
         else:
-            self._go(self.acceptor, lambda: self._use(self.far))
+            self._deliver_step(self.acceptor, lambda: self._assign_number(self.far))
 
-    def _use(self, end: End) -> None:
+    def _assign_number(self, end: End) -> None:
         """Assign the connection's number on the arbiter, the side with the greater name.
 
         The connection is live there at once, and on the other side after one network delay.

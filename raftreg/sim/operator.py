@@ -42,18 +42,18 @@ class Operator:
         self.told: Counter[str] = Counter()
         # Pending changes: each lasts until its process exits or until its deadline.
         self._waiting: dict[int, tuple[SimProcess, float]] = {}
-        self._asked = 0
+        self._request_count = 0
 
     @property
     def waits(self) -> bool:
         """Whether a leader may still start a change that was requested earlier."""
         now = self.loop.now
-        return any(life.alive and until > now for life, until in self._waiting.values())
+        return any(process.alive and until > now for process, until in self._waiting.values())
 
-    def _wait(self, life: SimProcess) -> int:
-        self._asked += 1
-        self._waiting[self._asked] = life, self.loop.now + WAITS_S
-        return self._asked
+    def _wait(self, process: SimProcess) -> int:
+        self._request_count += 1
+        self._waiting[self._request_count] = process, self.loop.now + WAITS_S
+        return self._request_count
 
     # -- choosing a change --
     def act(self, dice: Stream) -> Done | None:
@@ -70,7 +70,7 @@ class Operator:
             self._ask(leader, self._transfer)
             return Done(leader, None)
         if dice.random() < BY_REGISTRY:
-            self._wish(dice, change)
+            self._request_change(dice, change)
         else:
             self.ask(leader, change)
         return Done(leader, change)
@@ -130,37 +130,41 @@ class Operator:
             self._wait(leader.life)
         self._ask(leader, lambda node: self._change(node, change, attempt))
 
-    def _wish(self, dice: Stream, change: MemberChange) -> None:
+    def _request_change(self, rng: Stream, change: MemberChange) -> None:
         """Request a member change from the registry of some member."""
-        doors = [host for host in self.cluster.hosts.values() if host.up and host.name in self.cluster.doors]
-        host = dice.choice(doors)
+        entry_nodes = [
+            host for host in self.cluster.hosts.values() if host.up and host.name in self.cluster.doors
+        ]
+        host = rng.choice(entry_nodes)
         if host.registry is None or host.node is None:
             return
         self.cluster.log(host.name, f"is asked to have somebody {describe(change)}")
-        wish = MemberChangeRequest(
+        change_request = MemberChangeRequest(
             change.kind, change.old or change.member, change.member if change.old else "", force=True
         )
         number = self._wait(self.loop.world)
-        self.loop.soon(host.life, self._begin_wish, host.node, host.registry.membership, wish, number)
+        self.loop.soon(
+            host.life, self._begin_request, host.node, host.registry.membership, change_request, number
+        )
 
-    def _begin_wish(
-        self, node: RaftNode, membership: Membership, wish: MemberChangeRequest, number: int
+    def _begin_request(
+        self, node: RaftNode, membership: Membership, change_request: MemberChangeRequest, number: int
     ) -> None:
-        self.loop.spawn(self._carry_out(node, membership, wish, number))
+        self.loop.spawn(self._apply_change(node, membership, change_request, number))
 
-    async def _carry_out(
-        self, node: RaftNode, membership: Membership, wish: MemberChangeRequest, number: int
+    async def _apply_change(
+        self, node: RaftNode, membership: Membership, change_request: MemberChangeRequest, number: int
     ) -> None:
         try:
-            changed = await membership.change(wish)
+            changed = await membership.change(change_request)
         except Refused as error:
-            self._note(node, wish.kind, f"refused by the registry: {error}")
+            self._note(node, change_request.kind, f"refused by the registry: {error}")
         except (NotApplied, OutcomeUnknown) as error:
-            self._note(node, wish.kind, f"{type(error).__name__} of the registry")
+            self._note(node, change_request.kind, f"{type(error).__name__} of the registry")
             if isinstance(error, OutcomeUnknown):
                 return  # A leader may still carry it out.
         else:
-            self._note(node, wish.kind, "done by the registry" if changed.done else "done already")
+            self._note(node, change_request.kind, "done by the registry" if changed.done else "done already")
         self._waiting.pop(number, None)
 
     def _ask(self, leader: SimulatedHost, work: Callable[[RaftNode], object]) -> None:
@@ -177,7 +181,7 @@ class Operator:
             self._note(node, change.kind, "handing over")
             if attempt < ATTEMPTS:
                 when = self.loop.now + REPEAT_S
-                self.loop.at(when, self.loop.world, self._again, change, attempt + 1)
+                self.loop.at(when, self.loop.world, self._retry, change, attempt + 1)
         except Refused as error:
             self._note(node, change.kind, f"refused: {error}")
         except (NotApplied, OutcomeUnknown) as error:
@@ -185,7 +189,7 @@ class Operator:
         else:
             self._note(node, change.kind, "done")
 
-    def _again(self, change: MemberChange, attempt: int) -> None:
+    def _retry(self, change: MemberChange, attempt: int) -> None:
         leader = self.cluster.leader()
         raft = self.cluster.hosts[leader].raft if leader is not None else None
         if leader is not None and raft is not None and self.bearable(raft.member.members, change):
@@ -199,22 +203,26 @@ class Operator:
         else:
             self._note(node, "transfer", "done")
 
-    def _note(self, node: RaftNode, kind: str, answer: str) -> None:
-        self.told[f"{kind} {answer}"] += 1
-        self.cluster.log(node.settings.name, f"answers to {kind}: {answer}")
+    def _note(self, node: RaftNode, kind: str, outcome: str) -> None:
+        self.told[f"{kind} {outcome}"] += 1
+        self.cluster.log(node.settings.name, f"answers to {kind}: {outcome}")
 
     # -- after the faults --
     def heal(self) -> None:
         """Repair the configuration from now on: replace members without disks, and promote learners."""
         leader = self.cluster.leader()
-        change = self._mend(self.cluster.hosts[leader]) if leader is not None else None
-        if leader is not None and change is not None and _can_be_asked(self.cluster.hosts[leader], change):
+        change = self._next_repair(self.cluster.hosts[leader]) if leader is not None else None
+        if (
+            leader is not None
+            and change is not None
+            and _is_available_through_api(self.cluster.hosts[leader], change)
+        ):
             self.ask(self.cluster.hosts[leader], change)
         if self.cluster.busy:
             pause = HEALING_EVERY_S * self.cluster.profile.timing
             self.loop.at(self.loop.now + pause, self.loop.world, self.heal)
 
-    def _mend(self, leader: SimulatedHost) -> MemberChange | None:
+    def _next_repair(self, leader: SimulatedHost) -> MemberChange | None:
         """Return the next change that repairs the configuration."""
         assert leader.raft is not None
         members, present = leader.raft.member.members, self._present(leader.raft.member.members)
@@ -228,7 +236,7 @@ class Operator:
                 return MemberChange("promote", learner)
         if len(members.all) < bounds.wanted:
             for member in present:
-                if member in _strangers_of(leader):
+                if member in _pending_nodes_of(leader):
                     return MemberChange("add", member)
         return None
 
@@ -238,20 +246,24 @@ class Operator:
         raft = self.cluster.hosts[leader].raft if leader is not None else None
         if leader is None or raft is None or raft.member.members != self.cluster.member_checks.newest:
             return False
-        return self._mend(self.cluster.hosts[leader]) is None
+        return self._next_repair(self.cluster.hosts[leader]) is None
 
 
-def _strangers_of(leader: SimulatedHost) -> set[str]:
+def _pending_nodes_of(leader: SimulatedHost) -> set[str]:
     """Return the ids of the pending nodes that the leader knows."""
-    return {stranger.id for stranger in leader.node.status().strangers} if leader.node is not None else set()
+    return (
+        {pending_node.id for pending_node in leader.node.status().strangers}
+        if leader.node is not None
+        else set()
+    )
 
 
-def _can_be_asked(leader: SimulatedHost, change: MemberChange) -> bool:
+def _is_available_through_api(leader: SimulatedHost, change: MemberChange) -> bool:
     """Return whether a registry would request the change: it adds only nodes that the leader has met.
 
     For any other node the members could not learn the address, and it may know none of them.
     """
-    return change.kind in ("promote", "remove") or change.member in _strangers_of(leader)
+    return change.kind in ("promote", "remove") or change.member in _pending_nodes_of(leader)
 
 
 def _namesake(members: Members, member: str) -> str | None:

@@ -31,7 +31,7 @@ def watching(checks: Checks, monotonic: Callable[[], float]) -> Iterator[None]:
             checks.campaigns(raft)
         original(raft, old, new)
 
-    former = syncobj.use_clock(monotonic)
+    previous = syncobj.use_clock(monotonic)
     patches = Patches()
     patches.put(Raft, "_role_changed", role_changed)
     patches.put(RaftLog, "deleteEntriesFrom", delete_from)
@@ -39,4 +39,4 @@ def watching(checks: Checks, monotonic: Callable[[], float]) -> Iterator[None]:
         with patches:
             yield
     finally:
-        syncobj.use_clock(former)
+        syncobj.use_clock(previous)

@@ -26,16 +26,16 @@ async def in_time(cluster: HostGroup, registry: Registry, answer: Awaitable[T], 
     The timer restarts after a pause of the process. A process that has exited or is stopping need not respond.
     """
     loop, host = cluster.loop, cluster.hosts[registry.node_name]
-    life = host.life
+    process = host.life
     timers: list[SimHandle] = []
 
     def watch(since: float) -> None:
-        timers.append(loop.at(since + within_s + LATE_S, loop.world, look, since))
+        timers.append(loop.at(since + within_s + LATE_S, loop.world, poll, since))
 
-    def look(since: float) -> None:
-        if life.paused_until > since:
-            watch(life.paused_until)
-        elif life.alive and not host.stopping:
+    def poll(since: float) -> None:
+        if process.paused_until > since:
+            watch(process.paused_until)
+        elif process.alive and not host.stopping:
             text = f"{host.name} has not responded to a call from {since:.3f} s within {within_s:g} s"
             cluster.checks.violated("overdue", text)
 
@@ -46,7 +46,7 @@ async def in_time(cluster: HostGroup, registry: Registry, answer: Awaitable[T], 
         timers[-1].cancel()
 
 
-LOOK_S = 0.5
+POLL_S = 0.5
 # How long a fault-free majority may go without a commit; scaled by the profile's timing. A restarted process spends 0.9
 # s of it waiting for objections while another member is away (`admission`).
 STILL_S = 2.4
@@ -65,19 +65,19 @@ class ClusterProgress:
         self.lag_s = LAG_S * cluster.profile.timing
         self._commits: list[tuple[float, int]] = []  # (time, newest committed index) at each check
         self.ended = False
-        self.loop.at(LOOK_S, self.loop.world, self._look)
+        self.loop.at(POLL_S, self.loop.world, self._check_periodically)
 
-    def _look(self) -> None:
+    def _check_periodically(self) -> None:
         if self.ended:
             return
-        self.loop.at(self.loop.now + LOOK_S, self.loop.world, self._look)
+        self.loop.at(self.loop.now + POLL_S, self.loop.world, self._check_periodically)
         checks, now = self.cluster.checks, self.loop.now
         self._commits.append((now, checks.newest))
         if not checks.newest or not self.cluster.busy:
             return
         since, majority = self.calmest_majority()
-        if majority and now - since > LOOK_S:
-            self._judge(now, since, majority)
+        if majority and now - since > POLL_S:
+            self._check_progress(now, since, majority)
 
     def calmest_majority(self) -> tuple[float, tuple[str, ...]]:
         """Find the majority that has been fault-free the longest. Return the time since when, and its hosts.
@@ -88,8 +88,10 @@ class ClusterProgress:
         """
         cluster = self.cluster
         if cluster.profile.membership is None:
-            return self._calmest_of(cluster.names, len(cluster.names))
-        bests = [self._calmest_of(*self._hosts_of(members)) for members in cluster.member_checks.live()]
+            return self._longest_undisturbed(cluster.names, len(cluster.names))
+        bests = [
+            self._longest_undisturbed(*self._hosts_of(members)) for members in cluster.member_checks.live()
+        ]
         if not bests:
             return float("inf"), ()
         return max(cluster.member_checks.moved_at_s, *(since for since, _ in bests)), bests[0][1]
@@ -99,7 +101,7 @@ class ClusterProgress:
         found = [self.cluster.host_of(voter) for voter in sorted(members.voters)]
         return [host.name for host in found if host is not None], len(members.voters)
 
-    def _calmest_of(self, names: list[str], voters: int) -> tuple[float, tuple[str, ...]]:
+    def _longest_undisturbed(self, names: list[str], voters: int) -> tuple[float, tuple[str, ...]]:
         cluster = self.cluster
         calm = {name: cluster.hosts[name].calm_since() for name in names}
         well = [name for name in names if calm[name] <= self.loop.now]
@@ -116,7 +118,7 @@ class ClusterProgress:
         rafts = [host.raft for host in self.cluster.hosts.values()]
         return HUNG_DISK_S * (1 << max((raft.election.disks.transfers for raft in rafts if raft), default=0))
 
-    def _judge(self, now: float, since: float, majority: tuple[str, ...]) -> None:
+    def _check_progress(self, now: float, since: float, majority: tuple[str, ...]) -> None:
         checks, cluster = self.cluster.checks, self.cluster
         still = now - max(since, checks.committed_at_s)
         allowed = self.still_s + (self._hung_disk_s() if self._some_disk_hangs() else 0.0)
@@ -124,7 +126,7 @@ class ClusterProgress:
             text = f"{', '.join(majority)} fault-free since {since:.3f} s, but nothing was committed for {still:.1f} s"
             checks.violated("progress", text)
         elif still > self.still_s / 4:
-            cluster.write_at(majority[int(now / LOOK_S) % len(majority)], 1)
+            cluster.write_at(majority[int(now / POLL_S) % len(majority)], 1)
         if now - max(since, checks.elected_at_s) < self.lag_s or cluster.leader() not in majority:
             return
         due = max((index for when, index in self._commits if when <= now - self.lag_s), default=0)

@@ -145,14 +145,14 @@ def _live(cluster: Cluster, faults: list[SimulatedFault], seconds: float) -> Bas
     loop, harm = cluster.loop, MemberFaultInjector(cluster)
     cluster.begin()
     for fault in faults:
-        loop.at(fault.at_s, loop.world, _strike, cluster, harm, fault)
+        loop.at(fault.at_s, loop.world, _inject, cluster, harm, fault)
     loop.run_until(seconds)
     try:
         if loop.failure is None:
             _heal(cluster, harm)
             loop.run_until(loop.now + HEALING_S * cluster.profile.timing)
         if loop.failure is None:
-            _bring_members_in_order(cluster)
+            _repair_membership(cluster)
             final_checks.check_led(cluster)
             loop.run_until(loop.now + 2.0)
             cluster.busy = False
@@ -164,7 +164,7 @@ def _live(cluster: Cluster, faults: list[SimulatedFault], seconds: float) -> Bas
     return loop.failure
 
 
-def _bring_members_in_order(cluster: Cluster) -> None:
+def _repair_membership(cluster: Cluster) -> None:
     """Give the operator the time to repair the configuration, if the members change."""
     end = cluster.loop.now + ORDER_S * cluster.profile.timing
     while cluster.profile.membership is not None and not cluster.operator.done():
@@ -173,7 +173,7 @@ def _bring_members_in_order(cluster: Cluster) -> None:
         cluster.loop.run_until(cluster.loop.now + 0.5)
 
 
-def _strike(cluster: Cluster, harm: FaultInjector, fault: SimulatedFault) -> None:
+def _inject(cluster: Cluster, harm: FaultInjector, fault: SimulatedFault) -> None:
     cluster.log("", f"fault: {fault}")
     harm.do(fault)
 
@@ -208,21 +208,21 @@ def shrink(
     """Return the failing outcome with the fewest faults that was found. `again` runs the seed with other faults."""
     best, left = failed, runs_max
     happened = [fault for fault in failed.faults if fault.at_s <= failed.at_s]
-    pieces = 1
+    chunks = 1
     while happened and left > 0:
-        size = max(1, len(happened) // pieces)
+        size = max(1, len(happened) // chunks)
         for start in range(0, len(happened), size):
             fewer = happened[:start] + happened[start + size :]
             left -= 1
             outcome = again(fewer)
             if outcome.rule == failed.rule:
                 best, happened = outcome, [fault for fault in fewer if fault.at_s <= outcome.at_s]
-                pieces = max(1, pieces - 1)
+                chunks = max(1, chunks - 1)
                 break
             if left <= 0:
                 break
         else:
             if size == 1:
                 break
-            pieces = min(len(happened), pieces * 2)
+            chunks = min(len(happened), chunks * 2)
     return best

@@ -189,7 +189,7 @@ def _two_dead_of_five(script: Script) -> None:
 
 
 @schedule("match-of-old", hosts=5, founders=5)
-def _match_of_old(script: Script) -> None:
+def _stale_match_index(script: Script) -> None:
     """A member's match index from before its removal must not count after it is added again."""
     script.begin("n1")
     for one in ("n1", "n4"):
@@ -228,7 +228,7 @@ def _late_notice(script: Script) -> None:
 
 
 @schedule("way-by-a-stranger", hosts=4, founders=1)
-def _way_by_a_stranger(script: Script) -> None:
+def _join_through_non_member(script: Script) -> None:
     """A joining node knows only the address of a non-member, which must refer it to the members."""
     script.begin("n1")
     for name in ("n2", "n3"):
@@ -248,7 +248,7 @@ def _way_by_a_stranger(script: Script) -> None:
 
 
 @schedule("known-to-one", hosts=3, founders=2)
-def _known_to_one(script: Script) -> None:
+def _missed_promotion(script: Script) -> None:
     """A promoted node that missed its promotion learns of it from a restarted voter.
 
     That voter cannot know that the promotion was committed. By the promoted node's own log it would also need the other
@@ -272,7 +272,7 @@ def _known_to_one(script: Script) -> None:
 
 
 @schedule("came-to-nothing", hosts=3, founders=3)
-def _came_to_nothing(script: Script) -> None:
+def _unreplicated_removal(script: Script) -> None:
     """A leader crashes with an unreplicated removal, and restarts while its only remaining peer is down.
 
     It must still form a majority with the member that it tried to remove.
@@ -294,7 +294,7 @@ def _came_to_nothing(script: Script) -> None:
 
 
 @schedule("expected-by-nobody", hosts=4, founders=3)
-def _expected_by_nobody(script: Script) -> None:
+def _late_member_meets_wiped(script: Script) -> None:
     """A member that joined later keeps running when it meets a wiped initial member that does not know it."""
     script.begin("n1")
     for step in ("add", "promote"):
@@ -324,7 +324,7 @@ def _deaf_leader(script: Script) -> None:
 
 
 @schedule("leader-goes", hosts=3, founders=3)
-def _leader_goes(script: Script) -> None:
+def _leader_removed(script: Script) -> None:
     """A leader that is being removed transfers leadership first, and its successor removes it."""
     script.begin("n1")
     script.change("n1", "remove", "n1")
@@ -355,7 +355,7 @@ def _started_within_lease(script: Script) -> None:
 
 
 @schedule("never-the-end", hosts=4, founders=3, snapshot_entries=20)
-def _never_the_end(script: Script) -> None:
+def _snapshot_under_load(script: Script) -> None:
     """A distant new member installs a snapshot under write load: the entries after it must be retained."""
     script.begin("n1")
     for number in range(60):
@@ -385,7 +385,7 @@ def _full_disk(script: Script) -> None:
 
 
 @schedule("answer-to-the-dead", hosts=3, founders=3)
-def _answer_to_the_dead(script: Script) -> None:
+def _response_to_dead_process(script: Script) -> None:
     """A follower restarts with a forwarded write pending: its next request must not get that write's reply."""
     script.begin("n1")
     script.until(script.write("n1", "x"), "a write")

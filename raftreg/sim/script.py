@@ -27,7 +27,7 @@ from raftreg.sim.run import quietly, small_sizes
 from raftreg.state.commands import KVSet
 from raftreg.state.queries import KVGet
 
-PATIENCE_S = 8.0
+STEP_TIMEOUT_S = 8.0
 PACKET_S = 0.001
 PROFILE = Profile(
     "script",
@@ -60,8 +60,8 @@ class Script:
             raise self.loop.failure
 
     def until(self, true: Callable[[], bool], what: str) -> None:
-        """Advance time until the condition holds. Raises Violation after PATIENCE_S."""
-        end = self.loop.now + PATIENCE_S
+        """Advance time until the condition holds. Raises Violation after STEP_TIMEOUT_S."""
+        end = self.loop.now + STEP_TIMEOUT_S
         while not true():
             self.run(PACKET_S / 2)
             if self.loop.now > end:
@@ -152,8 +152,8 @@ class Script:
         self.loop.soon(self.cluster.hosts[name].life, raft.member.want_tick)
 
     def elect(self, name: str) -> None:
-        """Make a host campaign until it wins. Raises Violation after PATIENCE_S."""
-        end = self.loop.now + PATIENCE_S
+        """Make a host campaign until it wins. Raises Violation after STEP_TIMEOUT_S."""
+        end = self.loop.now + STEP_TIMEOUT_S
         while not self.raft(name).member.leading:
             self.campaign(name)
             self.run(0.05)
@@ -191,11 +191,11 @@ class Script:
 
     def changed(self, leader: str, kind: str, name: str, old: str = "") -> None:
         """Retry a membership change until it succeeds."""
-        end = self.loop.now + PATIENCE_S
+        end = self.loop.now + STEP_TIMEOUT_S
         while True:
-            told = len(self.answers)
+            count_before = len(self.answers)
             self.change(leader, kind, name, old)
-            self.until(lambda: len(self.answers) > told, f"an answer to {kind} {name}")  # noqa: B023  # called at once
+            self.until(lambda: len(self.answers) > count_before, f"an answer to {kind} {name}")  # noqa: B023  # called at once
             if self.answers[-1] == "done":
                 return
             if self.loop.now > end:
@@ -215,11 +215,11 @@ class Script:
         async def put() -> None:
             assert host.registry is not None
             try:
-                answer = await host.registry.write(KVSet(key, value, cas=cas))
+                result = await host.registry.write(KVSet(key, value, cas=cas))
             except RaftregError:
                 return
-            self.results.append(answer.value)
-            checks.acked_index = max(checks.acked_index, answer.index)
+            self.results.append(result.value)
+            checks.acked_index = max(checks.acked_index, result.index)
             acknowledged.append(True)
 
         self.loop.soon(host.life, lambda: self.loop.spawn(put()))
@@ -271,23 +271,23 @@ def directed(
         stack.enter_context(patches)
         stack.enter_context(watching(script.cluster.checks, script.cluster.monotonic))
         stack.enter_context(watching_members(script.cluster.member_checks))
-        stack.enter_context(_told_to_campaign(script))
+        stack.enter_context(_forced_campaigns(script))
         try:
             yield script
         finally:
             script.loop.drop_everything()
 
 
-def _told_to_campaign(script: Script) -> Patches:
+def _forced_campaigns(script: Script) -> Patches:
     """Return patches that keep hosts from campaigning, unless the script or a transfer of leadership says so."""
     tick: Any = Election.tick
 
-    def told(election: Election) -> None:
+    def campaign(election: Election) -> None:
         name = name_of(election.member.id)
         if not election.member.leading and election._timeout_now is None and name not in script.campaigners:
             election.deadline = election.member.now() + 1.0
         tick(election)
 
     patches = Patches()
-    patches.put(Election, "tick", told)
+    patches.put(Election, "tick", campaign)
     return patches

@@ -83,7 +83,7 @@ def sweep(plan: SweepPlan, seeds: range, jobs: int = 1) -> Iterator[RunOutcome]:
     pool, ahead = ProcessPoolExecutor(jobs), set[Future[RunOutcome]]()
     try:
         for seed in seeds:
-            ahead.add(pool.submit(_lean, plan, seed))
+            ahead.add(pool.submit(_run_seed, plan, seed))
             if len(ahead) >= AHEAD * jobs:
                 done, ahead = wait(ahead, return_when=FIRST_COMPLETED)
                 yield from (future.result() for future in done)
@@ -92,7 +92,7 @@ def sweep(plan: SweepPlan, seeds: range, jobs: int = 1) -> Iterator[RunOutcome]:
         pool.shutdown(cancel_futures=True)
 
 
-def _lean(plan: SweepPlan, seed: int) -> RunOutcome:
+def _run_seed(plan: SweepPlan, seed: int) -> RunOutcome:
     """Run one seed in a worker process. Omit the faults and the trace if it passed."""
     outcome = plan.run(seed)
     return outcome if outcome.failure is not None else replace(outcome, faults=(), story=())

@@ -30,22 +30,24 @@ class TokenClient:
         self.tokens: dict[str, bool] = {}
         self._count = 0
         self._access: dict[str, AclResolver] = {}  # by host, for its current process
-        self._later()
+        self._schedule()
 
-    def _later(self) -> None:
-        self.loop.at(self.loop.now + self.chance.expovariate(1.0 / _PAUSE_S), self.loop.world, self._go)
+    def _schedule(self) -> None:
+        self.loop.at(
+            self.loop.now + self.chance.expovariate(1.0 / _PAUSE_S), self.loop.world, self._start_call
+        )
 
-    def _go(self) -> None:
+    def _start_call(self) -> None:
         """Start a random ACL change or check on a random host."""
         if not self.cluster.busy:
             return
-        self._later()
+        self._schedule()
         host = self.cluster.hosts[self.chance.choice(self.cluster.doors)]
         if host.up and host.registry is not None:
             self.loop.soon(host.life, self._begin, host.registry)
 
     def _begin(self, registry: Registry) -> None:
-        step = self.chance.choices((self._look, self._change, self._use_deleted), (3, 3, 4))[0]
+        step = self.chance.choices((self._check_tokens, self._change, self._use_deleted), (3, 3, 4))[0]
         self.loop.spawn(step(registry))
 
     async def _use_deleted(self, registry: Registry) -> None:
@@ -97,7 +99,7 @@ class TokenClient:
             return False
         return True
 
-    async def _look(self, registry: Registry) -> None:
+    async def _check_tokens(self, registry: Registry) -> None:
         """After a read barrier, check the host's ACL mode and every token that did not change meanwhile."""
         mode, tokens = self.mode, dict(self.tokens)
         try:

@@ -14,7 +14,7 @@ class DiskLatency:
 
     def __init__(self, chance: Stream, tail: float) -> None:
         """`tail` is the fraction of syncs that are slow even without a fault."""
-        self._chance = chance
+        self._rng = chance
         self._tail = tail
         self.slow_until = 0.0
         self.slow_s = 0.5
@@ -24,14 +24,14 @@ class DiskLatency:
 
     def job_s(self, now: float) -> float:
         """Return how many seconds the next job takes."""
-        chance = self._chance.random()
+        draw = self._rng.random()
         if now < self.slow_until:
-            took = self.slow_until - now if self.hangs else 0.02 + chance * self.slow_s
+            took = self.slow_until - now if self.hangs else 0.02 + draw * self.slow_s
             self.ends_at = max(self.ends_at, now + took, self.slow_until)
             return took
-        if chance < self._tail:
-            return 0.02 + self._chance.random() * 0.3
-        return max(self.least_s, 0.0002 + chance * 0.002)
+        if draw < self._tail:
+            return 0.02 + self._rng.random() * 0.3
+        return max(self.least_s, 0.0002 + draw * 0.002)
 
 
 class SimWriter:

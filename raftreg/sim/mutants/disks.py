@@ -96,10 +96,10 @@ def _failed_sync_trusted(patches: Patches) -> None:
 def _snapshot_not_synced(patches: Patches) -> None:
     """A snapshot is renamed into place before its content is synced."""
 
-    def write(path: Path, pieces: Iterable[bytes], *, disk: Disk) -> int:
+    def write(path: Path, chunks: Iterable[bytes], *, disk: Disk) -> int:
         fresh = path.with_name(path.name + ".new")
         handle = disk.open(fresh, create=True)
-        data = b"".join(pieces)
+        data = b"".join(chunks)
         disk.write(handle, 0, data)
         disk.close(handle)
         disk.rename(fresh, path)

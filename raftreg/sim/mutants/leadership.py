@@ -23,8 +23,8 @@ from raftreg.sim.patches import Patches
 def _reads_without_quorum(patches: Patches) -> None:
     """A leader serves reads without confirming its leadership."""
 
-    def ask(reads: ReadIndex, answer: Callable[[int | None], None], confirm: bool) -> None:
-        answer(reads.member.commit_index if reads.member.leading else None)
+    def ask(reads: ReadIndex, callback: Callable[[int | None], None], confirm: bool) -> None:
+        callback(reads.member.commit_index if reads.member.leading else None)
 
     patches.put(ReadIndex, "ask", ask)
     patches.put(ReadIndex, "lease_holds", lambda reads: reads.member.settled)
@@ -85,10 +85,10 @@ def _double_votes(patches: Patches) -> None:
 def _no_stickiness(patches: Patches) -> None:
     """Members vote despite recent contact with their leader, which invalidates its lease."""
     patches.put(Election, "sticky", lambda election: False)
-    patches.put(Election, "heard_leader", _heard_without_rest)
+    patches.put(Election, "heard_leader", _heard_without_timer_reset)
 
 
-def _heard_without_rest(election: Election) -> None:
+def _heard_without_timer_reset(election: Election) -> None:
     election.leader_contact = election.member.now()
     election.leader_lost = False
 

@@ -212,7 +212,7 @@ def _learners_refuse_votes(patches: Patches) -> None:
 
 
 @mutant("match-kept", "match-of-old")
-def _match_kept(patches: Patches) -> None:
+def _match_index_not_reset(patches: Patches) -> None:
     """A removed member's old match index still counts when it is added again."""
     enter = SyncObjCore.enter
 
@@ -237,7 +237,7 @@ def _old_notice_believed(patches: Patches) -> None:
     patches.put(Member, "receive_members", receive_members)
     patches.put(Member, "received_members", property(lambda member: member._received))
     patches.put(Member, "removed", property(_is_left_out))
-    _no_hearsay(patches)
+    _peer_configurations_not_relayed(patches)
 
 
 def _is_left_out(member: Member) -> bool:
@@ -248,17 +248,17 @@ def _is_left_out(member: Member) -> bool:
 def _acts_at_once(patches: Patches) -> None:
     """A starting process acts as its member without waiting for objections from its peers."""
 
-    def look(admission: Admission, *, in_time: bool = True) -> None:
+    def poll(admission: Admission, *, in_time: bool = True) -> None:
         if not admission.acts:
             admission._start_participating()
 
-    patches.put(Admission, "look", look)
+    patches.put(Admission, "look", poll)
 
 
 @mutant("starts-not-counted", "members-copies")
 def _starts_not_counted(patches: Patches) -> None:
     """Peers do not check a member's start count, so a stale disk copy goes undetected."""
-    patches.put(SeenStarts, "judge", lambda book, hello: None)
+    patches.put(SeenStarts, "judge", lambda address_book, hello: None)
 
 
 @mutant("cluster-made-again", "members-one")
@@ -268,9 +268,9 @@ def _cluster_made_again(patches: Patches) -> None:
 
     def settings(host: SimulatedHost) -> RaftSettings:
         disks, host._disks = host._disks, 1
-        told = original(host)
+        reported = original(host)
         host._disks = disks
-        return told
+        return reported
 
     patches.put(SimulatedHost, "_settings", settings)
 
@@ -288,7 +288,7 @@ def _member_without_memory(patches: Patches) -> None:
 
 
 @mutant("no-hearsay", "way-by-a-stranger")
-def _no_hearsay(patches: Patches) -> None:
+def _peer_configurations_not_relayed(patches: Patches) -> None:
     """A node passes on only configurations from its own log, not those learned from peers."""
     patches.put(
         ClusterPeers,
@@ -298,7 +298,7 @@ def _no_hearsay(patches: Patches) -> None:
 
 
 @mutant("set-in-use-kept-quiet", "known-to-one")
-def _set_in_use_kept_quiet(patches: Patches) -> None:
+def _configuration_in_use_not_announced(patches: Patches) -> None:
     """A node passes on only configurations that it knows to be committed."""
     patches.put(ClusterPeers, "_later_in_use", None)
 
@@ -306,7 +306,7 @@ def _set_in_use_kept_quiet(patches: Patches) -> None:
 @mutant("latest-set-or-none", "came-to-nothing")
 def _latest_set_or_none(patches: Patches) -> None:
     """A starting process can be admitted only by a majority of the latest configuration that it knows."""
-    patches.put(cluster_peers, "others_in_force", lambda newest, journal, commit, told: [])
+    patches.put(cluster_peers, "others_in_force", lambda newest, journal, commit, reported: [])
 
 
 @mutant("empty-node-ends-members", "expected-by-nobody")

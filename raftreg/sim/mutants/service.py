@@ -37,7 +37,7 @@ def _request_ids_forgotten(patches: Patches) -> None:
 
 
 @mutant("follower-answers-early", "narrow")
-def _follower_answers_early(patches: Patches) -> None:
+def _follower_responds_early(patches: Patches) -> None:
     """A follower responds before it has applied up to the index that the leader returned."""
 
     async def at_once(node: RaftNode, index: int) -> None:
@@ -56,7 +56,7 @@ def _pending_by_index(patches: Patches) -> None:
     succeed = Attempts.succeed
 
     def succeed_with_any(attempts: Attempts, index: int, results: Sequence[Result]) -> None:
-        succeed(attempts, index, [results[turn % len(results)] for turn in range(len(attempts.open))])
+        succeed(attempts, index, [results[position % len(results)] for position in range(len(attempts.open))])
 
     patches.put(Attempts, "succeed", succeed_with_any)
     patches.put(Raft, "_give_up_pending", give_up)
@@ -133,7 +133,7 @@ def _snapshot_wakes_nobody(patches: Patches) -> None:
 
 
 @mutant("waits-without-making-sure", "partition")
-def _waits_without_making_sure(patches: Patches) -> None:
+def _timeout_without_barrier(patches: Patches) -> None:
     """A blocking query that times out returns without checking that the local state is still fresh."""
     blocked: ContextVar[bool] = ContextVar("blocked", default=False)
     original_block, original_catch_up = Reader._block, Reader._catch_up
@@ -157,8 +157,8 @@ def _deletions_forgotten(patches: Patches) -> None:
     """Snapshots omit tombstones, so the index of a deleted key goes backwards."""
     original = snapshot.load
 
-    def load(pieces: Iterable[bytes], limits: Any) -> Any:
-        tables = original(pieces, limits)
+    def load(chunks: Iterable[bytes], limits: Any) -> Any:
+        tables = original(chunks, limits)
         for name, _ in tables.kv.gone.rows():
             tables.kv.gone.forget(name)
         return tables
