@@ -38,7 +38,7 @@ from raftreg.state.commands import (
     Transaction,
     WriteRequest,
     precondition_of,
-    request_pieces,
+    request_chunks,
 )
 from raftreg.state.features.kv_history import HistoryEvict
 from raftreg.state.features.kv_rules import NOBODY, Author
@@ -222,7 +222,7 @@ class Registry:
         check_feature_level(command, self.state.level)
         identity = request_id if request_id is not None else self.clock.token(_REQUEST_ID_BYTES)
         try:
-            chunks = request_pieces(WriteRequest(identity, self.state.index, command, precondition))
+            chunks = request_chunks(WriteRequest(identity, self.state.index, command, precondition))
         except ValueError as error:
             raise Refused(400, str(error)) from None
         if (size := sum(map(len, chunks))) > COMMAND_BYTES_MAX:

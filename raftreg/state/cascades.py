@@ -165,5 +165,5 @@ def _records(host: Host | None) -> int:
 
 def _renamed(catalog: Catalog, node: Node) -> Host | None:
     """Return the node that has the same ID and another name. Setting `node` removes it."""
-    former = catalog.name_of_id.get(node.id)
-    return None if former is None or former == fold(node.name) else catalog.hosts.get(former)
+    previous = catalog.name_of_id.get(node.id)
+    return None if previous is None or previous == fold(node.name) else catalog.hosts.get(previous)

@@ -21,11 +21,11 @@ from raftreg.state.sizes import check_size, node_size, service_growth, service_s
 from raftreg.state.tombstones import Tombstones, as_name
 from raftreg.structs import MutableStruct
 
-_FEW: Final = 500  # instances, whose rows take a quarter of a millisecond
+_EAGER_ROWS_MAX: Final = 500  # instances, whose rows take a quarter of a millisecond
 CHECK_CHANGES_MAX: Final = 4_096  # a reader that missed more reads all checks, in pages
 _LISTED_NAMES_MAX: Final = 1024  # characters
 # The fields by which lookups find a service without Connect.
-_found_by: Final = attrgetter("name", "tags", "extra")
+_lookup_fields: Final = attrgetter("name", "tags", "extra")
 ServiceIds = dict[str, list[str]]  # the ids of a service's instances in order, by folded node name
 ServiceRow = tuple[str, int, Sequence[Instance]]  # name, index of the last change, instances by node and id
 
@@ -371,7 +371,7 @@ class Catalog:
         self.sources.put_service(host, service)
         place, old = fold(service.node), host.services.get(service.id)
         self.size_bytes += service_size(service) if old is None else service_growth(service, old)
-        if old is not None and _found_by(old) == _found_by(service) and not destinations(service):
+        if old is not None and _lookup_fields(old) == _lookup_fields(service) and not destinations(service):
             host.put_service(service)
             return
         if old is None:
@@ -440,7 +440,7 @@ def instances_of(found: Iterable[tuple[Host, list[str]]]) -> Sequence[Instance]:
 
 def _are_few(places: list[tuple[Host, list[str]]]) -> bool:
     """Return whether building all rows at once is cheaper than building them lazily."""
-    return sum([len(ids) for _, ids in places]) <= _FEW
+    return sum([len(ids) for _, ids in places]) <= _EAGER_ROWS_MAX
 
 
 def _add_id(places_of: dict[str, ServiceIds], key: str, service: Service) -> None:

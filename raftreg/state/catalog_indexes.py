@@ -9,7 +9,7 @@ from raftreg.state.changes import fold
 from raftreg.state.host import Host
 
 MARK: Final = "~"  # between an id and the address that distinguishes its instances on one node
-_FORMER_MARK: Final = "@"  # between an id and the name of a lost node, in older releases
+_LOST_NODE_MARK: Final = "@"  # between an id and the name of a lost node, in older releases
 _ENDINGS_MAX: Final = 3  # suffixes that are searched for, which limits the work for any id
 
 
@@ -134,7 +134,7 @@ def _heads(record_id: str) -> list[str]:
     """Return the part before each suffix that the ID may have."""
     heads = []
     for _ in range(_ENDINGS_MAX):
-        end = max(record_id.rfind(MARK), record_id.rfind(_FORMER_MARK))
+        end = max(record_id.rfind(MARK), record_id.rfind(_LOST_NODE_MARK))
         if end < 0:
             break
         record_id = record_id[:end]

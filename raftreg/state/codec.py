@@ -33,7 +33,7 @@ VERSION = 1
 DEPTH_MAX = 64  # levels in the free-form fields of clients; far below msgpack's and Python's own limits
 _VERSION_BYTE = bytes((VERSION,))
 _UNSIGNED_MAX = 2**64 - 1
-_RISEN_MAX = 2**62
+_INDEX_MAX = 2**62
 # What msgpack raises for bytes that it cannot read.
 MALFORMED = (
     ValueError,
@@ -52,8 +52,8 @@ Field = Callable[[object], Any]
 Convert = Callable[[Any], Any]
 
 UNSIGNED: Final = Annotated[int, msgspec.Meta(ge=0)]
-_GREATEST: Final = sys.float_info.max
-FINITE: Final = Annotated[float, msgspec.Meta(ge=-_GREATEST, le=_GREATEST)]
+_FLOAT_MAX: Final = sys.float_info.max
+FINITE: Final = Annotated[float, msgspec.Meta(ge=-_FLOAT_MAX, le=_FLOAT_MAX)]
 
 
 class Plan(FrozenStruct, frozen=True):
@@ -107,7 +107,7 @@ class Shape(Generic[T]):
         try:
             return self.kind(*[check(value) for check, value in zip(self._checks, row, strict=True)])
         except ValueError as error:
-            raise ValueError(f"{self.kind.__name__}: {self._blame(row)}{error}") from None
+            raise ValueError(f"{self.kind.__name__}: {self._malformed_field(row)}{error}") from None
 
     def _record_with_later(self, later: tuple[str, Field], row: list[object]) -> T:
         """Convert a row that starts with the later field."""
@@ -119,7 +119,7 @@ class Shape(Generic[T]):
         record: T = replace(self.record(row[1:]), **{name: value})  # type: ignore[type-var]
         return record
 
-    def _blame(self, row: list[object]) -> str:
+    def _malformed_field(self, row: list[object]) -> str:
         """Name the first malformed field. This runs only on errors, so it may be slow."""
         for name, check, value in zip(self.names, self._checks, row, strict=True):
             try:
@@ -278,7 +278,7 @@ def unsigned(value: object) -> int:
 def risen(value: object) -> int:
     """Accept an unsigned number that leaves room to be incremented within 64 bits."""
     number = unsigned(value)
-    if number > _RISEN_MAX:
+    if number > _INDEX_MAX:
         raise ValueError("too large a number to count on from")
     return number
 

@@ -458,7 +458,7 @@ class RestoreAbandon(Command, frozen=True):
     id: str
 
 
-def _known_level(value: object) -> int:
+def _supported_level(value: object) -> int:
     """Raise NewerFormat for an unknown feature level, because the entries that follow may be unreadable."""
     level = unsigned(value)
     if level > versions.LEVEL_MAX:
@@ -473,7 +473,7 @@ def _known_level(value: object) -> int:
 class LevelRaise(Command, frozen=True):
     """Raise the feature level (`raftreg.versions`), unless it is already higher. Result: int, the level."""
 
-    level: Annotated[int, _known_level]
+    level: Annotated[int, _supported_level]
 
 
 class WriteRequest(FrozenStruct, frozen=True):
@@ -529,11 +529,11 @@ _NUMBER_BYTES = {0xCC: 2, 0xCD: 3, 0xCE: 5, 0xCF: 9}
 
 
 def encode_request(request: WriteRequest) -> bytes:
-    """Encode one request. Raises the same errors as `request_pieces`."""
-    return b"".join(request_pieces(request))
+    """Encode one request. Raises the same errors as `request_chunks`."""
+    return b"".join(request_chunks(request))
 
 
-def request_pieces(request: WriteRequest) -> list[bytes]:
+def request_chunks(request: WriteRequest) -> list[bytes]:
     """Encode one request. A large one is returned in chunks, because joining them takes as long as encoding it.
 
     Raises ValueError for a lone surrogate, a number beyond 64 bits, or data that is nested too deeply.

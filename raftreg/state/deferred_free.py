@@ -14,7 +14,7 @@ _TABLES: Final = "raftreg.state."  # the modules with the types of tables; those
 _RESULTS: Final = "raftreg.state.commands"  # except for the results of commands
 
 
-class _Rest(list[object]):
+class _RemainingRecords(list[object]):
     """The records of a collection that still have to be freed. No reader holds this list."""
 
     __slots__ = ()
@@ -24,35 +24,35 @@ def free_some(debris: list[object]) -> None:
     """Free about AT_ONCE records of the list and remove them from it. Call this until the list is empty."""
     freed = 0
     while debris and freed < AT_ONCE:
-        freed += _take_apart(debris.pop(), debris)
+        freed += _expand(debris.pop(), debris)
 
 
-def _take_apart(thing: object, debris: list[object]) -> int:
+def _expand(thing: object, garbage: list[object]) -> int:
     """Push the contents of a large object onto the list, or drop a small one. Return the number of records."""
-    if type(thing) is _Rest:
+    if type(thing) is _RemainingRecords:
         del thing[-AT_ONCE:]
-        debris += [thing] if thing else []
+        garbage += [thing] if thing else []
         return AT_ONCE
     parts = _records(thing)
     if parts is None:
         if _is_of_tables(thing):
-            debris += gc.get_referents(thing)
+            garbage += gc.get_referents(thing)
         return 1
     # A nested index, such as the instances by service and node, is large even if it has few keys.
     if parts and (type(parts[0]) is dict or _is_of_tables(parts[0])):
-        debris += parts
+        garbage += parts
     elif len(parts) > AT_ONCE:
-        debris.append(untracked(parts))
+        garbage.append(untracked(parts))
     return min(len(parts), AT_ONCE)
 
 
-def _records(thing: object) -> _Rest | None:
+def _records(thing: object) -> _RemainingRecords | None:
     """Return the contents of a collection, or None for other objects. Dict keys are owned by their records."""
     match thing:
         case dict():
-            return _Rest(dict.values(thing))  # An OrderedDict would look up each name.
+            return _RemainingRecords(dict.values(thing))  # An OrderedDict would look up each name.
         case list() | set() | tuple() | deque():
-            return _Rest(thing)
+            return _RemainingRecords(thing)
     return None
 
 

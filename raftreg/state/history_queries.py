@@ -214,8 +214,8 @@ class InstanceValues(_KeyQuery, frozen=True):
             return QueryResult(index, current.value)
 
         def entries() -> Iterator[KVEntry]:
-            kept = (entry for entry in current.value if as_name(entry.key) not in staged)
+            retained = (entry for entry in current.value if as_name(entry.key) not in staged)
             added = [entry for _, entry in sorted(staged.items()) if entry is not None]
-            return iter(merge(kept, added, key=lambda entry: as_name(entry.key)))
+            return iter(merge(retained, added, key=lambda entry: as_name(entry.key)))
 
         return QueryResult(index, Regenerated(entries))

@@ -42,7 +42,7 @@ class Host(MutableStruct):
         self.is_held = True
         return self.node, self.listed_services, self.listed_checks, self.since
 
-    def _let_go(self) -> None:
+    def _copy_on_write(self) -> None:
         """Before a write, copy the collections that a reader may hold."""
         if self.is_held:
             self.is_held = False
@@ -76,7 +76,7 @@ class Host(MutableStruct):
 
     def put_service(self, service: Service) -> None:
         """Add or replace a service."""
-        self._let_go()
+        self._copy_on_write()
         at = bisect_left(self.ordered_services, service.id)
         if service.id in self.services:
             self.listed_services[at] = service
@@ -88,7 +88,7 @@ class Host(MutableStruct):
 
     def drop_service(self, service_id: str) -> None:
         """Remove a service whose checks were already removed."""
-        self._let_go()
+        self._copy_on_write()
         del self.services[service_id], self.entries[service_id]
         at = bisect_left(self.ordered_services, service_id)
         del self.ordered_services[at], self.listed_services[at]
@@ -98,7 +98,7 @@ class Host(MutableStruct):
 
         A caller that replaces all checks of a service passes `regroup=False`, and then calls `regroup` once.
         """
-        self._let_go()
+        self._copy_on_write()
         old, at = self.checks.get(check.id), bisect_left(self.ordered_checks, check.id)
         if old is None:
             self.ordered_checks.insert(at, check.id)
@@ -133,11 +133,11 @@ class Host(MutableStruct):
 
     def note_since(self, check_id: str, time: int) -> None:
         """Set the time of a check's last status change."""
-        self._let_go()
+        self._copy_on_write()
         self.since[check_id] = time
 
     def drop_check(self, check: Check) -> None:
-        self._let_go()
+        self._copy_on_write()
         self.since.pop(check.id, None)
         self._forget_session(self.checks.pop(check.id))
         self.failing.pop(check.id, None)

@@ -48,7 +48,7 @@ class Times:
             if rewinds:
                 self._rewound_to = time
             if len(self._times) > PAIRS_MAX:
-                self._thin_out()
+                self._downsample()
 
     def of(self, index: int) -> int | None:
         """Return the time of a command in milliseconds since the epoch, None if it is older than all times."""
@@ -75,13 +75,13 @@ class Times:
         """Return the pairs, oldest first, as a new list."""
         return list(zip(self._indexes, self._times, strict=True))
 
-    def _thin_out(self) -> None:
-        kept = [(self._indexes[0], self._times[0])]
+    def _downsample(self) -> None:
+        retained = [(self._indexes[0], self._times[0])]
         for index, time in self.pairs():
-            step = time - kept[-1][1]
+            step = time - retained[-1][1]
             if step < 0 or step >= max(STEP_MS, abs(self.now - time) // _PRECISION):
-                kept.append((index, time))
+                retained.append((index, time))
         # Only a clock that jumps back and forth leaves so many.
-        del kept[: -PAIRS_MAX * 7 // 8]
-        self._indexes, self._times = map(list, zip(*kept, strict=True))
+        del retained[: -PAIRS_MAX * 7 // 8]
+        self._indexes, self._times = map(list, zip(*retained, strict=True))
         self._rewound_to = self._last_rewind()

@@ -11,7 +11,7 @@ from raftreg.model import KVEntry
 from raftreg.state.changes import DELETE, SET, TREE, Changes
 from raftreg.state.changes import TOPICS_MAX as TOPICS_MAX
 from raftreg.state.commands import KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock
-from raftreg.state.ordered_table import OrderedTable, Pieces, Range, end_of
+from raftreg.state.ordered_table import ChunkedSequence, OrderedTable, Range, end_of
 from raftreg.state.sizes import entry_size
 from raftreg.state.tombstones import Tombstones, as_name, as_text
 
@@ -94,7 +94,7 @@ class KVTable:
         old = self.entries.get(name)
         if old is None or old.session is None or old.session != command.session:
             return False
-        self._let_go(name, old.session)
+        self._release_lock(name, old.session)
         self.locks_changed = changes.index
         self._replace(changes, name, replace(old, value=command.value, flags=command.flags, session=None))
         return True
@@ -138,7 +138,7 @@ class KVTable:
         removed = self.entries.remove_under(prefix)
         if not removed.rows:
             return True
-        if self._let_all_go(prefix, removed):
+        if self._release_locks(prefix, removed):
             self.locks_changed = changes.index
         if len(removed.rows) <= TOPICS_MAX:
             for entry in removed.rows:
@@ -154,7 +154,7 @@ class KVTable:
     def _remove(self, changes: Changes, name: bytes) -> None:
         entry = self.entries.remove(name)
         if entry.session is not None:
-            self._let_go(name, entry.session)
+            self._release_lock(name, entry.session)
             self.locks_changed = changes.index
         self.gone.bury(name, changes.index)
         changes.records.append(("key", DELETE, entry.key))
@@ -171,13 +171,13 @@ class KVTable:
         changes.topics["kv", key] = None
         self.changed = changes.index
 
-    def _let_go(self, name: bytes, session_id: str) -> None:
+    def _release_lock(self, name: bytes, session_id: str) -> None:
         names = self.held[session_id]
         del names[name]
         if not names:
             del self.held[session_id]
 
-    def _let_all_go(self, prefix: bytes, removed: Range[KVEntry]) -> bool:
+    def _release_locks(self, prefix: bytes, removed: Range[KVEntry]) -> bool:
         """Release the locks on all removed keys, and return whether there were any.
 
         This scans the locks or the keys, whichever are fewer.
@@ -190,7 +190,7 @@ class KVTable:
             rows = zip(removed.names, removed.rows, strict=True)
             gone = [(name, entry.session) for name, entry in rows if entry.session is not None]
         for name, session_id in gone:
-            self._let_go(name, session_id)
+            self._release_lock(name, session_id)
         return bool(gone)
 
     def get(self, key: str) -> KVEntry | None:
@@ -255,7 +255,7 @@ class Keys(Iterable[str]):
 
     __slots__ = ("_names", "_separator", "_start")
 
-    def __init__(self, names: Pieces[bytes], start: int, separator: bytes) -> None:
+    def __init__(self, names: ChunkedSequence[bytes], start: int, separator: bytes) -> None:
         """`start` is the length of the common prefix in bytes. With the separator b"", names are not cut."""
         self._names, self._start, self._separator = names, start, separator
 

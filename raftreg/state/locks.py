@@ -32,18 +32,18 @@ _HEX: Final = frozenset("0123456789abcdefABCDEF")
 
 def lookup_error(session_id: str) -> str | None:
     """Return Consul's error message for a malformed session ID, or None for a valid one."""
-    said = None
+    message = None
     digits = session_id.replace("-", "")
     wrong = next((character for character in digits if character not in _HEX), None)
     if len(session_id.encode("utf-8", "surrogateescape")) != _UUID_LENGTH:
-        said = "UUID must be 36 characters"
+        message = "UUID must be 36 characters"
     elif session_id.count("-") > 4:
-        said = f'UUID should have maximum of 4 "-"; got {session_id.count("-")}'
+        message = f'UUID should have maximum of 4 "-"; got {session_id.count("-")}'
     elif len(digits) % 2:
-        said = "Input (without hyphens) must be even length"
+        message = "Input (without hyphens) must be even length"
     elif wrong is not None:
-        said = f"Invalid UUID: encoding/hex: invalid byte: U+{ord(wrong):04X} '{wrong}'"
-    return None if said is None else f"failed session lookup: index error: {said}"
+        message = f"Invalid UUID: encoding/hex: invalid byte: U+{ord(wrong):04X} '{wrong}'"
+    return None if message is None else f"failed session lookup: index error: {message}"
 
 
 def create(core: Core, changes: Changes, command: SessionCreate) -> str:

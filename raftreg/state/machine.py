@@ -60,7 +60,7 @@ FORGOTTEN = (
     "so it cannot be told whether it was applied before; nothing was applied now"
 )
 # These describe the cluster rather than its data.
-_KEPT_ON_RESTORE: Final = ("results", "level", "times", "departures")
+_PRESERVED_ON_RESTORE: Final = ("results", "level", "times", "departures")
 
 # The time of a log entry, 0 if it has none, and its requests. An error stands for one that cannot be decoded.
 Entry = tuple[int, list[WriteRequest | ValueError]]
@@ -94,9 +94,9 @@ class State(StateTables):
 
     def _begin(self, decoded: "Decoded") -> None:
         self.staged = decoded.staged
-        self._use(decoded.tables)
+        self._use_tables(decoded.tables)
 
-    def _use(self, tables: StateTables, keep: Container[str] = ()) -> None:
+    def _use_tables(self, tables: StateTables, keep: Container[str] = ()) -> None:
         self.take(tables, keep)
         self.core = Core(self.kv, self.catalog, self.sessions, self.prepared)
         self._after_command = [(one.after_command, one.table(self)) for one in FEATURES if one.after_command]
@@ -211,7 +211,9 @@ class State(StateTables):
                 table = feature.on_restore(feature.table(self), feature.table(restored), command)
                 setattr(restored, feature.name, table)
         self.debris += [self.tables(), staged]
-        self._use(restored, {*_KEPT_ON_RESTORE, *(one.name for one in FEATURES if not one.in_backup)})
+        self._use_tables(
+            restored, {*_PRESERVED_ON_RESTORE, *(one.name for one in FEATURES if not one.in_backup)}
+        )
         changes.index = self.index
         changes.touch(EVERYTHING)
         changes.records.append(RESET)
@@ -268,10 +270,10 @@ class State(StateTables):
         for what, level in _needed_levels(tables):
             if self.level < level:
                 raise ValueError(level_required_text(f"what it has of {what}", level, self.level))
-        index, debris = tables.index, [cast("object", tables)]
+        index, garbage = tables.index, [cast("object", tables)]
         del tables
-        while debris:
-            free_some(debris)
+        while garbage:
+            free_some(garbage)
         return index
 
     def dump(self) -> bytes:
@@ -368,6 +370,6 @@ class Decoded(FrozenStruct, frozen=True):
 def digest_of(pieces: Iterable[bytes]) -> str:
     """Return the hash of a state from the chunks of its snapshot."""
     fingerprint = hashlib.blake2b(digest_size=16)
-    for piece in pieces:
-        fingerprint.update(piece)
+    for chunk in pieces:
+        fingerprint.update(chunk)
     return fingerprint.hexdigest()

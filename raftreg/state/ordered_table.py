@@ -31,7 +31,7 @@ Key = TypeVar("Key")
 Value = TypeVar("Value")
 
 
-class Pieces(Sequence[T_co]):
+class ChunkedSequence(Sequence[T_co]):
     """An immutable sequence that is stored in several lists."""
 
     __slots__ = ("_length", "lists")
@@ -89,8 +89,8 @@ class Range(Generic[Row]):
 
     def __init__(self, blocks: "Sequence[_Block[Row]]") -> None:
         self._blocks = blocks
-        self.names: Pieces[bytes] = Pieces([block.names for block in blocks])
-        self.rows: Pieces[Row] = Pieces([block.rows for block in blocks])
+        self.names: ChunkedSequence[bytes] = ChunkedSequence([block.names for block in blocks])
+        self.rows: ChunkedSequence[Row] = ChunkedSequence([block.rows for block in blocks])
 
     def size(self, size_of: Callable[[Row], int]) -> int:
         """Return the total size of the records. `size_of` is the table's; only partial blocks need it."""

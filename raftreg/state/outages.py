@@ -105,7 +105,7 @@ def marked_definition(
     definition = dict(check.definition or ())
     if update.status != "critical" or ends_silence(check, update.output):
         definition.pop(SILENT_SINCE, None)
-    elif _falls_silent(host, check, update):
+    elif _is_silence(host, check, update):
         definition[SILENT_SINCE] = changes.time
     if update.status != "critical":
         definition.pop(FAILED_AT, None)
@@ -125,7 +125,7 @@ def kept_definition(check: Check, told: Check) -> Mapping[str, object] | None:
     return {**(check.definition or {}), SILENT_SINCE: since} if since else check.definition
 
 
-def _falls_silent(host: Host, check: Check, update: CheckUpdate) -> bool:
+def _is_silence(host: Host, check: Check, update: CheckUpdate) -> bool:
     """Return whether a critical result is a missed heartbeat or a failed probe of an instance that was in service."""
     # Timers and probes name the index that they saw. A client's own check/fail does not.
     if check.status == "critical" or update.expected_modify_index is None or not is_monitored(check):

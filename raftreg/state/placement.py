@@ -54,22 +54,22 @@ def settle(
     name, here = service.id, place_of(host, service)
     if any_node and (at := _replace_previous(core, changes, host, service)) is not None:
         return at, _with_ids(at, command, service)
-    known = _at_place(core, name, here)
-    if by_source and not any_node and not known:
+    existing = _services_at(core, name, here)
+    if by_source and not any_node and not existing:
         drop_superseded(core.catalog, changes, host, service)
-    keeps_others = bool(known) or (by_source and is_id_taken(host, service))
-    service = replace(service, id=_service_id(host, service, is_known=keeps_others))
-    if known and not _is_at(known[-1], host, service) and _is_bound(core, known[-1], host):
-        host = core.catalog.hosts[fold(known[-1].node)]
-        service = replace(service, id=known[-1].id)
-    for one in reversed(known):
+    keeps_others = bool(existing) or (by_source and is_id_taken(host, service))
+    service = replace(service, id=_service_id(host, service, exists=keeps_others))
+    if existing and not _is_at(existing[-1], host, service) and _is_bound(core, existing[-1], host):
+        host = core.catalog.hosts[fold(existing[-1].node)]
+        service = replace(service, id=existing[-1].id)
+    for one in reversed(existing):
         if not _is_at(one, host, service):
             moved = _move(core, changes, one, name, host, service.id)
-            _bring_sessions(core, changes, one.node, host, moved)
+            _move_sessions(core, changes, one.node, host, moved)
     return host, _with_ids(host, command, service)
 
 
-def _at_place(core: Core, name: str, here: str) -> list[Service]:
+def _services_at(core: Core, name: str, here: str) -> list[Service]:
     return [one for place, one in services_called(core.catalog, name) if place == here]
 
 
@@ -80,28 +80,28 @@ def _replace_previous(core: Core, changes: Changes, host: Host, service: Service
     """
     catalog, name = core.catalog, service.id
     previous = previous_instances(catalog, host, service)
-    kept = previous.pop() if previous and not _at_place(core, name, place_of(host, service)) else None
+    reused = previous.pop() if previous and not _services_at(core, name, place_of(host, service)) else None
     for old in previous:
         catalog.drop_service(changes, catalog.hosts[fold(old.node)], old)
-    if kept is None:
+    if reused is None:
         return None
-    if service.address and _is_bound(core, kept, host):
-        host = catalog.hosts[fold(kept.node)]
+    if service.address and _is_bound(core, reused, host):
+        host = catalog.hosts[fold(reused.node)]
     # A suffix contains the address, so checks with one have to be renamed.
-    if _is_at(kept, host, service) and not any(MARK in check.id for check in host.checks_of(name)):
+    if _is_at(reused, host, service) and not any(MARK in check.id for check in host.checks_of(name)):
         return host
-    service_id = name if _is_at(kept, host, service) else _service_id(host, service, is_known=True)
+    service_id = name if _is_at(reused, host, service) else _service_id(host, service, exists=True)
     moved = _move(
-        core, changes, kept, name, host, service_id, replace(service, create_index=kept.create_index)
+        core, changes, reused, name, host, service_id, replace(service, create_index=reused.create_index)
     )
-    _bring_sessions(core, changes, kept.node, host, moved)
-    if kept.node == host.node.name:
+    _move_sessions(core, changes, reused.node, host, moved)
+    if reused.node == host.node.name:
         # A check that is back under the same ID keeps its sessions.
         back = {check_id for check_id, new_id in moved.items() if check_id == new_id}
         changes.lost[:] = [
             (node, check_id)
             for node, check_id in changes.lost
-            if fold(node) != fold(kept.node) or check_id not in back
+            if fold(node) != fold(reused.node) or check_id not in back
         ]
     return None
 
@@ -116,7 +116,7 @@ def rehome(core: Core, changes: Changes, command: Rehome, *, marks: bool = False
     if source is None or target is None or source is target:
         return 0
     some = islice((one.id for one in source.listed_services if one.address), MOVED_MAX)
-    return _move_services(core, changes, _with_companions(core, source, some), target, marks=marks)
+    return _move_services(core, changes, _with_session_peers(core, source, some), target, marks=marks)
 
 
 def move(core: Core, changes: Changes, command: Move) -> int:
@@ -135,7 +135,7 @@ def move(core: Core, changes: Changes, command: Move) -> int:
             if registration_node(source, one) == fold(command.to)
             and not _is_bound(core, source.services[one], target)
         )
-    count = _move_services(core, changes, _with_companions(core, source, named), target, marks=True)
+    count = _move_services(core, changes, _with_session_peers(core, source, named), target, marks=True)
     health = target.checks.get(SERF_HEALTH)
     is_alive = health is not None and health.status != "critical"
     sessions = [
@@ -163,11 +163,11 @@ def _move_services(
     moved: dict[str, str] = {}
     for service in services:
         name = _without(service.id, ending_of(core.catalog.hosts[fold(service.node)], service))
-        service_id = _service_id(target, replace(service, id=name), is_known=True)
+        service_id = _service_id(target, replace(service, id=name), exists=True)
         record = _with_origin(core, service) if marks else service
         moved |= _move(core, changes, record, name, target, service_id)
     if services:
-        _bring_sessions(core, changes, services[0].node, target, moved)
+        _move_sessions(core, changes, services[0].node, target, moved)
     return len(services)
 
 
@@ -179,7 +179,7 @@ def _with_origin(core: Core, service: Service) -> Service:
     return replace(service, extra={**extra, REGISTERED_AT: service.node})
 
 
-def _with_companions(core: Core, source: Host, service_ids: Iterable[str]) -> list[Service]:
+def _with_session_peers(core: Core, source: Host, service_ids: Iterable[str]) -> list[Service]:
     """Return these services, plus those with their own address that share a session with them."""
     some = dict.fromkeys(service_ids)
     looking = list(some)
@@ -220,7 +220,7 @@ def _is_at(record: Service, host: Host, service: Service) -> bool:
     return (fold(record.node), record.id) == (fold(host.node.name), service.id)
 
 
-def _service_id(host: Host, service: Service, *, is_known: bool) -> str:
+def _service_id(host: Host, service: Service, *, exists: bool) -> str:
     """Return the ID under which the node stores the instance.
 
     As with a Consul agent, an instance with an existing ID and a new address replaces the old one. The exceptions:
@@ -228,7 +228,7 @@ def _service_id(host: Host, service: Service, *, is_known: bool) -> str:
     """
     service_id, place = service.id, place_of(host, service)
     while (other := host.services.get(service_id)) is not None and place_of(host, other) != place:
-        if not (is_known or OWN_HOST in (other.extra or ()) or OWN_HOST in (service.extra or ())):
+        if not (exists or OWN_HOST in (other.extra or ()) or OWN_HOST in (service.extra or ())):
             break
         service_id += ending_of(host, service)
     return service_id
@@ -296,10 +296,10 @@ def _move(
     here = replace(becomes or service, id=service_id, node=target.node.name, modify_index=changes.index)
     if service_id not in target.services:
         catalog.put_service(changes, target, here)
-    former = service.id.removeprefix(name) if service.id.startswith(name) else ""
+    previous = service.id.removeprefix(name) if service.id.startswith(name) else ""
     moved: dict[str, str] = {}
     for check in checks:
-        check_name = _without(_without(check.id, ending_of(source, service)), former)
+        check_name = _without(_without(check.id, ending_of(source, service)), previous)
         check_id = moved[check.id] = _check_id(target, check_name, here, takes=False)
         if check_id not in target.checks:
             there = replace(check, id=check_id, service_id=service_id, node=here.node)
@@ -328,9 +328,7 @@ def _is_bound(core: Core, service: Service, target: Host) -> bool:
     )
 
 
-def _bring_sessions(
-    core: Core, changes: Changes, source: str, target: Host, moved: Mapping[str, str]
-) -> None:
+def _move_sessions(core: Core, changes: Changes, source: str, target: Host, moved: Mapping[str, str]) -> None:
     """Move the sessions that depend on moved checks to the target node.
 
     A session that also depends on a check that stayed behind, or on a failing one, is left to be invalidated.

@@ -536,11 +536,11 @@ class Reasons(NodeRows[tuple[Node, tuple[Check, ...], dict[str, int], Times, Seq
     def _rows(
         part: tuple[Node, tuple[Check, ...], dict[str, int], Times, Sequence[Entry]],
     ) -> Iterator[ReasonsRow]:
-        node, common, known, times, entries = part
+        node, common, cache, times, entries = part
         for service, own in entries:
             checks = common + own
             since = tuple(
-                [times.corrected(known.get(check.id, 0)) or times.of(check.modify_index) for check in checks]
+                [times.corrected(cache.get(check.id, 0)) or times.of(check.modify_index) for check in checks]
             )
             yield node, service, checks, times.of(service.create_index), since
 

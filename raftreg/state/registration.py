@@ -33,7 +33,7 @@ def register(catalog: Catalog, changes: Changes, command: Register, settle: Sett
     `settle` decides which node stores an instance that may have been registered through another node before.
     """
     host = catalog.host(command.node_name)
-    _refuse_what_is_missing(host, command)
+    _require_node_and_service(host, command)
     if command.node is not None:
         refuse_taken_name(catalog, host, command.node, command.node_name)
         host = put_node(catalog, changes, host, replace(command.node, name=command.node_name))
@@ -46,9 +46,9 @@ def register(catalog: Catalog, changes: Changes, command: Register, settle: Sett
             _move_here(catalog, changes, host, service)
         put_service(catalog, changes, host, service)
         if command.replace_checks:
-            kept = {check.id for check in command.checks}
+            check_ids = {check.id for check in command.checks}
             for check in host.checks_of(service.id):
-                if check.id not in kept:
+                if check.id not in check_ids:
                     catalog.drop_check(changes, host, check)
     keep_status = set(command.keep_status)
     for check in command.checks:
@@ -151,7 +151,7 @@ def _is_taken(source: Host, target: Host, service_id: str, suffix: str) -> bool:
     )
 
 
-def _refuse_what_is_missing(host: Host | None, command: Register) -> None:
+def _require_node_and_service(host: Host | None, command: Register) -> None:
     """Raise Refused if the registration needs a node or a service that neither exists nor comes with it."""
     if host is None and command.node is None:
         raise Refused(500, f'Missing node registration of node "{command.node_name}"')
@@ -182,10 +182,10 @@ def put_node(catalog: Catalog, changes: Changes, host: Host | None, node: Node) 
     the spelling of its first registration. The node keeps its ID if none is given.
     """
     create_index = changes.index
-    former = catalog.hosts.get(catalog.name_of_id.get(node.id, "")) if node.id else None
-    if former is not None and fold(former.node.name) != fold(node.name):
-        create_index = former.node.create_index
-        catalog.drop_node(changes, former)
+    previous = catalog.hosts.get(catalog.name_of_id.get(node.id, "")) if node.id else None
+    if previous is not None and fold(previous.node.name) != fold(node.name):
+        create_index = previous.node.create_index
+        catalog.drop_node(changes, previous)
     if host is not None:
         old = host.node
         node = replace(
@@ -218,16 +218,16 @@ def put_service(catalog: Catalog, changes: Changes, host: Host, service: Service
 def put_check(catalog: Catalog, changes: Changes, host: Host, check: Check, *, keep_status: bool) -> None:
     """Add or update the check, with the name and tags of its service. An equal record changes nothing."""
     old = host.checks.get(check.id)
-    told = old if old is not None and keep_status else check
+    status_source = old if old is not None and keep_status else check
     service = host.services.get(check.service_id)
     check = replace(
         check,
         node=host.node.name,
         service_name="" if service is None else service.name,
         service_tags=None if service is None else service.tags,
-        status=told.status,
-        output=told.output,
-        definition=kept_definition(check, told),
+        status=status_source.status,
+        output=status_source.output,
+        definition=kept_definition(check, status_source),
         create_index=changes.index if old is None else old.create_index,
         modify_index=changes.index if old is None else old.modify_index,
     )

@@ -306,10 +306,10 @@ def _abort_rollouts(state: StateTables, changes: Changes, names: Iterable[bytes]
 
 
 def _change_all(
-    state: StateTables, changes: Changes, wanted: Sequence[KeyChange], author: Author, kind: VersionKind
+    state: StateTables, changes: Changes, key_changes: Sequence[KeyChange], author: Author, kind: VersionKind
 ) -> None:
-    recorder = _Recorder(state, [as_name(change.key) for change in wanted])
-    for change in wanted:
+    recorder = _Recorder(state, [as_name(change.key) for change in key_changes])
+    for change in key_changes:
         if change.value is None:
             state.kv.delete(changes, KVDelete(change.key))
         else:
@@ -317,9 +317,9 @@ def _change_all(
     recorder.finish(changes, author, kind)
 
 
-def stale_keys(state: StateTables, wanted: Iterable[KeyChange]) -> list[str]:
+def stale_keys(state: StateTables, key_changes: Iterable[KeyChange]) -> list[str]:
     """Return the keys whose modify_index differs from the `cas` of their change."""
-    found = ((change, state.kv.get(change.key)) for change in wanted)
+    found = ((change, state.kv.get(change.key)) for change in key_changes)
     return [change.key for change, entry in found if change.cas != (entry.modify_index if entry else 0)]
 
 
@@ -351,9 +351,11 @@ def end_rollout(state: StateTables, changes: Changes, command: RolloutEnd) -> bo
     if command.promote:
         check_rules_index(state, command.rules_index)
         entries = [(change, state.kv.get(change.key)) for change in rollout.changes]
-        wanted = [replace(change, flags=entry.flags if entry else 0) for change, entry in entries]
+        key_changes = [replace(change, flags=entry.flags if entry else 0) for change, entry in entries]
         writer = author if author.who or author.accessor else rollout.author
-        _change_all(state, changes, wanted, replace(writer, why=author.why or rollout.author.why), "promote")
+        _change_all(
+            state, changes, key_changes, replace(writer, why=author.why or rollout.author.why), "promote"
+        )
     by_hand = f"{'promoted' if command.promote else 'aborted'} by {author.who or 'request'}"
     reason = command.reason or (f"{by_hand}: {author.why}" if author.why else by_hand)
     state.kv_rollouts.end(changes, rollout, reason, promoted=command.promote)

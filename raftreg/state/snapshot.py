@@ -48,9 +48,9 @@ def freeze(tables: StateTables, *, backup: bool = False) -> Callable[[], Iterato
         yield from _parts(header, sections)
         # Freeing all nodes at once, or all services of one node, would block the event loop.
         while hosts:
-            debris: list[object] = list(hosts.pop())
-            while debris:
-                free_some(debris)
+            garbage: list[object] = list(hosts.pop())
+            while garbage:
+                free_some(garbage)
 
     return encode
 
@@ -72,24 +72,24 @@ def _parts(header: Sequence[int], sections: Iterable[tuple[int, Iterable[Any]]])
     yield pack(header)
     count = 0
     for number, rows in sections:
-        for piece in _slices(map(pack, rows)):
-            count += len(piece)
-            yield b"".join([array_of(2), pack(number), array_of(len(piece)), *piece])
+        for chunk in _slices(map(pack, rows)):
+            count += len(chunk)
+            yield b"".join([array_of(2), pack(number), array_of(len(chunk)), *chunk])
     yield pack((END, count))
 
 
 def _slices(rows: Iterator[bytes]) -> Iterator[list[bytes]]:
     """Group encoded rows into chunks of at most ROWS_PER_SLICE and BYTES_PER_SLICE, or of one row."""
-    piece: list[bytes] = []
+    chunk: list[bytes] = []
     size = 0
     for row in rows:
         size += len(row)
-        if piece and (size > BYTES_PER_SLICE or len(piece) == ROWS_PER_SLICE):
-            yield piece
-            piece, size = [], len(row)
-        piece.append(row)
-    if piece:
-        yield piece
+        if chunk and (size > BYTES_PER_SLICE or len(chunk) == ROWS_PER_SLICE):
+            yield chunk
+            chunk, size = [], len(row)
+        chunk.append(row)
+    if chunk:
+        yield chunk
 
 
 def load(pieces: Iterable[bytes], limits: Limits, size_max: int | None = None) -> StateTables:
@@ -221,31 +221,31 @@ def objects(pieces: Iterable[bytes]) -> Iterator[bytes]:
     other thread. Raises ValueError for bytes of another format.
     """
     waiting: list[bytes] = []
-    size = wanted = 0
-    for piece in chain(_without_version(pieces), [b""]):
-        waiting.append(piece)
-        size += len(piece)
-        if piece and size < wanted:
+    size = needed = 0
+    for chunk in chain(_without_version(pieces), [b""]):
+        waiting.append(chunk)
+        size += len(chunk)
+        if chunk and size < needed:
             continue
         data, begin = b"".join(waiting), 0
         for end in _ends(data):
             yield data[begin:end]
             begin = end
         waiting, size = [data[begin:]], len(data) - begin
-        wanted = 2 * size  # so that an object in many pieces is not scanned again for each piece
+        needed = 2 * size  # so that an object in many pieces is not scanned again for each piece
     if size:
         yield waiting[0]
 
 
-def _without_version(pieces: Iterable[bytes]) -> Iterator[bytes]:
+def _without_version(chunks: Iterable[bytes]) -> Iterator[bytes]:
     version = b""
-    for piece in pieces:
+    for chunk in chunks:
         if version:
-            yield piece
-        elif piece:
-            version = piece[:1]
+            yield chunk
+        elif chunk:
+            version = chunk[:1]
             _check_version(version)
-            yield piece[1:]
+            yield chunk[1:]
     _check_version(version)
 
 

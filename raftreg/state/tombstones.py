@@ -10,7 +10,7 @@ from raftreg.state.ordered_table import OrderedKeys, pairs_of
 
 TOMBSTONES_MAX = 16_384  # per table
 TOMBSTONE_BYTES_MAX = 4 * 1024 * 1024  # of the names in one table
-_FEW = 2048  # up to this many names are hashed, which takes a millisecond
+_HASHED_MAX = 2048  # up to this many names are hashed, which takes a millisecond
 _RECENT = 1024  # `newest_since` searches this many of the latest tombstones first
 _RUNS_MAX = 8  # A lookup searches each run. With this many in a full table, one has few names left.
 
@@ -70,9 +70,9 @@ class Tombstones:
         self._bytes += len(name)
         if self._size > self._size_max:
             self._drop_oldest(1)
-        self._fit()
+        self._enforce_byte_limit()
 
-    def _fit(self) -> None:
+    def _enforce_byte_limit(self) -> None:
         while self.bytes_max is not None and self._bytes > self.bytes_max:
             self._drop_oldest(1)
 
@@ -83,23 +83,23 @@ class Tombstones:
 
     def bury_sorted(self, names: Sequence[bytes], index: int) -> None:
         """A much faster `bury_all` for sorted names that have no tombstones yet."""
-        kept = names[max(0, len(names) - self._size_max) :]
-        self._drop_oldest(self._size + len(kept) - self._size_max)
-        if len(kept) < len(names):
+        retained = names[max(0, len(names) - self._size_max) :]
+        self._drop_oldest(self._size + len(retained) - self._size_max)
+        if len(retained) < len(names):
             self.floor = index
-        self._size += len(kept)
-        self._bytes += sum(map(len, kept))
-        if len(kept) <= _FEW:
-            self._index_of.update(zip(kept, repeat(index)))
-            self._order.add_all(kept)
+        self._size += len(retained)
+        self._bytes += sum(map(len, retained))
+        if len(retained) <= _HASHED_MAX:
+            self._index_of.update(zip(retained, repeat(index)))
+            self._order.add_all(retained)
         else:
             if len(self._runs) == _RUNS_MAX:
-                self._dissolve(min(self._runs, key=lambda run: len(run.names)))
-            self._runs.append(_Run(kept))
+                self._expand_run(min(self._runs, key=lambda run: len(run.names)))
+            self._runs.append(_Run(retained))
             self._index_of[self._runs[-1]] = index
-        self._fit()
+        self._enforce_byte_limit()
 
-    def _dissolve(self, run: _Run) -> None:
+    def _expand_run(self, run: _Run) -> None:
         """Replace a run with one tombstone per name, at the same position."""
         later = []
         while (row := self._index_of.popitem())[0] is not run:

@@ -36,7 +36,7 @@ from raftreg.state.commands import (
 )
 from raftreg.state.features.prepared_queries import PreparedTable
 from raftreg.state.kv import KVTable
-from raftreg.state.ordered_table import Pieces
+from raftreg.state.ordered_table import ChunkedSequence
 from raftreg.state.sessions import SessionTable
 from raftreg.state.sizes import entry_size, record_size
 from raftreg.state.tables import Core
@@ -184,7 +184,7 @@ def run(
         if not collects and operation.kv is not None and operation.verb == "get-tree":
             continue
         try:
-            found = _carry_out(core, changes, operation)
+            found = _apply_operation(core, changes, operation)
         except Refused as refused:
             errors.append(OperationError(number, refused.text))
             collects = False
@@ -197,7 +197,7 @@ def run(
     if errors:
         return TxnOutcome((), tuple(errors))
     is_large = sum(map(len, results)) > _COPIED_MAX
-    return TxnOutcome(Pieces(results) if is_large else tuple(chain.from_iterable(results)))
+    return TxnOutcome(ChunkedSequence(results) if is_large else tuple(chain.from_iterable(results)))
 
 
 def _delayed(core: Core, operations: Sequence[TxnOperation]) -> tuple[OperationError, ...]:
@@ -217,7 +217,7 @@ def _delay(operand: KVOperand) -> Refused:
     return _failed(f"failed to lock key {_quoted(operand.key)} due to lock delay")
 
 
-def _carry_out(core: Core, changes: Changes, operation: TxnOperation) -> Records:
+def _apply_operation(core: Core, changes: Changes, operation: TxnOperation) -> Records:
     verb = operation.verb
     if operation.kv is not None:
         if verb in KV_WRITES:
@@ -429,7 +429,7 @@ def copy_of(core: Core, operations: Sequence[TxnOperation]) -> Core:
     gone = Tombstones(0)
     lists_keys = any(step.kv is not None and step.verb == "get-tree" for step in operations)
     kv = core.kv.copy(gone) if lists_keys else KVTable(gone, entries=entries)
-    named = _places(core, operations)
+    named = _records_by_node(core, operations)
     if not named:
         # Operations on keys change no other table.
         return Core(kv=kv, catalog=core.catalog, sessions=core.sessions, prepared=core.prepared)
@@ -457,7 +457,7 @@ def copy_of(core: Core, operations: Sequence[TxnOperation]) -> Core:
     return Core(kv=kv, catalog=catalog, sessions=sessions, prepared=PreparedTable())
 
 
-def _places(core: Core, operations: Sequence[TxnOperation]) -> dict[str, list[Service | Check]]:
+def _records_by_node(core: Core, operations: Sequence[TxnOperation]) -> dict[str, list[Service | Check]]:
     """Return the records that are named on each node, by its folded name. A node may also be named by its id."""
     named: dict[str, list[Service | Check]] = {}
     for step in operations:

@@ -64,7 +64,7 @@ from raftreg.state.features.events import FireEvent, RecentEvents
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.kv import Keys
 from raftreg.state.lazy_rows import NodeRows
-from raftreg.state.ordered_table import Pieces
+from raftreg.state.ordered_table import ChunkedSequence
 
 Options = Mapping[str, str]
 
@@ -304,7 +304,7 @@ def _told(data: bytes) -> list[str]:
 def _lines(value: object) -> list[str]:
     if value is None:
         return ["none"]
-    if isinstance(value, Pieces | Keys | NodeRows):
+    if isinstance(value, ChunkedSequence | Keys | NodeRows):
         value = tuple(value)
     if isinstance(value, dict):
         return [f"{name}: {' '.join(tags)}".rstrip() for name, tags in value.items()]

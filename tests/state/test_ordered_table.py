@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from raftreg.state import ordered_table
 from raftreg.state.kv import Keys
-from raftreg.state.ordered_table import OrderedTable, Pieces
+from raftreg.state.ordered_table import ChunkedSequence, OrderedTable
 
 PREFIXES = (b"", b"\x00", b"a", b"ab", b"\xff", b"\xff\xff")
 names = st.one_of(
@@ -69,7 +69,7 @@ def test_table_matches_a_sorted_dict_and_isolates_readers(script: list[tuple[str
 @given(st.lists(st.lists(st.integers(), max_size=4), max_size=4), st.integers(-9, 9), st.integers(-9, 9))
 def test_chunks_behave_as_one_sequence(lists: list[list[int]], start: int, stop: int) -> None:
     whole = [number for each in lists for number in each]
-    pieces = Pieces(lists)
+    pieces = ChunkedSequence(lists)
     assert whole == pieces
     assert (len(whole), whole[start:stop], whole[::2]) == (len(pieces), pieces[start:stop], pieces[::2])
     for place in range(-len(whole), len(whole)):
@@ -88,6 +88,6 @@ def test_separator_listing_yields_each_prefix_once_in_order(
         name[: name.index(separator) + len(separator)] if separator and separator in name else name
         for name in ordered
     )
-    found = Keys(Pieces(lists), 0, separator)
+    found = Keys(ChunkedSequence(lists), 0, separator)
     assert [name.decode("utf-8", "surrogateescape") for name in cut] == list(found)
     assert bool(keys) == bool(found)

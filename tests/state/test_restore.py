@@ -32,7 +32,7 @@ from raftreg.state.features.acl import AclGet, AclList
 from raftreg.state.features.events import RecentEvents
 from raftreg.state.features.prepared_queries import QueryPut
 from raftreg.state.lazy_rows import NodeRows
-from raftreg.state.ordered_table import Pieces
+from raftreg.state.ordered_table import ChunkedSequence
 from raftreg.state.queries import LockDelays, RestoreProgress
 from raftreg.state.restore import RESERVE
 from tests.state.restores import chunks_of, restore_commands
@@ -53,7 +53,7 @@ def apply_all(state: State, sequence: list[Command]) -> list[object]:
 
 def content(value: object) -> object:
     """A value without its modify_index, which a restore raises."""
-    if isinstance(value, tuple | list | Pieces | NodeRows):
+    if isinstance(value, tuple | list | ChunkedSequence | NodeRows):
         return [content(item) for item in value]
     if is_dataclass(value):
         shown = {field.name: getattr(value, field.name) for field in fields(value)}

@@ -316,7 +316,7 @@ class AclTable:
                     return True
                 result = self._delete_token(self.tokens[command.accessor], command.force)
             case PolicyPut(policy=policy):
-                self._refuse_misfit("policy", policy, self.policies, self.policy_ids, command.is_new)
+                self._check_id_and_name("policy", policy, self.policies, self.policy_ids, command.is_new)
                 result = self._put_policy(changes, policy)
             case PolicyDelete():
                 if command.id == MANAGEMENT:
@@ -327,7 +327,7 @@ class AclTable:
                 del self.policy_ids[self.policies.pop(command.id).name]
                 result = True
             case RolePut(role=role):
-                self._refuse_misfit("role", role, self.roles, self.role_ids, command.is_new)
+                self._check_id_and_name("role", role, self.roles, self.role_ids, command.is_new)
                 if MANAGEMENT not in role.policies:
                     self._refuse_last_role(role.id)
                 result = self._put_role(changes, role)
@@ -436,16 +436,16 @@ class AclTable:
         if managers and not any(self.is_management(token, without=role) for token in managers):
             raise Refused(409, _LAST_ROLE)
 
-    def _refuse_misfit(
+    def _check_id_and_name(
         self,
         what: str,
         record: AclPolicy | AclRole,
-        known: "dict[str, AclPolicy] | dict[str, AclRole]",
+        table: "dict[str, AclPolicy] | dict[str, AclRole]",
         ids: dict[str, str],
         is_new: bool,
     ) -> None:
         """Raise Refused if a record to replace is missing, or another one has the name."""
-        if not is_new and record.id not in known:
+        if not is_new and record.id not in table:
             raise Refused(500, f"cannot find {what} {record.id}")
         if ids.get(record.name, record.id) != record.id:
             kind = what.capitalize()

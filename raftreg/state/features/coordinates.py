@@ -39,11 +39,11 @@ class Coordinates:
 
     def update(self, changes: Changes, command: CoordinatesUpdate, nodes: Container[str]) -> int:
         """Set the coordinates of existing nodes. Return how many were set."""
-        known = [row for row in command.coordinates if fold(row.node) in nodes]
-        self.restore(known)
-        if known:
+        valid = [row for row in command.coordinates if fold(row.node) in nodes]
+        self.restore(valid)
+        if valid:
             self._touch(changes)
-        return len(known)
+        return len(valid)
 
     def forget(self, changes: Changes, node: str) -> None:
         name = fold(node)

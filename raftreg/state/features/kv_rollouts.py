@@ -30,7 +30,7 @@ from raftreg.versions import KEY_RULES, ROLLOUT_EVIDENCE
 ROLLOUTS: Final[Topic] = ("kv-rollouts", "")
 # Separate from ROLLOUTS, so that a fetch does not wake the other instances.
 FETCHES: Final[Topic] = ("kv-rollouts", "fetches")
-KEPT_MAX: Final = 100  # Running rollouts are kept beyond this number.
+RETAINED_MAX: Final = 100  # Running rollouts are kept beyond this number.
 RUNNING_MAX: Final = 256
 FETCHES_MAX: Final = 128  # in one command
 _INVALID_VALUE: Final = "invalid value for key "
@@ -285,12 +285,12 @@ class RolloutTable:
             ("rollout", SET, rollout.id, rollout.service, rollout.status, rollout.reason, keys)
         )
         changes.touch(ROLLOUTS)
-        if len(self.rollouts) > KEPT_MAX:
+        if len(self.rollouts) > RETAINED_MAX:
             ended = [
                 one for one in self.rollouts.values() if one.status != "running" and one.id != rollout.id
             ]
             ended.sort(key=lambda one: one.create_index)
-            for old in ended[: len(self.rollouts) - KEPT_MAX]:
+            for old in ended[: len(self.rollouts) - RETAINED_MAX]:
                 self.floor = max(self.floor, self.rollouts.pop(old.id).modify_index)
                 self.target_bytes -= sum(map(RolloutTarget.size, self.targets.pop(old.id, {}).values()))
 

@@ -109,11 +109,11 @@ class RuleIndex:
 
 def outermost(prefixes: Iterable[bytes]) -> list[bytes]:
     """Sort prefixes, and drop those that begin with another one."""
-    kept: list[bytes] = []
+    retained: list[bytes] = []
     for prefix in sorted(prefixes):
-        if not kept or not prefix.startswith(kept[-1]):
-            kept.append(prefix)
-    return kept
+        if not retained or not prefix.startswith(retained[-1]):
+            retained.append(prefix)
+    return retained
 
 
 class RuleTable:
