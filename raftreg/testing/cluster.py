@@ -23,8 +23,8 @@ T = TypeVar("T")
 
 _READY_S: Final = 60.0
 _POLL_S: Final = 0.02
-_ANSWER_S: Final = 2.0
-_SHOWN_LINES: Final = 40  # of each node's log, after a failure
+_RESPONSE_TIMEOUT_S: Final = 2.0
+_LOG_TAIL_LINES: Final = 40  # of each node's log, after a failure
 
 
 class ThrowAwayCluster:
@@ -37,8 +37,8 @@ class ThrowAwayCluster:
         """`settings` are flags of every node, such as `timing="wan"`."""
         self._folder = Path(tempfile.mkdtemp(prefix="raftreg-test-"))
         self._clock = SystemClock()
-        chance = RandomStreams(int.from_bytes(self._clock.token(8))).stream("ports")
-        ports = free_ports(2 * size, chance)
+        rng = RandomStreams(int.from_bytes(self._clock.token(8))).stream("ports")
+        ports = free_ports(2 * size, rng)
         by_name = {f"n{number + 1}": (ports[size + number], ports[number]) for number in range(size)}
         self._nodes = local_nodes(self._folder, by_name, *as_flags(**settings))
         self._running: set[str] = set()
@@ -116,7 +116,7 @@ class ThrowAwayCluster:
         parts = []
         for name, node in self._nodes.items():
             lines = node.log.read_text("utf-8", "replace").splitlines() if node.log.exists() else []
-            parts += [f"--- the last lines of {name}", *lines[-_SHOWN_LINES:]]
+            parts += [f"--- the last lines of {name}", *lines[-_LOG_TAIL_LINES:]]
         return "\n".join(parts) + "\n"
 
     def _named(self, node: str) -> str:
@@ -133,15 +133,15 @@ class ThrowAwayCluster:
     def _find_leader(self) -> str | None:
         """Return the running node that a majority reports as leader, or None."""
         seen = [
-            json.loads(answer)["Leader"]
+            json.loads(response)["Leader"]
             for name in self._running
-            if (answer := self._ask(name, "/v1/raftreg/status"))
+            if (response := self._ask(name, "/v1/raftreg/status"))
         ]
         return next((one for one in self._running if seen.count(one) > len(self._nodes) // 2), None)
 
     def _ask(self, name: str, path: str) -> bytes | None:
         """GET a path from a node. Return the body, or None on any failure."""
-        connection = http.client.HTTPConnection(*self._nodes[name].http, timeout=_ANSWER_S)
+        connection = http.client.HTTPConnection(*self._nodes[name].http, timeout=_RESPONSE_TIMEOUT_S)
         try:
             connection.request("GET", path)
             response = connection.getresponse()
