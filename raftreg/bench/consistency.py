@@ -6,7 +6,7 @@ from raftreg.bench.stats import Samples
 from raftreg.clock import SystemClock
 from raftreg.verify.history import RunRecord, Verdict
 from raftreg.verify.options import VerifyOptions
-from raftreg.verify.run import ProgressCallback, Run, drive, judge
+from raftreg.verify.run import ProgressCallback, Run, drive, run_checks
 from raftreg.verify.staleness import measure
 from raftreg.verify.target import VerifyTarget
 from raftreg.verify.workloads.registers import Registers
@@ -36,7 +36,7 @@ async def check(options: VerifyOptions, target: VerifyTarget, tell: ProgressCall
     during = [read for read in stale if any(start <= read.invoked_s <= end for start, end in windows)]
     # The other stale reads still help to order the writes.
     ages = measure(registers.changes, registers.reads | {"other": stale, "stale": during})
-    return ConsistencyResult(run, judge(run, lambda _: None), len(windows), Samples(ages.ages_s))
+    return ConsistencyResult(run, run_checks(run, lambda _: None), len(windows), Samples(ages.ages_s))
 
 
 def failover_windows(record: RunRecord) -> list[tuple[float, float]]:

@@ -130,10 +130,10 @@ class NodeConnection:
         status = int(first.split(" ", 2)[1])
         pairs = (line.partition(":") for line in lines if line)
         headers = {name.strip().lower(): value.strip() for name, _, value in pairs}
-        answer = NodeResponse(status, headers, await self._body(self._reader, status, headers))
+        response = NodeResponse(status, headers, await self._body(self._reader, status, headers))
         if headers.get("connection", "").lower() == "close":
             self.close()
-        return answer
+        return response
 
     @staticmethod
     async def _body(reader: asyncio.StreamReader, status: int, headers: Mapping[str, str]) -> bytes:
@@ -152,7 +152,7 @@ class NodeConnection:
 
 
 # Statuses with a definite outcome: success, not found, or a failed precondition.
-ANSWERS = (200, 404, 409)
+DEFINITE_STATUSES = (200, 404, 409)
 NOTHING_HAPPENED = "No cluster leader"  # a prefix: a removed node appends more text
 REFUSED_S = 0.1  # backoff after a refused connection, which leaves CPU time for starting nodes
 MOVES_SHARE = 0.02  # probability that a client switches nodes before a request
@@ -210,10 +210,10 @@ class SharedRun:
 class RecordingClient:
     """One client. After a write with an unknown outcome it takes a new client number, as in Jepsen."""
 
-    def __init__(self, world: SharedRun, workload: str, chance: Stream, period_s: float = 0.0) -> None:
+    def __init__(self, world: SharedRun, workload: str, rng: Stream, period_s: float = 0.0) -> None:
         """`period_s` is the minimum interval between the starts of two requests."""
-        self.world, self.workload, self.chance = world, workload, chance
-        self._period_s, self._next_s = period_s, world.clock.now() + period_s * chance.random()
+        self.world, self.workload, self.chance = world, workload, rng
+        self._period_s, self._next_s = period_s, world.clock.now() + period_s * rng.random()
         self.number = next(world.numbers)
         self._counts = itertools.count(1)
         self._move()
@@ -247,7 +247,7 @@ class RecordingClient:
         """Send a request that may change state."""
         return await self._call(method, path, body, node, is_write=True)
 
-    async def _rest(self) -> None:
+    async def _wait_for_slot(self) -> None:
         """Wait until the rate limit allows the next request. Missed slots do not accumulate."""
         now = self.world.clock.now()
         if now < self._next_s:
@@ -257,32 +257,34 @@ class RecordingClient:
     async def _call(
         self, method: str, path: str, body: bytes, node: str | None, *, is_write: bool
     ) -> CallOutcome:
-        await self._rest()
+        await self._wait_for_slot()
         world, node = self.world, node or self._choose_node()
-        life, client, invoked = world.life(node), self.number, world.clock.now()
-        answer: NodeResponse | None = None
+        process, client, invoked = world.life(node), self.number, world.clock.now()
+        response: NodeResponse | None = None
         ok: bool | None
         try:
-            answer = await self._connections[node].request(method, path, body)
-            ok = _outcome(answer)
+            response = await self._connections[node].request(method, path, body)
+            ok = _outcome(response)
         except NotSent:
             ok = False
             self._next_s = max(self._next_s, world.clock.now() + REFUSED_S)
         except NoResponse:
             ok = None
         returned = world.clock.now()
-        if answer is None:
+        if response is None:
             self._move()
         world.record.calls.append(RecordedCall(self.workload, node, is_write, invoked, returned, ok))
         if ok is None and is_write:
             world.record.unknown += 1
             self.number = next(world.numbers)
-        return CallOutcome(client, node, life, invoked, returned, ok, answer if ok else None)
+        return CallOutcome(client, node, process, invoked, returned, ok, response if ok else None)
 
 
-def _outcome(answer: NodeResponse) -> bool | None:
+def _outcome(response: NodeResponse) -> bool | None:
     """Return True if the request completed, False if it was rejected without effect, None if unknown."""
-    if answer.status in ANSWERS:
+    if response.status in DEFINITE_STATUSES:
         return True
-    refused = 400 <= answer.status < 500 or answer.status == 503 or answer.text.startswith(NOTHING_HAPPENED)
+    refused = (
+        400 <= response.status < 500 or response.status == 503 or response.text.startswith(NOTHING_HAPPENED)
+    )
     return False if refused else None

@@ -39,7 +39,7 @@ class LocalCluster:
         """
         self._keep, self._flags, self._proxied = keep, flags, proxied
         self._folder = Path(tempfile.mkdtemp(prefix="raftreg-verify-", dir=data))
-        self._wires: FaultProxies | None = None
+        self._proxies: FaultProxies | None = None
         self._names = [f"n{number}" for number in range(1, count + 1)]
         self._ports = free_ports(3 * (count + 1), chance)
         self._processes: dict[str, Process] = {}
@@ -62,8 +62,8 @@ class LocalCluster:
         return self._folder
 
     async def open(self) -> None:
-        self._wires = wires = FaultProxies()
-        wires.__enter__()
+        self._proxies = transport = FaultProxies()
+        transport.__enter__()
         every = [*self._names, SPARE]
         https, rafts, dnss = (
             self._ports[first : first + len(every)] for first in range(0, 3 * len(every), len(every))
@@ -75,7 +75,7 @@ class LocalCluster:
         for name, http, dns in zip(every, https, dnss, strict=True):
             # The spare node lists the others as peers, but they do not list it.
             reached = {
-                other: wires.lead(name, other, port) if self._proxied and other != name else port
+                other: transport.lead(name, other, port) if self._proxied and other != name else port
                 for other, port in raft.items()
                 if other in (name, *self._names)
             }
@@ -131,16 +131,16 @@ class LocalCluster:
             spare.start()
 
     async def cut(self, pairs: Iterable[Pair], *, silently: bool) -> None:
-        if self._wires is not None:
-            (self._wires.hold if silently else self._wires.close)(pairs)
+        if self._proxies is not None:
+            (self._proxies.hold if silently else self._proxies.close)(pairs)
 
     async def slow(self, pairs: Iterable[Pair], delay_s: float) -> None:
-        if self._wires is not None:
-            self._wires.slow(pairs, delay_s)
+        if self._proxies is not None:
+            self._proxies.slow(pairs, delay_s)
 
     async def heal(self) -> None:
-        if self._wires is not None:
-            self._wires.heal()
+        if self._proxies is not None:
+            self._proxies.heal()
 
     def deaths(self) -> list[str]:
         return [text for process in self._processes.values() if (text := process.death())]
@@ -150,8 +150,8 @@ class LocalCluster:
         for process in self._processes.values():
             process.end()
         self._processes.clear()
-        if self._wires is not None:
-            self._wires.__exit__(None, None, None)
-            self._wires = None
+        if self._proxies is not None:
+            self._proxies.__exit__(None, None, None)
+            self._proxies = None
         if not self._keep:
             shutil.rmtree(self._folder, ignore_errors=True)

@@ -16,7 +16,7 @@ from raftreg.verify.client import NodeConnection, NoResponse, NotSent
 
 ATTEMPT_S = 2.0  # timeout for one request
 TRY_S = 4.0  # timeout for a change during a fault; a slower one is skipped
-MEND_S = 45.0  # timeout for restoring the original members
+REPAIR_TIMEOUT_S = 45.0  # timeout for restoring the original members
 PAUSE_S = 0.05
 MEMBERS = "/v1/raftreg/members"
 
@@ -66,18 +66,18 @@ class MembersClient:
 
     async def mend(self, names: Iterable[str]) -> None:
         """Make exactly these nodes the voters, replacing wiped ones. Raises CannotAct on a timeout."""
-        wanted = list(names)
-        if not await self.reach(lambda view: towards(view, wanted), MEND_S):
-            raise CannotAct(f"{', '.join(wanted)} are not the voters again within {MEND_S:g} s")
+        expected = list(names)
+        if not await self.reach(lambda view: towards(view, expected), REPAIR_TIMEOUT_S):
+            raise CannotAct(f"{', '.join(expected)} are not the voters again within {REPAIR_TIMEOUT_S:g} s")
 
     async def _view(self) -> MembershipView | None:
-        shown = await self._request("GET", MEMBERS, None)
-        if shown is None:
+        listing = await self._request("GET", MEMBERS, None)
+        if listing is None:
             return None
         members = {
-            row["ID"]: (row["Name"], row["Role"] == "voter", row["Connected"]) for row in shown["Members"]
+            row["ID"]: (row["Name"], row["Role"] == "voter", row["Connected"]) for row in listing["Members"]
         }
-        return MembershipView(members, {row["ID"]: row["Name"] for row in shown["Strangers"]})
+        return MembershipView(members, {row["ID"]: row["Name"] for row in listing["Strangers"]})
 
     async def _request(self, method: str, path: str, body: dict[str, str] | None) -> Any:
         """Return the decoded body of the first successful response, or None."""
@@ -85,9 +85,9 @@ class MembersClient:
             connection = NodeConnection(address, ATTEMPT_S)
             try:
                 text = b"" if body is None else json.dumps(body).encode()
-                answer = await connection.request(method, path, text)
-                if answer.status == 200:
-                    return json.loads(answer.body)
+                response = await connection.request(method, path, text)
+                if response.status == 200:
+                    return json.loads(response.body)
             except (NotSent, NoResponse):
                 continue  # Try the next node.
             finally:

@@ -18,9 +18,9 @@ from raftreg.verify.target import (
     FILL,
     KILL,
     MEMBERS,
-    MEND,
     PAUSE,
     REMOVE,
+    REPAIR,
     REPLACE,
     SLOW,
     STOP,
@@ -146,9 +146,9 @@ class Monitor:
         path = "/v1/raftreg/status" if self._world.is_raftreg else "/v1/agent/self"
         role, term = SILENT, 0
         try:
-            answer = await self._connections[node].request("GET", path)
-            if answer.status == 200:
-                role, term = role_and_term(json.loads(answer.body))
+            response = await self._connections[node].request("GET", path)
+            if response.status == 200:
+                role, term = role_and_term(json.loads(response.body))
         except (NotSent, NoResponse):
             pass  # The sample marks the node as unresponsive.
         return NodeSample(node, self._world.clock.now(), role, term)
@@ -210,7 +210,7 @@ class FaultStage:
         left = list(self.undo)
         problems = []
         for action, node in left:
-            if action == MEND:
+            if action == REPAIR:
                 continue  # This needs a healthy network, so it runs below.
             try:
                 await self.target.act(action, node)
@@ -221,7 +221,7 @@ class FaultStage:
         try:
             await self.target.heal()
             for action, node in left:
-                if action == MEND:
+                if action == REPAIR:
                     await self.target.act(action, node)
             if {KILL, STOP} & self.target.abilities and self.world.record.deaths:
                 for node in self.names:
@@ -237,8 +237,8 @@ Begin = Callable[[FaultStage, Stream], Awaitable[tuple[str, tuple[str, ...]]]]
 
 
 def _on_victims(action: str, words: str) -> Begin:
-    async def begin(stage: FaultStage, chance: Stream) -> tuple[str, tuple[str, ...]]:
-        nodes = stage.victims(chance)
+    async def begin(stage: FaultStage, rng: Stream) -> tuple[str, tuple[str, ...]]:
+        nodes = stage.victims(rng)
         for node in nodes:
             await stage.act(action, node)
         return f"{words} {' '.join(nodes)}", tuple(nodes)
@@ -247,10 +247,10 @@ def _on_victims(action: str, words: str) -> Begin:
 
 
 def _cut(shapes: tuple[ShapeMaker, ...], words: str, *, silently: bool | None = None) -> Begin:
-    async def begin(stage: FaultStage, chance: Stream) -> tuple[str, tuple[str, ...]]:
-        shape, quiet = chance.choice(shapes), chance.random() < 0.5
-        victim = stage.victim(chance)
-        text, pairs = shape(stage.names, victim, chance)
+    async def begin(stage: FaultStage, rng: Stream) -> tuple[str, tuple[str, ...]]:
+        shape, quiet = rng.choice(shapes), rng.random() < 0.5
+        victim = stage.victim(rng)
+        text, pairs = shape(stage.names, victim, rng)
         is_quiet = quiet if silently is None else silently
         await stage.target.cut(pairs, silently=is_quiet)
         how = " (connections stay open)" if is_quiet and silently is None else ""
@@ -259,26 +259,26 @@ def _cut(shapes: tuple[ShapeMaker, ...], words: str, *, silently: bool | None = 
     return begin
 
 
-async def _slow(stage: FaultStage, chance: Stream) -> tuple[str, tuple[str, ...]]:
+async def _slow(stage: FaultStage, rng: Stream) -> tuple[str, tuple[str, ...]]:
     """Delay all data from and to a node."""
-    delay_s, victim = chance.uniform(*SLOW_S), stage.victim(chance)
+    delay_s, victim = rng.uniform(*SLOW_S), stage.victim(rng)
     pairs = [pair for node in stage.names if node != victim for pair in ((victim, node), (node, victim))]
     await stage.target.slow(pairs, delay_s)
     return f"links of {victim} delayed by {delay_s * 1000:.0f} ms", (victim,)
 
 
 def _on_one(action: str, words: str) -> Begin:
-    async def begin(stage: FaultStage, chance: Stream) -> tuple[str, tuple[str, ...]]:
-        node = stage.victim(chance)
+    async def begin(stage: FaultStage, rng: Stream) -> tuple[str, tuple[str, ...]]:
+        node = stage.victim(rng)
         await stage.act(action, node)
         return words.format(node), (node,)
 
     return begin
 
 
-async def _restart_all(stage: FaultStage, chance: Stream) -> tuple[str, tuple[str, ...]]:
+async def _restart_all(stage: FaultStage, rng: Stream) -> tuple[str, tuple[str, ...]]:
     """Kill all nodes at about the same time."""
-    nodes = chance.sample(stage.names, len(stage.names))
+    nodes = rng.sample(stage.names, len(stage.names))
     for node in nodes:
         await stage.act(KILL, node)
     return "kill -9 of all nodes", tuple(sorted(nodes))
@@ -314,7 +314,7 @@ KINDS: dict[str, FaultKind] = {
 assert set(KINDS) == set(FAULTS)
 
 
-REST_S = (0.4, 1.2)
+PAUSE_S = (0.4, 1.2)
 LASTS_S = (0.8, 2.4)
 LONG_S = (2.4, 6.0)
 LONG_SHARE = 0.15  # share of long faults after the first round
@@ -337,7 +337,7 @@ class Nemesis:
         waits_for_recovery: bool = False,
     ) -> None:
         self._waits_for_recovery = waits_for_recovery
-        self._stage, self._chance, self._tell = stage, chance, tell
+        self._stage, self._rng, self._report = stage, chance, tell
         self._kinds = [KINDS[name] for name in kinds if KINDS[name].needs in stage.target.abilities]
         done = {kind.name for kind in self._kinds}
         self._left_out = tuple(name for name in kinds if name not in done)
@@ -345,7 +345,7 @@ class Nemesis:
         self._slot_s = seconds / (len(self._kinds) + 0.5)
         self._pace = min(1.0, self._slot_s / SECONDS_PER_FAULT)
         self._events: list[FaultEvent] = []  # the active faults
-        self._over = asyncio.Event()
+        self._finished = asyncio.Event()
 
     @property
     def left_out(self) -> tuple[str, ...]:
@@ -354,7 +354,7 @@ class Nemesis:
 
     def end(self) -> None:
         """Make `run` heal the active faults and return."""
-        self._over.set()
+        self._finished.set()
 
     async def run(self) -> None:
         """Inject faults until `end` is called."""
@@ -362,44 +362,44 @@ class Nemesis:
         for number, kind in enumerate(self._order()):
             if kind not in self._kinds:
                 continue
-            chance = self._chance.stream("fault", number)
+            rng = self._rng.stream("fault", number)
             first_round = number < len(self._kinds)
-            rest_s = chance.uniform(*REST_S) * self._pace
-            is_long = not first_round and chance.random() < LONG_SHARE
-            lasts_s = chance.uniform(*(LONG_S if is_long else LASTS_S)) * self._pace
+            rest_s = rng.uniform(*PAUSE_S) * self._pace
+            is_long = not first_round and rng.random() < LONG_SHARE
+            lasts_s = rng.uniform(*(LONG_S if is_long else LASTS_S)) * self._pace
             others = [other for other in self._kinds if other.is_of_network != kind.is_of_network]
-            is_pair = not first_round and chance.random() < PAIR_SHARE and others
-            pair = [kind, chance.choice(others)] if is_pair else [kind]
+            is_pair = not first_round and rng.random() < PAIR_SHARE and others
+            pair = [kind, rng.choice(others)] if is_pair else [kind]
             if await self._is_over_after(rest_s):
                 return
             for each in pair:
-                await self._begin(each, chance)
+                await self._begin(each, rng)
             is_over = await self._is_over_after(lasts_s)
             await self._undo()
             left_s = began_s + (number + 1) * self._slot_s - self._stage.world.clock.now()
             is_hurried = first_round and not self._waits_for_recovery
-            if is_over or await self._is_over_once_calm(left_s if is_hurried else CALM_TIMEOUT_S):
+            if is_over or await self._wait_for_recovery(left_s if is_hurried else CALM_TIMEOUT_S):
                 return
 
     def _order(self) -> Iterator[FaultKind]:
         """Yield the kinds in shuffled rounds, for as long as there are any."""
-        decks = self._chance.stream("order of faults")
+        decks = self._rng.stream("order of faults")
         while self._kinds:
             yield from decks.sample(self._kinds, len(self._kinds))
 
-    async def _begin(self, kind: FaultKind, chance: Stream) -> None:
+    async def _begin(self, kind: FaultKind, rng: Stream) -> None:
         stage = self._stage
         event = FaultEvent(kind.name, kind.name, (), stage.world.clock.now())
         stage.world.record.faults.append(event)
         self._events.append(event)
-        self._tell(event.text)
+        self._report(event.text)
         try:
-            event.text, event.nodes = await kind.begin(stage, chance)
+            event.text, event.nodes = await kind.begin(stage, rng)
         except CannotAct as error:
             event.problem = str(error)
             self._kinds = [each for each in self._kinds if each is not kind]
             self._left_out = (*self._left_out, kind.name)
-        self._tell(event.text)
+        self._report(event.text)
 
     async def _undo(self) -> None:
         try:
@@ -410,20 +410,20 @@ class Nemesis:
         for event in self._events:
             event.until_s = self._stage.world.clock.now()
         self._events.clear()
-        self._tell("")
+        self._report("")
 
     async def _is_over_after(self, seconds: float) -> bool:
         try:
-            await asyncio.wait_for(self._over.wait(), seconds)
+            await asyncio.wait_for(self._finished.wait(), seconds)
         except TimeoutError:
             return False
         return True
 
-    async def _is_over_once_calm(self, patience_s: float) -> bool:
-        """Wait up to `patience_s` for the cluster to recover. Return whether the run is over."""
+    async def _wait_for_recovery(self, timeout_s: float) -> bool:
+        """Wait up to `timeout_s` for the cluster to recover. Return whether the run is over."""
         clock = self._stage.world.clock
-        give_up = clock.now() + patience_s
+        give_up = clock.now() + timeout_s
         while not self._stage.monitor.is_calm and clock.now() < give_up:
             if await self._is_over_after(0.1):
                 return True
-        return self._over.is_set()
+        return self._finished.is_set()

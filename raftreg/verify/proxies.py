@@ -10,7 +10,7 @@ from types import TracebackType
 Pair = tuple[str, str]
 READ_BYTES = 64 << 10
 IN_FLIGHT_MAX = 256  # chunks per connection and direction
-PATIENCE_S = 10.0  # timeout for a call into the proxy thread
+CALL_TIMEOUT_S = 10.0  # timeout for a call into the proxy thread
 
 
 class Gate:
@@ -46,7 +46,7 @@ class FaultProxies:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        asyncio.run_coroutine_threadsafe(self._stop(), self._loop).result(PATIENCE_S)
+        asyncio.run_coroutine_threadsafe(self._stop(), self._loop).result(CALL_TIMEOUT_S)
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
@@ -62,7 +62,7 @@ class FaultProxies:
         faults could not be applied to it, and the node reconnects.
         """
         begun = asyncio.run_coroutine_threadsafe(self._listen(dialer, dialed, port), self._loop)
-        return begun.result(PATIENCE_S)
+        return begun.result(CALL_TIMEOUT_S)
 
     # Faults. `pairs` are ordered: (from, to).
 
@@ -89,7 +89,7 @@ class FaultProxies:
             for pair in pairs:
                 act(pair)
 
-        asyncio.run_coroutine_threadsafe(act_on_all(), self._loop).result(PATIENCE_S)
+        asyncio.run_coroutine_threadsafe(act_on_all(), self._loop).result(CALL_TIMEOUT_S)
 
     def _close(self, pair: Pair) -> None:
         self._closed.add(pair)

@@ -101,7 +101,7 @@ class Remote:
 
 async def _run(command: tuple[str, ...]) -> None:
     """Run a command. If it fails, raises CannotAct with the last line of its standard error."""
-    shown = " ".join(command)
+    command_line = " ".join(command)
     try:
         process = await asyncio.create_subprocess_exec(
             *command,
@@ -110,18 +110,18 @@ async def _run(command: tuple[str, ...]) -> None:
             stderr=asyncio.subprocess.PIPE,
         )
     except OSError as error:
-        raise CannotAct(f"{shown}: {error.strerror}") from None
+        raise CannotAct(f"{command_line}: {error.strerror}") from None
     try:
         async with asyncio.timeout(COMMAND_TIMEOUT_S):
-            _, said = await process.communicate()
+            _, stderr = await process.communicate()
     except (TimeoutError, asyncio.CancelledError) as error:
         process.kill()
         await process.wait()
         if isinstance(error, asyncio.CancelledError):
             raise
-        raise CannotAct(f"{shown}: not done within {COMMAND_TIMEOUT_S:g} s") from None
+        raise CannotAct(f"{command_line}: not done within {COMMAND_TIMEOUT_S:g} s") from None
     if process.returncode == NOT_POSSIBLE:
-        raise CannotAct(f"{shown}: not supported")
+        raise CannotAct(f"{command_line}: not supported")
     if process.returncode:
-        lines = said.decode("utf-8", "replace").strip().splitlines()
-        raise CannotAct(f"{shown}: exit code {process.returncode}{': ' + lines[-1] if lines else ''}")
+        lines = stderr.decode("utf-8", "replace").strip().splitlines()
+        raise CannotAct(f"{command_line}: exit code {process.returncode}{': ' + lines[-1] if lines else ''}")

@@ -130,39 +130,39 @@ async def _why_absent(world: SharedRun, target: VerifyTarget, node: str, may_be_
     """Return why the node is down, or "" once it is ready."""
     address, clock = world.nodes[node], world.clock
     began = clock.now()
-    connection, is_there, said = world.connect(node, PATIENT_S), not may_be_absent, ""
+    connection, is_there, message = world.connect(node, PATIENT_S), not may_be_absent, ""
     try:
         while clock.now() < began + START_TIMEOUT_S:
             try:
-                answer = await connection.request("GET", PROBE)
+                response = await connection.request("GET", PROBE)
             except NotSent as error:
-                said = error.why
+                message = error.why
                 if not is_there and clock.now() > began + ABSENT_S:
-                    return f"{NOBODY if said == REFUSED else UNREACHED} {address.url} ({said})"
+                    return f"{NOBODY if message == REFUSED else UNREACHED} {address.url} ({message})"
             except NoResponse as error:
-                is_there, said = True, str(error)
+                is_there, message = True, str(error)
             else:
-                if answer.status in (200, 404):
+                if response.status in (200, 404):
                     return ""
-                if answer.status == 403:
+                if response.status == 403:
                     raise CannotVerify(
-                        f"{address.url} rejected the request: {answer.text[:200]}; {TOKEN_NEEDED}"
+                        f"{address.url} rejected the request: {response.text[:200]}; {TOKEN_NEEDED}"
                     )
-                is_there, said = True, f"it returns {answer.status}: {answer.text[:200]}"
+                is_there, message = True, f"it returns {response.status}: {response.text[:200]}"
             if dead := target.deaths():
                 raise CannotVerify(dead[0])
             await asyncio.sleep(READY_POLL_S)
     finally:
         connection.close()
-    raise CannotVerify(f"{node} at {address.url} does not serve within {START_TIMEOUT_S:g} s: {said}")
+    raise CannotVerify(f"{node} at {address.url} does not serve within {START_TIMEOUT_S:g} s: {message}")
 
 
 async def serves(connection: NodeConnection) -> bool:
     try:
-        answer = await connection.request("GET", PROBE)
+        response = await connection.request("GET", PROBE)
     except (NotSent, NoResponse):
         return False
-    return answer.status in (200, 404)
+    return response.status in (200, 404)
 
 
 async def require_write_access(world: SharedRun) -> None:
@@ -182,12 +182,14 @@ async def product_of(world: SharedRun) -> str:
     node, address = next(iter(world.nodes.items()))
     connection = world.connect(node, PATIENT_S)
     try:
-        answer = await connection.request("GET", "/v1/raftreg/status")
-        world.is_raftreg = answer.status == 200
+        response = await connection.request("GET", "/v1/raftreg/status")
+        world.is_raftreg = response.status == 200
         if world.is_raftreg:
-            return f"raftreg {json.loads(answer.body).get('Version', '')}".strip()
-        answer = await connection.request("GET", "/v1/agent/self")
-        version = json.loads(answer.body).get("Config", {}).get("Version") if answer.status == 200 else None
+            return f"raftreg {json.loads(response.body).get('Version', '')}".strip()
+        response = await connection.request("GET", "/v1/agent/self")
+        version = (
+            json.loads(response.body).get("Config", {}).get("Version") if response.status == 200 else None
+        )
         leader = await connection.request("GET", "/v1/status/leader")
     except (NotSent, NoResponse) as error:
         raise CannotVerify(f"{error}: the node stopped responding") from None
@@ -270,15 +272,15 @@ class _Driver:
     """Runs the stages of a verification on a cluster that is ready."""
 
     def __init__(self, run: Run, target: VerifyTarget, world: SharedRun, tell: ProgressCallback) -> None:
-        self._run, self._target, self._world, self._tell = run, target, world, tell
+        self._run, self._target, self._world, self._report = run, target, world, tell
         self._options, self._clock, self._record = run.options, world.clock, run.record
-        self._chance = RandomStreams(run.options.seed)
+        self._rng = RandomStreams(run.options.seed)
         self._monitor = Monitor(world, target)
         self._is_over = False
         self._fault = ""
 
     async def run(self) -> None:
-        async with aclosing(_SetupClient(self._world, self._chance.stream("patient"))) as patient:
+        async with aclosing(_SetupClient(self._world, self._rng.stream("patient"))) as patient:
             for workload in self._run.workloads:
                 await workload.prepare(patient.caller)
             await self._monitor.look()
@@ -294,10 +296,10 @@ class _Driver:
                 monitoring.cancel()
                 with suppress(asyncio.CancelledError):
                     await monitoring
-            self._tell(RunProgress("final reads", calls=len(self._record.calls)))
+            self._report(RunProgress("final reads", calls=len(self._record.calls)))
             for workload in self._ready():
                 await workload.finish(patient.caller)
-            self._tell(RunProgress("comparing the nodes", calls=len(self._record.calls)))
+            self._report(RunProgress("comparing the nodes", calls=len(self._record.calls)))
             copies = [path for workload in self._ready() for path in workload.copies()]
             if self._world.is_raftreg and not self._options.urls:
                 copies.append(DIGEST)  # The digest never settles in a cluster that has other clients.
@@ -312,7 +314,7 @@ class _Driver:
         """Run clients and faults for the requested time."""
         stage = FaultStage(self._world, self._target, self._monitor)
         faults, seconds, waits = self._options.faults, self._options.seconds, self._options.waits_for_recovery
-        nemesis = Nemesis(stage, self._chance, faults, seconds, self._note, waits_for_recovery=waits)
+        nemesis = Nemesis(stage, self._rng, faults, seconds, self._note, waits_for_recovery=waits)
         self._record.began_s = self._clock.now()
         clients = [
             asyncio.create_task(self._client(number, workload))
@@ -352,13 +354,13 @@ class _Driver:
         """Return a workload for each client, in proportion to their shares, with at least two clients each."""
         ready = self._ready()
         total = sum(workload.share for workload in ready)
-        wanted = [(w, max(2, round(self._options.clients * w.share / total))) for w in ready]
-        return [workload for workload, count in wanted for _ in range(count)]
+        shares = [(w, max(2, round(self._options.clients * w.share / total))) for w in ready]
+        return [workload for workload, count in shares for _ in range(count)]
 
     async def _client(self, number: int, workload: Workload) -> None:
-        chance = self._chance.stream("client", number)
+        rng = self._rng.stream("client", number)
         period_s = max(1, self._options.clients) / self._options.rate if self._options.rate else 0.0
-        caller = RecordingClient(self._world, workload.name, chance, period_s)
+        caller = RecordingClient(self._world, workload.name, rng, period_s)
         try:
             while not self._is_over:
                 await workload.step(caller)
@@ -367,14 +369,14 @@ class _Driver:
 
     async def _stale_reader(self, registers: Registers, node: str) -> None:
         """Keep reading from one node. The other clients stall on a partitioned node, and would miss how it lags."""
-        chance, period_s = self._chance.stream("stale", node), 1 / self._options.stale_rate
-        with closing(RecordingClient(self._world, registers.name, chance, period_s)) as caller:
+        rng, period_s = self._rng.stream("stale", node), 1 / self._options.stale_rate
+        with closing(RecordingClient(self._world, registers.name, rng, period_s)) as caller:
             while not self._is_over:
                 await registers.read_stale(caller, node)
 
     async def _recover(self) -> None:
         """Wait until every node serves a write and a consistent read. All faults have been healed by now."""
-        self._tell(RunProgress("waiting for every node to recover", calls=len(self._record.calls)))
+        self._report(RunProgress("waiting for every node to recover", calls=len(self._record.calls)))
         began = self._clock.now()
         waiting = [self._recovered(node) for node in self._world.nodes]
         with suppress(TimeoutError):
@@ -388,8 +390,8 @@ class _Driver:
         try:
             while True:
                 with suppress(NotSent, NoResponse):
-                    answer = await connection.request("PUT", path, b"1")
-                    if answer.status == 200 and await serves(connection):
+                    response = await connection.request("PUT", path, b"1")
+                    if response.status == 200 and await serves(connection):
                         return
                 await asyncio.sleep(READY_POLL_S)
         finally:
@@ -397,7 +399,7 @@ class _Driver:
 
     async def _clean(self, caller: RecordingClient) -> None:
         """Delete what the run wrote to an existing cluster."""
-        self._tell(RunProgress("cleaning up", calls=len(self._record.calls)))
+        self._report(RunProgress("cleaning up", calls=len(self._record.calls)))
         for workload in self._ready():
             await workload.clean(caller)
         await caller.write("DELETE", f"/v1/kv/{self._world.prefix}/?recurse")
@@ -407,7 +409,7 @@ class _Driver:
 
     def _progress(self, share: float) -> None:
         record = self._record
-        self._tell(
+        self._report(
             RunProgress(
                 "running", share, len(record.calls), record.unknown, self._monitor.leader, self._fault
             )
@@ -417,9 +419,9 @@ class _Driver:
 class _SetupClient:
     """A client with a long timeout, for setup, final reads and cleanup."""
 
-    def __init__(self, world: SharedRun, chance: Stream) -> None:
+    def __init__(self, world: SharedRun, rng: Stream) -> None:
         patient = replace(world, record=RunRecord(), timeout_s=PATIENT_S)
-        self.caller = RecordingClient(patient, "last reads", chance)
+        self.caller = RecordingClient(patient, "last reads", rng)
 
     async def aclose(self) -> None:
         self.caller.close()
@@ -432,7 +434,7 @@ RECOVERY = "cluster: every node serves again"
 DEATHS = "nodes: none ended by itself"
 
 
-def judge(run: Run, tell: Callable[[str], None]) -> list[Verdict]:
+def run_checks(run: Run, tell: Callable[[str], None]) -> list[Verdict]:
     """Return the verdicts of all checks. `tell` is called with each workload's name before it is checked."""
     verdicts: list[Verdict] = []
     for workload in run.workloads:
@@ -447,7 +449,7 @@ def judge(run: Run, tell: Callable[[str], None]) -> list[Verdict]:
         verdicts.append(convergence_verdict(run.record))
     verdicts.append(_recovery(run))
     if not run.options.urls:
-        verdicts.append(_deaths(run))
+        verdicts.append(_crash_verdict(run))
     return verdicts
 
 
@@ -494,7 +496,7 @@ def _recovery(run: Run) -> Verdict:
     return passed(RECOVERY, f"all {len(run.nodes)} nodes {run.recovered_s:.1f} s after the load ended")
 
 
-def _deaths(run: Run) -> Verdict:
+def _crash_verdict(run: Run) -> Verdict:
     deaths = run.record.deaths
     if deaths:
         return failed(DEATHS, f"{len(deaths)} times, first: {deaths[0]}")
@@ -532,11 +534,13 @@ def verify(options: VerifyOptions, target: VerifyTarget | None, tell: ProgressCa
     except (KeyboardInterrupt, asyncio.CancelledError):
         raise Interrupted from None
     try:
-        verdicts = judge(run, lambda name: tell(RunProgress(f"checking {name}", calls=len(run.record.calls))))
+        verdicts = run_checks(
+            run, lambda name: tell(RunProgress(f"checking {name}", calls=len(run.record.calls)))
+        )
     except KeyboardInterrupt:
         raise Interrupted from None
-    kept = local.folder if local is not None and options.keep else None
-    return Finished(run, verdicts, staleness(run), kept)
+    data_folder = local.folder if local is not None and options.keep else None
+    return Finished(run, verdicts, staleness(run), data_folder)
 
 
 async def _run_until_signal(

@@ -48,13 +48,13 @@ def tried(run: Run) -> list[tuple[str, str]]:
 def fault_counts(run: Run) -> str:
     """Count the faults by kind, and name requested kinds that did not happen."""
     counts = Counter(fault.kind for fault in run.record.faults if not fault.problem)
-    shown = ", ".join(f"{kind} {counts[kind]}" for kind in KINDS if counts[kind]) or "none"
+    summary = ", ".join(f"{kind} {counts[kind]}" for kind in KINDS if counts[kind]) or "none"
     missing = [kind for kind in run.options.faults if not counts[kind] and kind not in run.left_out]
     if missing:
-        shown += f"; no time for {', '.join(missing)}"
+        summary += f"; no time for {', '.join(missing)}"
     if run.left_out:
-        shown += f"; not supported: {', '.join(run.left_out)}"
-    return shown
+        summary += f"; not supported: {', '.join(run.left_out)}"
+    return summary
 
 
 def replay_command(options: VerifyOptions) -> str:

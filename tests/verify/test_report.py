@@ -8,7 +8,7 @@ import pytest
 from raftreg.checkers.history import Operation
 from raftreg.verify.options import WORKLOADS, VerifyOptions
 from raftreg.verify.report import page
-from raftreg.verify.report.histories import SHOWN_MAX, history
+from raftreg.verify.report.histories import DISPLAYED_MAX, history
 from raftreg.verify.report.svg import Scale, seconds, tag
 from raftreg.verify.run import verify
 from raftreg.verify.staleness import Staleness
@@ -75,7 +75,7 @@ def test_history_shows_open_operations_and_escapes_values() -> None:
 
 def test_long_history_is_truncated_to_its_end() -> None:
     drawn = history([call(number % 5, number, number + 0.5) for number in range(100)], 0.0)
-    assert f"{100 - SHOWN_MAX} earlier operations" in drawn
+    assert f"{100 - DISPLAYED_MAX} earlier operations" in drawn
 
 
 @pytest.mark.parametrize(("low", "high"), [(0.0, 30.0), (3.2, 3.9), (0.0, 1.0), (0.0, 12_345.0)])

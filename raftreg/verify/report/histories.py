@@ -8,7 +8,7 @@ from raftreg.verify.report.svg import Scale, box, drawing, line, seconds, text
 
 WIDTH, LEFT, RIGHT = 1180.0, 92.0, 12.0
 ROW, BAR = 34.0, 15.0
-SHOWN_MAX = 24
+DISPLAYED_MAX = 24
 CHARACTER = 6.2  # average width of a bold letter
 WORDS_MAX = 96
 
@@ -20,14 +20,14 @@ def words(operation: Operation) -> str:
 
 
 def _in_full(operation: Operation) -> str:
-    asked = "" if operation.argument is None else f" {_plain(operation.argument)}"
+    argument = "" if operation.argument is None else f" {_plain(operation.argument)}"
     if operation.ok is None:
-        return f"{operation.kind}{asked} → ?"
+        return f"{operation.kind}{argument} → ?"
     if operation.ok is False:
-        return f"{operation.kind}{asked} → rejected"
+        return f"{operation.kind}{argument} → rejected"
     if operation.kind in ("read",) or operation.result is not None:
-        return f"{operation.kind}{asked} → {_plain(operation.result)}"
-    return f"{operation.kind}{asked} → ok"
+        return f"{operation.kind}{argument} → {_plain(operation.result)}"
+    return f"{operation.kind}{argument} → ok"
 
 
 def _plain(value: object) -> str:
@@ -43,16 +43,16 @@ def history(operations: Sequence[Operation], began_s: float) -> str:
     moved = [_moved(each, began_s) for each in operations]
     culprit = moved[-1]
     ordered = sorted(moved, key=lambda each: (each.ended_s, each.invoked_s))
-    last_known = [each for each in ordered if each.returned_s is not None]
-    shown = ordered if len(ordered) <= SHOWN_MAX else [*last_known[-SHOWN_MAX:]]
-    shown = sorted(shown, key=lambda each: each.invoked_s)
-    moments = [each.invoked_s for each in shown] + [
-        each.returned_s for each in shown if each.returned_s is not None
+    completed = [each for each in ordered if each.returned_s is not None]
+    displayed = ordered if len(ordered) <= DISPLAYED_MAX else [*completed[-DISPLAYED_MAX:]]
+    displayed = sorted(displayed, key=lambda each: each.invoked_s)
+    moments = [each.invoked_s for each in displayed] + [
+        each.returned_s for each in displayed if each.returned_s is not None
     ]
     start, end = min(moments), max(moments)
     slack = max((end - start) * 0.04, 0.0005)
     x = Scale(start - slack, end + slack, LEFT, WIDTH - RIGHT)
-    rows = _rows(shown, x)
+    rows = _rows(displayed, x)
     parts: list[str] = []
     height = len(rows) * ROW + 12.0
     for number, (client, calls) in enumerate(rows):
@@ -65,7 +65,7 @@ def history(operations: Sequence[Operation], began_s: float) -> str:
         parts.append(line(x(tick), 4.0, x(tick), height, "grid upright"))
         parts.append(text(x(tick), height + 14.0, f"{tick:.6g}", "label", "middle"))
     parts.append(text(WIDTH - RIGHT, height + 29.0, "Time since the start of the load (s)", "label", "end"))
-    left_out = len(operations) - len(shown)
+    left_out = len(operations) - len(displayed)
     if left_out > 0:
         parts.append(
             text(LEFT, height + 29.0, f"{left_out} earlier operations are in the JSON only", "label")

@@ -69,8 +69,8 @@ def _about(run: Run) -> str:
 
 def _cards(run: Run) -> str:
     cards = "".join(
-        f'<div class="card"><b>{_safe(figure)}</b><span>{_safe(meaning)}</span></div>'
-        for figure, meaning in tried(run)
+        f'<div class="card"><b>{_safe(value)}</b><span>{_safe(meaning)}</span></div>'
+        for value, meaning in tried(run)
     )
     return f'<div class="cards">{cards}</div>'
 
@@ -150,9 +150,9 @@ def _latencies(run: Run) -> str:
 def _staleness(staleness: Staleness | None) -> list[str]:
     if staleness is None or not staleness.ages_s:
         return []
-    said = f"The time since a newer write had been acknowledged when the read was sent: {staleness}."
+    message = f"The time since a newer write had been acknowledged when the read was sent: {staleness}."
     plot = age_chart(staleness)
-    return ["<h2>Age of ?stale reads</h2>", f"<p>{_safe(said)}</p>", f'<div class="pair">{plot}</div>']
+    return ["<h2>Age of ?stale reads</h2>", f"<p>{_safe(message)}</p>", f'<div class="pair">{plot}</div>']
 
 
 def age_chart(staleness: Staleness) -> str:

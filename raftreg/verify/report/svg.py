@@ -11,12 +11,12 @@ def tag(name: str, content: str = "", /, **attributes: object) -> str:
 
     Floats are rounded, and attributes that are None are omitted.
     """
-    shown = "".join(
+    markup = "".join(
         f' {key.rstrip("_").replace("_", "-")}="{_value(value)}"'
         for key, value in attributes.items()
         if value is not None
     )
-    return f"<{name}{shown}>{content}</{name}>" if content else f"<{name}{shown}/>"
+    return f"<{name}{markup}>{content}</{name}>" if content else f"<{name}{markup}/>"
 
 
 def _value(value: object) -> str:

@@ -158,10 +158,10 @@ class Timeline:
         for sample, until_s in runs:
             start, end = self._at(sample.at_s), self._at(until_s)
             hint = f"{sample.node}: {sample.role}, term {sample.term}"
-            known = sample.role if sample.role in ("leader", "follower", "candidate") else "silent"
-            self._parts.append(box(start, y, end - start, NODE_HEIGHT, known, hint))
+            role_name = sample.role if sample.role in ("leader", "follower", "candidate") else "silent"
+            self._parts.append(box(start, y, end - start, NODE_HEIGHT, role_name, hint))
             words = f"term {sample.term}"
-            if known == "leader" and end - start > len(words) * 5.6 + 6.0:
+            if role_name == "leader" and end - start > len(words) * 5.6 + 6.0:
                 self._parts.append(text(start + 4.0, y + 13.0, words, "label on-leader"))
 
     # Axes.

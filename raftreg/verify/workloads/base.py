@@ -79,9 +79,9 @@ def linear_verdict(check: str, operations: Sequence[Operation]) -> Verdict:
 def _proof(faulty: Sequence[Operation], of_key: Sequence[Operation]) -> list[Operation]:
     """Return a minimized counterexample, plus any rejected writes whose values were read in it."""
     proof = shrink(faulty, of_key)
-    shown = {each.result[0] for each in proof if each.kind == "read" and isinstance(each.result, tuple)}
+    observed = {each.result[0] for each in proof if each.kind == "read" and isinstance(each.result, tuple)}
     refused = [
-        each for each in of_key if each.ok is False and each.kind != "read" and value_of(each) in shown
+        each for each in of_key if each.ok is False and each.kind != "read" and value_of(each) in observed
     ]
     # The operation that completes last is the one that cannot be linearized.
     return [*refused, *sorted(proof, key=lambda each: each.ended_s if each.known else 0.0)]
@@ -115,7 +115,7 @@ def _about(value: Hashable, operations: Sequence[Operation]) -> list[Operation]:
     """Return the changes of one value, the first read that showed it, and the first wrong read."""
     changes = [each for each in operations if each.kind != "read" and each.argument == value]
     keys = {each.key for each in changes}
-    reads = [_shown(each, value) for each in operations if each.kind == "read" and each.known]
+    reads = [_with_only_value(each, value) for each in operations if each.kind == "read" and each.known]
     reads = sorted((each for each in reads if each.key in keys or each.result), key=lambda each: each.ended_s)
     first = next((each for each in reads if each.result), None)
     for read in reads:
@@ -126,7 +126,7 @@ def _about(value: Hashable, operations: Sequence[Operation]) -> list[Operation]:
     return changes
 
 
-def _shown(read: Operation, value: Hashable) -> Operation:
+def _with_only_value(read: Operation, value: Hashable) -> Operation:
     """Return the read with only the given value in its result."""
     assert isinstance(read.result, tuple | list | frozenset)
     return replace(read, result=(value,) * list(read.result).count(value))

@@ -40,7 +40,7 @@ class Locks(Workload):
         shape = {"Node": self._node, "TTL": f"{TTL_S:g}s", "LockDelay": "0s", "NodeChecks": [], "Checks": []}
         self._shape = json.dumps(shape).encode()
         self._sessions: dict[int, _Session] = {}
-        self._left: list[str] = []  # sessions still to be destroyed
+        self._sessions_to_destroy: list[str] = []  # sessions still to be destroyed
         self.holds: list[Hold] = []
         self.guarded: list[Guarded] = []
         self.refusals = 0
@@ -51,15 +51,15 @@ class Locks(Workload):
         await caller.write("PUT", "/v1/catalog/register", node)
         reply = await caller.write("PUT", "/v1/session/create", self._shape)
         if reply.answer is None or reply.answer.status != 200:
-            told = "no response" if reply.answer is None else str(reply.answer.status)
-            self.missing = f"the server does not create sessions ({told})"
+            outcome = "no response" if reply.answer is None else str(reply.answer.status)
+            self.missing = f"the server does not create sessions ({outcome})"
         else:
             await caller.write("PUT", f"/v1/session/destroy/{json.loads(reply.answer.body)['ID']}")
 
     async def step(self, caller: RecordingClient) -> None:
         """Try to acquire one of the locks, hold it for a moment, and release it."""
-        if self._left:
-            await self._end(caller, self._left.pop(0))
+        if self._sessions_to_destroy:
+            await self._end(caller, self._sessions_to_destroy.pop(0))
         session = await self._session(caller)
         if session is None:
             await asyncio.sleep(PAUSE_S)
@@ -80,7 +80,7 @@ class Locks(Workload):
 
     async def finish(self, caller: RecordingClient) -> None:
         """Destroy the remaining sessions."""
-        for session in [*self._left, *(session.id for session in self._sessions.values())]:
+        for session in [*self._sessions_to_destroy, *(session.id for session in self._sessions.values())]:
             await caller.write("PUT", f"/v1/session/destroy/{session}")
         self._sessions.clear()
 
@@ -115,7 +115,7 @@ class Locks(Workload):
         """Destroy a session, retrying later on failure. Its lock would otherwise block everyone until the TTL."""
         reply = await caller.write("PUT", f"/v1/session/destroy/{session}")
         if reply.ok is not True:
-            self._left.append(session)
+            self._sessions_to_destroy.append(session)
 
     async def _hold(self, caller: RecordingClient, lock: str, session: _Session, acquired: Operation) -> None:
         """Write under the lock, then release it explicitly or by destroying the session."""

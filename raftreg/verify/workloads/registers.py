@@ -19,7 +19,7 @@ WEIGHTS = (5, 5, 5, 4, 3, 2)
 Seen = tuple[str, int] | None
 
 
-def shown(reply: CallOutcome) -> Seen:
+def observed_value(reply: CallOutcome) -> Seen:
     """Return the value and ModifyIndex from a completed read, or None if the key does not exist."""
     assert reply.answer is not None
     if reply.answer.status != 200:
@@ -102,13 +102,13 @@ class Registers(Workload):
         reply = await caller.read(f"{self._path(key)}{parameters(mode)}", node)
         if reply.answer is None:
             return
-        seen = shown(reply)
+        seen = observed_value(reply)
         self.reads[mode].append(reply.operation("read", key, None, seen))
-        self._saw(reply, key, mode, seen)
+        self._record_read(reply, key, mode, seen)
         if seen is not None:
             self._seen[client, key] = seen[1]
 
-    def _saw(self, reply: CallOutcome, key: str, mode: str, value: Hashable) -> None:
+    def _record_read(self, reply: CallOutcome, key: str, mode: str, value: Hashable) -> None:
         assert reply.answer is not None
         # A raftreg node serves every read from its local state. Consul forwards some reads to the leader.
         place = reply.life if self.world.is_raftreg else f"{reply.life} {mode}"
@@ -126,9 +126,9 @@ class Registers(Workload):
             return
         reply = await caller.read(f"{self._path(key)}?stale&min-index={index}", self._some_node(caller))
         if reply.answer is not None:
-            seen = shown(reply)
+            seen = observed_value(reply)
             self.own.append((reply.operation("read", key, None, seen), index))
-            self._saw(reply, key, "stale", seen)
+            self._record_read(reply, key, "stale", seen)
 
     def verdicts(self) -> list[Verdict]:
         """Check linearizability in each mode, and read-your-writes."""

@@ -51,7 +51,7 @@ class Services(Workload):
         elif kind == "change":
             await self._change(caller, self._check(caller))
         elif kind == "look":
-            await self._look(caller, self._check(caller), caller.chance.choice(FRESH_MODES))
+            await self._read_health(caller, self._check(caller), caller.chance.choice(FRESH_MODES))
         else:
             await self._register(caller)
 
@@ -62,7 +62,7 @@ class Services(Workload):
             await self._list(caller, service, "consistent", node)
         checks = sorted({each.key for each in self.checks})
         for check, node in itertools.product(checks[-LASTING:], self.world.nodes):
-            await self._look(caller, check, "default", node)
+            await self._read_health(caller, check, "default", node)
 
     async def clean(self, caller: RecordingClient) -> None:
         """Deregister the nodes with all of their services and checks."""
@@ -123,7 +123,9 @@ class Services(Workload):
         )
         self.checks.append(reply.operation("write", check, f"{status} {output}"))
 
-    async def _look(self, caller: RecordingClient, check: str, mode: str, node: str | None = None) -> None:
+    async def _read_health(
+        self, caller: RecordingClient, check: str, mode: str, node: str | None = None
+    ) -> None:
         reply = await caller.read(f"/v1/health/node/{self._checks_node}{parameters(mode)}", node)
         if reply.answer is None or reply.answer.status != 200:
             return

@@ -50,7 +50,7 @@ class Tokens(Workload):
         elif choice < 0.2:
             await self._delete(caller)
         elif choice < 0.4 or not self._deleted:
-            _, reply = await self._use(caller, caller.chance.choice(self._live)[1])
+            _, reply = await self._use_token(caller, caller.chance.choice(self._live)[1])
             self._worked += reply.ok is True
         else:
             await self._try_deleted(caller, *caller.chance.choice(self._deleted[-RECENT:]))
@@ -86,13 +86,13 @@ class Tokens(Workload):
             await self._try_deleted(caller, secret, deletion)
 
     async def _try_deleted(self, caller: RecordingClient, secret: str, deletion: Operation) -> None:
-        kind, reply = await self._use(caller, secret)
+        kind, reply = await self._use_token(caller, secret)
         if reply.ok:
             use = reply.operation(f"{kind} at {reply.node}", deletion.key)
             self._violations.append((deletion, replace(use, result="accepted")))
         self._rejected += reply.ok is False
 
-    async def _use(self, caller: RecordingClient, secret: str) -> tuple[str, CallOutcome]:
+    async def _use_token(self, caller: RecordingClient, secret: str) -> tuple[str, CallOutcome]:
         """Read or write with a token at any node, also one that is paused or partitioned."""
         path, node = f"/v1/kv/{self.world.prefix}/tokens/key", caller.chance.choice(list(self.world.nodes))
         mode = caller.chance.choice(("write", *FRESH_MODES))
