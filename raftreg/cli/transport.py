@@ -231,7 +231,7 @@ class CommandRequests(Sender[CommandAttempt]):
     async def _pause(self, seconds: float) -> None:
         threading.Event().wait(seconds)
 
-    def _no_answer(self, request: RegistryRequest, timeout_s: float) -> Exception:
+    def _timeout_error(self, request: RegistryRequest, timeout_s: float) -> Exception:
         return NodesFailed()
 
     def _accepted(self, reply: Reply, request: RegistryRequest) -> Reply:

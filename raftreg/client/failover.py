@@ -191,7 +191,7 @@ class Sender(ABC, Generic[A]):
         """Sleep in the way that suits the transport."""
 
     @abstractmethod
-    def _no_answer(self, request: RegistryRequest, timeout_s: float) -> Exception:
+    def _timeout_error(self, request: RegistryRequest, timeout_s: float) -> Exception:
         """Return the error for a request to which no node responded."""
 
     @property
@@ -203,7 +203,7 @@ class Sender(ABC, Generic[A]):
     ) -> Reply:
         """Return the first response with an accepted status.
 
-        Raises Refused or Denied if a node rejects the request, and the error of `_no_answer` on timeout. With `once`,
+        Raises Refused or Denied if a node rejects the request, and the error of `_timeout_error` on timeout. With `once`,
         each node is tried once and that error is raised as soon as all have failed.
         """
         self._counts["requests"] += 1
@@ -290,7 +290,7 @@ class Sender(ABC, Generic[A]):
             self.nodes.failed(node)
             request.tries[node.url] = Try(node.url, "did not respond in time")
         request.may_have_happened |= bool(running)
-        raise self._no_answer(request, timeout_s)
+        raise self._timeout_error(request, timeout_s)
 
     def _credentials(self) -> dict[str, str]:
         token = self._token()

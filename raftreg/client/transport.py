@@ -96,7 +96,7 @@ class Requests(Sender[ProgramAttempt]):
     async def _pause(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    def _no_answer(self, request: RegistryRequest, timeout_s: float) -> Exception:
+    def _timeout_error(self, request: RegistryRequest, timeout_s: float) -> Exception:
         """Return Unknown for a write that may have happened, else Unavailable."""
         error = Unknown if request.method != "GET" and request.may_have_happened else Unavailable
         return error(redact(request.what), timeout_s, tuple(request.tries.values()))

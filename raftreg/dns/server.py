@@ -198,7 +198,7 @@ class DnsListener:
                 continue
             self._report_filtered(reply, path.client)
             if reply.is_unfinished or self._may_recurse(reply):
-                self._answer_later(query, reply, path)
+                self._respond_later(query, reply, path)
             else:
                 self._send(reply.data, reply.rcode, path)
 
@@ -211,7 +211,7 @@ class DnsListener:
             log.debug("DNS: an answer was not sent to %s: %s", path.client, error)
         self._count(wire.RCODES.get(rcode, str(rcode)), "udp")
 
-    def _answer_later(self, query: bytes, reply: DnsReply, path: ReturnPath) -> None:
+    def _respond_later(self, query: bytes, reply: DnsReply, path: ReturnPath) -> None:
         if len(self._tasks) >= FORWARDED_MAX + self._connections:
             self._send(wire.bare_reply(query, wire.SERVFAIL), wire.SERVFAIL, path)
             return

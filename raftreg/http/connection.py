@@ -23,7 +23,7 @@ from raftreg.http.body_limits import ResponseChunks
 from raftreg.http.budgets import ClientBudgets
 from raftreg.http.buffered_response import encode_response
 from raftreg.http.eager_tasks import Pending, later
-from raftreg.http.go_compat import Activity, close_when_answered, is_blocking
+from raftreg.http.go_compat import Activity, close_after_response, is_blocking
 from raftreg.http.head_cache import HeadCache, RawRequest
 from raftreg.http.message import TEXT_TYPE
 from raftreg.http.origins import is_loopback
@@ -65,18 +65,18 @@ class HttpConnections(Server):
         heads: HeadCache,
         shortcut: Shortcut,
         prefixes: tuple[str, ...],
-        turns_for: Callable[[Sequence[bytes]], JobScheduler],
+        scheduler_for: Callable[[Sequence[bytes]], JobScheduler],
         per_address_max: int | None,
         known: ResponseCache,
         **options: Any,
     ) -> None:
         """`shortcut` handles requests whose target starts with one of `prefixes`, and returns the encoded response.
 
-        That is bytes, or chunks that are paced by the scheduler from `turns_for`. `per_address_max` limits the
+        That is bytes, or chunks that are paced by the scheduler from `scheduler_for`. `per_address_max` limits the
         connections per client address. `known` is the response cache.
         """
         super().__init__(handler, **options)
-        self.turns_for = turns_for
+        self.scheduler_for = scheduler_for
         self.per_address_max = per_address_max
         self.known = known
         self.of_addresses: Counter[str] = Counter()
@@ -315,7 +315,7 @@ class HttpConnection(asyncio.Protocol):
             self._begin_task(pending)
 
     def _begin_task(self, pending: Pending[Answer]) -> None:
-        self._pending_response = self._loop.create_task(self._answer_later(pending), context=pending.context)
+        self._pending_response = self._loop.create_task(self._respond_later(pending), context=pending.context)
         self._pending_response.add_done_callback(pending.close)
 
     def _woken(self, pending: Pending[Answer]) -> None:
@@ -349,11 +349,11 @@ class HttpConnection(asyncio.Protocol):
                 self._waited()
             handling.cancel()
 
-    async def _answer_later(self, pending: Pending[Answer]) -> None:
+    async def _respond_later(self, pending: Pending[Answer]) -> None:
         try:
             response = await pending.result()
             if not isinstance(response, bytes):
-                await self._send_pieces(cast("ResponseChunks", response))
+                await self._send_chunks(cast("ResponseChunks", response))
                 response = b""
         except ConnectionError:
             return
@@ -395,9 +395,9 @@ class HttpConnection(asyncio.Protocol):
         elif request.body:  # An idle connection must not hold it.
             self._request = _NO_REQUEST
 
-    async def _send_pieces(self, chunks: ResponseChunks) -> None:
+    async def _send_chunks(self, chunks: ResponseChunks) -> None:
         """Write a large response, respecting backpressure and yielding between chunks."""
-        scheduler, transfer = self._server.turns_for(chunks), chunks.transfer
+        scheduler, transfer = self._server.scheduler_for(chunks), chunks.transfer
         transfer.begin(sum(map(len, chunks)))
         try:
             for number, chunk in enumerate(chunks):
@@ -483,7 +483,7 @@ class HttpConnection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         """Keep a half-closed connection open until its responses are sent."""
-        return close_when_answered(self._transport, self._activity)
+        return close_after_response(self._transport, self._activity)
 
     def _activity(self) -> Activity:
         found = "idle" if self._aiohttp is None else self._aiohttp.activity()

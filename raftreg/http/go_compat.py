@@ -63,7 +63,7 @@ def is_blocking(target: str) -> bool:
     return "index=" in target or "hash=" in target or target.startswith(_ENDLESS)
 
 
-def close_when_answered(transport: asyncio.Transport, activity: Callable[[], Activity]) -> bool:
+def close_after_response(transport: asyncio.Transport, activity: Callable[[], Activity]) -> bool:
     """Handle the end of a client's input. Return whether the connection stays open for outstanding responses."""
     # asyncio's TLS transport does not support half-closed connections.
     if activity() == "idle" or transport.get_extra_info("sslcontext") is not None:

@@ -165,7 +165,7 @@ class Listener:
             ),
             self._shortcut,
             self._eager,
-            self._turns_for,
+            self._scheduler_for,
             self._connections_max,
             self._cache,
             handler_cancellation=True,
@@ -219,7 +219,7 @@ class Listener:
         await closing
         self._cache.clear()
 
-    async def _answer_plain(self, plain: RawRequest, connection: ClientConnection) -> Answer:
+    async def _respond_plain(self, plain: RawRequest, connection: ClientConnection) -> Answer:
         """Run the handler and return the encoded response: bytes, or chunks if it is large."""
         generation = self._cache.generation
         raw_path, _, raw_query = plain.target.partition("?")
@@ -261,7 +261,7 @@ class Listener:
             written = self._writes.begin(plain, partial(self._shortcut, connection=connection), connection)
             if written is not None:
                 return written
-        return begin(self._answer_plain(plain, connection))
+        return begin(self._respond_plain(plain, connection))
 
     async def _handle(self, incoming: web.BaseRequest) -> web.StreamResponse:
         raw_path, _, raw_query = _target(incoming.raw_path).partition("?")
@@ -299,7 +299,7 @@ class Listener:
             with self._cancelled_on_stop():
                 return await self._stream(incoming, response, response.stream)
         if response.pieces is not None:
-            return await self._send_pieces(
+            return await self._send_chunks(
                 incoming, response, self._responses.hold(response.pieces, request.connection)
             )
         # This server never changes the protocol, but aiohttp's parser may have switched already.
@@ -355,20 +355,20 @@ class Listener:
         except Overloaded as error:
             return self._error_response(request, error)
 
-    def _turns_for(self, chunks: Sequence[bytes]) -> JobScheduler:
+    def _scheduler_for(self, chunks: Sequence[bytes]) -> JobScheduler:
         """Return the scheduler that paces a response.
 
         Pausing after every chunk would allow only 500 chunks per second.
         """
         return self._medium_scheduler if sum(map(len, chunks)) <= _MEDIUM_MAX else self._scheduler
 
-    async def _send_pieces(
+    async def _send_chunks(
         self, incoming: web.BaseRequest, response: Response, chunks: ResponseChunks
     ) -> web.StreamResponse:
         """Send a complete body as fast as the client accepts it."""
         outgoing = web.StreamResponse(status=response.status, headers=response.headers)
         size = outgoing.content_length = sum(map(len, chunks))
-        scheduler, transfer = self._turns_for(chunks), chunks.transfer
+        scheduler, transfer = self._scheduler_for(chunks), chunks.transfer
         transfer.begin(size)
         try:
             await outgoing.prepare(incoming)

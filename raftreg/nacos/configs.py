@@ -215,7 +215,7 @@ class _Listener(NacosSubscription):
         super().__init__(call.connection, call.secret)
         self._configs, self._key, self._names, self._md5 = configs, key, names, md5
 
-    def wanted_topics(self) -> tuple[Topic, ...]:
+    def watched_topics(self) -> tuple[Topic, ...]:
         return self._configs.topics_of(self._key)
 
     async def push(self, registry: Registry | None) -> None:

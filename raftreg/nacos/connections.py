@@ -37,7 +37,7 @@ class NacosSubscription(ABC):
         self.topics: tuple[Topic, ...] = ()  # maintained by NacosSubscriptions
 
     @abstractmethod
-    def wanted_topics(self) -> tuple[Topic, ...]:
+    def watched_topics(self) -> tuple[Topic, ...]:
         """Return the topics on which the client's view depends now."""
 
     @abstractmethod
@@ -135,7 +135,7 @@ class NacosSubscriptions:
         """Bring the connection's oldest outdated subscription up to date."""
         subscription = next(iter(connection.outdated))
         token = _TOKEN, subscription.secret
-        self._watch(subscription, (token, *subscription.wanted_topics()))
+        self._watch(subscription, (token, *subscription.watched_topics()))
         self._check_token(token)
         del connection.outdated[subscription]
         try:

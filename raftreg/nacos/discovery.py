@@ -115,7 +115,7 @@ class _ServiceSubscription(NacosSubscription):
         self._discovery, self._name, self._clusters = discovery, name, clusters
         self._sent: int | None = None
 
-    def wanted_topics(self) -> tuple[Topic, ...]:
+    def watched_topics(self) -> tuple[Topic, ...]:
         return ServiceHealth(self._name.in_catalog).topics()
 
     async def push(self, registry: Registry | None) -> None:

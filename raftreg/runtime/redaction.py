@@ -48,7 +48,7 @@ _lookups: list[Callable[[str], bool]] = []
 
 
 @contextmanager
-def known_secrets(is_secret: Callable[[str], bool]) -> Iterator[None]:
+def redacting_secrets(is_secret: Callable[[str], bool]) -> Iterator[None]:
     """Within the block, redact every UUID for which `is_secret` is true. Any thread that logs may call it."""
     _lookups.append(is_secret)
     try:

@@ -47,7 +47,7 @@ from raftreg.registry import Registry
 from raftreg.registry.compaction import Compaction
 from raftreg.runtime.audit_log import AuditFile
 from raftreg.runtime.metrics import Metrics
-from raftreg.runtime.redaction import known_secrets
+from raftreg.runtime.redaction import redacting_secrets
 from raftreg.runtime.reload import Reloads
 from raftreg.runtime.startup import ComponentStack, refusal
 from raftreg.server.switches import follow_reloads
@@ -100,7 +100,7 @@ class Frontends:
         """
         config, access, metrics, certificate = self._config, self._access, self._metrics, self._certificate
         registry = access.registry
-        doors.enter_context(known_secrets(partial(is_token_secret, access)))
+        doors.enter_context(redacting_secrets(partial(is_token_secret, access)))
         datacenters = await self._start_links(doors)
         forwarder = Forwarder(lambda: registry.stopping, self._budgets.connections)
         doors.push_async_callback(forwarder.close)

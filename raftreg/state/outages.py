@@ -116,7 +116,7 @@ def marked_definition(
     return definition or None
 
 
-def kept_definition(check: Check, told: Check) -> Mapping[str, object] | None:
+def retained_definition(check: Check, told: Check) -> Mapping[str, object] | None:
     """Return the definition of a re-registered check that inherits its status and SILENT_SINCE from `told`.
 
     Otherwise a client that registers periodically would end the hold on removals while the fault lasts.

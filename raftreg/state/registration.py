@@ -22,7 +22,7 @@ from raftreg.state.catalog import NODE_LEVEL, Catalog, Host
 from raftreg.state.changes import Changes, fold
 from raftreg.state.commands import CheckUpdate, Deregister, Register, Rehome
 from raftreg.state.instance_lookup import ending_of, services_called
-from raftreg.state.outages import kept_definition, marked_definition, outage_of
+from raftreg.state.outages import marked_definition, outage_of, retained_definition
 
 Settle = Callable[[Host, Register], tuple[Host, Register]]
 
@@ -227,7 +227,7 @@ def put_check(catalog: Catalog, changes: Changes, host: Host, check: Check, *, k
         service_tags=None if service is None else service.tags,
         status=status_source.status,
         output=status_source.output,
-        definition=kept_definition(check, status_source),
+        definition=retained_definition(check, status_source),
         create_index=changes.index if old is None else old.create_index,
         modify_index=changes.index if old is None else old.modify_index,
     )

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftreg.runtime.logs import JsonFormatter, LineFormatter
-from raftreg.runtime.redaction import LENGTH_MAX, known_secrets, redact
+from raftreg.runtime.redaction import LENGTH_MAX, redact, redacting_secrets
 
 SECRET = "5e5e5e5e-1111-4222-8333-444444444444"
 OTHER = "12345678-1111-4222-8333-abcdefabcdef"
@@ -57,7 +57,7 @@ def test_a_jwt_is_recognized_by_its_form(before):
 )
 def test_ordinary_text_is_unchanged(text):
     """Operators need IDs and names, and clients compare error texts."""
-    with known_secrets(SECRET.__eq__):
+    with redacting_secrets(SECRET.__eq__):
         assert text == redact(text, "not")
 
 
@@ -69,7 +69,7 @@ def test_ordinary_text_is_unchanged(text):
 )
 def test_a_known_secret_is_removed_wherever_it_is(before, secret, limit):
     """Also in upper case, overlapping another UUID, truncated earlier, or spanning the limit."""
-    with known_secrets(SECRET.__eq__):
+    with redacting_secrets(SECRET.__eq__):
         assert "5e5e5e5e-" not in redact("".join(before) + secret + "tail", limit=limit).lower()
 
 
