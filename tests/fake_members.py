@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
-from raftreg.consensus import MemberChange, PeerStatus, Status, StrangerStatus
+from raftreg.consensus import MemberChange, PeerStatus, PendingNodeStatus, Status
 from raftreg.errors import HandingOver, NotLeader, OutcomeUnknown, Refused
 from raftreg.registry import Registry
 from tests.fake_cluster import FakeCluster, FakeNode
@@ -26,13 +26,13 @@ def peer(
     return PeerStatus(member, name, f"{name}:1", voter, up, silent_s, 5, caught_up, standby)
 
 
-def stranger(name: str, *, incarnation: str = "9", connected_s: float = 60.0) -> StrangerStatus:
+def stranger(name: str, *, incarnation: str = "9", connected_s: float = 60.0) -> PendingNodeStatus:
     """A pending node at NAME:9."""
-    return StrangerStatus(f"{name}.{incarnation}", name, f"{name}:9", connected_s)
+    return PendingNodeStatus(f"{name}.{incarnation}", name, f"{name}:9", connected_s)
 
 
 def view(
-    *peers: PeerStatus, strangers: tuple[StrangerStatus, ...] = (), me: str = "a", leads: bool = True
+    *peers: PeerStatus, strangers: tuple[PendingNodeStatus, ...] = (), me: str = "a", leads: bool = True
 ) -> Status:
     """The status of node `me`, which is the leader by default."""
     return Status(
@@ -67,7 +67,7 @@ class MemberCluster(FakeCluster):
         super().__init__(*names)
         self.nodes = {name: MemberNode(self, name) for name in names}
         self.members = {f"{name}.1": peer(name) for name in names}
-        self.strangers: dict[str, StrangerStatus] = {}
+        self.strangers: dict[str, PendingNodeStatus] = {}
         self.change_faults: list[str] = []
         self.changes: list[MemberChange] = []
         self.transfers = 0

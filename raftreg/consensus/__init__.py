@@ -88,7 +88,7 @@ class PeerStatus(FrozenStruct, frozen=True):
     levels: tuple[int, int] | None = None  # supported feature levels; None while disconnected
 
 
-class StrangerStatus(FrozenStruct, frozen=True):
+class PendingNodeStatus(FrozenStruct, frozen=True):
     """A pending node: it is connected and belongs to this cluster, but is not a member."""
 
     id: str  # name.incarnation
@@ -128,7 +128,7 @@ class Status(FrozenStruct, frozen=True):
     members_index: int = 1  # Raft index of the active configuration
     members_committed: bool = True  # whether that configuration is known to be committed
     removed: bool = False  # a newer committed configuration does not include this node
-    strangers: tuple[StrangerStatus, ...] = ()
+    strangers: tuple[PendingNodeStatus, ...] = ()
     former: frozenset[str] = frozenset()  # names of members that were removed since the last snapshot
     level: int = 1  # the cluster's feature level as of the last applied entry
     too_old: str = ""  # describes data from a newer release that this node cannot read, and the fix

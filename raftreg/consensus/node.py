@@ -89,14 +89,14 @@ class RaftNode:
             self._clocks,
         )
         self.cluster_keys.plain_served = not data_dir.identity.encrypted
-        wires = self._environment.wires(
+        transport = self._environment.wires(
             self._peers, self.clock, settings.name, settings.listen, self.cluster_keys
         )
         if data_dir.identity.genesis is not None:
             self._begin(data_dir.identity.genesis)
         elif self._has_no_peers():
             raise StartRefused(self._no_cluster())
-        self._transport = wires
+        self._transport = transport
         self._peers.take_aim()
         await self._transport.start()
         if self.runner is None:
@@ -192,12 +192,12 @@ class RaftNode:
 
     def _send_member(self, member: str, message: list[Any]) -> bool:
         """Send a Raft message, but only if this process has been admitted as a member with that peer."""
-        peers, wires = self._peers, self._transport
+        peers, transport = self._peers, self._transport
         return (
             peers is not None
-            and wires is not None
+            and transport is not None
             and peers.act_together(member)
-            and wires.send(member, message)
+            and transport.send(member, message)
         )
 
     def _reset(self, member: str) -> None:

@@ -23,7 +23,7 @@ from raftreg.consensus.environment import Callbacks
 from raftreg.consensus.members import APP, CONFIG, NO_OP, Members
 from raftreg.consensus.runner.open_log import recover
 from raftreg.consensus.storage.atomic_files import explained
-from raftreg.consensus.storage.directory_swap import FORMER, PREPARED, begin, finish
+from raftreg.consensus.storage.directory_swap import PREPARED, PREVIOUS_PREFIX, begin, finish
 from raftreg.consensus.storage.disk import Disk, RealDisk
 from raftreg.consensus.storage.raft_log import MembersEntry, RaftLog
 from raftreg.consensus.storage.segment_format import LargeRecord
@@ -190,7 +190,7 @@ class LockedDataDir:
         )
         write_identity(prepared, identity, disk)
         disk.sync_directory(prepared)
-        previous = f"{FORMER}{survivor.cluster_id}-{incarnation[:8]}"
+        previous = f"{PREVIOUS_PREFIX}{survivor.cluster_id}-{incarnation[:8]}"
         begin(self.path, previous, disk)
         return members, self.path / previous
 

@@ -94,18 +94,18 @@ def status_of(
 
 
 def _peers(
-    cluster_peers: "ClusterPeers", wires: "Transport", book: AddressBook, now: float
+    cluster_peers: "ClusterPeers", transport: "Transport", address_book: AddressBook, now: float
 ) -> tuple[PeerStatus, ...]:
     raft, members, found = cluster_peers.runner.raft, cluster_peers.shown, []
     own = (versions.LEVEL_MIN, versions.LEVEL_MAX)
     for member in sorted(members.all):
         me = member == raft.member.id
-        heard = now if me else wires.last_heard(member)
+        heard = now if me else transport.last_heard(member)
         found.append(
             PeerStatus(
                 id=member,
                 name=name_of(member),
-                address=book.text(member),
+                address=address_book.text(member),
                 voter=member in members.voters,
                 connected=me or raft.progress.is_connected(member),
                 last_contact_s=None if heard is None else max(0.0, now - heard),

@@ -19,7 +19,7 @@ Writes: batch -> consensus (local or forwarded) -> Replica.apply -> watchers and
 Bridging Theory and Practice" (2014), 6.3 (request IDs) and 6.4 (ReadIndex, leases).
 """
 
-from raftreg.consensus import MemberChange, PeerStatus, Status, StrangerStatus
+from raftreg.consensus import MemberChange, PeerStatus, PendingNodeStatus, Status
 from raftreg.registry.interfaces import RegistryReader, RegistryWriter
 from raftreg.registry.member_advice import (
     Note,
@@ -56,7 +56,7 @@ __all__ = [
     "RegistryWriter",
     "Replica",
     "Status",
-    "StrangerStatus",
+    "PendingNodeStatus",
     "advice_notes",
     "advice_on",
     "advice_on_pending_node",

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 
 from raftreg import versions
 from raftreg.clock import Clock
-from raftreg.consensus import Consensus, PeerStatus, Status, StrangerStatus
+from raftreg.consensus import Consensus, PeerStatus, PendingNodeStatus, Status
 from raftreg.consensus.cluster.bootstrap import what_to_run
 from raftreg.consensus.members import same_name
 from raftreg.errors import NoLeader, Removed
@@ -208,7 +208,7 @@ def advice_notes(status: Status) -> list[Note]:
     return notes
 
 
-def is_back(status: Status, stranger: StrangerStatus) -> bool:
+def is_back(status: Status, stranger: PendingNodeStatus) -> bool:
     """Return whether a pending node has the name of a failed member, which suggests a lost data directory."""
     return any(
         same_name(peer.name, stranger.name) and not is_namesake(status, peer, stranger)
@@ -216,12 +216,12 @@ def is_back(status: Status, stranger: StrangerStatus) -> bool:
     )
 
 
-def advice_on_pending_node(status: Status, stranger: StrangerStatus) -> str:
+def advice_on_pending_node(status: Status, stranger: PendingNodeStatus) -> str:
     """Return advice on a pending node: one that is connected but not a member."""
     return _pending_node_note(status, stranger).text
 
 
-def _pending_node_note(status: Status, pending_node: StrangerStatus) -> Note:
+def _pending_node_note(status: Status, pending_node: PendingNodeStatus) -> Note:
     alive = _living_namesakes(status, pending_node)
     if alive:
         text = f"{alive[0].name} is a member and alive, and {second_process(pending_node)}"
@@ -235,7 +235,7 @@ def _pending_node_note(status: Status, pending_node: StrangerStatus) -> Note:
     return Note("waits", f"{pending_node.name} waits to be added: {command}", values)
 
 
-def _living_namesakes(status: Status, pending_node: StrangerStatus) -> list[PeerStatus]:
+def _living_namesakes(status: Status, pending_node: PendingNodeStatus) -> list[PeerStatus]:
     return [peer for peer in status.peers if is_namesake(status, peer, pending_node)]
 
 

@@ -6,7 +6,7 @@ A node can be identified by name (case-insensitive), ID (name.incarnation), Raft
 from collections.abc import Iterable, Sequence
 from typing import TypeVar
 
-from raftreg.consensus import ChangeKind, MemberChange, PeerStatus, Status, StrangerStatus
+from raftreg.consensus import ChangeKind, MemberChange, PeerStatus, PendingNodeStatus, Status
 from raftreg.consensus.members import goes_by, same_name
 from raftreg.errors import Refused
 from raftreg.structs import FrozenStruct
@@ -22,8 +22,8 @@ class NoPendingNode(Refused):
         super().__init__(404, text)
 
 
-NodeStatus = PeerStatus | StrangerStatus
-K = TypeVar("K", PeerStatus, StrangerStatus)
+NodeStatus = PeerStatus | PendingNodeStatus
+K = TypeVar("K", PeerStatus, PendingNodeStatus)
 
 
 class MemberChangeRequest(FrozenStruct, frozen=True):
@@ -58,12 +58,12 @@ def is_standby(peer: PeerStatus) -> bool:
     return peer.standby and not peer.voter
 
 
-def is_namesake(status: Status, peer: PeerStatus, stranger: StrangerStatus) -> bool:
+def is_namesake(status: Status, peer: PeerStatus, stranger: PendingNodeStatus) -> bool:
     """Return whether a pending node has the name of a live member, and so is a duplicate, not a replacement."""
     return peer.connected and not is_silent(peer, status) and same_name(peer.name, stranger.name)
 
 
-def second_process(stranger: StrangerStatus) -> str:
+def second_process(stranger: PendingNodeStatus) -> str:
     """Return advice on a pending node that has the name of a live member."""
     where = f" at {stranger.address}" if stranger.address else ""
     return f"{stranger.id}{where} is a second process with its name. Stop it, or start it with another --node"
@@ -111,7 +111,7 @@ def _add(
     status: Status,
     change_request: MemberChangeRequest,
     members: Sequence[PeerStatus],
-    pending_nodes: Sequence[StrangerStatus],
+    pending_nodes: Sequence[PendingNodeStatus],
 ) -> MemberChange:
     if not pending_nodes and members:
         peer = _single_match(status, change_request.which, members)
@@ -179,7 +179,7 @@ def _check_removal(status: Status, peer: PeerStatus) -> None:
 def _reject_pending_nodes(
     change_request: MemberChangeRequest,
     members: Sequence[PeerStatus],
-    pending_nodes: Sequence[StrangerStatus],
+    pending_nodes: Sequence[PendingNodeStatus],
     text: str,
 ) -> None:
     if pending_nodes and not members:

@@ -7,7 +7,7 @@ retried on the next leader if the first one removed itself or died before it res
 import asyncio
 from typing import Any, Final, cast
 
-from raftreg.consensus import Consensus, MemberChange, PeerStatus, Status, StrangerStatus
+from raftreg.consensus import Consensus, MemberChange, PeerStatus, PendingNodeStatus, Status
 from raftreg.consensus.members import name_of
 from raftreg.errors import NotLeader, Refused
 from raftreg.registry.leader_rpc import LeaderRpc
@@ -272,7 +272,7 @@ def _unpacked(value: object) -> Status:
             **{name: fields[name] for name in _STATUS},
             peers=tuple(PeerStatus(**{name: row[name] for name in _PEER}) for row in fields["peers"]),
             strangers=tuple(
-                StrangerStatus(**{name: row[name] for name in _PENDING_NODE_FIELDS})
+                PendingNodeStatus(**{name: row[name] for name in _PENDING_NODE_FIELDS})
                 for row in fields["strangers"]
             ),
         )

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from raftreg.consensus import MemberChange, Status, StrangerStatus
+from raftreg.consensus import MemberChange, PendingNodeStatus, Status
 from raftreg.duties.autopilot import AutopilotDuty, AutopilotOptions, MemberWatch, next_step
 from raftreg.duties.node_health import LivenessDuty, OwnNodeDuty
 from raftreg.model import Autopilot
@@ -131,7 +131,7 @@ def test_new_node_is_added_as_a_learner_if_enabled() -> None:
     [stranger("c"), stranger("C"), stranger("d", connected_s=1), replace(stranger("d"), was_removed=True)],
     ids=["name of a member", "in capitals", "does not stay", "removed and not restarted"],
 )
-def test_removed_nodes_and_names_of_dead_members_are_not_auto_added(waiting: StrangerStatus) -> None:
+def test_removed_nodes_and_names_of_dead_members_are_not_auto_added(waiting: PendingNodeStatus) -> None:
     assert decide(view(*THREE[:2], peer("c", silent_s=40), strangers=(waiting,)), admit=True) is None
 
 

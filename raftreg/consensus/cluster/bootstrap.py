@@ -30,7 +30,7 @@ NOT_ADMITTED = "not admitted: "
 FORGETFUL = NOT_ADMITTED + "forgetful: "
 """The beginning of a refusal that ends the process at once: it runs on a copy of a data directory."""
 
-STRANGERS_MAX = 16  # pending nodes that may be connected to one node
+PENDING_NODES_MAX = 16  # pending nodes that may be connected to one node
 
 
 class PeerIdentity(Protocol):
@@ -115,7 +115,7 @@ def refusal(cluster_id: str, own_name: str, hello: PeerIdentity) -> str | None:
     return None
 
 
-def refusal_of_stranger(
+def pending_node_rejection(
     hello: PeerIdentity, connected: Collection[str], known: Collection[str]
 ) -> str | None:
     """Return why a cluster member rejects a pending node, or None if it accepts the node.
@@ -130,10 +130,8 @@ def refusal_of_stranger(
             f"{same[0]} is connected and alive, and {hello.member_id} has its name: wait until the old process has "
             "stopped, or choose another --node"
         )
-    if sum(member not in known for member in others) >= STRANGERS_MAX:
-        return (
-            f"{STRANGERS_MAX} nodes are already waiting to be added to the cluster: add or stop some of them"
-        )
+    if sum(member not in known for member in others) >= PENDING_NODES_MAX:
+        return f"{PENDING_NODES_MAX} nodes are already waiting to be added to the cluster: add or stop some of them"
     return None
 
 

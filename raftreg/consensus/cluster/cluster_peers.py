@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from raftreg import versions
-from raftreg.consensus import StrangerStatus
+from raftreg.consensus import PendingNodeStatus
 from raftreg.consensus import messages as m
 from raftreg.consensus.cluster.address_book import AddressBook
 from raftreg.consensus.cluster.admission import Admission, others_in_force
-from raftreg.consensus.cluster.bootstrap import FORGETFUL, refusal, refusal_of_stranger, what_to_run
+from raftreg.consensus.cluster.bootstrap import FORGETFUL, pending_node_rejection, refusal, what_to_run
 from raftreg.consensus.cluster.identity import DataDir
 from raftreg.consensus.cluster.peer_clocks import PeerClocks
 from raftreg.consensus.members import Members, name_of, same_name
@@ -167,11 +167,11 @@ class ClusterPeers:
         own, newest = self.runner.raft.member.members, self.newest.members
         return own if self._own_id in newest.all & own.all else newest
 
-    def strangers(self) -> tuple[StrangerStatus, ...]:
+    def strangers(self) -> tuple[PendingNodeStatus, ...]:
         """Return the pending nodes (connected, but not members), sorted by name."""
         members, now = self.shown.all, self._outside.now()
         return tuple(
-            StrangerStatus(
+            PendingNodeStatus(
                 member,
                 name_of(member),
                 self._address_book.text(member),
@@ -191,7 +191,7 @@ class ClusterPeers:
         """Return the reason to reject a peer, or None to accept it."""
         why = refusal(self.runner.raft.member.members.cluster_id, self._settings.name, hello)
         if why is None and hello.member_id not in self.known:
-            why = refusal_of_stranger(hello, {*self._connected_peers, self._own_id}, self.known)
+            why = pending_node_rejection(hello, {*self._connected_peers, self._own_id}, self.known)
         return why or self._mismatch(hello) or self._lost_state_rejection(hello)
 
     def _mismatch(self, hello: Hello) -> str | None:

@@ -174,14 +174,14 @@ def open_data_dir(
         identity = _read_or_make(path, name, clock, chosen)
         _write_meta(path, identity, chosen)  # even if unchanged, to detect a read-only disk early
         identity = replace(identity, starts=identity.starts + 1)
-        book = SeenStarts(path / "peers", chosen)
+        address_book = SeenStarts(path / "peers", chosen)
     except SyncFailed as error:
         _unlock(lock)
         raise StartRefused(f"{path}: {error}. {NEW_DISK}.") from error
     except BaseException:
         _unlock(lock)
         raise
-    return DataDir(path, identity, clock.token(16).hex(), book, _disk=chosen, _lock=lock)
+    return DataDir(path, identity, clock.token(16).hex(), address_book, _disk=chosen, _lock=lock)
 
 
 def _make(path: Path, disk: Disk) -> None:

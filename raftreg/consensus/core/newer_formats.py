@@ -15,7 +15,7 @@ from raftreg.consensus.core.member import Member
 from raftreg.errors import NewerFormat
 
 _log = logging.getLogger(__name__)
-KEPT_BYTES = 64 << 20  # of log entries kept in memory that cannot be applied
+RETAINED_BYTES = 64 << 20  # of log entries kept in memory that cannot be applied
 _REMEDY = "upgrade raftreg on this node; until then it applies nothing more and cannot become the leader"
 
 
@@ -60,7 +60,7 @@ class NewerFormats:
         member, log = self.member, self.member.log
         if member.leading:
             return
-        if len(log) > member.snapshot_entries or log.size_bytes > KEPT_BYTES:
+        if len(log) > member.snapshot_entries or log.size_bytes > RETAINED_BYTES:
             log.deleteEntriesTo(member.commit_index - 1 - log.first)
 
     def check_members(self, index: int) -> None:

@@ -14,7 +14,7 @@ from raftreg.consensus.cluster.bootstrap import FORGETFUL
 from raftreg.consensus.members import same_name
 from raftreg.consensus.network.cluster_keys import ClusterKeys
 from raftreg.consensus.network.connection import LARGE_BYTES, Connection, DialTarget
-from raftreg.consensus.network.frames import frame_pieces
+from raftreg.consensus.network.frames import frame_chunks
 from raftreg.consensus.network.handshake import (
     CHALLENGE_BYTES,
     DIALER,
@@ -152,7 +152,7 @@ class Connections:
         if self._large is not None and self._large[0] == message:
             frame = self._large[1]
         else:
-            frame = frame_pieces(message)
+            frame = frame_chunks(message)
             if len(frame) > 1:
                 self._large = message, frame
         connection = self.live[member_id]

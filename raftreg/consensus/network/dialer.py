@@ -10,7 +10,7 @@ from raftreg.consensus.network.connection import Connection, DialTarget
 FIRST_DELAY_S = 0.05
 LONGEST_DELAY_S = 1.0
 DELAY_GROWTH = 1.5
-SAID_FROM_DELAY_S = 0.3  # about 0.5 s of retries are not logged: peers may be starting together
+LOG_FROM_DELAY_S = 0.3  # about 0.5 s of retries are not logged: peers may be starting together
 CONNECT_TIMEOUT_S = 3.0
 LESSER_WAITS_S = 1.0
 LESSER_WAITS_AT_START_S = 0.0  # A restarted node needs its peers, which may be backing off.
@@ -124,10 +124,10 @@ class Dialer:
             if not connection.live:  # A live one belongs to the transport.
                 connection.drop()
             raise
-        if connection.unanswered and self._delay_s >= SAID_FROM_DELAY_S:
+        if connection.unanswered and self._delay_s >= LOG_FROM_DELAY_S:
             self._switchboard.not_answered(target)
         return is_live
 
     def _refused(self, text: str) -> None:
-        if self._delay_s >= SAID_FROM_DELAY_S:
+        if self._delay_s >= LOG_FROM_DELAY_S:
             self._switchboard.dial_failed(self.target, text)

@@ -30,11 +30,11 @@ class ProtocolError(RaftregError):
 
 
 def encode_frame(message: Sequence[Any]) -> bytes:
-    """Encode one frame. Raises as `frame_pieces`."""
-    return b"".join(frame_pieces(message))
+    """Encode one frame. Raises as `frame_chunks`."""
+    return b"".join(frame_chunks(message))
 
 
-def frame_pieces(message: Sequence[Any]) -> list[bytes]:
+def frame_chunks(message: Sequence[Any]) -> list[bytes]:
     """Encode one frame as a list of chunks, without copying large byte strings.
 
     Raises TypeError or ValueError if msgpack cannot encode the message, and ValueError if it is too long.

@@ -265,7 +265,7 @@ _PROBE_HELLO = Hello(
 PLAINTEXT_PROBE = encode_frame(["hello", _PROBE_HELLO.encode(), bytes(CHALLENGE_BYTES), True])
 
 
-async def answers_plain(address: tuple[str, int]) -> bool:
+async def accepts_plaintext(address: tuple[str, int]) -> bool:
     """Return whether the peer replies to a plaintext hello. Releases that encrypt close the connection.
 
     Raises OSError if the peer is unreachable.

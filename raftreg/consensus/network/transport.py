@@ -23,7 +23,7 @@ from raftreg.consensus.network.cluster_keys import ClusterKeys
 from raftreg.consensus.network.connection import Connection, DialTarget, connection_factory
 from raftreg.consensus.network.connections import KEEPALIVE_S, Connections, Delegate
 from raftreg.consensus.network.dialer import Dialer
-from raftreg.consensus.network.handshake import Hello, answers_plain
+from raftreg.consensus.network.handshake import Hello, accepts_plaintext
 from raftreg.errors import StartRefused
 from raftreg.formats.addresses import Address
 
@@ -176,7 +176,7 @@ class TcpTransport:
     async def goes_plain(self, target: DialTarget) -> bool:
         """Return whether that peer runs a release that does not encrypt. Raises OSError if it cannot be reached."""
         keys = self._exchange.keys
-        return bool(keys.accepted) and keys.plain_served and await answers_plain(target.address)
+        return bool(keys.accepted) and keys.plain_served and await accepts_plaintext(target.address)
 
     def not_answered(self, target: DialTarget) -> None:
         self._exchange.not_answered(target)

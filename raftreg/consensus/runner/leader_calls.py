@@ -59,7 +59,7 @@ class LeaderCalls:
             m.REQUEST_READ_INDEX: self._serve_read_index,
             m.READ_INDEX: self._on_read_index,
             m.CALL: self._serve,
-            m.ANSWER: self._on_response,
+            m.RESPONSE: self._on_response,
         }
 
     # Sending requests.
@@ -157,16 +157,16 @@ class LeaderCalls:
         try:
             result = await self._handle(name_of(member), data)
             # The send buffer may be full of other large replies. A disconnected caller fails the call on its own side.
-            while not self.raft.member.send(member, [m.ANSWER, number, None, result]):
+            while not self.raft.member.send(member, [m.RESPONSE, number, None, result]):
                 if not self.raft.progress.is_connected(member):
                     return
                 await asyncio.sleep(_ROOM_POLL_S)
         except RaftregError as error:
-            self.raft.member.send(member, [m.ANSWER, number, *_detail_of(error)])
+            self.raft.member.send(member, [m.RESPONSE, number, *_detail_of(error)])
         except Exception:  # For example, a reply too large for a frame. The caller must still get a response.
             _log.exception("failed to handle a call from %s", member)
             why = "the leader failed at it, see its log"
-            self.raft.member.send(member, [m.ANSWER, number, "OutcomeUnknown", [0, why]])
+            self.raft.member.send(member, [m.RESPONSE, number, "OutcomeUnknown", [0, why]])
 
     async def _handle(self, caller: str, data: bytes) -> bytes:
         if not self.raft.member.leading or self.handler is None:

@@ -14,7 +14,7 @@ from raftreg.consensus.storage.atomic_files import LOST_AND_FOUND, explained, re
 from raftreg.consensus.storage.disk import Disk
 
 PREPARED = "recovering"
-FORMER = "former-"
+PREVIOUS_PREFIX = "former-"
 _MARK = "recovery"
 _MAGIC = b"RAFTRCVY"
 _VERSION = 1
@@ -57,7 +57,7 @@ def _move_aside(path: Path, aside: Path, disk: Disk) -> None:
     disk.make_directory(aside)
     disk.sync_directory(path)
     for name in disk.listdir(path):
-        if name not in _NOT_MOVED and not name.startswith(FORMER):
+        if name not in _NOT_MOVED and not name.startswith(PREVIOUS_PREFIX):
             disk.rename(path / name, aside / name)
     disk.sync_directory(aside)
     disk.sync_directory(path)

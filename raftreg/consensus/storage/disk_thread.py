@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 # A snapshot chunk takes 0.5 ms, so the thread is busy for at most a third of the time.
-REST_S = 0.001
+PAUSE_S = 0.001
 
 
 class DiskThread(Protocol):
@@ -49,7 +49,7 @@ class RealDiskThread:
     def rest(self) -> None:
         """Sleep briefly, unless another job or `stop` is queued."""
         if self._jobs.empty():
-            self._never.wait(REST_S)
+            self._never.wait(PAUSE_S)
 
     async def stop(self) -> None:
         if self._stopped is None or self._thread is None:

@@ -117,10 +117,10 @@ class LargeRecord:
 def encode_batch(
     seed: int, offset: int, batch: int, top: int, records: Sequence[bytes | LargeRecord]
 ) -> bytes:
-    return b"".join(batch_pieces(seed, offset, batch, top, records))
+    return b"".join(batch_chunks(seed, offset, batch, top, records))
 
 
-def batch_pieces(
+def batch_chunks(
     seed: int, offset: int, batch: int, top: int, records: Sequence[bytes | LargeRecord]
 ) -> list[bytes]:
     """Encode the batch to write at `offset` as chunks, without copying large records.

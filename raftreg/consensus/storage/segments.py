@@ -21,7 +21,7 @@ from raftreg.consensus.storage.segment_format import (
     NewerSegment,
     SegmentHeader,
     SegmentReader,
-    batch_pieces,
+    batch_chunks,
     decode_header,
     encode_batch,
 )
@@ -249,7 +249,7 @@ class Segments:
     def write(self, records: Sequence[bytes | LargeRecord], top: int) -> None:
         """Write and sync one batch. After an OSError call `cut_back`; after SyncFailed stop."""
         assert self._handle is not None
-        chunks = batch_pieces(self._seed, self._end, self._next_batch, top, records)
+        chunks = batch_chunks(self._seed, self._end, self._next_batch, top, records)
         self._allocate(self._end + sum(map(len, chunks)))
         self._marked = False
         end = self._end

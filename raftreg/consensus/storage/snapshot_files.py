@@ -44,7 +44,7 @@ _HEAD_BYTES_MAX = 16 << 20  # two log entries and a configuration
 _PLAIN, _WITH_LEVEL = 1, 2
 _PREFIX = "snapshot-"
 _DAMAGED_PREFIX = "damaged-snapshot-"
-KEPT = 2
+RETAINED_COUNT = 2
 # Errors that mean that a file's contents are lost.
 _LOST_ERRNOS = frozenset({errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO)})
 _UPGRADE = "Start the newer raftreg that wrote it; nothing in the data directory was changed"
@@ -325,7 +325,7 @@ class SnapshotStore:
         return self.directory / "receiving"
 
     def _prune(self) -> None:
-        for index in self.indexes()[KEPT:]:
+        for index in self.indexes()[RETAINED_COUNT:]:
             self.disk.unlink(self.path(index))
 
 

@@ -6,10 +6,10 @@ import pytest
 
 from raftreg.consensus.cluster.bootstrap import (
     NOT_ADMITTED,
-    STRANGERS_MAX,
+    PENDING_NODES_MAX,
     Bootstrap,
+    pending_node_rejection,
     refusal,
-    refusal_of_stranger,
     refusal_without_cluster,
     what_to_run,
 )
@@ -101,16 +101,16 @@ def test_nodes_of_different_clusters_reject_each_other() -> None:
         (Hello("n4", "n4.w"), ["n4.v"], "n4.v is connected and alive"),
         (
             Hello("n4", "n4.w"),
-            [f"m{number}.w" for number in range(STRANGERS_MAX)],
+            [f"m{number}.w" for number in range(PENDING_NODES_MAX)],
             "16 nodes are already waiting",
         ),
-        (Hello("n4", "n4.w"), ["n2.y", *(f"m{number}.w" for number in range(STRANGERS_MAX - 1))], None),
+        (Hello("n4", "n4.w"), ["n2.y", *(f"m{number}.w" for number in range(PENDING_NODES_MAX - 1))], None),
     ],
 )
 def test_pending_nodes_need_a_free_name_and_are_limited_in_number(
     hello: Hello, connected: list[str], why: str | None
 ) -> None:
-    told = refusal_of_stranger(hello, connected, MEMBERS.all)
+    told = pending_node_rejection(hello, connected, MEMBERS.all)
     if why is None:
         assert told is None
     else:

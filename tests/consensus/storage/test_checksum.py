@@ -12,7 +12,7 @@ from raftreg.consensus.storage.checksum import crc32c
 from raftreg.consensus.storage.segment_format import (
     LargeRecord,
     SegmentHeader,
-    batch_pieces,
+    batch_chunks,
     decode_header,
     encode_batch,
 )
@@ -54,7 +54,7 @@ def test_log_bytes_match_older_releases() -> None:
 def test_a_large_record_is_written_without_a_copy() -> None:
     large = bytes(range(256)) * (LARGE_BYTES // 256)
     in_pieces = LargeRecord([b"head", large, b"tail"])
-    pieces = batch_pieces(HEADER.seed(), 64, 17, 6, [b"first", in_pieces, b"last"])
+    pieces = batch_chunks(HEADER.seed(), 64, 17, 6, [b"first", in_pieces, b"last"])
     assert any(piece is large for piece in pieces)
     whole = encode_batch(HEADER.seed(), 64, 17, 6, [b"first", b"head" + large + b"tail", b"last"])
     assert whole == b"".join(pieces)

@@ -6,7 +6,7 @@ import time
 import weakref
 from collections.abc import Callable
 
-from raftreg.consensus.storage.disk_thread import REST_S, RealDiskThread
+from raftreg.consensus.storage.disk_thread import PAUSE_S, RealDiskThread
 
 MANY = 60_000
 
@@ -41,7 +41,7 @@ def rests(count: int) -> Callable[[RealDiskThread], object]:
 def test_job_pause_sleeps_for_its_duration() -> None:
     began = time.monotonic()
     asyncio.run(working(rests(50)))
-    assert 50 * REST_S <= time.monotonic() - began
+    assert 50 * PAUSE_S <= time.monotonic() - began
 
 
 def test_job_stops_pausing_when_another_job_or_a_stop_waits() -> None:
