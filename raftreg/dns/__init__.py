@@ -20,6 +20,6 @@ Spec: RFC 1035 (messages), 2181, 2782 (SRV), 3596 (AAAA), 6891 (EDNS), 7766 (TCP
 """
 
 from raftreg.config.dns import ZoneSettings
-from raftreg.dns.responder import Answerer, DnsReply
+from raftreg.dns.responder import DnsReply, Responder
 
 __all__ = ["Answerer", "DnsReply", "ZoneSettings"]

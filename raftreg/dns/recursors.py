@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from raftreg.clock import Clock
 from raftreg.dns import wire
 from raftreg.dns.plans import RecordGroup, error_message
-from raftreg.dns.responder import Answerer, DnsReply
+from raftreg.dns.responder import DnsReply, Responder
 from raftreg.dns.wire import HEADER, HEADER_SIZE
 from raftreg.formats.addresses import Address
 
@@ -85,7 +85,7 @@ class Recursors:
         self._addresses = tuple(addresses)
         self._clock = clock
 
-    async def improve(self, answerer: Answerer, query: bytes, reply: DnsReply, *, udp: bool) -> bytes:
+    async def improve(self, answerer: Responder, query: bytes, reply: DnsReply, *, udp: bool) -> bytes:
         """Return a recursor's response, or `reply` extended with the records of its out-of-zone CNAME target."""
         question, plan = reply.question, reply.plan
         assert question is not None

@@ -51,7 +51,7 @@ class DnsReply(MutableStruct):
     is_unfinished: bool = False  # `data` is still empty: retry in a later event loop iteration
 
 
-class Answerer:
+class Responder:
     """Answers queries from the local state. Use it only from the event loop thread."""
 
     def __init__(
@@ -109,12 +109,12 @@ class Answerer:
         except Unfinished:
             return DnsReply(b"", wire.SERVFAIL, is_unfinished=True)
 
-    def _reply(self, question: Question, udp: bool, goes_on: bool) -> DnsReply:
+    def _reply(self, question: Question, udp: bool, continues: bool) -> DnsReply:
         if question.edns_version > 0:
             return DnsReply(error_message(question, wire.BADVERS), wire.BADVERS)
         if question.klass not in (wire.IN, wire.CLASS_ANY):
             return DnsReply(error_message(question, wire.REFUSED), wire.REFUSED)
-        plan = self._plan(question, goes_on)
+        plan = self._plan(question, continues)
         return DnsReply(self.assemble(plan, question, udp), plan.rcode, question, plan)
 
     def assemble(self, plan: AnswerPlan, question: Question, udp: bool) -> bytes:
@@ -138,7 +138,7 @@ class Answerer:
             min(size, settings.udp_size_max, UDP_SIZE_MAX), answers_max, settings.enable_truncate
         )
 
-    def _plan(self, question: Question, goes_on: bool) -> AnswerPlan:
+    def _plan(self, question: Question, continues: bool) -> AnswerPlan:
         kind = question.type if question.type in _DISTINCT_TYPES else 0
         key = question.name, kind
         if self._by_distance and self._by_distance.get(key, math.inf) < self._clock.now():
@@ -146,7 +146,7 @@ class Answerer:
             self._plans.pop(key, None)
         plan = self._plans.get(key) or self._late_plan(key)
         if plan is None:
-            if key in self._unfinished and not goes_on:
+            if key in self._unfinished and not continues:
                 raise Unfinished
             plan = self._make_plan(key)
         return plan
@@ -165,9 +165,9 @@ class Answerer:
         self._unfinished.discard(key)
         if plan.flags & wire.AA and self._index() <= NOTHING_YET:
             return AnswerPlan(wire.SERVFAIL, flags=0, forward=plan.forward)
-        lacks = self._missing_permissions()
-        if lacks:
-            plan = replace(plan, lacks=lacks)
+        missing_permissions = self._missing_permissions()
+        if missing_permissions:
+            plan = replace(plan, lacks=missing_permissions)
         if resolver.is_late:
             self._keep_late(key, plan)
         else:

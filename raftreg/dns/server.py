@@ -17,7 +17,7 @@ from raftreg.datacenters import Datacenters
 from raftreg.dns import wire
 from raftreg.dns.recursors import Recursors
 from raftreg.dns.remote import RemoteLookups
-from raftreg.dns.responder import NOTHING_YET, Answerer, DnsReply
+from raftreg.dns.responder import NOTHING_YET, DnsReply, Responder
 from raftreg.errors import StartRefused
 from raftreg.formats.addresses import Address
 from raftreg.registry import Registry
@@ -112,7 +112,7 @@ class DnsListener:
 
     def __init__(
         self,
-        answerer: Answerer,
+        answerer: Responder,
         host: str,
         port: int,
         *,
@@ -273,9 +273,9 @@ class DnsListener:
         if self._note is not None and reply.plan is not None and reply.plan.lacks:
             self._note(str(client[0]) if isinstance(client, tuple) else "DNS", reply)
 
-    def _reply(self, query: bytes, *, udp: bool, goes_on: bool = False) -> DnsReply | None:
+    def _reply(self, query: bytes, *, udp: bool, continues: bool = False) -> DnsReply | None:
         try:
-            return self._responder.reply(query[:_QUERY_MAX], udp=udp, goes_on=goes_on)
+            return self._responder.reply(query[:_QUERY_MAX], udp=udp, goes_on=continues)
         except Exception:  # A bug fails only this query.
             log.exception("DNS: a query failed unexpectedly: %r", query[:300])
             return DnsReply(wire.bare_reply(query, wire.SERVFAIL), wire.SERVFAIL)
@@ -286,7 +286,7 @@ class DnsListener:
             async with self._working:  # one at a time, so that each iteration builds one batch
                 while reply.is_unfinished:
                     await asyncio.sleep(0)
-                    reply = self._reply(query, udp=udp, goes_on=True) or reply
+                    reply = self._reply(query, udp=udp, continues=True) or reply
         if self._may_recurse(reply):
             assert self._recursors is not None
             if not self._budget.may_borrow():
@@ -344,7 +344,7 @@ class DnsService:
             return NOTHING_YET if access.is_starting else registry.state.index
 
         remote = None if datacenters is None else RemoteLookups(datacenters, lookup.registry_of)
-        responder = Answerer(lookup, settings, clock, index, lookup.lacked, lookup.find_query, remote)
+        responder = Responder(lookup, settings, clock, index, lookup.lacked, lookup.find_query, remote)
         if datacenters is not None:
             datacenters.on_topics(responder.on_remote_topics)
         registry.on_topics(responder.on_topics, keys=False)
@@ -400,7 +400,7 @@ def _event(
     """Return the audit event for a query. Its path is the name, and its status is the response code."""
     labels = [] if reply.question is None else wire.labels_of(reply.question.name)
     name = ".".join(label.decode("ascii", "backslashreplace") for label in labels)
-    lacks = () if reply.plan is None else reply.plan.lacks
+    missing_permissions = () if reply.plan is None else reply.plan.lacks
     return AuditEvent(
         time=clock.wall(),
         id=clock.uuid(),
@@ -409,7 +409,7 @@ def _event(
         remote=client,
         method="DNS",
         path=masked(name, "", registry.state),
-        needs=masked(", ".join(lacks), "", registry.state),
+        needs=masked(", ".join(missing_permissions), "", registry.state),
         decision="deny",
         status=reply.rcode,
     )

@@ -105,10 +105,10 @@ class NonTerminal(FrozenStruct, frozen=True):
     """An empty non-terminal: a name that has no records, but has names below it."""
 
 
-Asked = ServiceDnsName | NodeDnsName | QueryDnsName | AddressDnsName | NonTerminal
+ParsedName = ServiceDnsName | NodeDnsName | QueryDnsName | AddressDnsName | NonTerminal
 
 
-def parse_name(labels: list[bytes], datacenter: str) -> Asked | None:
+def parse_name(labels: list[bytes], datacenter: str) -> ParsedName | None:
     """Parse the labels before the domain, at least one. Return None if the name does not exist."""
     labels = _without_datacenter(labels, datacenter)
     if not labels:
