@@ -52,8 +52,8 @@ _NO_REQUEST = RawRequest("", "", {}, b"", b"", is_usual=False)
 FULL = f"This node has too many client connections for another blocking query or stream. {ADVICE}"
 _FULL_HEADERS = {"Content-Type": TEXT_TYPE, "Retry-After": "1"}
 
-Answer = bytes | Sequence[bytes]
-Shortcut = Callable[[RawRequest, asyncio.Transport], Answer | Pending[Answer]]
+EncodedResponse = bytes | Sequence[bytes]
+Shortcut = Callable[[RawRequest, asyncio.Transport], EncodedResponse | Pending[EncodedResponse]]
 
 
 class HttpConnections(Server):
@@ -131,7 +131,7 @@ class HttpConnection(asyncio.Protocol):
         self._aiohttp: AiohttpProtocol | None = None
         self._request = _NO_REQUEST  # the latest request on the fast path
         self._active = loop.time()  # when the connection was last in use
-        self._pending_response: Pending[Answer] | asyncio.Task[None] | None = None
+        self._pending_response: Pending[EncodedResponse] | asyncio.Task[None] | None = None
         self._held: list[bytes] = []  # input that arrived while a request was pending
         self._is_late = False  # input is deferred to a later event loop iteration
         self._joined: SharedWait | None = None  # another client's blocking query that this one joined
@@ -306,7 +306,7 @@ class HttpConnection(asyncio.Protocol):
             self._owned = request.shared
             self._wait(response)
 
-    def _wait(self, response: Answer | Pending[Answer]) -> None:
+    def _wait(self, response: EncodedResponse | Pending[EncodedResponse]) -> None:
         """Send a pending or chunked response: from a `Wake` callback if possible, otherwise from a task."""
         pending = response if isinstance(response, Pending) else later(response)
         if pending.when_woken(partial(self._woken, pending)):
@@ -314,11 +314,11 @@ class HttpConnection(asyncio.Protocol):
         else:
             self._begin_task(pending)
 
-    def _begin_task(self, pending: Pending[Answer]) -> None:
+    def _begin_task(self, pending: Pending[EncodedResponse]) -> None:
         self._pending_response = self._loop.create_task(self._respond_later(pending), context=pending.context)
         self._pending_response.add_done_callback(pending.close)
 
-    def _woken(self, pending: Pending[Answer]) -> None:
+    def _woken(self, pending: Pending[EncodedResponse]) -> None:
         """Resume a request that waited for a change. Must not raise, because the caller is applying a Raft command."""
         if self._pending_response is not pending:
             return
@@ -349,7 +349,7 @@ class HttpConnection(asyncio.Protocol):
                 self._waited()
             handling.cancel()
 
-    async def _respond_later(self, pending: Pending[Answer]) -> None:
+    async def _respond_later(self, pending: Pending[EncodedResponse]) -> None:
         try:
             response = await pending.result()
             if not isinstance(response, bytes):

@@ -21,7 +21,7 @@ from raftreg.http.body_limits import EAGER_BODY_MAX, Admit, BodyReader, Response
 from raftreg.http.body_limits import BodyLimit as BodyLimit
 from raftreg.http.budgets import ClientBudgets
 from raftreg.http.buffered_response import WHOLE_MAX, BufferedResponse, head
-from raftreg.http.connection import FULL, Answer, HttpConnections
+from raftreg.http.connection import FULL, EncodedResponse, HttpConnections
 from raftreg.http.eager_tasks import Pending, begin
 from raftreg.http.go_compat import is_blocking
 from raftreg.http.head_cache import HeadCache, RawRequest
@@ -74,9 +74,9 @@ class WriteShortcut(Protocol):
     def begin(
         self,
         plain: RawRequest,
-        fail: Callable[[RawRequest], Answer | Pending[Answer]],
+        fail: Callable[[RawRequest], EncodedResponse | Pending[EncodedResponse]],
         connection: ClientConnection,
-    ) -> Pending[Answer] | None:
+    ) -> Pending[EncodedResponse] | None:
         """Start the write, or return None if it needs its handler. `fail` builds the response to a failed write."""
 
 
@@ -219,7 +219,7 @@ class Listener:
         await closing
         self._cache.clear()
 
-    async def _respond_plain(self, plain: RawRequest, connection: ClientConnection) -> Answer:
+    async def _respond_plain(self, plain: RawRequest, connection: ClientConnection) -> EncodedResponse:
         """Run the handler and return the encoded response: bytes, or chunks if it is large."""
         generation = self._cache.generation
         raw_path, _, raw_query = plain.target.partition("?")
@@ -255,7 +255,9 @@ class Listener:
             self._cache.keep(plain.key, cached, len(cached.encoded) + held, generation)
         return cached.encoded
 
-    def _shortcut(self, plain: RawRequest, connection: ClientConnection) -> Answer | Pending[Answer]:
+    def _shortcut(
+        self, plain: RawRequest, connection: ClientConnection
+    ) -> EncodedResponse | Pending[EncodedResponse]:
         """Handle a request that bypasses aiohttp. Return the encoded response, or a `Pending` for it."""
         if plain.is_usual and plain.method == "PUT" and self._writes is not None:
             written = self._writes.begin(plain, partial(self._shortcut, connection=connection), connection)

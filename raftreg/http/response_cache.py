@@ -18,9 +18,9 @@ from raftreg.registry.read_cache import CachedRead
 from raftreg.runtime.event_loop import LoopAdmission, spread
 from raftreg.runtime.memory import untrack
 
-ANSWERS_MAX: Final = 50_000  # each takes about 500 bytes beside its key and response
+RESPONSES_MAX: Final = 50_000  # each takes about 500 bytes beside its key and response
 BYTES_MAX: Final = 32 * 1024 * 1024  # total size of cached keys, responses and their queries
-ANSWER_BYTES_MAX: Final = 256 * 1024
+RESPONSE_BYTES_MAX: Final = 256 * 1024
 USUAL: Final = frozenset((b"200", b"404"))  # the status codes of cached responses
 _FREED_AT_ONCE: Final = 512  # entries per event loop iteration
 AT_ONCE: Final = 16  # responses per event loop iteration; 1 ms if all must be rebuilt
@@ -110,14 +110,14 @@ class ResponseCache:
 
     def keep(self, request: bytes, answer: CachedResponse, size: int, generation: int) -> None:
         """Cache a response of `size` bytes under the key `request`, unless `clear` was called since `generation`."""
-        if size > ANSWER_BYTES_MAX or generation != self.generation:
+        if size > RESPONSE_BYTES_MAX or generation != self.generation:
             return
         entries = self._entries
         previous = entries.pop(request, None)
         answer.size = len(request) + size
         self._bytes += answer.size - (0 if previous is None else previous.size)
         entries[request] = answer
-        while len(entries) > ANSWERS_MAX or self._bytes > BYTES_MAX:
+        while len(entries) > RESPONSES_MAX or self._bytes > BYTES_MAX:
             self._bytes -= entries.popitem(last=False)[1].size
 
     def forget_hosts(self) -> None:

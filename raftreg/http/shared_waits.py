@@ -13,7 +13,7 @@ from raftreg.registry.read_cache import Freshness, ReadMode
 from raftreg.runtime.event_loop import fan_out
 
 AT_ONCE: Final = 4  # responses per event loop iteration; more are no faster and delay writes
-BETWEEN_RESTS: Final = 24  # responses between pauses; they take about 1 ms
+BETWEEN_PAUSES: Final = 24  # responses between pauses; they take about 1 ms
 
 
 class SharedWaits:
@@ -107,4 +107,4 @@ class SharedWait:
         # Release each member once it is served: freeing thousands of closed connections at once would block the loop.
         responses = (members.popleft()(self) for _ in range(len(members)))
         if members:
-            fan_out(responses, AT_ONCE, BETWEEN_RESTS, self._waits.is_writing)
+            fan_out(responses, AT_ONCE, BETWEEN_PAUSES, self._waits.is_writing)

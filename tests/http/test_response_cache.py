@@ -338,7 +338,7 @@ def test_size_limit_includes_what_a_cached_read_holds(target, monkeypatch):
 
 
 def test_least_recently_used_response_is_evicted(monkeypatch):
-    monkeypatch.setattr(module, "ANSWERS_MAX", 2)
+    monkeypatch.setattr(module, "RESPONSES_MAX", 2)
 
     async def scenario(cluster, *doors):
         for door in doors:
