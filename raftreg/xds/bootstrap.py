@@ -10,7 +10,7 @@ from raftreg.xds import envoy
 from raftreg.xds.envoy import Json, address_json, typed
 
 _TOKEN: Final = "token"  # name of the secret
-LOOK: Final = "2s"  # interval of Envoy's health checks and keepalive pings to the nodes
+PROBE_INTERVAL: Final = "2s"  # interval of Envoy's health checks and keepalive pings to the nodes
 # Envoy's default of 100 is too small for a regex that matches a UUID.
 _RUNTIME: Final = {"re2.max_program_size.error_level": envoy.PROGRAM_SIZE_MAX}
 
@@ -95,7 +95,7 @@ def _registry(
     }
     if cluster["type"] == "STRICT_DNS":
         cluster["dns_lookup_family"] = envoy.DNS_FAMILY
-    pings = {"connection_keepalive": {"interval": LOOK, "timeout": "1s"}}
+    pings = {"connection_keepalive": {"interval": PROBE_INTERVAL, "timeout": "1s"}}
     protocol: Json = {"http2_protocol_options": pings} if by_grpc else {"http_protocol_options": {}}
     options = typed("upstreams.http.v3.HttpProtocolOptions", explicit_http_config=protocol)
     if has_token:
@@ -105,9 +105,9 @@ def _registry(
         cluster["close_connections_on_host_health_failure"] = True
         cluster["health_checks"] = [
             {
-                "interval": LOOK,
-                "no_traffic_interval": LOOK,
-                "timeout": LOOK,
+                "interval": PROBE_INTERVAL,
+                "no_traffic_interval": PROBE_INTERVAL,
+                "timeout": PROBE_INTERVAL,
                 "healthy_threshold": 1,
                 "unhealthy_threshold": 2,
                 "http_health_check": {"path": "/readyz"},

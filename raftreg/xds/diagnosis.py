@@ -33,7 +33,7 @@ async def diagnose(discovery: Discovery, registry: Registry, service: str = "") 
         (*await steps.run(_survey(rows, entries, service)), *_of_clients(discovery, registry))
     )
     skipped = (
-        {"Service": one.service[:NAME_MAX], "Problem": shown(one, registry)}
+        {"Service": one.service[:NAME_MAX], "Problem": visible_text(one, registry)}
         for one in problems
         if service.lower() in ("", one.service.lower()) and registry.may("service", "read", one.service)
     )
@@ -47,7 +47,7 @@ async def diagnose(discovery: Discovery, registry: Registry, service: str = "") 
     return {"Skipped": list(islice(skipped, _LISTED_MAX)), "Rejected": list(islice(rejected, _LISTED_MAX))}
 
 
-def shown(problem: Problem, registry: Registry) -> str:
+def visible_text(problem: Problem, registry: Registry) -> str:
     """Return a problem's text, or a generic one if it mentions a service that the token may not read."""
     if all(registry.may("service", "read", name) for name in (problem.service, *problem.others)):
         return problem.text

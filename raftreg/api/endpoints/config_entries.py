@@ -30,7 +30,7 @@ from raftreg.model import ConfigEntry
 from raftreg.model.limits import check_length
 from raftreg.state.features.config_entries import ConfigDelete, ConfigGet, ConfigList, ConfigSet
 from raftreg.xds import conflicts, steps
-from raftreg.xds.diagnosis import shown
+from raftreg.xds.diagnosis import visible_text
 from raftreg.xds.routing import ROUTING, Body
 
 # --- Fields that have no effect in raftreg, such as those for gateways
@@ -162,7 +162,8 @@ async def _check_routing(
     for problem in await steps.run(conflicts.introduced(entries, kind, name, body)):
         is_readable = registry.may("service", "read", problem.service)
         raise Refused(
-            500, f'discovery chain "{problem.service if is_readable else name}": {shown(problem, registry)}'
+            500,
+            f'discovery chain "{problem.service if is_readable else name}": {visible_text(problem, registry)}',
         )
 
 
