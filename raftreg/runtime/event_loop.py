@@ -13,13 +13,13 @@ T = TypeVar("T")
 _OTHER_WORK_S: Final = 0.0001  # a longer gap between two steps means that the loop has other work
 _PAUSE_S: Final = 0.002
 _PAUSES_FOR_S: Final = 0.05
-ANSWERS: Final = 6  # responses per iteration (under 1 ms)
+RESPONSES: Final = 6  # responses per iteration (under 1 ms)
 REQUESTS: Final = 16  # typical requests per iteration (1 ms)
 WRITTEN: Final = 16  # write responses per iteration (under 1 ms)
 _REQUESTS_S: Final = 0.002  # time budget for admitting requests in one iteration
 
 
-def spread(steps: Iterator[object], at_once: int = ANSWERS, rest_s: float = 0.0) -> None:
+def spread(steps: Iterator[object], at_once: int = RESPONSES, rest_s: float = 0.0) -> None:
     """Exhaust `steps`, `at_once` per event loop iteration, starting now and pausing `rest_s` between batches.
 
     Without a running loop, as in offline recovery, all steps run immediately.
@@ -48,16 +48,20 @@ def fan_out(
 
 
 def _fan_out(
-    responses: Iterator[object], at_once: int, between_rests: int, may_rest: Callable[[], bool], unrested: int
+    responses: Iterator[object],
+    at_once: int,
+    between_pauses: int,
+    may_pause: Callable[[], bool],
+    since_pause: int,
 ) -> None:
     # Not a closure: one that schedules itself is a reference cycle.
     if sum(1 for _ in islice(responses, at_once)) < at_once:
         return
-    loop, unrested = asyncio.get_running_loop(), unrested + at_once
-    if unrested >= between_rests and may_rest():
-        loop.call_later(_PAUSE_S, _fan_out, responses, at_once, between_rests, may_rest, 0)
+    loop, since_pause = asyncio.get_running_loop(), since_pause + at_once
+    if since_pause >= between_pauses and may_pause():
+        loop.call_later(_PAUSE_S, _fan_out, responses, at_once, between_pauses, may_pause, 0)
     else:
-        loop.call_soon(_fan_out, responses, at_once, between_rests, may_rest, unrested)
+        loop.call_soon(_fan_out, responses, at_once, between_pauses, may_pause, since_pause)
 
 
 class Wake(asyncio.Future[None]):
@@ -174,15 +178,15 @@ class JobScheduler:
 
     def _step(self) -> None:
         step, done = self._jobs[0]
-        goes_on = False
+        continues = False
         if not done.done():
             try:
-                goes_on = step()
+                continues = step()
             except Exception as error:  # passed on to the waiting clients
                 done.set_exception(error)
             else:
-                if not goes_on:
+                if not continues:
                     done.set_result(None)
         self._jobs.popleft()
-        if goes_on:
+        if continues:
             self._jobs.append((step, done))

@@ -42,8 +42,8 @@ T = TypeVar("T")
 
 FULL_EVERY_S = 600.0  # on a follower
 FULL_EVERY_S_LEADING = 3600.0
-LOOK_S = 30.0
-YOUNG_LOOK_S = 0.1  # only with the incremental collector of Python 3.14.0 to 3.14.4
+POLL_S = 30.0
+YOUNG_POLL_S = 0.1  # only with the incremental collector of Python 3.14.0 to 3.14.4
 _NEVER = 1 << 30  # as the generation 2 threshold, disables automatic full collections
 
 untrack = ctypes.pythonapi.PyObject_GC_UnTrack  # only for objects that cannot be part of a cycle
@@ -175,7 +175,7 @@ class GcScheduler:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(YOUNG_LOOK_S if self._young else LOOK_S)
+            await asyncio.sleep(YOUNG_POLL_S if self._young else POLL_S)
             if self._is_due():
                 for _ in forget(self._tables()):
                     await asyncio.sleep(0)

@@ -18,7 +18,7 @@ from raftreg.errors import RaftregError
 from raftreg.structs import FrozenStruct
 
 log = logging.getLogger(__name__)
-LOOK_S: Final = 5.0  # file polling interval
+POLL_S: Final = 5.0  # file polling interval
 SETTLE_S: Final = 0.5  # files unchanged for this long are assumed to be fully written
 
 # Config fields that are reloadable, or derived from other fields.
@@ -118,7 +118,7 @@ class Reloads:
     async def _watch(self) -> None:
         while True:
             try:
-                async with asyncio.timeout(LOOK_S):
+                async with asyncio.timeout(POLL_S):
                     await self._requested.wait()
             except TimeoutError:
                 if await self._has_changed():

@@ -55,7 +55,7 @@ def test_failing_component_keeps_its_old_state_and_others_reload(parts, caplog):
 
 
 async def test_a_file_that_changes_while_the_node_starts_is_reloaded(parts, monkeypatch):
-    monkeypatch.setattr(reload, "LOOK_S", 0.01)
+    monkeypatch.setattr(reload, "POLL_S", 0.01)
     monkeypatch.setattr(reload, "SETTLE_S", 0.01)
     reloads, read = _reloads(parts), asyncio.Event()
     reloads.add("end", lambda _: asyncio.sleep(0, read.set()))
@@ -69,7 +69,7 @@ async def test_a_file_that_changes_while_the_node_starts_is_reloaded(parts, monk
 
 def test_changed_files_are_reloaded_automatically(parts, monkeypatch):
     """Also a replaced symlink, as Kubernetes uses."""
-    monkeypatch.setattr(reload, "LOOK_S", 0.01)
+    monkeypatch.setattr(reload, "POLL_S", 0.01)
     monkeypatch.setattr(reload, "SETTLE_S", 0.01)
 
     async def scenario():
