@@ -50,15 +50,19 @@ def check(operations: Iterable[Operation]) -> SetFaults:
             found = Counter(_values(read))
             twice.update(dict.fromkeys(value for value, count in found.items() if count > 1))
             for value in found:
-                life = lives.setdefault(value, _Lifetime())
-                if life.must_go_s < read.invoked_s:
+                lifetime = lives.setdefault(value, _Lifetime())
+                if lifetime.must_go_s < read.invoked_s:
                     resurrected[value] = None
-                elif life.may_be_s > read.ended_s:
+                elif lifetime.may_be_s > read.ended_s:
                     tried = any(each.kind == "add" and each.argument == value for each in of_key)
                     (resurrected if tried else unwritten)[value] = None
-                life.must_be_s = min(life.must_be_s, read.ended_s)
-            for value, life in lives.items():
-                if value not in found and life.must_be_s < read.invoked_s and life.may_go_s > read.ended_s:
+                lifetime.must_be_s = min(lifetime.must_be_s, read.ended_s)
+            for value, lifetime in lives.items():
+                if (
+                    value not in found
+                    and lifetime.must_be_s < read.invoked_s
+                    and lifetime.may_go_s > read.ended_s
+                ):
                     lost[value] = None
     return SetFaults(tuple(lost), tuple(resurrected), tuple(twice), tuple(unwritten))
 
@@ -79,10 +83,10 @@ def _lives(operations: Iterable[Operation]) -> dict[Hashable, _Lifetime]:
         if each.kind not in ("add", "remove") or each.ok is False:
             continue
         assert isinstance(each.argument, Hashable)
-        life = lives.setdefault(each.argument, _Lifetime())
+        lifetime = lives.setdefault(each.argument, _Lifetime())
         if each.kind == "add":
-            life.may_be_s, life.must_be_s = each.invoked_s, each.ended_s
+            lifetime.may_be_s, lifetime.must_be_s = each.invoked_s, each.ended_s
         else:
-            life.may_go_s = min(life.may_go_s, each.invoked_s)
-            life.must_go_s = min(life.must_go_s, each.ended_s)
+            lifetime.may_go_s = min(lifetime.may_go_s, each.invoked_s)
+            lifetime.must_go_s = min(lifetime.must_go_s, each.ended_s)
     return lives

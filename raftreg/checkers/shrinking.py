@@ -73,7 +73,7 @@ class CallDependencies:
         readers: defaultdict[object, list[Operation]] = defaultdict(list)
         expecting: defaultdict[int, list[Operation]] = defaultdict(list)
         # Compare-and-sets that failed, and those that expect an index that no known write produced.
-        refused, of_nobody = [], []
+        refused, unowned = [], []
         for each in among:
             if each.kind == "read" and isinstance(each.result, tuple):
                 readers[each.result[0]].append(each)
@@ -81,7 +81,7 @@ class CallDependencies:
                 if _is_refused(each):
                     refused.append(each)
                 elif each.argument[0] and each.argument[0] not in self._written:
-                    of_nobody.append(each)
+                    unowned.append(each)
                 else:
                     expecting[each.argument[0]].append(each)
         gone: set[int] = set()
@@ -95,7 +95,7 @@ class CallDependencies:
                 value = value_of(each)
                 index = self._index_of.get(value)
                 waiting += readers[value] + refused
-                waiting += of_nobody if index is None else expecting[index]
+                waiting += unowned if index is None else expecting[index]
         return gone
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from raftreg.checkers.history import Change, WatchedRead
 
-PATIENCE_S = 0.5
+WAKE_TIMEOUT_S = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +23,7 @@ class WatchFault:
 
 
 def check(
-    watches: Iterable[WatchedRead], changes: Iterable[Change], patience_s: float = PATIENCE_S
+    watches: Iterable[WatchedRead], changes: Iterable[Change], patience_s: float = WAKE_TIMEOUT_S
 ) -> list[WatchFault]:
     """Return all violations, in the order of `watches`. `changes` lists what each node applied, in order.
 
@@ -43,12 +43,12 @@ def check(
     return faults
 
 
-def _first_violation(watch: WatchedRead, changes: list[Change], patience_s: float) -> WatchFault | None:
+def _first_violation(watch: WatchedRead, changes: list[Change], timeout_s: float) -> WatchFault | None:
     """Return the first violation of one query. `changes` must be sorted by index and time."""
     next_one = bisect_right(changes, watch.after, key=lambda change: change.index)
     news = changes[next_one] if next_one < len(changes) else None
     if watch.index <= watch.after:
-        if news is not None and news.at_s + patience_s < watch.returned_s:
+        if news is not None and news.at_s + timeout_s < watch.returned_s:
             return WatchFault("missed", watch, news)
         if watch.returned_s < watch.invoked_s + watch.wait_s:
             return WatchFault("needless", watch)
@@ -59,6 +59,6 @@ def _first_violation(watch: WatchedRead, changes: list[Change], patience_s: floa
         return WatchFault("needless", watch)
     if observed.value != watch.value or observed.at_s > watch.returned_s:
         return WatchFault("wrong", watch, observed)
-    if watch.returned_s > max(news.at_s, watch.invoked_s) + patience_s:
+    if watch.returned_s > max(news.at_s, watch.invoked_s) + timeout_s:
         return WatchFault("late", watch, news)
     return None
