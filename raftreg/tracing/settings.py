@@ -37,7 +37,7 @@ class Collector:
     tls: ssl.SSLContext | None
 
 
-def are_wanted(environ: Mapping[str, str]) -> bool:
+def is_enabled(environ: Mapping[str, str]) -> bool:
     """Return whether the environment enables tracing."""
     return (
         any(environ.get(name, "").strip() for name in _option("ENDPOINT"))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from raftreg import __version__
 from raftreg.clock import Clock
 from raftreg.errors import ConfigError
-from raftreg.tracing.settings import are_wanted, read_collector, read_resource, read_sampler
+from raftreg.tracing.settings import is_enabled, read_collector, read_resource, read_sampler
 from raftreg.tracing.spans import Tracer
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ class Traces:
         """Read the environment. Without a valid endpoint, tracing stays disabled."""
         self.tracer: Tracer | None = None
         self._sender: SpanSender | None = None
-        if are_wanted(environ):
+        if is_enabled(environ):
             try:
                 collector, sampler = read_collector(environ), read_sampler(environ)
             except ConfigError as error:

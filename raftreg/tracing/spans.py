@@ -39,7 +39,7 @@ def unpack_traced(data: bytes) -> tuple[bytes, dict[int, str]]:
     raise Refused(500, "a traced call is malformed")
 
 
-KEPT_MAX: Final = 8192  # queued requests; beyond this the oldest are dropped
+QUEUED_MAX: Final = 8192  # queued requests; beyond this the oldest are dropped
 _TRACEPARENT: Final = lazy_pattern(r"(?!ff)[0-9a-f]{2}-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(?:-.*)?")
 _SAMPLED: Final = 1  # the bit in the flags of a traceparent
 _METHODS: Final = frozenset({"GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "CONNECT", "TRACE"})
@@ -175,7 +175,7 @@ class Tracer:
 
     def __init__(self, clock: Clock, sampler: Sampler = follow_caller) -> None:
         self.now, self._token, self.sampler = clock.now, clock.token, sampler
-        self.ended: deque[Span] = deque(maxlen=KEPT_MAX)
+        self.ended: deque[Span] = deque(maxlen=QUEUED_MAX)
 
     def new_id(self, size: int) -> str:
         """Return a random hexadecimal id of `size` bytes."""

@@ -5,7 +5,7 @@ import pytest
 from raftreg.api.middleware.tracing import traced
 from raftreg.clock import SystemClock
 from raftreg.tracing import ServerSpan, Span, Tracer
-from raftreg.tracing.spans import KEPT_MAX
+from raftreg.tracing.spans import QUEUED_MAX
 from tests.api.in_process import run
 from tests.asynchronous import async_test
 
@@ -55,11 +55,11 @@ def test_unsampled_trace_is_not_exported_or_propagated():
 
 def test_span_buffer_is_bounded():
     tracer = Tracer(SystemClock())
-    for number in range(KEPT_MAX + 1):
+    for number in range(QUEUED_MAX + 1):
         span = ServerSpan(tracer, "")
         span.method, span.status = "GET", number
         span.end()
-    assert (KEPT_MAX, 1) == (len(tracer.ended), tracer.ended[0].status)
+    assert (QUEUED_MAX, 1) == (len(tracer.ended), tracer.ended[0].status)
 
 
 @async_test(run)
