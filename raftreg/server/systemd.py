@@ -55,8 +55,8 @@ class Systemd:
         while True:
             failure = await self._failure_to_serve()
             status = self._registry.consensus.status()
-            is_lonely = status.leader_name is None and self._clock.now() - began >= LONELY_S
-            is_ready = is_ready or not failure or is_lonely or _is_outside(status)
+            is_alone = status.leader_name is None and self._clock.now() - began >= LONELY_S
+            is_ready = is_ready or not failure or is_alone or _is_outside(status)
             lines = [f"STATUS={_words(status, failure)}", *(["READY=1"] if is_ready else [])]
             if self._send("WATCHDOG=1", *(line for line in lines if line not in last_status)):
                 last_status = lines
