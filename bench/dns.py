@@ -11,7 +11,7 @@ from bench.harness.cli import new_parser, run_main, table
 from bench.harness.clusters import address_of, temporary_cluster
 from bench.harness.load import dns_loop, fill
 from raftreg.clock import SystemClock
-from raftreg.dns import Answerer, ZoneSettings
+from raftreg.dns import Responder, ZoneSettings
 from raftreg.model import Check, Node, Service
 from raftreg.state import QueryResult, State, StateQuery
 from raftreg.state.commands import Register, WriteRequest
@@ -48,12 +48,12 @@ def measure_in_process(seconds: float) -> Iterator[tuple[str, float]]:
     def lookup(query: StateQuery[object]) -> QueryResult[object]:
         return query.run(state)
 
-    answerer = Answerer(lookup, ZoneSettings(), SystemClock())  # type: ignore[arg-type]
+    responder = Responder(lookup, ZoneSettings(), SystemClock())  # type: ignore[arg-type]
     for title, query in cases():
         count, began = 0, time.perf_counter()
         while (elapsed := time.perf_counter() - began) < seconds:
             for _ in range(100):
-                answerer.answer(query)
+                responder.answer(query)
             count += 100
         yield title, count / elapsed
 

@@ -2,7 +2,7 @@
 
 from raftreg.api.context import ApiContext
 from raftreg.model import SERVER_SERVICE, node_id_of
-from raftreg.registry import PeerStatus, StrangerStatus
+from raftreg.registry import PeerStatus, PendingNodeStatus
 from raftreg.state.queries import ServiceNodes
 
 
@@ -14,7 +14,7 @@ def node_ids(context: ApiContext) -> dict[str, str]:
     }
 
 
-def member_uuid(context: ApiContext, member: PeerStatus | StrangerStatus) -> str:
+def member_uuid(context: ApiContext, member: PeerStatus | PendingNodeStatus) -> str:
     """Return a member's UUID, or its ID if it has none. The UUID is the incarnation, so wiping a node changes it."""
     if member.id == context.registry.consensus.status().id:
         return context.node_id

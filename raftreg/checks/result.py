@@ -18,7 +18,7 @@ class CheckOutcome(FrozenStruct, frozen=True):
 class Tail:
     """The last bytes of a stream of any length. `total` counts all bytes."""
 
-    __slots__ = ("_tail", "_size", "total")
+    __slots__ = ("_size", "_tail", "total")
 
     def __init__(self, size: int) -> None:
         self._size = size

@@ -203,8 +203,8 @@ class Sender(ABC, Generic[A]):
     ) -> Reply:
         """Return the first response with an accepted status.
 
-        Raises Refused or Denied if a node rejects the request, and the error of `_timeout_error` on timeout. With `once`,
-        each node is tried once and that error is raised as soon as all have failed.
+        Raises Refused or Denied if a node rejects the request, and the error of `_timeout_error` on timeout.
+        With `once`, each node is tried once and that error is raised as soon as all have failed.
         """
         self._counts["requests"] += 1
         self._hedges_left = min(self._hedges_left + _HEDGES_PER_REQUEST, _HEDGES_MAX)

@@ -4,7 +4,7 @@
 
 Only `server` and `recursors` do I/O. Guarantees:
 
-* `Answerer.reply` never raises. For any input it returns a message or None.
+* `Responder.reply` never raises. For any input it returns a message or None.
 * Answers need no leader and may be as old as a stale read. They reflect a change as soon as this node has applied it,
   or shortly after if the service has hundreds of instances.
 * Whether a name exists does not depend on the query type (RFC 8020). Negative answers carry the SOA (RFC 2308).
@@ -22,4 +22,4 @@ Spec: RFC 1035 (messages), 2181, 2782 (SRV), 3596 (AAAA), 6891 (EDNS), 7766 (TCP
 from raftreg.config.dns import ZoneSettings
 from raftreg.dns.responder import DnsReply, Responder
 
-__all__ = ["Answerer", "DnsReply", "ZoneSettings"]
+__all__ = ["DnsReply", "Responder", "ZoneSettings"]

@@ -22,9 +22,9 @@ from raftreg.model import Autopilot
 from raftreg.registry import (
     MemberChange,
     PeerStatus,
+    PendingNodeStatus,
     Registry,
     Status,
-    StrangerStatus,
     advice_on_pending_node,
     is_back,
     is_silent,
@@ -203,7 +203,7 @@ def _rejoin(status: Status, dead: Sequence[PeerStatus]) -> MemberChange | None:
     return None
 
 
-def _is_replacement_for(pending_node: StrangerStatus, old: PeerStatus) -> bool:
+def _is_replacement_for(pending_node: PendingNodeStatus, old: PeerStatus) -> bool:
     return pending_node.name.lower() == old.name.lower() and pending_node.connected_s >= STAYS_S
 
 
@@ -222,7 +222,7 @@ def _admission(status: Status) -> MemberChange | None:
     return None
 
 
-def _may_join(status: Status, pending_node: StrangerStatus) -> bool:
+def _may_join(status: Status, pending_node: PendingNodeStatus) -> bool:
     """Return False if a member has the node's name, or if it was removed and has not restarted since."""
     names = {peer.name.lower() for peer in status.peers}
     return pending_node.name.lower() not in names and not pending_node.was_removed

@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 _REPORTS: Final = (
     "compactions"  # a message to the leader: a report or None; the reply has those of all members
 )
-_LOOK_S: Final = 1.0
+_RECHECK_S: Final = 1.0
 _PAUSE_S: Final = 10.0  # between automatic compactions
 _POLL_S: Final = 0.1
 _WAIT_S: Final = 300.0
@@ -111,7 +111,7 @@ class Compaction:
     async def _run(self) -> None:
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(_LOOK_S):
+                async with asyncio.timeout(_RECHECK_S):
                     await self._requested.wait()
             try:
                 await self._step()

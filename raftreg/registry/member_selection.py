@@ -128,8 +128,8 @@ def _add(
     if namesakes:
         raise Refused(
             409,
-            f"{pending_node.name} is a member already, with another data directory ({namesakes[0].id}): if that is lost, "
-            f"replace it: raftreg operator raft replace {pending_node.name}",
+            f"{pending_node.name} is a member already, with another data directory ({namesakes[0].id}): "
+            f"if that is lost, replace it: raftreg operator raft replace {pending_node.name}",
         )
     return MemberChange("add", pending_node.id, standby=bool(change_request.standby))
 
@@ -150,8 +150,8 @@ def _substitute(status: Status, old: PeerStatus, by: str) -> NodeStatus:
         if others:
             raise Refused(
                 409,
-                f"{pending_node.id} has the name of another member, {others[0].id}: replace that one by it, or start it "
-                "with another --node",
+                f"{pending_node.id} has the name of another member, {others[0].id}: replace that one by it, "
+                "or start it with another --node",
             )
         return pending_node
     present = [peer for peer in status.peers if is_called(peer, named) and peer.id != old.id]

@@ -129,7 +129,7 @@ class ReadOptions(FrozenStruct, frozen=True):
 class Encodings:
     """Caches the encoded response bodies of one query result, and its encoded rows."""
 
-    __slots__ = ("_charge", "_cached", "_old_rows", "_rows", "_shared", "_subject")
+    __slots__ = ("_cached", "_charge", "_old_rows", "_rows", "_shared", "_subject")
 
     def __init__(
         self,

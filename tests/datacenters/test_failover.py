@@ -140,7 +140,7 @@ async def endpoints(site, version="", token=None):
 
 async def test_xds_clients_are_woken_by_copies_and_links(tmp_path, monkeypatch):
     quick_links(monkeypatch)
-    monkeypatch.setattr("raftreg.xds.cache._LOOK_S", 600.0)
+    monkeypatch.setattr("raftreg.xds.cache._POLL_S", 600.0)
     async with Sites(tmp_path) as sites:
         dc2 = await sites.start("dc2")
         await dc2.register("web", address="10.2.0.1")

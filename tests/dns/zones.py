@@ -3,7 +3,7 @@
 from typing import TypeVar
 
 from raftreg.clock import SystemClock
-from raftreg.dns import Answerer, ZoneSettings
+from raftreg.dns import Responder, ZoneSettings
 from raftreg.model import Check, Node, PreparedQuery, Service, ServiceQuery, Weights
 from raftreg.registry.read_cache import ResultCache
 from raftreg.state import QueryResult, State, StateQuery
@@ -37,7 +37,7 @@ class Zone:
         self.asked = 0  # queries of the state
         self.clock = Chance()
         self._answers = ResultCache(self.state)
-        self.answerer = Answerer(
+        self.answerer = Responder(
             self._lookup, settings or ZoneSettings(node_name="n1"), self.clock, lambda: self.state.index
         )
 

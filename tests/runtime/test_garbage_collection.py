@@ -124,8 +124,8 @@ def test_tables_are_untracked() -> None:
 
 @on_loop
 async def test_tables_are_untracked_before_a_full_collection(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftreg.runtime.memory.LOOK_S", 0.0)
-    monkeypatch.setattr("raftreg.runtime.memory.YOUNG_LOOK_S", 0.0)
+    monkeypatch.setattr("raftreg.runtime.memory.POLL_S", 0.0)
+    monkeypatch.setattr("raftreg.runtime.memory.YOUNG_POLL_S", 0.0)
     time, record = [0.0], {"a": [1]}
     collections = GcScheduler(lambda: False, lambda: time[0], lambda: [record])
     running = asyncio.ensure_future(collections.run())

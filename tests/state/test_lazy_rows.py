@@ -62,7 +62,7 @@ def filled() -> State:
 @pytest.fixture(params=[catalog._FEW, 0], ids=["few", "many"], autouse=True)
 def few(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Small results are built eagerly, larger ones lazily."""
-    monkeypatch.setattr(catalog, "_FEW", request.param)
+    monkeypatch.setattr(catalog, "_EAGER_ROWS_MAX", request.param)
 
 
 @pytest.mark.parametrize("query", ROWS, ids=str)

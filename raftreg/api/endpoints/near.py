@@ -39,10 +39,10 @@ def all_coordinates(context: LookupContext) -> list[Coordinate]:
 
 
 def _coordinates(context: LookupContext) -> list[Coordinate]:
-    all_coordinates = context.registry.whole.local(AllCoordinates()).value
-    names = {coordinate.node.lower() for coordinate in all_coordinates}
+    stored = context.registry.whole.local(AllCoordinates()).value
+    names = {coordinate.node.lower() for coordinate in stored}
     members = {node.name for node, _ in context.registry.whole.local(ServiceNodes(SERVER_SERVICE)).value}
-    return [*all_coordinates, *(origin(name) for name in members if name.lower() not in names)]
+    return [*stored, *(origin(name) for name in members if name.lower() not in names)]
 
 
 def nearest(

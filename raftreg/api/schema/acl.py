@@ -46,7 +46,7 @@ _SERVICE_NAME: Final = lazy_pattern(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
 _NS: Final = 10**9
 _TIME: Final = lazy_pattern(r"([^.Z+]+)(?:\.([0-9]{1,9})[0-9]*)?(Z|[+-][0-9]{2}:[0-9]{2})")
 
-_COMMON_FIELDS: Final = {
+_COMMON: Final = {
     "Namespace": NAMESPACE,
     "Partition": PARTITION,
     "CreateIndex": UINT,
@@ -85,7 +85,7 @@ TOKEN: Final = Object(
     {
         "ID": STRING, "AccessorID": STRING, "SecretID": STRING, "Description": STRING, "Policies": _LINKS,
         "Roles": _LINKS, **_IDENTITIES, "Local": BOOL, "ExpirationTime": STRING, "ExpirationTTL": DURATION,
-        "CreateTime": STRING, "Hash": ANY, "AuthMethod": STRING, "Legacy": BOOL, **_COMMON_FIELDS,
+        "CreateTime": STRING, "Hash": ANY, "AuthMethod": STRING, "Legacy": BOOL, **_COMMON,
         "AuthMethodNamespace": NAMESPACE, "Name": Scalar("unsupported", "token names: use Description"),
     },
 )  # fmt: skip
@@ -93,12 +93,12 @@ POLICY: Final = Object(
     "ACLPolicy",
     {
         "ID": STRING, "Name": STRING, "Description": STRING, "Rules": STRING, "Datacenters": STRINGS, "Hash": ANY,
-        **_COMMON_FIELDS,
+        **_COMMON,
     },
 )  # fmt: skip
 ROLE: Final = Object(
     "ACLRole",
-    {"ID": STRING, "Name": STRING, "Description": STRING, "Policies": _LINKS, **_IDENTITIES, "Hash": ANY, **_COMMON_FIELDS},
+    {"ID": STRING, "Name": STRING, "Description": STRING, "Policies": _LINKS, **_IDENTITIES, "Hash": ANY, **_COMMON},
 )  # fmt: skip
 VARIABLES: Final = _VARIABLES
 
@@ -271,7 +271,7 @@ AUTH_METHOD: Final = Object(
     "ACLAuthMethod",
     {
         "Name": STRING, "Type": STRING, "DisplayName": STRING, "Description": STRING, "MaxTokenTTL": DURATION,
-        "TokenLocality": STRING, "TokenNameFormat": STRING, "Config": ANY, **_COMMON_FIELDS,
+        "TokenLocality": STRING, "TokenNameFormat": STRING, "Config": ANY, **_COMMON,
         "NamespaceRules": Scalar("unsupported", "namespaces"),
     },
 )  # fmt: skip
@@ -279,7 +279,7 @@ BINDING_RULE: Final = Object(
     "ACLBindingRule",
     {
         "ID": STRING, "Description": STRING, "AuthMethod": STRING, "Selector": STRING, "BindType": STRING,
-        "BindName": STRING, "BindVars": VARIABLES, **_COMMON_FIELDS,
+        "BindName": STRING, "BindVars": VARIABLES, **_COMMON,
     },
 )  # fmt: skip
 LOGIN: Final = Object(

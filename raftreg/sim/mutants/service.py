@@ -127,7 +127,7 @@ def _snapshot_wakes_nobody(patches: Patches) -> None:
 
     def become(replica: Replica, decoded: Decoded) -> None:
         replica.state.become(decoded)
-        replica._tell((EVERYTHING,))
+        replica._notify((EVERYTHING,))
 
     patches.put(Replica, "become", become)
 

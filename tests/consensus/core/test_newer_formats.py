@@ -103,7 +103,7 @@ def test_entries_waiting_for_an_upgrade_are_not_held_in_memory(
     trio: Net, many: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if many == "bytes":
-        monkeypatch.setattr("raftreg.consensus.core.newer_formats.KEPT_BYTES", 1000)
+        monkeypatch.setattr("raftreg.consensus.core.newer_formats.RETAINED_BYTES", 1000)
     for raft in trio.engines.values():
         raft.member.snapshot_entries = 20 if many == "entries" else 10_000
     commands = [b"1", b"NEWER", *(b"%030d" % number for number in range(100))]
