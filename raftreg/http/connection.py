@@ -65,18 +65,18 @@ class HttpConnections(Server):
         heads: HeadCache,
         shortcut: Shortcut,
         prefixes: tuple[str, ...],
-        scheduler_for: Callable[[Sequence[bytes]], JobScheduler],
+        turns_for: Callable[[Sequence[bytes]], JobScheduler],
         per_address_max: int | None,
         known: ResponseCache,
         **options: Any,
     ) -> None:
         """`shortcut` handles requests whose target starts with one of `prefixes`, and returns the encoded response.
 
-        That is bytes, or chunks that are paced by the scheduler from `scheduler_for`. `per_address_max` limits the
+        That is bytes, or chunks that are paced by the scheduler from `turns_for`. `per_address_max` limits the
         connections per client address. `known` is the response cache.
         """
         super().__init__(handler, **options)
-        self.scheduler_for = scheduler_for
+        self.scheduler_for = turns_for
         self.per_address_max = per_address_max
         self.known = known
         self.of_addresses: Counter[str] = Counter()

@@ -210,10 +210,10 @@ class SharedRun:
 class RecordingClient:
     """One client. After a write with an unknown outcome it takes a new client number, as in Jepsen."""
 
-    def __init__(self, world: SharedRun, workload: str, rng: Stream, period_s: float = 0.0) -> None:
+    def __init__(self, world: SharedRun, workload: str, chance: Stream, period_s: float = 0.0) -> None:
         """`period_s` is the minimum interval between the starts of two requests."""
-        self.world, self.workload, self.chance = world, workload, rng
-        self._period_s, self._next_s = period_s, world.clock.now() + period_s * rng.random()
+        self.world, self.workload, self.chance = world, workload, chance
+        self._period_s, self._next_s = period_s, world.clock.now() + period_s * chance.random()
         self.number = next(world.numbers)
         self._counts = itertools.count(1)
         self._move()
