@@ -36,7 +36,7 @@ ADMIN = "bbbbbbbb-2222-3333-4444-555555555555"
 
 
 def classes(package, *names):
-    """All classes in the modules of a package that have these attributes of their own."""
+    """All classes in the modules of a package that have these attributes."""
     modules = [
         import_module(f"{package.__name__}.{one.name}") for one in pkgutil.iter_modules(package.__path__)
     ]
@@ -44,7 +44,7 @@ def classes(package, *names):
         thing
         for module in modules
         for thing in vars(module).values()
-        if isinstance(thing, type) and all(name in vars(thing) for name in names)
+        if isinstance(thing, type) and all(hasattr(thing, name) for name in names)
     }
 
 

@@ -298,7 +298,7 @@ def test_auditing_reads_bypasses_the_cache():
     run(scenario, audit=audit)
 
 
-@pytest.mark.parametrize(("name", "most"), [("ANSWERS_MAX", 10), ("BYTES_MAX", 1000)])
+@pytest.mark.parametrize(("name", "most"), [("RESPONSES_MAX", 10), ("BYTES_MAX", 1000)])
 def test_cache_is_bounded_by_count_and_size(name, most, monkeypatch):
     monkeypatch.setattr(module, name, most)
 

@@ -59,7 +59,7 @@ def filled() -> State:
     return state
 
 
-@pytest.fixture(params=[catalog._FEW, 0], ids=["few", "many"], autouse=True)
+@pytest.fixture(params=[catalog._EAGER_ROWS_MAX, 0], ids=["few", "many"], autouse=True)
 def few(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Small results are built eagerly, larger ones lazily."""
     monkeypatch.setattr(catalog, "_EAGER_ROWS_MAX", request.param)

@@ -51,7 +51,7 @@ async def test_long_lists_are_built_in_batches(node: Node, *, target: str, statu
 
 
 def test_health_by_name_yields_between_batches_of_instances(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftreg.api.endpoints.agent.health._JUDGED_MAX", INSTANCES // 4)
+    monkeypatch.setattr("raftreg.api.endpoints.agent.health._INSTANCES_AT_ONCE", INSTANCES // 4)
 
     async def scenario(node: Node) -> None:
         await register_many(node)
