@@ -9,10 +9,11 @@ from typing import Final
 
 from raftreg.access.authorizer import HIDDEN, RequiredPermission
 from raftreg.api.context import ApiContext
-from raftreg.api.hints import logged_path, quoted
+from raftreg.api.hints import HINT, logged_path, quoted
 from raftreg.api.schema.agent import CHECK_DEFINITION, SERVICE_DEFINITION
 from raftreg.api.schema.catalog import DEREGISTER, REGISTER
 from raftreg.api.schema.decode import ListOf, Object, Shape
+from raftreg.datacenters.forwarder import NoPath
 from raftreg.errors import (
     Denied,
     NoLeader,
@@ -46,6 +47,11 @@ def failure_response(error: RaftregError) -> Response:
         case Denied():
             response = text_response(error.status, error.text)
             response.headers[MISSING] = redact(error.missing)
+            return response
+        case NoPath():
+            response = text_response(error.status, error.text)
+            if error.reason:
+                response.headers[HINT] = f"the last attempt failed: {error.reason}"
             return response
         case Refused():
             return text_response(error.status, error.text)

@@ -1,6 +1,6 @@
 """Decides which requests another datacenter handles, and forwards them.
 
-They are not authorized here: the other cluster authorizes them with the caller's own token.
+They are not authorized here: the other cluster authorizes them with the caller's own token, unless that is local.
 """
 
 import re
@@ -8,43 +8,58 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Final
 
+import msgspec
 from multidict import CIMultiDict
 
 from raftreg.api.context import ApiContext
+from raftreg.api.request_options import parse_wait
 from raftreg.api.routes import EAGER, Route
 from raftreg.api.schema.decode import STRING, Object, decode_body
 from raftreg.datacenters import ALL, NO_PATH
 from raftreg.datacenters.forwarder import FORWARDED, AttemptFailed, RemoteRequest, Upload
+from raftreg.datacenters.wan_addresses import TRANSLATED, translate_json
 from raftreg.errors import Refused
 from raftreg.formats.lazy_regex import lazy_pattern
 from raftreg.http.body_limits import UNCOUNTED
 from raftreg.http.message import Request, Response
+from raftreg.model.acl import ANONYMOUS_SECRET
 
 _BY_PARAMETER: Final = (
     *("/v1/kv/", "/v1/txn", "/v1/session/", "/v1/query", "/v1/config", "/v1/event/fire/", "/v1/status/"),
-    *("/v1/operator/", "/v1/acl/", "/v1/snapshot", "/v1/raftreg/"),
+    *(
+        "/v1/operator/",
+        "/v1/acl/",
+        "/v1/snapshot",
+        "/v1/raftreg/",
+        "/v1/coordinate/node",
+        "/v1/coordinate/update",
+    ),
 )
 _BY_BODY: Final = ("/v1/catalog/register", "/v1/catalog/deregister")
 _DESTINATION: Final = Object("Request", {"Datacenter": STRING}, strict=False)
 _LOOKUPS: Final = ("/v1/catalog/", "/v1/health/")
+_WITH_ADDRESSES: Final = (*_LOOKUPS, "/v1/query/{id...}/execute")
 # Writes to these paths ignore Idempotency-Key.
 _NOT_IDEMPOTENT: Final = ("/v1/snapshot", "/v1/operator/raft/", "/v1/raftreg/members/")
 _DATACENTER: Final = re.compile(rb'"datacenter"\s*:\s*"([^"]+)"', re.IGNORECASE)
 _ESCAPED_LETTER: Final = re.compile(rb"\\u00[4-7]")
 _PARAMETER: Final = re.compile(r"[?&]dc=([^&]*)")
 _CATALOG_OPERATION: Final = re.compile(rb'"(?:node|service|check)"\s*:\s*\{', re.IGNORECASE)
-# Origin is not among them, because this node has checked it and the other one would reject it.
+# Origin is not among them, because this node has checked it and the other one would reject it. The token is set apart.
 _REQUEST_HEADERS: Final = lazy_pattern(
-    "accept|accept-encoding|authorization|cache-control|content-type|idempotency-key|last-event-id|traceparent"
-    "|tracestate|user-agent|x-request-id|x-consul-.*|x-raftreg-.*"
+    "accept|accept-encoding|cache-control|content-type|idempotency-key|last-event-id|traceparent"
+    "|tracestate|user-agent|x-request-id|x-consul-(?!token$).*|x-raftreg-.*"
 )
 # Response headers that this node sets itself.
 _OWN_HEADERS: Final = frozenset(
     {"connection", "content-length", "date", "keep-alive", "server", "transfer-encoding"}
     | {"x-consul-default-acl-policy", "x-request-id"}
 )
-_SILENCE_S: Final = 30.0  # more than a node takes to give up on a write
-_LONG_SILENCE_S: Final = 660.0  # more than the longest blocking query
+# These may take minutes.
+_SLOW: Final = (
+    *("/v1/snapshot", "/v1/operator/raft/peer", "/v1/operator/raft/transfer-leader", "/v1/raftreg/members/"),
+    *("/v1/raftreg/compact", "/v1/raftreg/events", "/v1/raftreg/doctor"),
+)
 _COPY_WAIT_S: Final = 1.0
 
 
@@ -106,10 +121,21 @@ async def forward(context: ApiContext, request: Request, route: Route, name: str
     if link is None or context.forwarder is None or FORWARDED in request.headers:
         raise Refused(500, NO_PATH)
     request.forwarded_to = name
-    remote = await context.forwarder.send(link, _remote_request(context, request, route))
+    outgoing = _remote_request(context, request, route, await _remote_token(context, request))
+    translates = link.translates and request.is_read and route.path.startswith(_WITH_ADDRESSES)
+    if translates:
+        outgoing.streams = False
+        outgoing.headers = {
+            key: text for key, text in outgoing.headers.items() if key.lower() != "accept-encoding"
+        }
+    remote = await context.forwarder.send(link, outgoing)
     headers = {str(key): value for key, value in remote.headers.items() if key.lower() not in _OWN_HEADERS}
     if remote.stream is not None:
         return Response(remote.status, headers, stream=_relay(request, remote.stream))
+    if translates and remote.status == 200:
+        body = await translate_json(b"".join(remote.chunks))
+        remote.chunks = [msgspec.json.format(body, indent=4) if "pretty" in request.query else body]
+        headers[TRANSLATED] = "true"
     index = remote.headers.get("X-Consul-Index", "")
     if remote.status == 200 and index.isdecimal() and _writes_catalog(request, route):
         await link.wait_index(int(index), _COPY_WAIT_S)
@@ -126,16 +152,34 @@ def _writes_catalog(request: Request, route: Route) -> bool:
     return request.upload is not None or bool(_CATALOG_OPERATION.search(request.body))
 
 
-def _remote_request(context: ApiContext, request: Request, route: Route) -> RemoteRequest:
+async def _remote_token(context: ApiContext, request: Request) -> str:
+    """Return the token for the other datacenter. As in Consul, a local token is replaced by the anonymous one.
+
+    That is named explicitly, so that no node on the way applies its default token.
+    """
+    secret, access = request.secret, context.access
+    if not secret or access is None:
+        return secret or ANONYMOUS_SECRET
+    if access.mode != "off" and access.acl.find(secret) is None:
+        # The token may just have been created through another node.
+        await access.registry.try_catch_up()
+    token = access.acl.find(secret)
+    return ANONYMOUS_SECRET if token is not None and token.local else secret
+
+
+def _remote_request(context: ApiContext, request: Request, route: Route, secret: str) -> RemoteRequest:
     headers = CIMultiDict(
         pair for pair in request.headers.items() if _REQUEST_HEADERS.fullmatch(pair[0].lower())
     )
+    headers["X-Consul-Token"] = secret
     for name, value in headers.items():
         if not (value.isascii() and value.replace("\t", " ").isprintable()):
             raise Refused(
                 400, f"The header {name} cannot be forwarded: percent-encode its special characters"
             )
     headers[FORWARDED] = context.datacenter
+    if request.peer:
+        headers["X-Forwarded-For"] = request.peer
     if not request.is_read:
         headers.setdefault("Idempotency-Key", context.clock.uuid())
     body: bytes | Upload = request.body
@@ -144,7 +188,9 @@ def _remote_request(context: ApiContext, request: Request, route: Route) -> Remo
         if "Content-Length" in request.headers:
             headers["Content-Length"] = request.headers["Content-Length"]
     is_eager, query = route.path.startswith(EAGER), request.query
-    target = f"{request.raw_path}?{query.text}" if query.text else request.raw_path
+    text = query.encode(without="token") if "token" in query else query.text
+    target = f"{request.raw_path}?{text}" if text else request.raw_path
+    is_blocking = request.is_read and query.get("index").strip("0") != ""
     return RemoteRequest(
         request.method,
         target,
@@ -152,7 +198,9 @@ def _remote_request(context: ApiContext, request: Request, route: Route) -> Remo
         body,
         is_idempotent=request.is_read or not route.path.startswith(_NOT_IDEMPOTENT),
         streams=request.is_read and (not is_eager or may_stream(context.datacenter, target)),
-        silence_s=_SILENCE_S if is_eager and "index" not in query else _LONG_SILENCE_S,
+        wait_s=parse_wait(query.get("wait")) if is_blocking else 0.0,
+        is_slow=route.path.startswith(_SLOW),
+        is_renewal=route.path.startswith("/v1/session/renew/"),
     )
 
 

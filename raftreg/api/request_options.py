@@ -56,7 +56,7 @@ def parse_options(context: LookupContext, request: Request) -> RequestOptions:
         options = _read_options(context, query, minimum)
         if request.shared is None or options.depends:
             return options
-        request.shared.least_s = _parse_wait(query.get("wait"))
+        request.shared.least_s = parse_wait(query.get("wait"))
         return replace(options, read=replace(options.read, sharing=request.shared))
     return _cacheable_options(query)
 
@@ -68,7 +68,7 @@ def _cacheable_options(query: HttpQuery) -> RequestOptions:
 
 
 def _read_options(context: LookupContext | None, query: HttpQuery, minimum: str) -> RequestOptions:
-    wait_s = _parse_wait(query.get("wait"))
+    wait_s = parse_wait(query.get("wait"))
     index = _parse_index(query.get("index"), "Invalid index")
     mode = _parse_mode(query)
     if index and context is not None:
@@ -101,7 +101,7 @@ def _parse_mode(query: HttpQuery) -> Literal["default", "consistent", "stale"]:
     return "stale" if "stale" in query else "default"
 
 
-def _parse_wait(text: str) -> float:
+def parse_wait(text: str) -> float:
     """Return the timeout in seconds. As in Consul, missing, zero and negative values select the default."""
     if not text:
         return WAIT_S_DEFAULT

@@ -130,8 +130,8 @@ def _print_links(links: list[dict[str, Any]]) -> None:
     table.say("")
     table.show(("Datacenter", "State", "Address", "Index", "Instances", "Age", "Round trip"), rows)
     for link in links:
-        if link["Error"]:
-            table.say(f"note: {link['Name']}: {link['Error']}")
+        for text in filter(None, (link["Error"], *link.get("Warnings", ()))):
+            table.say(f"note: {link['Name']}: {text}")
 
 
 def _ask(peer: dict[str, Any], own: dict[str, Any], client: Client) -> _Row:

@@ -27,6 +27,7 @@ _RENAMED: Final = {
     "node_name": "node",
     "data_dir": "data-dir",
     "datacenter": "dc",
+    "translate_wan_addrs": "translate-wan-addrs",
     "advertise_addr": "advertise",
     "domain": "dns-domain",
     "alt_domain": "dns-domain",

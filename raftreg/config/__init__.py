@@ -12,7 +12,7 @@ from typing import NamedTuple, TypedDict
 from msgspec import field, structs
 
 from raftreg.config.client_limits import AuditOptions, ClientLimits, connections_max
-from raftreg.config.datacenters import LinkOptions, parse_link_tokens
+from raftreg.config.datacenters import LinkOptions, parse_link_tokens, unused_link_settings
 from raftreg.config.dns import DnsOptions
 from raftreg.config.https import FILES, HttpsOptions, https_options
 from raftreg.config.proxies import Network
@@ -261,7 +261,7 @@ def _config(
         )
     doubts = [*warnings]
     management_token = read_secret(values, "acl-management-token", str, parse_secret, doubts, "uuidgen >")
-    links = _links(values, doubts)
+    links = _links(values, https, cluster_keys, doubts)
     _check_scripts(values, http, https)
     return Config(
         node=node,
@@ -319,7 +319,9 @@ def _check_scripts(values: SettingValues, http: Address | None, https: HttpsOpti
         )
 
 
-def _links(values: SettingValues, warnings: list[str]) -> LinkOptions:
+def _links(
+    values: SettingValues, https: HttpsOptions | None, cluster_keys: tuple[bytes, ...], warnings: list[str]
+) -> LinkOptions:
     """Return the links without the node's own datacenter, so that all sites can share one file."""
     named: dict[str, tuple[Address, ...]] = values.optional("datacenters", dict) or {}
     file, tokens = values.optional("datacenter-tokens-file", Path), {}
@@ -332,8 +334,25 @@ def _links(values: SettingValues, warnings: list[str]) -> LinkOptions:
             raise ConfigError(f"{source}: {file} cannot be read: {error.strerror}") from None
         except ValueError as error:
             raise ConfigError(f"{source}: {file}: {error}") from None
-    addresses = {name: some for name, some in named.items() if name != values.get("dc", str)}
-    return LinkOptions(addresses, tokens, file, values.optional("datacenter-ca-file", Path))
+    own = values.get("dc", str)
+    unused = unused_link_settings(own, named, tokens)
+    warnings += unused
+    cert_file, key_file = (values.optional(f"datacenter-{kind}-file", Path) for kind in ("cert", "key"))
+    if (cert_file is None) != (key_file is None):
+        raise ConfigError("datacenter-cert-file and datacenter-key-file belong together: set both")
+    if cert_file is None and https is not None:
+        cert_file, key_file = https.cert_file, https.key_file
+    return LinkOptions(
+        {name: some for name, some in named.items() if name != own},
+        tokens,
+        file,
+        values.optional("datacenter-ca-file", Path),
+        cert_file,
+        key_file,
+        cluster_keys[0] if cluster_keys and https is not None else None,
+        values.get("translate-wan-addrs", bool),
+        unused,
+    )
 
 
 def _audit(values: SettingValues) -> AuditOptions | None:

@@ -449,6 +449,29 @@ SETTINGS: tuple[Setting, ...] = (
         in_dev=True,
     ),
     Setting(
+        "datacenter-cert-file",
+        "PEM file with the client certificate for other datacenters, instead of this node's HTTPS certificate.",
+        parse_path,
+        metavar="FILE",
+        in_dev=True,
+    ),
+    Setting(
+        "datacenter-key-file",
+        "PEM file with the private key of `datacenter-cert-file`.",
+        parse_path,
+        metavar="FILE",
+        in_dev=True,
+    ),
+    Setting(
+        "translate-wan-addrs",
+        "Return the tagged `wan` address of nodes and instances in other datacenters.",
+        parse_switch,
+        default="false",
+        metavar="true|false",
+        is_switch=True,
+        in_dev=True,
+    ),
+    Setting(
         "timing",
         "How long the leader may be silent before an election: 120 to 180 ms for `lan`, 240 to 345 ms for `wan` "
         "(several zones).",

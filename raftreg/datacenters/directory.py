@@ -1,6 +1,7 @@
 """The links of one node, by the name of the datacenter."""
 
 import asyncio
+import math
 import ssl
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -24,24 +25,27 @@ class Datacenters:
         self.links: dict[str, Link] = {}
         self._listeners: list[Callable[[str, Sequence[Topic]], None]] = []
         self._watch = Watches()  # of blocking queries on all datacenters
-        self._tls: tuple[bytes | None, ssl.SSLContext] | None = None  # with the CAs that it trusts
+        self._tls: tuple[object, ssl.SSLContext] | None = None  # with what it was built from
+        self.warnings: tuple[str, ...] = ()  # about the settings
         local.on_topics(self._wake, keys=False)
 
     async def configure(self, options: LinkOptions) -> str:
         """Add, change and remove links. Return a description of the change, or "".
 
-        Raises ConfigError, changing nothing, if the CA file is unusable.
+        Raises ConfigError, changing nothing, if a TLS file is unusable.
         """
         tls = None
         secure = {name for name, some in options.addresses.items() if HttpsAddress in map(type, some)}
         if secure or options.ca_file is not None:
-            tls = await asyncio.to_thread(self._trusting, options.ca_file)
+            tls = await asyncio.to_thread(self._tls_context, options)
+        self.warnings = options.warnings
         changed = sorted(self.links.keys() - options.addresses.keys())
         for name in changed:
             await self.links.pop(name).close()
         for name, addresses in options.addresses.items():
-            link = self.links.get(name) or Link(name, self._local, self._notify)
-            if await link.follow(addresses, options.tokens.get(name, ""), tls if name in secure else None):
+            link = self.links.get(name) or Link(name, self._local, self._notify, self._size_limit)
+            token = options.tokens.get(name, "")
+            if await link.follow(addresses, token, tls if name in secure else None, options.translates):
                 changed.append(name)
             self.links[name] = link
         for name in changed:
@@ -51,18 +55,29 @@ class Datacenters:
     async def stop(self) -> None:
         await self.configure(LinkOptions())
 
-    def _trusting(self, ca_file: Path | None) -> ssl.SSLContext:
-        """Return a context that trusts these CAs, or the system's. It is the same one while they are unchanged."""
-        try:
-            authorities = None if ca_file is None else ca_file.read_bytes()
-            if self._tls is None or self._tls[0] != authorities:
-                context = ssl.create_default_context(cafile=ca_file)
-                trust_like_go(context)
-                self._tls = authorities, context
-        except OSError as error:
-            reason = "it is not a PEM file" if isinstance(error, ssl.SSLError) else error.strerror
-            raise ConfigError(f"datacenter-ca-file: {ca_file} cannot be read: {reason}") from None
+    def _tls_context(self, options: LinkOptions) -> ssl.SSLContext:
+        """Return the context for other datacenters. It is the same one while its files are unchanged. Blocks."""
+        files = {"ca": options.ca_file, "cert": options.cert_file, "key": options.key_file}
+        sources = options.cluster_key, [_read_file(f"datacenter-{kind}-file", files[kind]) for kind in files]
+        if self._tls is None or self._tls[0] != sources:
+            try:
+                context = ssl.create_default_context(cafile=options.ca_file)
+            except OSError:
+                text = f"datacenter-ca-file: {options.ca_file} cannot be read: it is not a PEM file"
+                raise ConfigError(text) from None
+            trust_like_go(context)
+            _load_certificate(context, options)
+            self._tls = sources, context
         return self._tls[1]
+
+    def _size_limit(self, name: str) -> float:
+        """Return the bytes that a copy may take. All copies share what the state leaves of the quota, or a quarter."""
+        quota = self._local.quota
+        if quota.limit is None:
+            return math.inf
+        others = (link.copy for link in self.links.values() if link.name != name)
+        used = sum(max(one.size_bytes, one.incoming_bytes) for one in others)
+        return max(0, max(quota.limit - quota.used, quota.limit // 4) - used)
 
     def ordered(self) -> list[Link]:
         """Return the links that are up, nearest first, and then the others by name."""
@@ -116,3 +131,22 @@ class Datacenters:
             self._watch.notify_all()
         else:
             self._watch.notify(topics)
+
+
+def _read_file(setting: str, file: Path | None) -> bytes | None:
+    try:
+        return None if file is None else file.read_bytes()
+    except OSError as error:
+        raise ConfigError(f"{setting}: {file} cannot be read: {error.strerror}") from None
+
+
+def _load_certificate(context: ssl.SSLContext, options: LinkOptions) -> None:
+    """Load the client certificate, which is sent only to a site that requires one."""
+    # Imported here, so that a node without TLS starts faster.
+    from raftreg.tls.derived_ca import CLIENTS, derived_ca, issued, load_pair
+    from raftreg.tls.files import read_pair
+
+    if options.cert_file is not None and options.key_file is not None:
+        read_pair(options.cert_file, options.key_file).load(context)
+    elif options.cluster_key is not None:
+        load_pair(context, issued(derived_ca(options.cluster_key, CLIENTS), common_name="raftreg link"))

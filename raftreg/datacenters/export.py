@@ -1,7 +1,8 @@
 """The sending side of the replication stream: turns the local catalog and its changes into frames.
 
 The event buffer only says which units changed. Each is sent with its current records, which may be newer than the
-command that changed it. The later command sends the unit again, so the copy converges and its indexes rise.
+command that changed it. So within one backlog a record is sent for its first change only, and its last change merely
+raises the indexes.
 """
 
 import hashlib
@@ -17,13 +18,15 @@ from raftreg.model.acl_rules import PermissionSet
 from raftreg.registry.event_buffer import EventBuffer
 from raftreg.state import State
 from raftreg.state.catalog import Catalog
-from raftreg.state.changes import FIELDS, Change
-from raftreg.state.sizes import check_size, node_size, service_size
+from raftreg.state.changes import FIELDS, Change, fold
+from raftreg.state.sizes import check_size
 
 _KINDS: Final = ("node", "service", "check")  # in the order of `CatalogFrame.counters`
-_COMMANDS_AT_ONCE: Final = 512
+_CHANGES_AT_ONCE: Final = 512
 _BYTES_AT_ONCE: Final = 256 * 1024  # estimated size of the records after which a frame is full
 Subject = tuple[str, str, str]  # node name, service ID, service name
+# The index of a command, the position of the change's kind in _KINDS, its subject, and the ID of its check or None.
+_Entry = tuple[int, int, Subject, str | None]
 
 
 class CatalogExport:
@@ -37,9 +40,13 @@ class CatalogExport:
         rights: PermissionSet | None,
         since: int = 0,
         epoch: str = "",
+        partial: bool = False,
     ) -> None:
-        """`rights` is None without ACLs. `since` and `epoch` describe the copy that the receiver has."""
-        self._state, self._recent, self._rights = state, recent, rights
+        """`rights` is None without ACLs. `since` and `epoch` describe the copy that the receiver has.
+
+        With `partial`, the receiver supports partial units.
+        """
+        self._state, self._recent, self._rights, self._partial = state, recent, rights, partial
         rules = None if rights is None else rights.rules_for("node", "service")
         self._epoch = hashlib.sha256(repr((cluster_id, rules)).encode()).hexdigest()[:32]
         origin, _, mark = epoch.partition(".")
@@ -101,31 +108,109 @@ class CatalogExport:
             for node, service_id, service in some:
                 if self._may_read(node, service_id, service):
                     index = catalog.service_index(service) if service_id else catalog.node_index(node)
-                    units.append(self._unit(max(lowest, index), node, service_id, service))
+                    units += self._split(self._unit(max(lowest, index), node, service_id, service))
             yield from (encode_frame(CatalogFrame("rows", 0, chunk)) for chunk in _chunks(units) if chunk)
             yield b""
         self.position = start
 
     def _changes(self) -> Iterator[bytes]:
-        """Yield the frames for the next commands. They end with a whole command."""
-        changed: list[tuple[int, str, str, str]] = []
-        counters, end = [0, 0, 0], self._state.index
-        for count, (index, changes, _, _) in enumerate(self._recent.after(self.position), 1):
-            subjects: dict[Subject, None] = {}
+        """Yield the frames for all commands up to now, unless the position becomes too old meanwhile."""
+        entries: list[_Entry] = []
+        last_changes: dict[Subject, int] = {}
+        scanned, end = self.position, self._state.index
+        while scanned < end:
+            scanned = self._scan(scanned, end, entries, last_changes)
+            if scanned < end:
+                yield b""
+                if not self._can_resume():
+                    return
+        units: list[CatalogUnit] = []
+        sent: dict[str, dict[Subject, set[str | None]]] = {}
+        sent_at: dict[Subject, int] = {}
+        counters, batch_end = [0, 0, 0], _CHANGES_AT_ONCE
+        for count, (index, kind, subject, check_id) in enumerate(entries, 1):
+            counters[kind] = index
+            new = self._unsent(index, subject, check_id, sent)
+            if not new and last_changes[subject] == index != sent_at.get(subject):
+                new = [
+                    CatalogUnit(index, *subject, check_ids=())
+                    if self._partial
+                    else self._unit(index, *subject)
+                ]
+            if new:
+                units += new
+                sent_at[subject] = index
+            is_last = count == len(entries)
+            if is_last or (entries[count][0] != index and (len(units) >= UNITS_MAX or count >= batch_end)):
+                *first, last = _chunks(units)
+                yield from (encode_frame(CatalogFrame("changes", 0, chunk)) for chunk in first)
+                self.position, units, batch_end = index, [], count + _CHANGES_AT_ONCE
+                yield encode_frame(CatalogFrame("changes", index, last, tuple(counters))) if last else b""
+                if not self._can_resume():
+                    return
+        self.position = end
+
+    def _scan(self, start: int, end: int, entries: list[_Entry], last_changes: dict[Subject, int]) -> int:
+        """Add the readable changes of some commands after `start`. Return the index up to which it has scanned."""
+        count = 0
+        for index, changes, _, _ in self._recent.after(start):
+            if index > end:
+                break
             for change in changes:
                 for subject in _subjects_of(self._state.catalog, change):
                     if self._may_read(*subject):
-                        subjects[subject] = None
-                        counters[_KINDS.index(change[0])] = index
-            changed += [(index, *subject) for subject in subjects]
-            if len(changed) >= UNITS_MAX or count == _COMMANDS_AT_ONCE:
-                end = index
-                break
-        *first, last = _chunks([self._unit(*one) for one in changed])
-        for chunk in first:
-            yield encode_frame(CatalogFrame("changes", 0, chunk))
-        self.position = end
-        yield encode_frame(CatalogFrame("changes", end, last, tuple(counters))) if last else b""
+                        check_id = change[3] if change[0] == "check" and self._partial else None
+                        entries.append((index, _KINDS.index(change[0]), subject, check_id))
+                        last_changes[subject] = index
+            count += len(changes)
+            if count >= _CHANGES_AT_ONCE:
+                return index
+        return end
+
+    def _unsent(
+        self,
+        index: int,
+        subject: Subject,
+        check_id: str | None,
+        sent: dict[str, dict[Subject, set[str | None]]],
+    ) -> list[CatalogUnit]:
+        """Return the units for a change, or none if it is in `sent`, which has check IDs by node and subject."""
+        node, service_id, _ = subject
+        of_node = sent.setdefault(fold(node), {})
+        done = of_node.setdefault(subject, set())
+        if check_id in done or (service_id and None in done):
+            return []
+        if check_id is not None:
+            done.add(check_id)
+            return [self._check_unit(index, subject, check_id)]
+        unit = self._unit(index, *subject)
+        if not service_id:
+            # The receiver skips what arrives for a node that it lacks, so that has to be sent again.
+            of_node.clear()
+            if self._partial and unit.node is not None:
+                unit = replace(unit, checks=(), check_ids=())
+        of_node[subject] = {None}
+        return self._split(unit)
+
+    def _check_unit(self, index: int, subject: Subject, check_id: str) -> CatalogUnit:
+        """Return a partial unit for one check, or the deletion of its owner."""
+        node, service_id, _ = subject
+        host = self._state.catalog.host(node)
+        service = None if host is None else host.services.get(service_id)
+        if host is None or (service_id and not (service and self._may_read(node, service_id, service.name))):
+            return CatalogUnit(index, *subject)
+        check = host.checks.get(check_id)
+        checks = _public((check,)) if check is not None and check.service_id == service_id else ()
+        return CatalogUnit(index, *subject, checks=checks, check_ids=(check_id,))
+
+    def _split(self, unit: CatalogUnit) -> list[CatalogUnit]:
+        """Give each check its own unit if together they would overfill a frame."""
+        checks = unit.checks
+        if not self._partial or len(checks) < 2 or sum(map(check_size, checks)) <= _BYTES_AT_ONCE:
+            return [unit]
+        bare = replace(unit, node=None, service=None)
+        parts = (replace(bare, checks=(check,), check_ids=(check.id,)) for check in checks)
+        return [replace(unit, checks=()), *parts]
 
     def _unit(self, index: int, node: str, service_id: str, name: str) -> CatalogUnit:
         """Return a unit with its current records, or without any if it is gone or hidden by now."""
@@ -182,6 +267,5 @@ def _chunks(units: list[CatalogUnit]) -> list[tuple[CatalogUnit, ...]]:
         if at - begin == UNITS_MAX or size > _BYTES_AT_ONCE:
             chunks.append(tuple(units[begin:at]))
             begin, size = at, 0
-        size += sum(map(check_size, unit.checks))
-        size += service_size(unit.service) if unit.service else node_size(unit.node) if unit.node else 0
+        size += unit.size()
     return [*chunks, tuple(units[begin:])]

@@ -2,21 +2,23 @@
 
 A frame is its length in four bytes, big-endian, then the msgpack array [VERSION, `CatalogFrame`]. Records have the
 rows that snapshots use. A full copy is BEGIN, any number of ROWS and CHANGES, and COMPLETE. After that, or when a
-stream resumes, CHANGES and COMPLETE alternate.
+stream resumes, CHANGES and COMPLETE alternate. Only a receiver that sends the parameter `partial` gets partial units.
 """
 
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 from raftreg.model import Check, Node, Service
 from raftreg.state import codec
 from raftreg.state.changes import fold
-from raftreg.structs import FrozenStruct
+from raftreg.state.sizes import check_size, node_size, service_size
+from raftreg.structs import LATER, FrozenStruct
 
 VERSION: Final = 1
 LENGTH_BYTES: Final = 4
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 UNITS_MAX: Final = 64  # per frame
 HEARTBEAT_S = 1.0  # the longest pause between COMPLETE frames
+NO_PERMISSION: Final = "Permission denied: the link's token may read no node"
 
 
 class CatalogUnit(FrozenStruct, frozen=True):
@@ -24,6 +26,8 @@ class CatalogUnit(FrozenStruct, frozen=True):
 
     Without a record, it does not exist. `index` is that of the command that changed it; in ROWS, it is the index of the
     service or node. `service_name` is the instance's name at that index, which may not be that of the record.
+
+    A partial unit has `check_ids`. It replaces or removes only those checks, and leaves a missing record as it is.
     """
 
     index: int
@@ -33,6 +37,12 @@ class CatalogUnit(FrozenStruct, frozen=True):
     node: Node | None = None
     service: Service | None = None
     checks: tuple[Check, ...] = ()
+    check_ids: Annotated[tuple[str, ...] | None, LATER] = None
+
+    def size(self) -> int:
+        """Return the estimated memory of its records."""
+        own = service_size(self.service) if self.service else node_size(self.node) if self.node else 0
+        return own + sum(map(check_size, self.checks))
 
     def is_consistent(self) -> bool:
         """Return whether all records belong to the node and the instance that the unit names."""

@@ -3,7 +3,7 @@
 import ipaddress
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from socket import AF_INET, inet_pton
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from msgspec import field
 from msgspec.structs import replace
@@ -12,7 +12,7 @@ from raftreg.dns import wire
 from raftreg.dns.plans import AdditionalRecord, AnswerPlan, RecordGroup
 from raftreg.dns.wire import QUESTION_NAME, encode_name, record
 from raftreg.dns.zone import Followed, ZoneQuery
-from raftreg.model import Node, PreparedQuery, RemoteNode, Service
+from raftreg.model import Node, PreparedQuery, RemoteNode, Service, WanAddresses
 from raftreg.model.instances import Instance, weight
 from raftreg.runtime.lru_cache import bounded_cache, put_bounded
 from raftreg.state import QueryResult, StateQuery
@@ -175,15 +175,26 @@ def packed(text: str) -> bytes | None:
 
 def node_place(node: Node, question_type: int) -> HostAddress | None:
     """Return a node's address for this query type, or None if it has none."""
-    return _address_place(node.address, node.tagged_addresses or {}, question_type)
+    return _address_place(node.address, _reachable(node.tagged_addresses), question_type)
 
 
 def instance_place(node: Node, service: Service, question_type: int) -> HostAddress | None:
     """Return an instance's own address, or else its node's."""
-    tagged = {name: str(given.get("Address", "")) for name, given in (service.tagged_addresses or {}).items()}
+    tagged = {
+        name: str(given.get("Address", "")) for name, given in _reachable(service.tagged_addresses).items()
+    }
     if service.address or tagged.get(_LAN[4]) or tagged.get(_LAN[6]):
         return _address_place(service.address, tagged, question_type)
     return node_place(node, question_type)
+
+
+def _reachable(tagged: Mapping[str, Any] | None) -> Mapping[str, Any]:
+    """Return tagged addresses. For a translated record, the WAN address of each family takes the place of the LAN's."""
+    if not isinstance(tagged, WanAddresses):
+        return tagged or {}
+    pairs = ((lan, tagged.get(f"wan_ipv{family}")) for family, lan in _LAN.items())
+    # An agent registration copies its own address to both by default.
+    return {lan: wan for lan, wan in pairs if wan and wan != tagged.get(lan)}
 
 
 def _address_place(address: str, tagged: Mapping[str, str], question_type: int) -> HostAddress | None:

@@ -450,6 +450,8 @@ class HttpConnection(asyncio.Protocol):
         limit, peer = server.per_address_max, transport.get_extra_info("peername")
         if limit is None or not isinstance(peer, tuple) or server.proxies.trusts(str(peer[0])):
             return
+        if peer[0] in server.proxies.relays:
+            return
         self._address = address = str(peer[0])
         server.of_addresses[address] += 1
         surplus = server.of_addresses[address] - limit

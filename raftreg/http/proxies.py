@@ -5,7 +5,9 @@ read from the right, up to the first address that is not a trusted proxy. The cl
 """
 
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from itertools import islice
@@ -29,12 +31,29 @@ class TrustedProxies:
         self._networks = tuple(networks)
         self._single = {str(network.network_address) for network in networks if network.num_addresses == 1}
         self._classify = lru_cache(_CACHED_MAX)(self._parse)
+        self.relays: Counter[str | None] = Counter()  # see `relaying`
 
     def __bool__(self) -> bool:
         return bool(self._networks)
 
     def trusts(self, address: str | None) -> bool:
         return bool(self._networks and address and self._classify(address.partition("%")[0])[1])
+
+    @contextmanager
+    def relaying(self, address: str | None) -> Iterator[None]:
+        """Mark an address as a node of a linked datacenter, whose clients count separately in the limits.
+
+        Unlike a proxy, it is not trusted with the address in audit records, key histories and registrations.
+        """
+        self.relays += Counter([address] if address else [])
+        try:
+            yield
+        finally:
+            self.relays -= Counter([address])
+
+    def relayed_client(self, request: Request) -> str:
+        """Return the address of the client for which a linked datacenter forwards the request, or ""."""
+        return next(_hops(request.headers), "")[:_ADDRESS_MAX] if request.peer in self.relays else ""
 
     def is_proxy(self, connection: ClientConnection | None) -> bool:
         return bool(self._networks) and self.trusts(remote_address(connection))

@@ -5,7 +5,7 @@ Consul's JSON field names appear only in `raftreg.api`. `create_index` and `modi
 """
 
 from collections.abc import Mapping
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from msgspec import field
 from msgspec.structs import replace
@@ -70,6 +70,10 @@ class RemoteNode(Node, frozen=True):
     """A node of another datacenter in a result that merges several. Its name is NODE.DATACENTER. It is never stored."""
 
     datacenter: str = ""
+
+
+class WanAddresses(dict[str, Any]):
+    """The tagged addresses of a remote record whose address was replaced by its WAN address. It is never stored."""
 
 
 class Weights(TableRow, frozen=True, array_like=True):

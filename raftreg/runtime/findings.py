@@ -431,7 +431,7 @@ def _xds_rejected(reports: Reports) -> Iterator[Finding]:
 def _links_down(reports: Reports) -> Iterator[Finding]:
     for name, facts in _facts_by_node(reports):
         for link in facts.get("Datacenters", ()):
-            if link["State"] == "down":
+            if link["State"] == "down" or (link["State"] == "copying" and link.get("Error")):
                 yield Finding(
                     "datacenter-down",
                     "warning",
@@ -440,6 +440,22 @@ def _links_down(reports: Reports) -> Iterator[Finding]:
                     "lookups there are outdated or fail, other requests fail, and failover skips it",
                     "check that datacenter, the network, and the settings datacenters and datacenter-tokens-file",
                 )
+
+
+def _link_warnings(reports: Reports) -> Iterator[Finding]:
+    for name, facts in _answers(reports):
+        texts = list(facts.get("DatacenterWarnings", ()))
+        for link in facts.get("Datacenters", ()):
+            texts += [f"its link to datacenter {link['Name']}: {text}" for text in link.get("Warnings", ())]
+        for text in texts:
+            yield Finding(
+                "datacenter-link",
+                "warning",
+                name,
+                text,
+                "requests for that datacenter may fail or find nothing",
+                "check that datacenter, and the settings whose names begin with datacenter",
+            )
 
 
 CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
@@ -466,6 +482,7 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "xds-skipped": _xds_skipped,
     "xds-rejected": _xds_rejected,
     "datacenter-down": _links_down,
+    "datacenter-link": _link_warnings,
 }
 
 

@@ -103,7 +103,6 @@ class Frontends:
         doors.enter_context(redacting_secrets(partial(is_token_secret, access)))
         datacenters = await self._start_links(doors)
         forwarder = Forwarder(lambda: registry.stopping, self._budgets.connections)
-        doors.push_async_callback(forwarder.close)
         context = _make_context(config, access, self._clock, metrics, node_id, end)
         setup = follow_reloads(registry, self._duties.holds, config, self._reloads)
         context = replace(
@@ -168,7 +167,7 @@ class Frontends:
         self._reloads.add(
             "configuration of datacenters",
             lambda config: datacenters.configure(config.links),
-            lambda config: (config.links.tokens_file, config.links.ca_file),
+            lambda config: config.links.files,
         )
         return datacenters
 

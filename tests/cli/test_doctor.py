@@ -83,6 +83,7 @@ FAULTS = {
     ),
     "busy": ("warning", planted(LateSeconds=0.2)),
     "xds-skipped": ("warning", planted(XDS={"Skipped": [{"Service": "web", "Problem": "bad port"}]})),
+    "datacenter-link": ("warning", planted(Datacenters=[{"Name": "dc2", "State": "up", "Warnings": ["x"]}])),
     "datacenter-down": (
         "warning",
         planted(Datacenters=[{"Name": "dc2", "State": "down", "Error": ""}, {"Name": "dc3", "State": "up"}]),

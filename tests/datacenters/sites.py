@@ -20,7 +20,7 @@ PATIENCE_S = 30
 def quick_links(monkeypatch):
     """Shorten the timeouts of links."""
     monkeypatch.setattr("raftreg.datacenters.frames.HEARTBEAT_S", 0.1)
-    monkeypatch.setattr("raftreg.datacenters.link.SILENCE_S", 0.5)
+    monkeypatch.setattr("raftreg.datacenters.endpoint.SILENCE_S", 0.5)
     monkeypatch.setattr("raftreg.datacenters.link.DOWN_S", 1.0)
     monkeypatch.setattr("raftreg.datacenters.link.RETRY_S", 0.1)
 

@@ -45,7 +45,7 @@ def test_settings_from_a_flag_and_from_toml(tmp_path):
         ("10.2.0.1:8500", "bad entry"),
         ("all=a:1", "reserved"),
         ("DC2=a:1", "bad name"),
-        ("dc_2=a:1", "bad name"),
+        ("dc.2=a:1", "bad name"),
         ("dc2=a", "bad address"),
         ("dc2=a:0", "bad address"),
         ("dc2=ftp://a:1", "bad address"),
@@ -89,8 +89,9 @@ async def test_bad_frames_mark_the_link_as_down_and_keep_the_copy(tmp_path, garb
     streams = [encode_frame(CatalogFrame("begin", 5)) + encode_frame(CatalogFrame("complete", 5))]
 
     async def respond(reader, writer):
-        is_stream = b"/v1/raftreg/catalog" in await reader.readuntil(b"\r\n\r\n")
-        writer.write(b"HTTP/1.1 200 OK\r\n\r\n" + (streams.pop() if streams and is_stream else b"") + garbage)
+        is_stream = b"since=now" not in await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\nX-Raftreg-Datacenter: dc2\r\n\r\n")
+        writer.write((streams.pop() if streams and is_stream else b"") + garbage)
         writer.close()
 
     async with await asyncio.start_server(respond, "127.0.0.1", 0) as server, Sites(tmp_path) as sites:

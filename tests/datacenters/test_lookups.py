@@ -72,7 +72,7 @@ async def test_responses_and_indexes_equal_those_of_the_origin(tmp_path):
         assert (await dc2.get("/v1/catalog/nodes?dc=dc1")).status == 500
 
 
-async def test_blocking_queries_need_one_connection(tmp_path):
+async def test_blocking_queries_need_only_the_connections_of_the_link(tmp_path):
     async def is_counted():
         return "\nraftreg_http_blocking_queries 20" in (await dc1.get("/metrics")).text
 
@@ -86,7 +86,7 @@ async def test_blocking_queries_need_one_connection(tmp_path):
         await dc2.register("db")
         await dc2.register("web")
         assert [nodes(reply) for reply in await asyncio.gather(*waiting)] == [["n1"]] * 20
-        await until(lambda: wire.connections == 1)
+        await until(lambda: wire.connections == 2)
         now = await dc1.get(WEB)
         assert (await dc1.get(f"{WEB}&index={now.index}&wait=10ms")).body == now.body
         # A node that stops does not keep its clients waiting.
@@ -233,10 +233,11 @@ async def test_default_deny_on_both_sides(tmp_path):
             await dc2.register(name)
         exporter, policy = await dc2.create_token(reads("web", "db"))
         dc1 = await sites.start("dc1", {"dc2": dc2}, acl="deny")
-        await dc1.until_up("dc2")
-        assert await names(ROOT) == []
+        await until(lambda: "Add a token to datacenter-tokens-file" in dc1.datacenters.links["dc2"].error)
+        assert (await dc1.get(WEB, token=ROOT)).status == 500
         await dc1.relink({"dc2": dc2}, tokens={"dc2": exporter["SecretID"]})
-        assert await until(lambda: names(ROOT)) == ["db", "web"]
+        await dc1.until_up("dc2")
+        assert await names(ROOT) == ["db", "web"]
 
         caller, _ = await dc1.create_token(reads("web"))
         secret = caller["SecretID"]

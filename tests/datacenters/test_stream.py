@@ -37,8 +37,8 @@ LIMITED = rights_of('service "secret" { policy = "deny" } node "private" { polic
 
 
 class Origin:
-    def __init__(self):
-        self.time_ms = 0
+    def __init__(self, partial=True):
+        self.time_ms, self.partial = 0, partial
         self.state, self.recent, self._ids = State(), EventBuffer(1), count()
         self.apply(LevelRaise(LEVEL_MAX))
 
@@ -48,7 +48,9 @@ class Origin:
             self.recent.add([self.state.apply(request)], self.time_ms)
 
     def export(self, copy, rights=None, cluster="c1"):
-        return CatalogExport(self.state, self.recent, cluster, rights, copy.state.index, copy.epoch or "")
+        return CatalogExport(
+            self.state, self.recent, cluster, rights, copy.state.index, copy.epoch or "", self.partial
+        )
 
     def send(self, copy, rights=None, cluster="c1"):
         """Bring the copy up to date, and return the frames."""
@@ -134,10 +136,13 @@ class Observer:
 
 
 @pytest.mark.parametrize("rights", [None, LIMITED], ids=["all", "limited"])
-def test_copy_converges_wherever_the_stream_is_cut(monkeypatch, rights):
+@pytest.mark.parametrize("partial", [True, False], ids=["partial", "older receiver"])
+def test_copy_converges_wherever_the_stream_is_cut(monkeypatch, rights, partial):
+    monkeypatch.setattr("raftreg.datacenters.export._CHANGES_AT_ONCE", 5)
+    monkeypatch.setattr("raftreg.datacenters.export._BYTES_AT_ONCE", 1500)
     monkeypatch.setattr("raftreg.datacenters.export.UNITS_MAX", 2)
     for seed in range(40):
-        chance, origin, observer = random.Random(seed), Origin(), Observer()
+        chance, origin, observer = random.Random(seed), Origin(partial), Observer()
         copy = observer.copy
         origin.recent.bytes_max = chance.choice((10_000, 10**9))
         for _ in range(12):

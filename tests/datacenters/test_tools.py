@@ -29,6 +29,7 @@ async def test_links_are_reported(tmp_path):
         up, down = (await dc1.get("/v1/raftreg/datacenters")).json
         assert min(up.pop("AgeMs"), up.pop("RoundTripMs")) >= 0
         assert 1 < up.pop("Index") <= dc2.server.state.index
+        assert (up.pop("Bytes") > 1000, up.pop("Warnings")) == (True, [])
         assert up == {"Name": "dc2", "State": "up", "Address": dc2.address, "Instances": 2, "Error": ""}
         assert (down["State"], down["AgeMs"], down["Instances"]) == ("down", None, 0)
 

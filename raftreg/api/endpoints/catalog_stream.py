@@ -2,12 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable
+from contextlib import AbstractContextManager
 from typing import Final
 
 from raftreg.access.guard import GuardedRegistry
 from raftreg.api.context import ApiContext
 from raftreg.api.request_options import check_datacenter, parse_unsigned
 from raftreg.datacenters import frames
+from raftreg.datacenters.endpoint import DATACENTER_HEADER, PROBE
 from raftreg.datacenters.export import CatalogExport
 from raftreg.errors import NoLeader, Refused
 from raftreg.http.message import Request, Response
@@ -25,19 +27,32 @@ _POLLS: Final = (
 
 
 async def get_catalog(context: ApiContext, request: Request) -> Response:
-    """GET /v1/raftreg/catalog: stream what the token may read, from `since` if `epoch` still applies."""
+    """GET /v1/raftreg/catalog: stream what the token may read, from `since` if `epoch` still applies.
+
+    `since=now` is a probe: it returns the name of this datacenter and, if there is a leader, the current index.
+    """
     query, registry, access = request.query, context.registry, context.access
     check_datacenter(context, query.get("dc"))
     if query.get("name") != context.datacenter:
         raise Refused(409, f'Wrong name: this is the datacenter "{context.datacenter}"')
+    consensus, mode = registry.consensus, access and access.mode
+    headers = _HEADERS | {DATACENTER_HEADER: context.datacenter}
+    if query.get("since") == PROBE:
+        is_current = consensus.has_leader() and await registry.try_catch_up()
+        return Response(200, headers | ({"X-Consul-Index": str(registry.state.index)} if is_current else {}))
     try:
         since = parse_unsigned(query.get("since") or "0")
     except Refused:
         raise Refused(400, "Invalid since: expected an index") from None
-    consensus, mode = registry.consensus, access and access.mode
     if not consensus.has_leader() or not await registry.try_catch_up():
         raise NoLeader("no leader")
-    permissions = registry.rights
+    permissions, caller = registry.rights, registry.caller if isinstance(registry, GuardedRegistry) else None
+    # An older receiver would keep its copy after this error, so it gets an empty one.
+    if caller is not None and "partial" in query and not caller.rights.reads_any("node"):
+        advice = (
+            "Grant it node and service read" if request.secret else "Add a token to datacenter-tokens-file"
+        )
+        raise Refused(403, f"{frames.NO_PERMISSION}. {advice}.")
 
     def may_continue() -> bool:
         try:
@@ -50,18 +65,25 @@ async def get_catalog(context: ApiContext, request: Request) -> Response:
         registry.state,
         registry.recent,
         consensus.status().cluster_id or context.node_id,  # An in-memory node has a new ID at each start.
-        registry.caller.rights if isinstance(registry, GuardedRegistry) else None,
+        None if caller is None else caller.rights,
         since,
         query.get("epoch"),
+        partial="partial" in query,
     )
-    return Response(200, dict(_HEADERS), stream=_stream(registry, request, export, may_continue))
+    # Where ACLs are enabled, a token is needed to be trusted with the requests of many clients.
+    relaying = context.proxies.relaying(request.peer if caller is None or request.secret else None)
+    return Response(200, headers, stream=_stream(registry, request, export, may_continue, relaying))
 
 
 async def _stream(
-    registry: Registry, request: Request, export: CatalogExport, may_continue: Callable[[], bool]
+    registry: Registry,
+    request: Request,
+    export: CatalogExport,
+    may_continue: Callable[[], bool],
+    relaying: AbstractContextManager[None],
 ) -> AsyncGenerator[bytes]:
     recent, loop, due = registry.recent, asyncio.get_running_loop(), 0.0
-    with recent.reading(request.connection) as reading:
+    with recent.reading(request.connection) as reading, relaying:
         while may_continue():
             if export.position != registry.state.index or loop.time() >= due:
                 due = loop.time() + frames.HEARTBEAT_S

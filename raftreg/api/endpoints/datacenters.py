@@ -24,7 +24,9 @@ def links_json(context: ApiContext) -> list[dict[str, object]]:
             "AgeMs": None if link.age_s is None else round(link.age_s * 1000),
             "RoundTripMs": None if link.round_trip_s is None else round(link.round_trip_s * 1000, 1),
             "Instances": link.instances,
+            "Bytes": link.copy.size_bytes,
             "Error": link.error,
+            "Warnings": link.warnings(),
         }
         for name, link in sorted(links.items())
     ]

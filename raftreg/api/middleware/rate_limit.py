@@ -10,7 +10,9 @@ from typing import Final
 from raftreg.api.context import ApiContext
 from raftreg.api.dispatch import HttpHandler
 from raftreg.api.protocols import HttpProtocol
+from raftreg.datacenters.endpoint import PROBE, STREAM_PATH
 from raftreg.http.message import Request, Response, text_response
+from raftreg.model.acl import ANONYMOUS_SECRET
 
 CLIENTS_MAX: Final = 10_000  # clients to track
 _BURST_S: Final = 1.0
@@ -67,11 +69,15 @@ def limited(
         """
         access, secret = context.access, request.secret
         accessors = access.registry.state.acl.accessors if access is not None and access.mode != "off" else {}
-        return accessors.get(secret, "") or request.peer or ""
+        accessor = "" if secret == ANONYMOUS_SECRET else accessors.get(secret, "")
+        return accessor or f"{request.peer} {context.proxies.relayed_client(request)}"
 
     async def handle_within_rate(request: Request) -> Response:
-        is_free = request.path.startswith(_FREE) or any(
-            protocol.serves(request) and protocol.is_heartbeat(request) for protocol in protocols
+        is_probe = request.path == STREAM_PATH and request.query.get("since") == PROBE
+        is_free = (
+            is_probe
+            or request.path.startswith(_FREE)
+            or any(protocol.serves(request) and protocol.is_heartbeat(request) for protocol in protocols)
         )
         wait_s = 0.0 if is_free else rates.take(client_of(request), now())
         if not wait_s:

@@ -135,7 +135,8 @@ export function cluster(app) {
       badge(t, LINK_STATUSES[link.State], t.linkStates[link.State]), html`<code>${link.Address}</code>`, t.number(link.Instances), t.number(link.Index),
       link.AgeMs >= 1000 ? age(t, -link.AgeMs, 0) : t.ms(link.AgeMs), t.ms(link.RoundTripMs),
     ])}</tr>`);
-  const linkErrors = () => links.filter((link) => link.Error).map((link) => html`<li class="notice warning">${t.linkError(link.Name, link.Error)}</li>`);
+  const linkErrors = () => links.flatMap((link) =>
+    [link.Error, ...(link.Warnings ?? [])].filter(Boolean).map((text) => html`<li class="notice warning">${t.linkError(link.Name, text)}</li>`));
 
   const pendingRow = (node) =>
     keyed(node.ID, html`<tr><th scope="row">${node.Name}</th>${cells([node.Address, age(t, -node.ConnectedSeconds * 1000, 0), node.ID])}</tr>`);

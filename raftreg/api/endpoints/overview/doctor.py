@@ -83,6 +83,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "RemovalsHeld": None if (hold := context.removal_hold) is None else hold.json(),
         "XDS": await diagnose(context.discovery, context.registry) if has_caught_up else {},
         "Datacenters": links_json(context),
+        "DatacenterWarnings": [] if context.datacenters is None else list(context.datacenters.warnings),
         "Time": round(context.registry.clock.local.wall(), 3),  # last, to be close to the response time
     }
     if "findings" in request.query:
