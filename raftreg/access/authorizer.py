@@ -226,3 +226,5 @@ class AclCaller(FrozenStruct, frozen=True):
     open: frozenset[str]  # resources that are readable without filtering
     has_token: bool  # also true if an agent token stands in
     version: int = 0  # see `AclTable.version_of`
+    # Its policies and identities that apply only in some datacenters. Without any, `rights` apply in all.
+    scoped: frozenset[object] = frozenset()

@@ -112,6 +112,8 @@ class TokenResolver(AclModeSource, Protocol):
 
     def caller(self, secret: str, client: str, kind: str = ...) -> AclCaller: ...
 
+    def remote_caller(self, caller: AclCaller, datacenter: str) -> AclCaller: ...
+
     def enter(self, secret: str, client: str) -> "GuardedRegistry": ...
 
     def is_over(self, expires_ns: int) -> bool: ...
@@ -222,7 +224,7 @@ class GuardedRegistry(ConditionalRegistry):
     def rights(self) -> Hashable:
         """The token's current permissions. Raises Refused (403) if the token is gone."""
         self.refresh()
-        return self.caller.rights, self.caller.strict
+        return self.caller.rights, self.caller.strict, self.caller.scoped
 
     def visible(self, changes: Sequence[Change]) -> tuple[Sequence[Change], Collection[object]]:
         authorizer = self._authorizer()
@@ -438,14 +440,19 @@ CLOSED: Final = _close_unguarded()
 
 
 class _RemoteGuard(GuardedRegistry):
-    """A token's view of the copy of another datacenter. The local ACLs apply."""
+    """A token's view of the copy of another datacenter. The local ACLs apply, as far as they hold there."""
 
     def __init__(self, copy: RegistryReader, local: GuardedRegistry) -> None:
         super().__init__(local._whole, local._access, local.caller)
-        self._local, self._generation = local, local._generation
+        self._local = local
         self.state, self.datacenter = copy.state, copy.datacenter
         # `over` returns this as a RegistryReader, whose members use no more of these two than a copy has.
         self._whole = self._reader = cast("Any", copy)
+        self.refresh()
+
+    def refresh(self) -> None:
+        self._local.refresh()
+        self.caller = self._access.remote_caller(self._local.caller, self.datacenter)
 
     @property
     def whole(self) -> Registry:

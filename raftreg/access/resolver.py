@@ -38,6 +38,7 @@ from raftreg.model.acl_rules import (
     stored_rules,
 )
 from raftreg.registry import ReadOptions, Registry
+from raftreg.runtime.lru_cache import put_bounded
 from raftreg.state import Topic
 from raftreg.state.changes import Changes
 from raftreg.state.commands import RestoreCommit, decode_batch, decode_request, kind_of
@@ -174,6 +175,7 @@ class AclResolver:
         self._on_change: list[Callable[[], None]] = []
         self._by_secret: dict[str, GuardedRegistry] = {}  # by secret
         self._by_client_address: dict[str, GuardedRegistry] = {}  # without a token, by address
+        self._remote_callers: dict[tuple[str, str, str, str], AclCaller] = {}
         self._rights: dict[tuple[Merged, bool], PermissionSet] = {}
         self.acl = registry.state.acl  # the tables in effect
         self._seen = self.acl, self.acl.changed
@@ -204,6 +206,7 @@ class AclResolver:
         self.generation += 1
         _drop(self._by_secret)
         _drop(self._by_client_address)
+        self._remote_callers.clear()
         for callback in self._on_change:
             callback()
 
@@ -340,8 +343,8 @@ class AclResolver:
         """Return the registry view for an unknown token, which rejects every operation with `status`."""
         return UnknownTokenRegistry(self.registry, self, self.caller("", client), status)
 
-    def caller(self, secret: str, client: str, kind: str = "default") -> AclCaller:
-        """Resolve a token to its current permissions. Raises Refused (403) if it is unknown or expired.
+    def caller(self, secret: str, client: str, kind: str = "default", datacenter: str = "") -> AclCaller:
+        """Resolve a token to its permissions here or in `datacenter`. Raises Refused (403) if it is unknown or expired.
 
         An empty secret falls back to the agent token of that `kind`, then to the anonymous token.
         """
@@ -349,7 +352,8 @@ class AclResolver:
         token = acl.find(secret or self.tokens.get(kind) or ANONYMOUS_SECRET)
         if token is None or self.is_over(token.expires_ns):
             raise Refused(403, UNKNOWN)
-        rules = merge(self._rules(acl, token))
+        grants = _grants(acl, token)
+        rules = merge(_rules(grants, datacenter or self.registry.datacenter))
         mode = self.mode
         who = token.description or token.accessor
         permissions = self._rights_of(rules, allows=mode != "deny")
@@ -367,7 +371,17 @@ class AclResolver:
             open=(strict or permissions).open,
             has_token=token.accessor != ANONYMOUS,
             version=acl.version_of(token),
+            scoped=frozenset((one.datacenters, _rules_text(one)) for one in grants if one.datacenters),
         )
+
+    def remote_caller(self, caller: AclCaller, datacenter: str) -> AclCaller:
+        """Return a current caller with the permissions that it has in another datacenter."""
+        if not caller.scoped:
+            return caller
+        key = caller.secret, caller.client, caller.kind, datacenter
+        if key not in self._remote_callers:
+            put_bounded(self._remote_callers, key, self.caller(*key), _GUARDS_MAX)
+        return self._remote_callers[key]
 
     def is_over(self, expires_ns: int) -> bool:
         """Return whether an expiration time has passed. 0 means no expiration."""
@@ -383,20 +397,24 @@ class AclResolver:
             permissions = self._rights[key] = PermissionSet(rules, allows=allows)
         return permissions
 
-    def _rules(self, acl: AclTable, token: AclToken) -> Iterator[AclRule]:
-        """Yield the rules of a token: its own, and those of its roles."""
-        roles = [acl.roles[role] for role in token.roles if role in acl.roles]
-        ids = dict.fromkeys((*token.policies, *(policy for role in roles for policy in role.policies)))
-        for policy_id in ids:
-            policy = acl.policies.get(policy_id)
-            if policy is not None and self._applies_to_datacenter(policy):
-                yield from _parsed(policy.name, policy_rules(policy))
-        for identity in (*token.identities, *(one for role in roles for one in role.identities)):
-            if self._applies_to_datacenter(identity):
-                yield from _parsed(identity.kind, identity_rules(identity))
 
-    def _applies_to_datacenter(self, record: AclPolicy | AclIdentity) -> bool:
-        return not record.datacenters or self.registry.datacenter in record.datacenters
+def _grants(acl: AclTable, token: AclToken) -> list[AclPolicy | AclIdentity]:
+    """Return the policies and identities of a token: its own, and those of its roles."""
+    roles = [acl.roles[role] for role in token.roles if role in acl.roles]
+    ids = dict.fromkeys((*token.policies, *(policy for role in roles for policy in role.policies)))
+    policies = [acl.policies[policy_id] for policy_id in ids if policy_id in acl.policies]
+    return [*policies, *token.identities, *(one for role in roles for one in role.identities)]
+
+
+def _rules_text(grant: AclPolicy | AclIdentity) -> str:
+    return policy_rules(grant) if isinstance(grant, AclPolicy) else identity_rules(grant)
+
+
+def _rules(grants: Iterable[AclPolicy | AclIdentity], datacenter: str) -> Iterator[AclRule]:
+    """Yield the rules that apply in a datacenter."""
+    for grant in grants:
+        if not grant.datacenters or datacenter in grant.datacenters:
+            yield from _parsed(grant.name if isinstance(grant, AclPolicy) else grant.kind, _rules_text(grant))
 
 
 def _drop(guards: dict[str, GuardedRegistry]) -> None:

@@ -27,6 +27,7 @@ class Datacenters:
         self._watch = Watches()  # of blocking queries on all datacenters
         self._tls: tuple[object, ssl.SSLContext] | None = None  # with what it was built from
         self.warnings: tuple[str, ...] = ()  # about the settings
+        self.translates = False  # the setting translate-wan-addrs
         local.on_topics(self._wake, keys=False)
 
     async def configure(self, options: LinkOptions) -> str:
@@ -38,7 +39,7 @@ class Datacenters:
         secure = {name for name, some in options.addresses.items() if HttpsAddress in map(type, some)}
         if secure or options.ca_file is not None:
             tls = await asyncio.to_thread(self._tls_context, options)
-        self.warnings = options.warnings
+        self.warnings, self.translates = options.warnings, options.translates
         changed = sorted(self.links.keys() - options.addresses.keys())
         for name in changed:
             await self.links.pop(name).close()

@@ -209,7 +209,8 @@ class MergedRegistry:
         if own.repeat is not None:
             own.repeat.lasts = False
         # The local result holds the encoded bodies for the latest versions of the other parts.
-        key = tuple(versions)
+        # Tokens with the same permissions here may have different ones there.
+        key = tuple(versions), self._local.rights
         kept = cast("tuple[object, Encodings] | None", own.encodings.get(ALL))
         if kept is None or kept[0] != key:
             previous = own.encodings if kept is None else kept[1]
