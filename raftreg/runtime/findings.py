@@ -443,7 +443,7 @@ def _links_down(reports: Reports) -> Iterator[Finding]:
 
 
 def _link_warnings(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _answers(reports):
+    for name, facts in _facts_by_node(reports):
         texts = list(facts.get("DatacenterWarnings", ()))
         for link in facts.get("Datacenters", ()):
             texts += [f"its link to datacenter {link['Name']}: {text}" for text in link.get("Warnings", ())]
