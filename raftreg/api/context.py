@@ -24,6 +24,7 @@ from raftreg.http.proxies import TrustedProxies
 from raftreg.model import Check
 from raftreg.registry import Registry, RegistryReader
 from raftreg.registry.compaction import Compaction
+from raftreg.runtime.event_loop import LoopAdmission
 from raftreg.runtime.lru_cache import put_bounded
 from raftreg.runtime.self_checks import NodeSetup
 from raftreg.state.silence import HOLD_PERCENT, RemovalHold
@@ -147,6 +148,7 @@ class ApiContext(FrozenStruct, Generic[View], frozen=True):
     compaction: Compaction | None = None
     level_hold: LevelHold | None = None
     removal_holds: RemovalHolds | None = None  # follows reloads, and overrides `hold_removals_above`
+    export_admission: LoopAdmission = field(default_factory=LoopAdmission)  # shared by all catalog streams
 
     @property
     def removal_hold(self: "ApiContext") -> RemovalHold | None:

@@ -4,6 +4,7 @@ import os
 import sys
 import threading
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -13,7 +14,7 @@ import click
 from raftreg.cli import output, process_group
 from raftreg.cli.environment import client_for
 from raftreg.cli.lock_process import supervise
-from raftreg.cli.options import http_address
+from raftreg.cli.options import datacenter, http_address
 from raftreg.cli.transport import Client, CommandFailed, call_with_timeout
 from raftreg.cli.typos import warn_about_keys
 from raftreg.client.lock_keys import (
@@ -39,7 +40,25 @@ EXIT_LOST: Final = 1
 _CLEANUP_S: Final = 2.0  # timeout for releasing a lost lock, as the node may hang
 
 
+class _LockCommand(click.Command):
+    """Leaves a --dc that follows COMMAND to COMMAND, which may be another raftreg command."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        words = list(args)
+        for at, word in enumerate(args):
+            if word.partition("=")[0] == "--dc":
+                with suppress(click.UsageError):
+                    before = self.make_parser(ctx).parse_args(words[:at])[0]
+                    if isinstance(before.get("command"), tuple) and before["command"]:
+                        # No real argument contains a NUL.
+                        words[at] = f"\0{word}"
+        rest = super().parse_args(ctx, words)
+        ctx.params["command"] = tuple(word.removeprefix("\0") for word in ctx.params.get("command") or ())
+        return rest
+
+
 @click.command(
+    cls=_LockCommand,
     context_settings={"ignore_unknown_options": True},
     short_help="Run a command while holding a distributed lock.",
 )
@@ -57,6 +76,7 @@ _CLEANUP_S: Final = 2.0  # timeout for releasing a lost lock, as the node may ha
 @click.option(
     "--name", default="", metavar="TEXT", help="Name of the session, shown by raftreg session list."
 )
+@datacenter
 @http_address
 def lock(
     prefix: str, command: tuple[str, ...], ttl: str, timeout: str | None, name: str, http_addr: str | None

@@ -19,7 +19,7 @@ import click
 from raftreg.api.schema.snapshot_archive import Meta, pack, unpack_all
 from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
-from raftreg.cli.options import CommandGroup, http_address, output, read_bytes
+from raftreg.cli.options import DATACENTER, CommandGroup, datacenter, http_address, output, read_bytes
 from raftreg.cli.output import progress
 from raftreg.cli.transport import Client, CommandFailed, Timeouts
 from raftreg.clock import Clock, SystemClock
@@ -179,6 +179,7 @@ class _Job:
     type=click.Path(path_type=Path),
     help="Read the data directory of a stopped node instead of contacting a node.",
 )
+@datacenter
 @http_address
 def save(
     target: str,
@@ -207,6 +208,8 @@ def save(
         raise ConfigError(f"--keep requires a directory: use {target}/")
     if data_dir is None:
         job = _Job(partial(_download, client_for(http_addr, _SAVING), stale), path, keep, command)
+    elif DATACENTER in click.get_current_context().meta:
+        raise ConfigError("--dc needs a running node: omit --data-dir")
     elif every_s is None:
         job = _Job(partial(_read_directory, data_dir), path, keep, command)
     else:

@@ -317,6 +317,7 @@ def _connect_within(seconds: float, connection: http.client.HTTPConnection) -> N
 
 WAITING_S = 1.0  # before reporting that there is no leader
 _ERROR_LINES_MAX = 5
+_OUTDATED_S: Final = 5  # the age at which a copy of another datacenter is reported
 NO_LEADER = b"No cluster leader"  # response body when no leader is elected in time
 
 
@@ -403,7 +404,7 @@ class CommandClient:
         self._timeouts = patience or Timeouts()
         self._token = token
         self._tls = tls
-        self._has_warned = False
+        self._has_warned = self._is_outdated = False
         self._has_reported_wait = False  # since the last response of a node with a leader
         self._addresses = addresses
         self._is_default = is_default
@@ -475,6 +476,8 @@ class CommandClient:
             raise self._refusal(response, self._requests.address_of(reply.node))
         if method == "GET" and response.status in (200, 404):
             self._warn_if_filtered(response)
+            if self.datacenter and path.startswith(("/v1/catalog/", "/v1/health/")):
+                self._warn_if_outdated(response)
         return response
 
     def get(self, path: str, parameters: Mapping[str, object] | None = None) -> CommandResponse:
@@ -560,6 +563,17 @@ class CommandClient:
     def failure(self, response: CommandResponse) -> CommandFailed:
         """Return the error that `call` would have raised for the last response, had its status not been accepted."""
         return self._refusal(response, self.address)
+
+    def _warn_if_outdated(self, response: CommandResponse) -> None:
+        """Warn once per outage that a lookup was served from the last copy of another datacenter."""
+        age_ms = response.headers.get("x-consul-lastcontact", "")
+        age_s = int(age_ms) // 1000 if age_ms.isdecimal() else 0
+        is_down = response.headers.get("x-consul-knownleader") == "false" and age_ms != "0"
+        if (is_down or age_s >= _OUTDATED_S) and not self._is_outdated:
+            output.warn(
+                f"the result comes from a copy of {self.datacenter} that is {age_s} s old; raftreg status shows why"
+            )
+        self._is_outdated = is_down or age_s >= _OUTDATED_S
 
     def _warn_if_filtered(self, response: CommandResponse) -> None:
         """Warn once if ACLs filtered a response, because an empty list looks like an empty registry."""

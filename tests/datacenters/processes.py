@@ -9,13 +9,14 @@ from tests.e2e.cluster import Cluster, Node, free_ports, wait_until
 
 
 @contextmanager
-def linked_nodes(folder: Path, count: int = 2) -> Iterator[list[Node]]:
-    """Run dc1, dc2 and so on with DNS and xDS. Every node is named n1."""
+def linked_nodes(folder: Path, count: int = 2, environs=None) -> Iterator[list[Node]]:
+    """Run dc1, dc2 and so on with DNS and xDS. Every node is named n1. `environs` has variables by datacenter."""
     with ExitStack() as stack:
         names = [f"dc{number}" for number in range(1, count + 1)]
         nodes = [stack.enter_context(Cluster(folder / name, 1, dc=name))["n1"] for name in names]
         links = ",".join(f"{name}=127.0.0.1:{node.http}" for name, node in zip(names, nodes, strict=True))
-        for node in nodes:
+        for name, node in zip(names, nodes, strict=True):
+            node.environ |= (environs or {}).get(name, {})
             dns, xds = (f"127.0.0.1:{port}" for port in free_ports(2))
             node.arguments[node.arguments.index("--dns") + 1] = dns
             node.arguments += ["--xds", xds, "--datacenters", links]

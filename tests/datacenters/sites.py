@@ -23,6 +23,7 @@ def quick_links(monkeypatch):
     monkeypatch.setattr("raftreg.datacenters.endpoint.SILENCE_S", 0.5)
     monkeypatch.setattr("raftreg.datacenters.link.DOWN_S", 1.0)
     monkeypatch.setattr("raftreg.datacenters.link.RETRY_S", 0.1)
+    monkeypatch.setattr("raftreg.datacenters.forwarder._POLL_S", 0.05)
 
 
 @dataclass
@@ -46,13 +47,20 @@ class Reply:
 
 
 class Wire:
-    """A TCP proxy on loopback that delays data in each direction, or loses it."""
+    """A TCP proxy on loopback that delays, throttles or loses data, and resets connections."""
 
     def __init__(self, port: int, delay_s: float = 0.0) -> None:
         self.port, self.delay_s = port, delay_s
-        self.connections = 0  # open now
+        self.rate = None  # bytes per second from the target, for each connection
+        self.received = 0  # bytes from the target
         self._is_dropping = False
         self._tasks = set()
+        self._writers = set()  # to the clients
+        self._forgotten = set()
+
+    @property
+    def connections(self) -> int:
+        return len(self._writers)
 
     async def start(self) -> None:
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
@@ -71,23 +79,36 @@ class Wire:
     def restore(self) -> None:
         self._is_dropping = False
 
+    def forget(self) -> None:
+        """Silence the open connections, like a firewall that has lost its state. New ones work."""
+        self._forgotten |= self._writers
+
+    def reset(self) -> None:
+        """Abort the open connections on the side of the clients."""
+        for writer in self._writers:
+            writer.transport.abort()
+
     async def _serve(self, reader, writer):
         self._tasks.add(asyncio.current_task())
-        self.connections += 1
+        self._writers.add(writer)
         try:
             with suppress(OSError, asyncio.CancelledError):
                 far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self.port)
-                await asyncio.gather(self._pass(reader, far_writer), self._pass(far_reader, writer))
+                directions = self._pass(reader, far_writer, writer), self._pass(far_reader, writer, writer)
+                await asyncio.gather(*directions, return_exceptions=True)
         finally:
-            self.connections -= 1
+            self._writers.discard(writer)
             writer.close()
 
-    async def _pass(self, reader, writer):
+    async def _pass(self, reader, writer, client):
         loop, is_broken, due = asyncio.get_running_loop(), False, 0.0
         try:
-            while data := await reader.read(65536):
-                is_broken = is_broken or self._is_dropping
+            while data := await reader.read(1024 if self.rate else 65536):
+                is_broken = is_broken or self._is_dropping or client in self._forgotten
                 if not is_broken:
+                    self.received += len(data) if writer is client else 0
+                    if self.rate and writer is client:
+                        await asyncio.sleep(len(data) / self.rate)
                     # Timers have a resolution of a millisecond, and equal ones run in any order.
                     due = max(loop.time() + self.delay_s, due + 0.002)
                     loop.call_at(due, lambda data=data: writer.is_closing() or writer.write(data))
@@ -102,12 +123,12 @@ class Site:
     def __init__(self, name, folder, session, flags):
         self.name, self._session = name, session
         self._tokens_file = folder / f"{name}.tokens"
-        self._flags = {"dc": name, "node": "n0", "http": "127.0.0.1:0", "dns": "off"} | flags
+        self.flags = {"dc": name, "node": "n0", "http": "127.0.0.1:0", "dns": "off"} | flags
         self._environ = {"RAFTREG_ACL_MANAGEMENT_TOKEN": ROOT} if flags.get("acl", "off") != "off" else {}
         self._stack = AsyncExitStack()
 
     def _load(self):
-        return load(self._flags, self._environ, in_dev=True)
+        return load(self.flags, self._environ, in_dev=True)
 
     def _set_links(self, links, tokens):
         """`links` maps names to a Site, a Wire, an address, or a list of those."""
@@ -116,11 +137,11 @@ class Site:
             for name, some in links.items()
             for one in (some if isinstance(some, list) else [some])
         ]
-        self._flags["datacenters"] = ",".join(entries) or None
+        self.flags["datacenters"] = ",".join(entries) or None
         if tokens is not None:
             self._tokens_file.touch(0o600)
             self._tokens_file.write_text("".join(f"{name}={secret}\n" for name, secret in tokens.items()))
-            self._flags["datacenter-tokens-file"] = str(self._tokens_file)
+            self.flags["datacenter-tokens-file"] = str(self._tokens_file)
 
     async def start(self, links, tokens):
         self._set_links(links, tokens)
@@ -175,10 +196,10 @@ class Site:
         }
         assert (await self.put("/v1/catalog/register", body, token=self._environ and ROOT)).json
 
-    async def create_token(self, rules, secret=None):
-        """Create a token with its own policy. Return both as the API does."""
+    async def create_token(self, rules, secret=None, **fields):
+        """Create a token with its own policy, which gets further `fields`. Return both as the API does."""
         name = f"policy-{self.server.state.index}"
-        policy = (await self.put("/v1/acl/policy", {"Name": name, "Rules": rules}, token=ROOT)).json
+        policy = (await self.put("/v1/acl/policy", {"Name": name, "Rules": rules} | fields, token=ROOT)).json
         body = {"Policies": [{"ID": policy["ID"]}]} | ({"SecretID": secret} if secret else {})
         return (await self.put("/v1/acl/token", body, token=ROOT)).json, policy
 

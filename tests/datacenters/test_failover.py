@@ -185,3 +185,33 @@ async def test_the_links_token_grants_callers_nothing(tmp_path):
             assert (await execute(dc1, "plain", token))[2] == visible
             assert (await execute(dc1, "own", token))[2] == ["10.2.0.1"]
             assert (await endpoints(dc1, token=token))[1] == visible
+
+
+async def test_wan_addresses_are_translated_for_all_protocols(tmp_path):
+    async with Sites(tmp_path) as sites:
+        dc2 = await sites.start("dc2")
+        dc1 = await start_with_dns(sites, {"dc2": dc2}, translate_wan_addrs=True)
+        tagged = {"wan": {"Address": "198.51.100.2", "Port": 8443}}
+        await dc2.register("web", Address="10.2.0.1", TaggedAddresses=tagged)
+        await dc1.register("own", Address="10.1.0.1", TaggedAddresses=tagged)
+        node = {"Node": "n2", "Address": "10.2.0.9", "TaggedAddresses": {"wan": "198.51.100.9"}}
+        assert (await dc2.put("/v1/catalog/register", node | {"Service": {"Service": "db"}})).json
+        await dc1.until_copied(dc2)
+        for mode in ("", "&consistent"):
+            reply = await dc1.get(f"/v1/health/service/web?dc=dc2{mode}")
+            service = reply.json[0]["Service"]
+            assert (service["Address"], service["Port"]) == ("198.51.100.2", 8443)
+            assert reply.headers["X-Consul-Translate-Addresses"] == "true"
+            assert (await dc1.get(f"/v1/catalog/service/db?dc=dc2{mode}")).json[0][
+                "Address"
+            ] == "198.51.100.9"
+        assert await dig(dc1, "web.service.dc2") == ["198.51.100.2"]
+        assert await dig(dc1, "db.service.dc2") == await dig(dc1, "n2.node.dc2") == ["198.51.100.9"]
+        assert await dig(dc1, "own.service.all") == ["10.1.0.1"]
+        resolver = {"Kind": "service-resolver", "Name": "web", "Redirect": {"Datacenter": "dc2"}}
+        assert (await dc1.put("/v1/config", resolver)).json
+        assert (await endpoints(dc1))[1] == ["198.51.100.2"]
+
+        dc1.flags["translate-wan-addrs"] = "false"
+        await dc1.relink({"dc2": dc2})
+        await expect_dns(dc1, "web.service.dc2", ["10.2.0.1"])

@@ -1,7 +1,7 @@
 """/v1/raftreg/catalog: the replication stream from which other datacenters copy this catalog."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import AbstractContextManager
 from typing import Final
 
@@ -13,7 +13,7 @@ from raftreg.datacenters.endpoint import DATACENTER_HEADER, PROBE
 from raftreg.datacenters.export import CatalogExport
 from raftreg.errors import NoLeader, Refused
 from raftreg.http.message import Request, Response
-from raftreg.registry import Registry
+from raftreg.runtime.event_loop import LoopAdmission
 
 _HEADERS: Final = {
     "Content-Type": "application/octet-stream",
@@ -21,9 +21,8 @@ _HEADERS: Final = {
     "X-Accel-Buffering": "no",  # disables buffering in proxies such as nginx
 }
 _BATCH_S: Final = 0.02  # how long changes are collected while they keep coming
-_POLLS: Final = (
-    5  # per heartbeat, for writes without a change, and for the loss of the leader or of a permission
-)
+# Per heartbeat, to notice writes without a change, and the loss of the leader or of a permission.
+_POLLS: Final = 5
 
 
 async def get_catalog(context: ApiContext, request: Request) -> Response:
@@ -72,22 +71,24 @@ async def get_catalog(context: ApiContext, request: Request) -> Response:
     )
     # Where ACLs are enabled, a token is needed to be trusted with the requests of many clients.
     relaying = context.proxies.relaying(request.peer if caller is None or request.secret else None)
-    return Response(200, headers, stream=_stream(registry, request, export, may_continue, relaying))
+    return Response(200, headers, stream=_stream(context, request, export, may_continue, relaying))
 
 
 async def _stream(
-    registry: Registry,
+    context: ApiContext,
     request: Request,
     export: CatalogExport,
     may_continue: Callable[[], bool],
     relaying: AbstractContextManager[None],
 ) -> AsyncGenerator[bytes]:
+    registry = context.registry
     recent, loop, due = registry.recent, asyncio.get_running_loop(), 0.0
     with recent.reading(request.connection) as reading, relaying:
         while may_continue():
             if export.position != registry.state.index or loop.time() >= due:
                 due = loop.time() + frames.HEARTBEAT_S
-                for data in export.catch_up():
+                steps = export.catch_up()
+                while (data := await _next_step(context.export_admission, steps)) is not None:
                     if not may_continue():
                         return
                     reading.sending_since = recent.taken
@@ -98,3 +99,19 @@ async def _stream(
                 await recent.wait(min(frames.HEARTBEAT_S / _POLLS, due - loop.time()))
             else:
                 await asyncio.sleep(_BATCH_S)
+
+
+def _next_step(admission: LoopAdmission, steps: Iterator[bytes]) -> asyncio.Future[bytes | None]:
+    """Produce the next frame within the time that all streams share in an event loop iteration. None is the end."""
+    result: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
+
+    def step() -> None:
+        if not result.cancelled():
+            try:
+                result.set_result(next(steps, None))
+            except Exception as error:
+                result.set_exception(error)
+
+    if admission.admits(step):
+        step()
+    return result

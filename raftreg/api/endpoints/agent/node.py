@@ -4,7 +4,7 @@ import asyncio
 import logging
 import os
 import platform
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterator
 from datetime import UTC, datetime
 from typing import Final
 
@@ -23,12 +23,12 @@ from raftreg.api.schema.encode import Json
 from raftreg.errors import Refused
 from raftreg.formats.addresses import Address, parse_address
 from raftreg.http.message import Request, Response, text_response
-from raftreg.model import HTTP_META, SERVER_SERVICE
+from raftreg.model import ACL_META, HTTP_META, SERVER_SERVICE
 from raftreg.registry import MemberChangeRequest, PeerStatus, Status, is_silent
 from raftreg.runtime.logs import Tap
 from raftreg.state.commands import Deregister, Rehome
 from raftreg.state.outages import outage_of
-from raftreg.state.queries import ServiceNodes
+from raftreg.state.queries import NodeChecks, ServiceNodes
 from raftreg.versions import CONSUL
 
 # --- Join, leave and force-leave: Consul's Serf operations, mapped to Raft membership changes
@@ -245,7 +245,7 @@ async def get_self(context: ApiContext, request: Request) -> Response:
 
 
 async def get_members(context: ApiContext, request: Request) -> Response:
-    """GET /v1/agent/members: return the nodes of the cluster. `?wan` returns the same, named as in Consul's WAN pool.
+    """GET /v1/agent/members: return the nodes of the cluster. `?wan` adds those of linked datacenters.
 
     The leader decides whether a member has failed. Without a leader, this node's own connections decide.
     """
@@ -269,10 +269,34 @@ async def get_members(context: ApiContext, request: Request) -> Response:
         if "wan" in request.query:
             member["Name"] = f"{peer.name}.{context.datacenter}"
         member["Status"] = _FAILED if failed else _ALIVE
-        if predicate is None or predicate.matches(member):
-            members.append(member)
-    response = json_response(members, pretty=options.pretty)
-    return mark_filtered(context, response, hidden=len(status.peers) - len(peers))
+        members.append(member)
+    hidden = len(status.peers) - len(peers)
+    if "wan" in request.query:
+        remote = list(_remote_members(context))
+        members += filter(None, remote)
+        hidden += remote.count(None)
+    members = [member for member in members if predicate is None or predicate.matches(member)]
+    return mark_filtered(context, json_response(members, pretty=options.pretty), hidden=hidden)
+
+
+def _remote_members(context: ApiContext) -> Iterator[Json | None]:
+    """Yield the members in the copies of other datacenters, or None for one that the token may not read."""
+    links = {} if context.datacenters is None else context.datacenters.links
+    for name, link in sorted(links.items()):
+        view = context.registry.over(link.registry)
+        for node, service in link.registry.local(ServiceNodes(SERVER_SERVICE)).value:
+            meta = service.meta or {}
+            if service.id != SERVER_SERVICE or "raft_version" not in meta:
+                continue
+            # Each member has a node check, which needs the same permission.
+            if not view.local(NodeChecks(node.name)).value:
+                yield None
+                continue
+            address = f"{node.address}:{service.port}"
+            peer = PeerStatus("", f"{node.name}.{name}", address, True, link.is_up, None)
+            member = _member_json(peer, node.id, name, has_acls=ACL_META in meta)
+            is_alive = link.is_up and outage_of(link.copy.state.catalog, node.name) is None
+            yield member | {"Status": _ALIVE if is_alive else _FAILED}
 
 
 def _dns_addresses(context: ApiContext) -> list[str]:
@@ -300,11 +324,16 @@ def _own_member(context: ApiContext, status: Status) -> Json:
 
 
 def _member(context: ApiContext, peer: PeerStatus, node_id: str) -> Json:
+    has_acls = context.access is not None and context.access.mode != "off"
+    return _member_json(peer, node_id, context.datacenter, has_acls=has_acls)
+
+
+def _member_json(peer: PeerStatus, node_id: str, datacenter: str, *, has_acls: bool) -> Json:
     host, _, port = peer.address.rpartition(":")
     tags = {
-        "acls": "0" if context.access is None or context.access.mode == "off" else "1",
+        "acls": "1" if has_acls else "0",
         "build": f"{CONSUL}:",  # Consul adds its commit. Nomad considers a build without a colon too old.
-        "dc": context.datacenter,
+        "dc": datacenter,
         "id": node_id,
         "port": port,
         "raft_vsn": "3",

@@ -1,0 +1,112 @@
+"""What users of Consul's WAN federation expect of links."""
+
+import asyncio
+import sys
+
+import pytest
+
+from tests.asynchronous import until
+from tests.datacenters.sites import ROOT, Sites, quick_links
+from tests.datacenters.test_forwarding import pair
+from tests.datacenters.test_network import wired
+from tests.datacenters.test_tools import run
+
+pytestmark = pytest.mark.slow
+
+
+async def test_forwarding_works_without_the_stream(tmp_path):
+    async with Sites(tmp_path) as sites:
+        dc1 = await sites.start("dc1", {"us_east": await sites.start("us_east", acl="deny")})
+        await until(lambda: "403" in dc1.datacenters.links["us_east"].error)
+        assert (await dc1.put("/v1/kv/a?dc=us_east", "x", token=ROOT)).json
+        assert (await dc1.get("/v1/kv/a?dc=us_east&stale&raw", token=ROOT)).text == "x"
+        assert [
+            row["Node"] for row in (await dc1.get("/v1/coordinate/nodes?dc=us_east", token=ROOT)).json
+        ] == ["n0"]
+
+
+async def test_wan_members_include_linked_datacenters(tmp_path, monkeypatch):
+    quick_links(monkeypatch)
+    async with Sites(tmp_path) as sites:
+        dc1, dc2 = await pair(sites, acl="deny")
+        await dc1.until_copied(dc2)
+
+        async def members(query, token=ROOT):
+            rows = (await dc1.get(f"/v1/agent/members?{query}", token=token)).json
+            return [(row["Name"], row["Tags"]["dc"], row["Status"]) for row in rows]
+
+        own, remote = ("n0.dc1", "dc1", 1), ("n0.dc2", "dc2", 1)
+        assert await members("") == [("n0", "dc1", 1)]
+        assert await members("wan=1") == [own, remote]
+        for name, member in (("dc1", own), ("dc2", remote)):
+            token, _ = await dc1.create_token('node_prefix "" { policy = "read" }', Datacenters=[name])
+            assert await members("wan=1", token["SecretID"]) == [member]
+        await dc2.stop()
+        await until(lambda: not dc1.datacenters.links["dc2"].is_up)
+        assert await members("wan=1") == [own, ("n0.dc2", "dc2", 4)]
+
+
+async def test_lock_and_snapshot_take_a_datacenter(tmp_path):
+    async with Sites(tmp_path) as sites:
+        dc1, dc2 = await pair(sites)
+        await until(lambda: all(site.server.state.catalog.host("n0") for site in (dc1, dc2)))
+        log = tmp_path / "arguments"
+        program = tmp_path / "job.py"
+        program.write_text(f"import sys; open({str(log)!r}, 'w').write(' '.join(sys.argv[1:]))")
+
+        async def lock(*words):
+            process = await asyncio.create_subprocess_exec(
+                sys.executable, "-m", "raftreg", "lock", "--http-addr", dc1.address, *words
+            )
+            assert await process.wait() == 0
+
+        await lock("remote", "--dc", "dc2", sys.executable, program)
+        await lock("local", sys.executable, program, "--dc", "dc2")
+        assert log.read_text() == "--dc dc2"
+        assert (await dc1.get("/v1/kv/?keys")).json == ["local/.lock"]
+        assert (await dc2.get("/v1/kv/?keys")).json == ["remote/.lock"]
+
+        file = tmp_path / "dc2.snap"
+        assert (await run(dc1, "snapshot", "save", str(file), "--dc", "dc2")).exit_code == 0
+        assert (await dc1.put("/v1/snapshot", file.read_bytes())).status == 200
+        assert (await dc1.get("/v1/kv/?keys")).json == ["remote/.lock"]
+        offline = await run(dc1, "snapshot", "save", str(file), "--dc", "dc2", "--data-dir", str(tmp_path))
+        assert "omit --data-dir" in offline.stderr
+
+
+async def test_the_command_line_reports_an_old_copy(tmp_path, monkeypatch):
+    quick_links(monkeypatch)
+    async with Sites(tmp_path) as sites:
+        dc1, dc2, wire = await wired(sites)
+        await dc2.register("web", address="10.2.0.1")
+        await dc1.until_copied(dc2)
+        assert (await run(dc1, "services", "find", "web", "--dc", "dc2")).stderr == ""
+        wire.drop()
+        await until(lambda: not dc1.datacenters.links["dc2"].is_up)
+        for words in (("services", "find", "web"), ("services",)):
+            result = await run(dc1, *words, "--dc", "dc2")
+            assert (result.exit_code, "web" in result.stdout) == (0, True)
+            assert result.stderr.count("comes from a copy of dc2 that is") == 1
+
+
+@pytest.mark.parametrize("parameter", ["near=_agent", "merge-central-config"])
+async def test_a_parameter_that_a_copy_cannot_honour_is_rejected(tmp_path, parameter):
+    async with Sites(tmp_path) as sites:
+        dc1, _ = await pair(sites)
+        for dc in ("dc2", "*"):
+            reply = await dc1.get(f"/v1/health/service/web?dc={dc}&{parameter}")
+            assert (reply.status, parameter.partition("=")[0] in reply.text) == (400, True)
+        assert (await dc1.get(f"/v1/health/service/web?dc=dc2&consistent&{parameter}")).json == []
+
+
+async def test_each_client_of_a_linked_node_has_its_own_rate_limit(tmp_path):
+    async with Sites(tmp_path) as sites:
+        dc2 = await sites.start("dc2", client_rate=5)
+        dc1 = await sites.start("dc1", {"dc2": dc2}, trusted_proxies="127.0.0.1")
+        await dc1.until_up("dc2")
+
+        async def status(client):
+            return (await dc1.get("/v1/kv/a?dc=dc2", headers={"X-Forwarded-For": client})).status
+
+        assert {await status(f"10.0.0.{number}") for number in range(50)} == {404}
+        assert 429 in await asyncio.gather(*(status("10.0.1.1") for _ in range(50)))
