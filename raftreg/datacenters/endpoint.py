@@ -124,7 +124,7 @@ class Endpoint:
         await asyncio.wait((probing,))
         return None if probing.cancelled() else probing.result()
 
-    async def _probe(self) -> ProbeResult | None:
+    async def _probe(self, *, may_retry: bool = True) -> ProbeResult | None:
         times = {"sent_at": self._now()}
         try:
             async with (
@@ -142,6 +142,10 @@ class Endpoint:
                 round_trip_s = self._now() - times["sent_at"]
                 text = await read_reason(response)
         except (aiohttp.ClientError, OSError, ValueError) as error:
+            if pool.is_broken and may_retry:
+                # That connection was given up meanwhile, so its failure says nothing about new ones.
+                drop_tracebacks(error)
+                return await self._probe(may_retry=False)
             self.problem = describe(error)
             await self.reset(is_broken=True)
             return None

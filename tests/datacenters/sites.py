@@ -1,6 +1,7 @@
 """Linked datacenters in the test's own process, each with one in-memory node, and a TCP proxy between them."""
 
 import asyncio
+import io
 import json
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
@@ -103,12 +104,14 @@ class Wire:
     async def _pass(self, reader, writer, client):
         loop, is_broken, due = asyncio.get_running_loop(), False, 0.0
         try:
-            while data := await reader.read(1024 if self.rate else 65536):
+            while data := await reader.read(65536):
                 is_broken = is_broken or self._is_dropping or client in self._forgotten
                 if not is_broken:
                     self.received += len(data) if writer is client else 0
-                    if self.rate and writer is client:
-                        await asyncio.sleep(len(data) / self.rate)
+                    while self.rate and writer is client and data and not writer.is_closing():
+                        await asyncio.sleep(max(min(len(data), 1024) / self.rate, due + 0.002 - loop.time()))
+                        writer.write(b"" if writer.is_closing() else data[:1024])
+                        data = data[1024:]
                     # Timers have a resolution of a millisecond, and equal ones run in any order.
                     due = max(loop.time() + self.delay_s, due + 0.002)
                     loop.call_at(due, lambda data=data: writer.is_closing() or writer.write(data))
@@ -168,6 +171,8 @@ class Site:
 
     async def request(self, method, path, body=None, *, token=None, headers=None):
         data = body if isinstance(body, bytes | str | None) else json.dumps(body)
+        # aiohttp warns about large strings.
+        data = io.BytesIO(data.encode()) if isinstance(data, str) and len(data) > 2**20 else data
         headers = (headers or {}) | ({"X-Consul-Token": token} if token else {})
         async with self._session.request(
             method, f"http://{self.address}{path}", data=data, headers=headers

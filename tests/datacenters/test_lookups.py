@@ -20,11 +20,11 @@ LOOKUPS = (
     "/v1/catalog/gateway-services/web?",
     "/v1/health/node/n0?",
     "/v1/health/checks/web?",
-    "/v1/health/state/any?near=n0",
+    "/v1/health/state/any",
     "/v1/health/service/web?passing&stale",
     "/v1/health/service/probed?",
     "/v1/health/service/none?",
-    "/v1/health/service/web?filter=Node.Datacenter==dc2&merge-central-config",
+    "/v1/health/service/web?filter=Node.Datacenter==dc2",
     "/v1/health/connect/web?",
 )
 WEB = "/v1/health/service/web?dc=dc2"
@@ -160,8 +160,8 @@ async def test_all_datacenters_are_merged(tmp_path):
         assert (await dc1.get("/v1/catalog/services?dc=*&filter=Datacenter==dc2")).json["web"] == ["b"]
         for path, expected in {
             "catalog/nodes?": ["n0", "n1", "n0.dc2", "n1.dc2", "n0.dc3", "n1.dc3"],
-            "catalog/service/web?tag=b&consistent&near=n0": ["n1.dc2"],
-            "catalog/connect/web?merge-central-config": ["n1.dc2"],
+            "catalog/service/web?tag=b&consistent": ["n1.dc2"],
+            "catalog/connect/web?stale": ["n1.dc2"],
             "health/checks/web?": ["n1", "n1.dc2"],
             "health/state/critical?stale": ["n1.dc3"],
         }.items():

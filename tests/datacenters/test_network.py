@@ -136,7 +136,7 @@ class Load:
             stored = (await self.dc2.get("/v1/kv/lock")).json[0].get("Session")
             self.overlaps += stored != session
             self.holder = None
-        while (
+        while (  # noqa: ASYNC110 - it retries
             reply.text != "false" and (await site.put(f"/v1/kv/lock?dc=dc2&release={session}")).status != 200
         ):
             await asyncio.sleep(0.02)

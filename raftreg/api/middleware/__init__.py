@@ -89,13 +89,15 @@ def listener_calls(
         context.certificate.on_lost_names.append(cache.forget_hosts)
     is_recorded = audit is not None or tracer is not None
     links = {} if context.datacenters is None else context.datacenters.links
+    # The rate limit needs the address of a linked node's client.
+    relays = None if limits.rate is None else context.proxies.relays
     return ListenerCalls(
         handle_with_identity,
         refused,
         cache,
         writes=None if is_recorded or limits.rate is not None else DirectWrites(context, metrics),
         admit=lambda request, size: admit(identified(request), size),
-        needs_all_headers=lambda: is_recorded or has_proxies or bool(links),
+        needs_all_headers=lambda: is_recorded or has_proxies or bool(links or relays),
     )
 
 
