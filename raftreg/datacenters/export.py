@@ -57,6 +57,10 @@ class CatalogExport:
         # A name that is left only on hidden nodes has no tombstone, so its absence needs a higher index too.
         self._lifts_absent = self._lifts or (bool(epoch) and rights is not None)
 
+    @property
+    def is_behind(self) -> bool:
+        return self.position != self._state.index
+
     def catch_up(self) -> Iterator[bytes]:
         """Yield frames until the receiver is up to date, the last one COMPLETE.
 

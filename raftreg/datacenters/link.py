@@ -158,7 +158,7 @@ class Link:
             return False
         await self._disconnect()
         self.endpoints = tuple(
-            previous.pop((address.url, tls), None) or Endpoint(self.name, address, tls, self._now)
+            previous.pop((address.url, tls), Endpoint(self.name, address, tls, self._now))
             for address in addresses
         )
         self._needs_full_copy |= translates != self.translates

@@ -57,7 +57,7 @@ def _translate_unit(unit: CatalogUnit) -> CatalogUnit:
 
 async def translate_json(body: bytes | msgspec.Raw) -> bytes:
     """Translate the response to a lookup or a prepared query, a few rows per event loop iteration."""
-    if memoryview(body)[:1] == b"[":
+    if bytes(memoryview(body)[:1]) == b"[":
         rows = []
         for count, row in enumerate(msgspec.json.decode(body, type=list[msgspec.Raw]), 1):
             rows.append(json_bytes(_translate_row(msgspec.json.decode(row))))
@@ -69,7 +69,7 @@ async def translate_json(body: bytes | msgspec.Raw) -> bytes:
         return b"null"
     members = []
     for count, (name, value) in enumerate(fields.items(), 1):
-        if name in _COLLECTIONS and memoryview(value)[:1] in (b"[", b"{"):
+        if name in _COLLECTIONS and bytes(memoryview(value)[:1]) in (b"[", b"{"):
             encoded = await translate_json(value)
         else:
             encoded = json_bytes(_translate_row(msgspec.json.decode(value)))

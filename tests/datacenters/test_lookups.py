@@ -20,7 +20,7 @@ LOOKUPS = (
     "/v1/catalog/gateway-services/web?",
     "/v1/health/node/n0?",
     "/v1/health/checks/web?",
-    "/v1/health/state/any",
+    "/v1/health/state/any?",
     "/v1/health/service/web?passing&stale",
     "/v1/health/service/probed?",
     "/v1/health/service/none?",

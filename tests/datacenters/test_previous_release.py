@@ -1,5 +1,6 @@
 """A cluster of this release and one of the first release with links stay linked, in both directions."""
 
+import shutil
 import subprocess
 import time
 from pathlib import Path
@@ -9,18 +10,27 @@ import pytest
 from tests.datacenters.processes import link_states, linked_nodes, register
 from tests.e2e.cluster import wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+ROOT = Path(__file__).parents[2]
 RELEASE = "0e3cc1a7"
+GIT = shutil.which("git")
+HAS_RELEASE = (
+    GIT
+    and subprocess.run(
+        [GIT, "cat-file", "-e", RELEASE], cwd=ROOT, capture_output=True, check=False
+    ).returncode
+    == 0
+)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.real_time,
+    pytest.mark.skipif(not HAS_RELEASE, reason="needs the git history of this repository"),
+]
 
 
 @pytest.fixture
 def release(tmp_path):
     """The directory with the release's package."""
-    command = ["git", "-C", str(Path(__file__).parents[2]), "archive", RELEASE, "raftreg"]
-    try:
-        archive = subprocess.run(command, check=True, capture_output=True).stdout
-    except (OSError, subprocess.CalledProcessError):
-        pytest.skip("needs the git history of this repository")
+    archive = subprocess.check_output([GIT, "archive", RELEASE, "raftreg"], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", str(tmp_path)], input=archive, check=True)
     return tmp_path
 

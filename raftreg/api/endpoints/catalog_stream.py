@@ -81,11 +81,10 @@ async def _stream(
     may_continue: Callable[[], bool],
     relaying: AbstractContextManager[None],
 ) -> AsyncGenerator[bytes]:
-    registry = context.registry
-    recent, loop, due = registry.recent, asyncio.get_running_loop(), 0.0
+    recent, loop, due = context.registry.recent, asyncio.get_running_loop(), 0.0
     with recent.reading(request.connection) as reading, relaying:
         while may_continue():
-            if export.position != registry.state.index or loop.time() >= due:
+            if export.is_behind or loop.time() >= due:
                 due = loop.time() + frames.HEARTBEAT_S
                 steps = export.catch_up()
                 while (data := await _next_step(context.export_admission, steps)) is not None:
@@ -95,7 +94,7 @@ async def _stream(
                     yield data
                     reading.sending_since = None
                     await asyncio.sleep(0)
-            if export.position == registry.state.index:
+            if not export.is_behind:
                 await recent.wait(min(frames.HEARTBEAT_S / _POLLS, due - loop.time()))
             else:
                 await asyncio.sleep(_BATCH_S)
