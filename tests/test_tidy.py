@@ -2,6 +2,7 @@
 
 import ast
 import re
+from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from graphlib import TopologicalSorter
@@ -280,6 +281,21 @@ def test_handlers_use_unguarded_members_no_more_often(member, count_max):
     """No ACL filters them, so prefer a query. These numbers may only fall."""
     text = "".join(path.read_text(encoding="utf-8") for path in _sources("raftreg/api"))
     assert len(re.findall(rf"registry\.{member}\b", text)) <= count_max
+
+
+def test_identifiers_use_the_old_vocabulary_no_more_often():
+    """CONTRIBUTING.md lists the usual terms. Released names account for these numbers, which may only fall."""
+    counts_max = {"answer": 184, "asked": 64, "former": 29, "judge": 24, "kept": 21, "known": 128}
+    counts_max |= {"pieces": 57, "shown": 25, "stranger": 13, "told": 35, "wanted": 103}
+    counts = Counter(
+        word.lower()
+        for path in _sources("raftreg")
+        for node in ast.walk(_tree(path))
+        if not isinstance(node, ast.alias)
+        for field in ("id", "attr", "arg", "name")
+        for word in re.findall("[A-Z]+(?![a-z])|[A-Za-z][a-z]*", str(getattr(node, field, "")))
+    )
+    assert {} == {word: counts[word] for word, most in counts_max.items() if counts[word] > most}
 
 
 def test_docstrings_name_their_subject():

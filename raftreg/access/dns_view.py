@@ -56,13 +56,13 @@ class DnsLookup:
 
         Raises Refused if that token is unknown.
         """
-        access, asked = self._access, PreparedQueryFor(name)
-        query = access.registry.local(asked).value
+        access, lookup = self._access, PreparedQueryFor(name)
+        query = access.registry.local(lookup).value
         if query is None or access.mode == "off":
             return query, self
         if not query.token:
             try:
-                return self(asked).value, self
+                return self(lookup).value, self
             except Denied:
                 return None, self
         return query, self.registry_of(query.token).local

@@ -513,7 +513,7 @@ async def _filter_rows(
         return replace(value, results=cast("Any", results)), is_filtered
     if result_filter.form == "one" or isinstance(value, Mapping) or not value:
         return _filter_rows_now(result_filter, authorizer, value)
-    kept: list[object] = []
+    allowed_rows: list[object] = []
     assert result_filter.row is not None
     count = 0
     for count, row in enumerate(
@@ -521,10 +521,10 @@ async def _filter_rows(
     ):
         visible = result_filter.row(authorizer, row)
         if visible is not None:
-            kept.append(visible)
+            allowed_rows.append(visible)
         if count % result_filter.at_once == 0:
             await asyncio.sleep(0)
-    return tuple(kept), len(kept) < count
+    return tuple(allowed_rows), len(allowed_rows) < count
 
 
 def _filter_rows_now(result_filter: ResultFilter, authorizer: Authorizer, value: Any) -> tuple[object, bool]:
@@ -538,7 +538,7 @@ def _filter_rows_now(result_filter: ResultFilter, authorizer: Authorizer, value:
         row(authorizer, one)
         for one in (rows if result_filter.rows is None else result_filter.rows(authorizer, value))
     ]
-    kept = [one for one in filtered if one is not None]
+    allowed_rows = [one for one in filtered if one is not None]
     if isinstance(value, Mapping):
-        return dict(cast("list[tuple[str, object]]", kept)), len(kept) < len(filtered)
-    return tuple(kept), len(kept) < len(filtered)
+        return dict(cast("list[tuple[str, object]]", allowed_rows)), len(allowed_rows) < len(filtered)
+    return tuple(allowed_rows), len(allowed_rows) < len(filtered)

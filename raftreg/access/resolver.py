@@ -145,7 +145,7 @@ def _apply(table: AclTable, index: int, request: bytes) -> None:
 
 
 _GUARDS_MAX: Final = 4096  # cached callers
-_RIGHTS_MAX: Final = 1024  # cached rule sets
+_PERMISSION_SETS_MAX: Final = 1024  # cached rule sets
 _STARTS_S: Final = 2.0  # how long a starting node waits for a leader before it uses its local ACLs
 _ELECTION_S: Final = 1.0  # how long a request with an unknown token waits for a leader
 _FIRST_TOKEN_S: Final = 5.0  # how long to wait for the leader to create the initial management token
@@ -176,7 +176,7 @@ class AclResolver:
         self._by_secret: dict[str, GuardedRegistry] = {}  # by secret
         self._by_client_address: dict[str, GuardedRegistry] = {}  # without a token, by address
         self._remote_callers: dict[tuple[str, str, str, str], AclCaller] = {}
-        self._rights: dict[tuple[Merged, bool], PermissionSet] = {}
+        self._permission_sets: dict[tuple[Merged, bool], PermissionSet] = {}
         self.acl = registry.state.acl  # the tables in effect
         self._seen = self.acl, self.acl.changed
         self.mode = stricter(self.acl.mode, least)  # the effective mode
@@ -227,14 +227,14 @@ class AclResolver:
 
     async def find_token(self, secret: str) -> None:
         """Catch up, so that the token is found if it exists. Raises NoLeader quickly if there is no leader."""
-        asking = asyncio.ensure_future(self.catch_up())
+        barrier = asyncio.ensure_future(self.catch_up())
         try:
-            while not (await asyncio.wait((asking,), timeout=_ELECTION_S))[0]:
+            while not (await asyncio.wait((barrier,), timeout=_ELECTION_S))[0]:
                 if not self.registry.consensus.has_leader():
                     raise NoLeader("no leader")
-            asking.result()
+            barrier.result()
         finally:
-            asking.cancel()
+            barrier.cancel()
         deadline = self._clock.now() + _FIRST_TOKEN_S
         while secret == self.first_token and secret not in self.acl.accessors:
             left_s = deadline - self._clock.now()
@@ -356,8 +356,8 @@ class AclResolver:
         rules = merge(_rules(grants, datacenter or self.registry.datacenter))
         mode = self.mode
         who = token.description or token.accessor
-        permissions = self._rights_of(rules, allows=mode != "deny")
-        strict = None if mode == "deny" else self._rights_of(rules, allows=False)
+        permissions = self._permissions_of(rules, allows=mode != "deny")
+        strict = None if mode == "deny" else self._permissions_of(rules, allows=False)
         return AclCaller(
             secret=secret,
             client=client,
@@ -387,14 +387,14 @@ class AclResolver:
         """Return whether an expiration time has passed. 0 means no expiration."""
         return expires_ns > 0 and self._clock.wall() * 1e9 >= expires_ns
 
-    def _rights_of(self, rules: Merged, *, allows: bool) -> PermissionSet:
+    def _permissions_of(self, rules: Merged, *, allows: bool) -> PermissionSet:
         """Intern the permissions, so that tokens with the same rules share cached responses."""
         key = rules, allows
-        permissions = self._rights.get(key)
+        permissions = self._permission_sets.get(key)
         if permissions is None:
-            if len(self._rights) >= _RIGHTS_MAX:
-                self._rights.clear()
-            permissions = self._rights[key] = PermissionSet(rules, allows=allows)
+            if len(self._permission_sets) >= _PERMISSION_SETS_MAX:
+                self._permission_sets.clear()
+            permissions = self._permission_sets[key] = PermissionSet(rules, allows=allows)
         return permissions
 
 

@@ -312,7 +312,7 @@ class HTTPProbe:
         """Return passing for 2xx, warning for 429, critical for all else, with the response as output."""
         self._deadline = asyncio.get_running_loop().time() + self._timeout_s
         try:
-            result = await self._ask()
+            result = await self._fetch()
         except BadDefinition:
             raise
         except TooManyRedirects as error:
@@ -323,7 +323,7 @@ class HTTPProbe:
         output = f"HTTP {self._method} {self._url}: {reason} Output: {result.body.text}"
         return CheckOutcome(_status_of(result.status), output)
 
-    async def _ask(self) -> ResponseReader:
+    async def _fetch(self) -> ResponseReader:
         """Send the request, follow redirects, and return the final response."""
         target, method, body = parse_target(self._url), self._method, self._body
         headers = self._headers

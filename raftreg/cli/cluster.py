@@ -82,22 +82,24 @@ def status(as_json: bool, http_addr: str | None) -> None:
     client = client_for(http_addr)
     own = client.get("/v1/raftreg/status").table("Node", "Peers")
     with ThreadPoolExecutor() as pool:  # Query in parallel, so that the timeouts of failed hosts overlap.
-        rows = list(pool.map(lambda peer: _ask(peer, own, client), own["Peers"]))
+        rows = list(pool.map(lambda peer: _fetch_row(peer, own, client), own["Peers"]))
     committed = max((row.view["CommitIndex"] for row in rows if row.view is not None), default=0)
     nodes = [_node(row, committed) for row in rows]
     waiting = [
         {"Name": node["Name"], "Role": "stranger", "State": "waiting"} for node in own.get("Strangers", ())
     ]
-    shown = [{name: node.get(name) for name in _COLUMNS.values()} for node in (*nodes, *waiting)]
+    node_rows = [{name: node.get(name) for name in _COLUMNS.values()} for node in (*nodes, *waiting)]
     notes = [*own.get("Advice", ()), *own.get("Warnings", ())]
     # 403: the token lacks operator:read. 404: an older release. 500: no leader to authorize the request.
     response = client.call("GET", "/v1/raftreg/datacenters", {"stale": True}, accept=(200, 403, 404, 500))
     links = response.rows() if response.status == 200 else []
     if as_json:
         top = {name: own.get(name) or None for name in ("ClusterID", "Leader", "FeatureLevel")}
-        table.show_json({**top, "Nodes": shown, "Notes": notes} | ({"Datacenters": links} if links else {}))
+        table.show_json(
+            {**top, "Nodes": node_rows, "Notes": notes} | ({"Datacenters": links} if links else {})
+        )
     else:
-        _print(own, shown, notes)
+        _print(own, node_rows, notes)
         _print_links(links)
     _check_quorum(own, rows)
 
@@ -134,7 +136,7 @@ def _print_links(links: list[dict[str, Any]]) -> None:
             table.say(f"note: {link['Name']}: {text}")
 
 
-def _ask(peer: dict[str, Any], own: dict[str, Any], client: Client) -> _Row:
+def _fetch_row(peer: dict[str, Any], own: dict[str, Any], client: Client) -> _Row:
     return replace(_peer_row(peer, own, client), voter=bool(peer["Voter"]))
 
 

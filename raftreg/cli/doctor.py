@@ -44,7 +44,7 @@ def doctor(context: click.Context, as_json: bool, http_addr: str | None, ghosts_
     if own["Node"] not in {peer["Name"] for peer in peers}:
         peers = [*peers, {"Name": own["Node"], "Voter": not peers}]
     with ThreadPoolExecutor() as pool:
-        reports = list(pool.map(lambda peer: _ask(client, own["Node"], peer), peers))
+        reports = list(pool.map(lambda peer: _fetch_report(client, own["Node"], peer), peers))
     findings = examine(reports, ghosts_after)
     if as_json:
         table.show_json({"Findings": [finding.json() for finding in findings], "Checked": list(CHECKED)})
@@ -53,7 +53,7 @@ def doctor(context: click.Context, as_json: bool, http_addr: str | None, ghosts_
     context.exit(max((_EXIT_CODES.get(finding.level, 0) for finding in findings), default=0))
 
 
-def _ask(client: Client, own: str, peer: dict[str, Any]) -> NodeReport:
+def _fetch_report(client: Client, own: str, peer: dict[str, Any]) -> NodeReport:
     """Fetch one member's diagnostics and estimate its clock offset."""
     name, voter, clock = peer["Name"], bool(peer["Voter"]), SystemClock()
     if name != own:

@@ -119,7 +119,7 @@ class Feed:
         self._path = f"/v1/kv/{FEEDS}{name}/position"
         self._held: SessionLock | None = None
         self._reached, self._saved, self._saved_at = 0, 0, float("-inf")
-        self._has_news = False
+        self._has_changes = False
         self.is_waiting = False  # for the lock
 
     def take(self) -> tuple[int | None, int]:
@@ -158,15 +158,15 @@ class Feed:
     def reach(self, index: int, *, is_news: bool) -> None:
         """Record that everything up to `index` was delivered, and save the position periodically."""
         self._reached = index
-        self._has_news |= is_news
-        is_due = self._has_news or index - self._saved > _SAVE_COMMANDS
+        self._has_changes |= is_news
+        is_due = self._has_changes or index - self._saved > _SAVE_COMMANDS
         if is_due and self._clock.now() - self._saved_at >= _SAVE_S:
             self._save()
 
     def give_back(self) -> None:
         """Save the position and release the lock, so that another sender can take over immediately."""
         if self._held is not None:
-            if self._has_news:
+            if self._has_changes:
                 self._save()
             self._held.give_back()
             self._held = None
@@ -176,7 +176,7 @@ class Feed:
         self._saved_at = self._clock.now()
         with suppress(CommandFailed):
             self._client.call("PUT", self._path, body=str(self._reached).encode())
-            self._saved, self._has_news = self._reached, False
+            self._saved, self._has_changes = self._reached, False
 
 
 def post(

@@ -348,11 +348,11 @@ def replace(
         wait_until_pending(client, new, timeout_s)
     if new is not None and not standby:
         rows = _members(client)["Members"]
-        living = _connected_voter(rows, old, new)
-        if living is not None:
+        connected = _connected_voter(rows, old, new)
+        if connected is not None:
             if not force:
-                _check_others_live(rows, living)
-            _replace_living(client, living, new, force, no_wait, timeout_s)
+                _check_others_live(rows, connected)
+            _replace_connected(client, connected, new, force, no_wait, timeout_s)
             return
     body: dict[str, object] = {"Old": old, "New": new or ""}
     if standby is not None:
@@ -377,11 +377,11 @@ def _connected_voter(rows: list[dict[str, Any]], old: str, new: str) -> dict[str
     return None if is_called(found[0], new) else found[0]
 
 
-def _check_others_live(rows: list[dict[str, Any]], living: dict[str, Any]) -> None:
+def _check_others_live(rows: list[dict[str, Any]], connected: dict[str, Any]) -> None:
     """Reject replacing a live voter while another has failed, before adding any node, as the leader later would."""
-    if _is_silent(living):
+    if _is_silent(connected):
         return
-    old = living["Name"]
+    old = connected["Name"]
     dead = [
         row["Name"] for row in rows if row["Role"] == "voter" and (not row["Connected"] or _is_silent(row))
     ]
@@ -397,10 +397,10 @@ def _is_silent(row: dict[str, Any]) -> bool:
     return not row["Leader"] and (heard is None or heard > _SILENT_S)
 
 
-def _replace_living(
-    client: Client, living: dict[str, Any], new: str, force: bool, no_wait: bool, timeout_s: float
+def _replace_connected(
+    client: Client, connected: dict[str, Any], new: str, force: bool, no_wait: bool, timeout_s: float
 ) -> None:
-    old = living["Name"]
+    old = connected["Name"]
     if no_wait:
         raise CommandFailed(
             f"{old} is alive, so it is removed only after {new} has become a voter: omit --no-wait, "
@@ -410,7 +410,7 @@ def _replace_living(
     _print_result(changed, f"added {changed['Member']}", f"{changed['Member']} is already a member")
     left = f"{old} has not been removed yet: run the same command again"
     wait_for_voter(client, changed["Member"], timeout_s, left=left)
-    removed = _change(client, "remove", {"Member": living["ID"], "Force": force})
+    removed = _change(client, "remove", {"Member": connected["ID"], "Force": force})
     _print_result(removed, f"removed {removed['Member']}: stop it", f"{removed['Member']} is not a member")
 
 

@@ -38,7 +38,7 @@ def list_sessions(
     if as_json:
         table.show_json(rows)
         return
-    shown = [
+    summaries = [
         (
             row["ID"],
             row["Name"] or "-",
@@ -50,7 +50,7 @@ def list_sessions(
         for row in rows
     ]
     head = ("ID", "Name", "Node", "TTL", "Behavior", "LockDelay")
-    table.show(head, shown, long=("Behavior", "LockDelay"), wide=wide)
+    table.show(head, summaries, long=("Behavior", "LockDelay"), wide=wide)
 
 
 @session.command()

@@ -461,7 +461,7 @@ class CommandClient:
         """
         if self.datacenter:
             parameters = {**(parameters or {}), "dc": self.datacenter}
-        reply = self._ask(
+        reply = self._attempt(
             RegistryRequest(method, path, parameters or {}, body, accept, headers=headers or {})
         )
         response = _command_response(reply)
@@ -532,7 +532,7 @@ class CommandClient:
             raise Unreachable(explain(error, address, is_default=self._is_default)) from None
         raise Unreachable(f"{address} closed the stream, probably because it is shutting down")
 
-    def _ask(self, request: RegistryRequest) -> Reply:
+    def _attempt(self, request: RegistryRequest) -> Reply:
         """Send a request with failover. A "no leader" response is returned only if no other node does better."""
         can_be_stale = "stale" in request.parameters and not request.parameters["stale"]
         try:

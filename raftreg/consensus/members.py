@@ -122,21 +122,21 @@ class Members(FrozenStruct, frozen=True):
             return self._promoted(member)
         if change.standby and kind == "remove":
             raise Refused(_CONFLICT, "a removed member cannot be a standby")
-        goes = {"add": "", "remove": member, "replace": old}[kind]
-        comes = member if kind != "remove" else ""
-        if comes and comes in self.all:
-            raise Refused(_CONFLICT, f"{comes} is a member already")
-        if kind != "add" and goes not in self.all:
-            raise Refused(_CONFLICT, f"{goes or 'nobody'} is not a member, so it cannot be removed")
-        if self.voters == {goes}:
-            raise Refused(_CONFLICT, f"{goes} is the last voter: add another node and promote it first")
-        gone, came = frozenset({goes}), frozenset({comes} - {""})
+        old_id = {"add": "", "remove": member, "replace": old}[kind]
+        new_id = member if kind != "remove" else ""
+        if new_id and new_id in self.all:
+            raise Refused(_CONFLICT, f"{new_id} is a member already")
+        if kind != "add" and old_id not in self.all:
+            raise Refused(_CONFLICT, f"{old_id or 'nobody'} is not a member, so it cannot be removed")
+        if self.voters == {old_id}:
+            raise Refused(_CONFLICT, f"{old_id} is the last voter: add another node and promote it first")
+        gone, came = frozenset({old_id}), frozenset({new_id} - {""})
         return replace(
             self,
             voters=self.voters - gone,
             learners=self.learners - gone | came,
             standbys=self.standbys - gone | (came if change.standby else frozenset()),
-            addresses=tuple(pair for pair in self.addresses if pair[0] != goes),
+            addresses=tuple(pair for pair in self.addresses if pair[0] != old_id),
         )
 
     def _promoted(self, member: str) -> "Members":

@@ -91,7 +91,7 @@ class Recursors:
         assert question is not None
         assert plan is not None
         if plan.outside is None:
-            response = await self._ask(query, udp=udp)
+            response = await self._query(query, udp=udp)
             if response is None:
                 return error_message(question, wire.SERVFAIL, wire.RA)
             if len(response) > answerer.space(question, udp).size:
@@ -99,7 +99,7 @@ class Recursors:
             return response
         kind = question.type if question.type in (wire.A, wire.AAAA) else wire.A
         inner = HEADER.pack(0, wire.RD, 1, 0, 0, 0) + plan.outside + kind.to_bytes(2) + wire.IN.to_bytes(2)
-        response = await self._ask(inner, udp=False)
+        response = await self._query(inner, udp=False)
         records = answer_records(response, len(inner))[:RECORDS_MAX] if response else []
         if not records:
             return reply.data
@@ -115,7 +115,7 @@ class Recursors:
         )
         return answerer.assemble(more, question, udp)
 
-    async def _ask(self, query: bytes, *, udp: bool) -> bytes | None:
+    async def _query(self, query: bytes, *, udp: bool) -> bytes | None:
         """Return the first NOERROR or NXDOMAIN response, with the query's ID, or None.
 
         Unless `udp` is set, a truncated response is retried over TCP.
@@ -125,9 +125,9 @@ class Recursors:
         for address in self._addresses:
             try:
                 async with asyncio.timeout(TIMEOUT_S):
-                    response = await _ask_by_datagram(address, sent)
+                    response = await _query_udp(address, sent)
                     if response[2] & wire.TC >> 8 and not udp:
-                        response = await _ask_by_stream(address, sent)
+                        response = await _query_tcp(address, sent)
             except (TimeoutError, OSError, asyncio.IncompleteReadError):
                 continue
             if response[3] & 0x0F in (wire.NOERROR, wire.NXDOMAIN):
@@ -143,7 +143,7 @@ def _is_address(record: bytes) -> bool:
     return int.from_bytes(record[at + 1 : at + 3]) in (wire.A, wire.AAAA)
 
 
-async def _ask_by_datagram(address: Address, query: bytes) -> bytes:
+async def _query_udp(address: Address, query: bytes) -> bytes:
     loop = asyncio.get_running_loop()
     info = await loop.getaddrinfo(*address, type=socket.SOCK_DGRAM)
     with socket.socket(info[0][0], socket.SOCK_DGRAM) as sock:
@@ -157,7 +157,7 @@ async def _ask_by_datagram(address: Address, query: bytes) -> bytes:
     raise TimeoutError
 
 
-async def _ask_by_stream(address: Address, query: bytes) -> bytes:
+async def _query_tcp(address: Address, query: bytes) -> bytes:
     reader, writer = await asyncio.open_connection(*address)
     try:
         writer.write(len(query).to_bytes(2) + query)

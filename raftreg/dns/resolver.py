@@ -107,14 +107,14 @@ class Resolver:
 
         return collect
 
-    def _ask(self, query: StateQuery[T], lookup: Lookup | None = None) -> T:
+    def _read(self, query: StateQuery[T], lookup: Lookup | None = None) -> T:
         self.topics.update(query.topics())
         return (lookup or self._lookup)(query).value
 
-    def _ask_in(self, datacenter: str, query: StateQuery[T], secret: str = "") -> T:
+    def _read_in(self, datacenter: str, query: StateQuery[T], secret: str = "") -> T:
         """Run a query in a linked datacenter or in ALL, or locally for ""."""
         if not datacenter or self._remote is None:
-            return self._ask(query)
+            return self._read(query)
         self.topics.update(self._remote.topics(datacenter, query))
         return self._remote.lookup(datacenter, secret)(query).value
 
@@ -170,7 +170,7 @@ class Resolver:
 
     def _service(self, parsed_name: ServiceDnsName, within: ZoneQuery, datacenter: str) -> AnswerPlan:
         tags = (parsed_name.tag,) if parsed_name.tag else ()
-        health = self._ask_in(
+        health = self._read_in(
             datacenter,
             ConnectHealth(parsed_name.name) if parsed_name.connect else ServiceHealth(parsed_name.name),
         )
@@ -214,7 +214,7 @@ class Resolver:
     def _prepared(self, parsed_name: QueryDnsName, within: ZoneQuery) -> AnswerPlan:
         lookup = self._lookup
         if self._find_query is None:
-            query = self._ask(PreparedQueryFor(parsed_name.name))
+            query = self._read(PreparedQueryFor(parsed_name.name))
         else:
             self.topics.update(PreparedQueryFor(parsed_name.name).topics())
             query, lookup = self._find_query(parsed_name.name)
@@ -242,14 +242,14 @@ class Resolver:
                 found, tier, within, ttl, self._follow, self._collect(within, query.modify_index)
             )
 
-        plan = plan_of(self._ask(health, lookup), within)
+        plan = plan_of(self._read(health, lookup), within)
         for other in () if self._remote is None else self._remote.failovers(query):
             if plan.rcode != wire.NXDOMAIN:
                 break
             # `near` is the name of a local node.
             near = ""
             self.is_by_distance |= service.failover_nearest > 0
-            plan = plan_of(self._ask_in(other, health, query.token), replace(within, datacenter=other))
+            plan = plan_of(self._read_in(other, health, query.token), replace(within, datacenter=other))
         return plan
 
     def _follow(self, name: bytes, within: ZoneQuery) -> Followed:
@@ -278,7 +278,7 @@ class Resolver:
         return Followed(tuple(records), plan.outside)
 
     def _node(self, parsed_name: NodeDnsName, within: ZoneQuery, datacenter: str) -> AnswerPlan:
-        found = self._ask_in(datacenter, NodeServices(parsed_name.name))
+        found = self._read_in(datacenter, NodeServices(parsed_name.name))
         if found is None and datacenter and self._remote is not None:
             endings = self._remote.endings(datacenter)
             self.topics.update(remote_topic(datacenter, topic) for topic in endings.topics)
@@ -317,7 +317,7 @@ class Resolver:
             return within.empty()
         ttl = self._settings.node_ttl
         groups = []
-        for instance in self._ask(ServiceHealth(SERVER_SERVICE)):
+        for instance in self._read(ServiceHealth(SERVER_SERVICE)):
             node = instance[0]
             name, place = within.of_node(node.name.lower()), node_place(node, wire.NS)
             if name is None or place is None or not self._is_usable(instance):

@@ -88,7 +88,7 @@ class HttpConnections(Server):
         # Decides whether a target with `dc=` may get a streamed response, which only aiohttp can send.
         self.may_stream: Callable[[str], bool] = lambda target: False
         self.proxies = TrustedProxies()  # exempt from `per_address_max`, since they connect for many clients
-        self.said = LogDeduplicator()  # deduplicates warnings by client address
+        self.warnings = LogDeduplicator()  # deduplicates warnings by client address
         self._sweep: asyncio.TimerHandle | None = None
 
     def connect(self) -> "HttpConnection":
@@ -230,7 +230,7 @@ class HttpConnection(asyncio.Protocol):
         if self._aiohttp is None:
             server = self._server
             options = server.options | self._options
-            self._aiohttp = AiohttpProtocol(server, server.heads, server.said, loop=self._loop, **options)
+            self._aiohttp = AiohttpProtocol(server, server.heads, server.warnings, loop=self._loop, **options)
             self._aiohttp.is_surplus, self._aiohttp.is_in_reserve = self.is_surplus, self.is_in_reserve
             self._aiohttp.connection_made(self._transport)
             if self._writable is not None:

@@ -55,7 +55,7 @@ class EventBuffer:
         self.taken = 0  # total bytes ever added
         self.floor = floor
         self.readers: set[EventSubscriber] = set()
-        self._news = asyncio.Event()
+        self._appended = asyncio.Event()
         self._is_due = False
         self._woken_at = float("-inf")  # loop time
 
@@ -114,7 +114,7 @@ class EventBuffer:
         """Wait for the next change, for at most `seconds`."""
         try:
             async with asyncio.timeout(seconds):
-                await self._news.wait()
+                await self._appended.wait()
         except TimeoutError:
             return
 
@@ -129,8 +129,8 @@ class EventBuffer:
         """Wake idle subscribers, and disconnect stalled ones that are more than UNSENT_MAX behind."""
         self._is_due = False
         self._woken_at = asyncio.get_running_loop().time()
-        self._news.set()
-        self._news = asyncio.Event()
+        self._appended.set()
+        self._appended = asyncio.Event()
         for reader in tuple(self.readers):
             since = reader.sending_since
             if since is not None and self.taken - since > UNSENT_MAX and reader.connection is not None:

@@ -194,7 +194,7 @@ def advice_notes(status: Status) -> list[Note]:
     notes += [
         _pending_node_note(status, pending_node)
         for pending_node in status.strangers
-        if not no_majority or _living_namesakes(status, pending_node)
+        if not no_majority or _live_namesakes(status, pending_node)
     ]
     if status.role == "leader":
         back = {pending_node.name.lower() for pending_node in status.strangers}
@@ -222,7 +222,7 @@ def advice_on_pending_node(status: Status, stranger: PendingNodeStatus) -> str:
 
 
 def _pending_node_note(status: Status, pending_node: PendingNodeStatus) -> Note:
-    alive = _living_namesakes(status, pending_node)
+    alive = _live_namesakes(status, pending_node)
     if alive:
         text = f"{alive[0].name} is a member and alive, and {second_process(pending_node)}"
         return Note("second-process", text, {"Name": alive[0].name, "ID": pending_node.id})
@@ -235,7 +235,7 @@ def _pending_node_note(status: Status, pending_node: PendingNodeStatus) -> Note:
     return Note("waits", f"{pending_node.name} waits to be added: {command}", values)
 
 
-def _living_namesakes(status: Status, pending_node: PendingNodeStatus) -> list[PeerStatus]:
+def _live_namesakes(status: Status, pending_node: PendingNodeStatus) -> list[PeerStatus]:
     return [peer for peer in status.peers if is_namesake(status, peer, pending_node)]
 
 

@@ -67,7 +67,7 @@ class Operator:
             return None
         change = dice.choice(options)
         if change is None:
-            self._ask(leader, self._transfer)
+            self._submit(leader, self._transfer)
             return Done(leader, None)
         if dice.random() < BY_REGISTRY:
             self._request_change(dice, change)
@@ -128,7 +128,7 @@ class Operator:
         self.cluster.log(leader.name, f"is asked to {describe(change)}")
         if leader.raft is not None and not leader.raft.member.settled:
             self._wait(leader.life)
-        self._ask(leader, lambda node: self._change(node, change, attempt))
+        self._submit(leader, lambda node: self._change(node, change, attempt))
 
     def _request_change(self, rng: Stream, change: MemberChange) -> None:
         """Request a member change from the registry of some member."""
@@ -167,7 +167,7 @@ class Operator:
             self._note(node, change_request.kind, "done by the registry" if changed.done else "done already")
         self._waiting.pop(number, None)
 
-    def _ask(self, leader: SimulatedHost, work: Callable[[RaftNode], object]) -> None:
+    def _submit(self, leader: SimulatedHost, work: Callable[[RaftNode], object]) -> None:
         if leader.up and leader.node is not None:
             self.loop.soon(leader.life, self._begin, work, leader.node)
 

@@ -103,12 +103,12 @@ class ClusterProgress:
 
     def _longest_undisturbed(self, names: list[str], voters: int) -> tuple[float, tuple[str, ...]]:
         cluster = self.cluster
-        calm = {name: cluster.hosts[name].calm_since() for name in names}
-        well = [name for name in names if calm[name] <= self.loop.now]
+        stable_at = {name: cluster.hosts[name].calm_since() for name in names}
+        well = [name for name in names if stable_at[name] <= self.loop.now]
         best: tuple[float, tuple[str, ...]] = (float("inf"), ())
         for group in combinations(well, voters // 2 + 1):
             pairs = [cluster.network.calm_since(*pair) for pair in combinations(group, 2)]
-            best = min(best, (max(*(calm[name] for name in group), *pairs, 0.0), group))
+            best = min(best, (max(*(stable_at[name] for name in group), *pairs, 0.0), group))
         return best
 
     def _some_disk_hangs(self) -> bool:

@@ -116,12 +116,12 @@ def marked_definition(
     return definition or None
 
 
-def retained_definition(check: Check, told: Check) -> Mapping[str, object] | None:
-    """Return the definition of a re-registered check that inherits its status and SILENT_SINCE from `told`.
+def retained_definition(check: Check, reported: Check) -> Mapping[str, object] | None:
+    """Return the definition of a re-registered check that inherits its status and SILENT_SINCE from `reported`.
 
     Otherwise a client that registers periodically would end the hold on removals while the fault lasts.
     """
-    since = mark_of(told, SILENT_SINCE) if is_monitored(check) else 0
+    since = mark_of(reported, SILENT_SINCE) if is_monitored(check) else 0
     return {**(check.definition or {}), SILENT_SINCE: since} if since else check.definition
 
 

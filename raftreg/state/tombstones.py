@@ -118,9 +118,9 @@ class Tombstones:
         while count > 0:
             oldest = next(iter(index_of))
             if isinstance(oldest, _Run):
-                self.floor, going = index_of[oldest], min(count, len(oldest.names))
-                self._cut(oldest, 0, going)
-                count -= going
+                self.floor, dropping = index_of[oldest], min(count, len(oldest.names))
+                self._cut(oldest, 0, dropping)
+                count -= dropping
             else:
                 self.floor = index_of.pop(oldest)
                 dropped.append(oldest)

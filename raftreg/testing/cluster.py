@@ -80,7 +80,7 @@ class ThrowAwayCluster:
             self._nodes[name].start()
         self._running |= chosen
         for name in sorted(chosen):
-            self._wait(f"{name} is ready", lambda name=name: self._ask(name, "/readyz") is not None)  # type: ignore[misc]
+            self._wait(f"{name} is ready", lambda name=name: self._get(name, "/readyz") is not None)  # type: ignore[misc]
 
     def kill(self, node: str) -> str:
         """Kill a node with SIGKILL and return its name."""
@@ -135,11 +135,11 @@ class ThrowAwayCluster:
         seen = [
             json.loads(response)["Leader"]
             for name in self._running
-            if (response := self._ask(name, "/v1/raftreg/status"))
+            if (response := self._get(name, "/v1/raftreg/status"))
         ]
         return next((one for one in self._running if seen.count(one) > len(self._nodes) // 2), None)
 
-    def _ask(self, name: str, path: str) -> bytes | None:
+    def _get(self, name: str, path: str) -> bytes | None:
         """GET a path from a node. Return the body, or None on any failure."""
         connection = http.client.HTTPConnection(*self._nodes[name].http, timeout=_RESPONSE_TIMEOUT_S)
         try:

@@ -44,7 +44,7 @@ class Selection:
         """A variant (a result of `without`) caches no variants itself, so clients cannot grow the cache unboundedly."""
         self.resources = resources
         self._is_variant = is_variant
-        self._news: WeakKeyDictionary[Selection, tuple[Collection[str], bytes]] = WeakKeyDictionary()
+        self._deltas: WeakKeyDictionary[Selection, tuple[Collection[str], bytes]] = WeakKeyDictionary()
         self._without: dict[tuple[str, ...], Selection] = {}
 
     @cached_property
@@ -53,11 +53,11 @@ class Selection:
 
     def news(self, former: "Selection") -> tuple[Collection[str], bytes]:
         """Return the names and the concatenation of the resources that are new or changed since `former`."""
-        found = self._news.get(former)
+        found = self._deltas.get(former)
         if found is None:
             previous_of = former.resources.get
             news = {name: one for name, one in self.resources.items() if previous_of(name) != one}
-            found = self._news[former] = tuple(news), b"".join(news.values())
+            found = self._deltas[former] = tuple(news), b"".join(news.values())
         return found
 
     def without(self, names: Collection[str]) -> "Selection":

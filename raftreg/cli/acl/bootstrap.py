@@ -162,7 +162,7 @@ def missing(client: Client, clear: bool, as_json: bool) -> None:
         raise CommandFailed("ACLs are disabled, so nothing is counted; run `raftreg acl bootstrap` first")
     own = client.get("/v1/raftreg/status").table("Node", "Peers")
     with ThreadPoolExecutor() as pool:  # Query in parallel, so that the timeouts of failed hosts overlap.
-        responses = list(pool.map(lambda peer: _ask(client, own["Node"], peer, clear), own["Peers"]))
+        responses = list(pool.map(lambda peer: _fetch_from(client, own["Node"], peer, clear), own["Peers"]))
     if not clear:
         _show([row for rows in responses for row in rows or ()], as_json)
     silent = [peer["Name"] for peer, rows in zip(own["Peers"], responses, strict=True) if rows is None]
@@ -170,7 +170,9 @@ def missing(client: Client, clear: bool, as_json: bool) -> None:
         raise CommandFailed(f"{', '.join(silent)} did not respond, so the list may be incomplete; try again")
 
 
-def _ask(client: Client, own_name: str, peer: dict[str, Any], clear: bool) -> list[dict[str, Any]] | None:
+def _fetch_from(
+    client: Client, own_name: str, peer: dict[str, Any], clear: bool
+) -> list[dict[str, Any]] | None:
     """Fetch or clear one node's report. Return None if it is unreachable; raise CommandFailed on an error response."""
     if peer["Name"] != own_name:
         if not peer.get("HTTP"):

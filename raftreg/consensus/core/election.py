@@ -196,9 +196,9 @@ class Election:
             return
         if self.cannot_lead or member.removed or member.id not in member.members.voters:
             return
-        self._ask_for_prevotes()
+        self._request_prevotes()
 
-    def _ask_for_prevotes(self) -> None:
+    def _request_prevotes(self) -> None:
         member, log = self.member, self.member.log
         self.round += 1
         self.granted = {member.id}

@@ -89,9 +89,9 @@ class _EventReader:
 
     def _load_permissions(self) -> None:
         """Load the token's current permissions."""
-        self._rights = self._registry.rights
+        self._permissions = self._registry.rights
         self._sees_members = self._registry.may("agent", "read", self._context.node_name)
-        self._view = self._context.event_views.find(self._rights, self._filter)
+        self._view = self._context.event_views.find(self._permissions, self._filter)
 
     def next(self) -> bytes | None:
         """Return the next messages, b"" if there are none yet, or None if the client must reconnect.
@@ -101,7 +101,7 @@ class _EventReader:
         access = self._context.access
         if (access is not None and access.mode != self._mode) or self._registry.consensus.is_removed():
             return None
-        if self._registry.rights != self._rights:
+        if self._registry.rights != self._permissions:
             self._load_permissions()
             return self._reset()
         if self.position < self._registry.recent.floor:
