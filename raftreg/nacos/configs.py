@@ -128,6 +128,11 @@ class NacosConfigs:
         entry = self._entry(connection, key)
         return "" if entry is None else self._md5(entry)
 
+    def step_of(self, connection: NacosConnection, key: str) -> int:
+        """Return the index of the current step if a key is in a rollout that includes the client, else 0."""
+        rollout = self._rollout_of(key)
+        return rollout.modify_index if rollout is not None and self._targets_of(connection, rollout) else 0
+
     def topics_of(self, key: str) -> tuple[Topic, ...]:
         rollout = self._rollout_of(key)
         return ("kv", key), ROLLOUTS, *(() if rollout is None else ServiceNodes(rollout.service).topics())
@@ -214,6 +219,7 @@ class _Listener(NacosSubscription):
     def __init__(self, configs: NacosConfigs, call: NacosCall, key: str, names: Json, md5: str) -> None:
         super().__init__(call.connection, call.secret)
         self._configs, self._key, self._names, self._md5 = configs, key, names, md5
+        self._step = configs.step_of(call.connection, key)
 
     def watched_topics(self) -> tuple[Topic, ...]:
         return self._configs.topics_of(self._key)
@@ -221,7 +227,10 @@ class _Listener(NacosSubscription):
     async def push(self, registry: Registry | None) -> None:
         if registry is not None and registry.may("key", "read", self._key):
             md5 = self._configs.md5_for(self.connection, self._key)
-            if md5 != self._md5:
+            step, previous = self._configs.step_of(self.connection, self._key), self._step
+            self._step = step
+            # A client may have the value before a step chooses its instance. A notification makes it confirm that.
+            if md5 != self._md5 or step not in (0, previous):
                 self._md5 = md5
                 self.connection.send("ConfigChangeNotifyRequest", self._names)
 

@@ -123,3 +123,16 @@ async def test_each_connection_is_evidence_for_one_instance_of_a_rollout():
         assert [True, False, True] == await fetched()
         await content(clients[4])
         assert [True, True, True] == await fetched()
+
+
+async def test_a_client_that_has_the_value_already_confirms_it_in_the_next_step():
+    async with nacos_node() as node:
+        await node.api("PUT", "raftreg/kv/rules/nacos/", {})
+        naming, first, second = [await node.connect() for _ in range(3)]
+        await naming.register("web", 1)
+        await (await node.connect()).register("web", 2)
+        body = {"Service": "web", "Steps": [50, 100], "Wait": "0s", "Changes": [{"Key": KEY, "Value": "new"}]}
+        await node.api("POST", "raftreg/kv/rollouts", body)
+        for client in first, second:
+            await client.listen("app.yml", md5(b"new").hexdigest())
+        await first.push("ConfigChangeNotifyRequest")
