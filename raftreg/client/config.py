@@ -21,6 +21,7 @@ log = logging.getLogger("raftreg.client")
 T = TypeVar("T")
 
 _DISK_S: Final = 0.5  # wait for a node this long before using the disk cache
+_REJECTED_MAX: Final = 500  # characters of keys in a URL
 _ABSENT: Final = object()
 _BOOLEANS: Final = {
     "true": True,
@@ -44,6 +45,8 @@ class FollowedSettings(Generic[T]):
         self._instance = instance
         self._last_valid: dict[str, Any] = {}
         self._unknown: set[str] = set()  # keys without a field, about which there was a warning
+        self._keys: dict[str, str] = {}  # by field
+        self._rejected: list[str] = []  # keys whose current values are not in use
         self.value: T = model()
         self._loaded = asyncio.Event()
         self._task = asyncio.create_task(self._follow(), name=f"raftreg: {prefix}")
@@ -77,9 +80,10 @@ class FollowedSettings(Generic[T]):
 
     async def _follow(self) -> None:
         path = "/v1/kv/" if self._instance is None else "/v1/raftreg/kv/value/"
-        parameters = {"recurse": True, "instance": self._instance}
+        parameters: dict[str, object] = {"recurse": True, "instance": self._instance}
         request = RegistryRequest("GET", path + self._prefix, parameters, accept=(200, 404))
         last = None
+        parameters |= self._confirmation()
         async for reply in follow(self._requests, request, self._refused):
             body = reply.body if reply.status == 200 else b"[]"
             if body != last:
@@ -88,9 +92,18 @@ class FollowedSettings(Generic[T]):
                     self._take(json.loads(body))
                 except (KeyError, TypeError, ValueError):
                     self._refused(Refused(502, f"{reply.node} did not return a valid registry response"))
+                    parameters["peek"] = self._instance is not None
                     continue
+                parameters |= self._confirmation()
             self._loaded.set()
             await self._disk_cache.store(self._name, body)
+
+    def _confirmation(self) -> dict[str, object]:
+        """Return the parameters that report which values are in use. A rejected value is no evidence for a rollout."""
+        if self._instance is None:
+            return {}
+        fits = sum(len(key) + 1 for key in self._rejected) <= _REJECTED_MAX
+        return {"confirm": True, "peek": not fits, "rejected": (fits and self._rejected) or None}
 
     def _refused(self, refusal: RaftregError) -> None:
         log.warning("%s; the settings stay as they are", refusal)
@@ -101,6 +114,7 @@ class FollowedSettings(Generic[T]):
         values: dict[str, Any] = {}
         keys: dict[str, str] = {}
         unknown: set[str] = set()
+        self._rejected = []
         for entry in map(entry_of, rows):
             name = entry.key.removeprefix(self._prefix).strip("/").replace("-", "_")
             if not name:
@@ -112,13 +126,15 @@ class FollowedSettings(Generic[T]):
             try:
                 values[name] = _read(self._model, name, entry.value)
             except (TypeError, ValueError) as error:
-                self._warn(entry.key, _reason(error))
+                self._reject(entry.key, _reason(error))
                 if name in self._last_valid:
                     values[name] = self._last_valid[name]
         for key in sorted(unknown - self._unknown):
             self._warn(key, "there is no such field")
         self._unknown = unknown
-        self._apply(values, keys)
+        # A deletion can be rejected too, so the keys of earlier responses are needed.
+        self._keys = {name: key for name, key in self._keys.items() if name in self._last_valid} | keys
+        self._apply(values, self._keys)
 
     def _apply(self, values: dict[str, Any], keys: dict[str, str]) -> None:
         """Use the values if they are valid as a whole. Otherwise use as many of the changes as can be validated."""
@@ -130,7 +146,7 @@ class FollowedSettings(Generic[T]):
         # Fields may depend on each other, so first look for a single culprit, then apply one change after another.
         for culprit in changed:
             if self._try(_with_field(values, self._last_valid, culprit)) is None:
-                self._warn(keys.get(culprit, self._prefix + culprit), error)
+                self._reject(keys.get(culprit, self._prefix + culprit), error)
                 return
         while True:
             errors = {name: self._try(_with_field(self._last_valid, values, name)) for name in changed}
@@ -138,7 +154,7 @@ class FollowedSettings(Generic[T]):
                 break
             changed = [name for name in changed if errors[name]]
         for name, reason in errors.items():
-            self._warn(keys.get(name, self._prefix + name), reason or error)
+            self._reject(keys.get(name, self._prefix + name), reason or error)
 
     def _try(self, values: dict[str, Any]) -> str | None:
         """Make these the current values, or return why the model rejects them."""
@@ -147,6 +163,10 @@ class FollowedSettings(Generic[T]):
         except (TypeError, ValueError) as error:
             return _reason(error) or type(error).__name__
         return None
+
+    def _reject(self, key: str, reason: str) -> None:
+        self._rejected.append(key)
+        self._warn(key, reason)
 
     def _warn(self, key: str, reason: str) -> None:
         log.warning("%s does not fit %s: %s", key, self._model.__name__, reason)

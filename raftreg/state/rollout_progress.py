@@ -65,11 +65,11 @@ def unfetched_keys(rollout: Rollout, target: RolloutTarget) -> list[str]:
 
 def _missing_fetch(state: StateTables, rollout: Rollout, target: RolloutTarget) -> str:
     if not target.fetched:
-        return f"has not fetched the new values; it must read them with instance={target.name}"
+        return f"has not fetched the new values with instance={target.name}, or has rejected them"
     if state.kv_rollouts.find_reader(state.catalog, rollout, target.read_as, target.client) is not target:
         return f"now shares its ID with another instance; it must read with instance={target.long_name}"
     keys = unfetched_keys(rollout, target)
-    return f'has not fetched the key "{keys[0]}"' if keys else ""
+    return f'has not fetched the key "{keys[0]}", or has rejected its value' if keys else ""
 
 
 def _health(catalog: Catalog, records: list[tuple[Host, str]]) -> tuple[Health, str]:

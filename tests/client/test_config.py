@@ -1,12 +1,13 @@
 """Typed settings that follow keys and retain the last valid values."""
 
+import json
 import logging
 from dataclasses import dataclass, field
 
 import pytest
 
 from raftreg.client import Client
-from tests.e2e.cluster import wait_until
+from tests.e2e.cluster import request, wait_until
 
 pytestmark = pytest.mark.quick
 
@@ -125,3 +126,28 @@ def test_values_are_validated_as_a_whole(node, caplog):
         wait_until("the settings", lambda: settings.value == Timeouts(2, 10, 2))
         assert "whole/read does not fit Timeouts: out of range" in caplog.text
         assert 1 == caplog.text.count("whole/typo")
+
+
+@pytest.mark.parametrize("change", [{"Value": "many"}, {"Value": "5"}, {"Delete": True}])
+def test_a_rejected_value_is_no_evidence_for_a_rollout(node, change, tmp_path):
+    name = tmp_path.name
+
+    def call(method, path, body=None):
+        return request(node.port, method, f"/v1/raftreg/kv/{path}", body and json.dumps(body).encode()).json()
+
+    def start(**changes):
+        rows = [{"Key": f"{name}/{key}", **one} for key, one in changes.items()]
+        return (
+            "rollouts/" + call("POST", "rollouts", {"Service": name, "Changes": rows, "Percent": 100})["ID"]
+        )
+
+    node.register(name, 1)
+    call("PUT", f"rules/{name}/", {"History": 1})
+    with Client(node.address) as registry:
+        registry.kv.put(f"{name}/connect", "20")
+        registry.kv.put(f"{name}/read", "60")
+        settings = registry.config(f"{name}/", Timeouts, instance=f"{name}-1")
+        bad, good = start(read=change), start(retries={"Value": "3"})
+        wait_until("the valid value", lambda: call("GET", good)["Targets"][0]["Version"], 5)
+        assert Timeouts(20, 60, 3) == settings.value
+        assert "has rejected" in call("GET", bad)["Waiting"]

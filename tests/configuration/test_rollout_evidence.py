@@ -51,7 +51,7 @@ async def test_the_wait_begins_when_every_key_was_fetched(center, *, monkeypatch
         await center.ok("GET", f"value/app/{key}?instance=w2")
     await leader.after(100)
     found = await status(center, rollout)
-    assert 'the instance "w2" has not fetched the key "app/b"' == found["Waiting"]
+    assert 'the instance "w2" has not fetched the key "app/b"' in found["Waiting"]
     assert [("w2", None, None)] == [
         (one["Instance"], one["Version"], one["FetchedAt"]) for one in found["Targets"]
     ]

@@ -10,7 +10,7 @@ from raftreg.api.callers import source_address
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.txn import OPERATIONS_MAX
 from raftreg.api.registry_calls import parse_author, read, write
-from raftreg.api.request_options import RequestOptions, parse_options
+from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options
 from raftreg.api.responses import index_headers, json_response, local_rows_response
 from raftreg.api.schema.decode import (
     BASE64,
@@ -159,21 +159,28 @@ def _target_json(
 async def read_as_instance(
     context: ApiContext, request: Request
 ) -> tuple[RequestOptions, ReadResult[Iterable[KVEntry]]]:
-    """Read the values for `?instance`. Unless the request has `?peek`, this counts as a fetch by that instance."""
+    """Read the values for `?instance`. Unless the request has `?peek`, this counts as a fetch by that instance.
+
+    With `?confirm`, the previous response counts instead, whose `index` the request has, without the `rejected` keys.
+    """
     # The result depends on the client's address, and every read may be evidence.
     request.shared = None
     options, registry = parse_options(context, request), context.registry
     instance, client = request.query.get("instance"), source_address(context, request)
     query = InstanceValues(request.rest, "recurse" in request.query, instance, client)
+    counts, confirms = "peek" not in request.query, "confirm" in request.query
+    rejected = set(request.query.get_all("rejected"))
+
+    def was_read(key: str) -> bool:
+        return query.covers(key) and key not in rejected and registry.has_permission("key", "read", key)
+
+    if counts and confirms and 0 < options.read.index <= registry.state.index:
+        check_datacenter(context, request.query.get("dc"))
+        await registry.fetches.report(instance, client, options.read.index, was_read)
     result = await read(context, options, query)
     result.repeat = None
-    if "peek" not in request.query:
-        await registry.fetches.report(
-            instance,
-            client,
-            result.index,
-            lambda key: query.covers(key) and registry.has_permission("key", "read", key),
-        )
+    if counts and not confirms:
+        await registry.fetches.report(instance, client, result.index, was_read)
     return options, result
 
 
