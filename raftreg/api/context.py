@@ -16,6 +16,7 @@ from raftreg.api.rejected_registrations import RejectedRegistrations
 from raftreg.api.schema.event_stream import EventViews
 from raftreg.clock import Clock
 from raftreg.datacenters import Datacenters
+from raftreg.datacenters.export_scheduler import ExportScheduler
 from raftreg.datacenters.forwarder import Forwarder
 from raftreg.duties.deregistration import RemovalHolds
 from raftreg.duties.feature_levels import LevelHold
@@ -24,7 +25,6 @@ from raftreg.http.proxies import TrustedProxies
 from raftreg.model import Check
 from raftreg.registry import Registry, RegistryReader
 from raftreg.registry.compaction import Compaction
-from raftreg.runtime.event_loop import LoopAdmission
 from raftreg.runtime.lru_cache import put_bounded
 from raftreg.runtime.self_checks import NodeSetup
 from raftreg.state.silence import HOLD_PERCENT, RemovalHold
@@ -148,7 +148,7 @@ class ApiContext(FrozenStruct, Generic[View], frozen=True):
     compaction: Compaction | None = None
     level_hold: LevelHold | None = None
     removal_holds: RemovalHolds | None = None  # follows reloads, and overrides `hold_removals_above`
-    export_admission: LoopAdmission = field(default_factory=LoopAdmission)  # shared by all catalog streams
+    exports: ExportScheduler = field(default_factory=ExportScheduler)
 
     @property
     def removal_hold(self: "ApiContext") -> RemovalHold | None:

@@ -54,6 +54,9 @@ def test_consul_commands_reach_another_datacenter(nodes):
     wait_until("the service", lambda: "only-there" in consul("catalog", "services", "-datacenter=dc2"))
     assert "only-there" not in consul("catalog", "services")
     assert "dc2" == consul("catalog", "nodes", "-datacenter=dc2").split()[-1]
+    members = [line.split() for line in consul("members", "-wan").splitlines()[1:]]
+    assert [("n1.dc1", "alive"), ("n1.dc2", "alive")] == [(row[0], row[2]) for row in members]
+    assert "held\n" == consul("lock", "-datacenter=dc2", "cli/lock", "echo held")
 
 
 @needs("prometheus")

@@ -89,13 +89,27 @@ async def test_failover_continues_during_a_new_full_copy(tmp_path, monkeypatch):
 
 async def test_streams_share_the_time_of_an_event_loop_iteration(tmp_path, monkeypatch):
     steps, iteration, full_copy = Counter(), 0, CatalogExport._full_copy
+    wakeups, is_behind = Counter(), CatalogExport.is_behind.fget
 
     def counted(export):
         for data in full_copy(export):
             steps[iteration] += 1
             yield data
 
+    def noted(export):
+        wakeups[iteration] += 1
+        return is_behind(export)
+
+    async def receive(text):
+        nonlocal iteration
+        frames = asyncio.gather(*(reader.readuntil(text) for reader, _ in streams))
+        while not frames.done():
+            iteration += 1
+            await asyncio.sleep(0)
+        await frames
+
     monkeypatch.setattr(CatalogExport, "_full_copy", counted)
+    monkeypatch.setattr(CatalogExport, "is_behind", property(noted))
     async with Sites(tmp_path) as sites:
         dc2 = await sites.start("dc2")
         for number in range(10):
@@ -104,12 +118,11 @@ async def test_streams_share_the_time_of_an_event_loop_iteration(tmp_path, monke
         streams = [await asyncio.open_connection("127.0.0.1", dc2.server.http_port) for _ in range(100)]
         for _, writer in streams:
             writer.write(b"GET /v1/raftreg/catalog?name=dc2 HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
-        copies = asyncio.gather(*(reader.readuntil(b"complete") for reader, _ in streams))
-        while not copies.done():
-            iteration += 1
-            await asyncio.sleep(0)
-        await copies
+        await receive(b"complete")
+        wakeups.clear()
+        await asyncio.gather(receive(b"changed"), dc2.register("changed"))
         for _, writer in streams:
             writer.close()
     # The counter advances in the middle of an iteration, so it may cover parts of two.
     assert max(steps.values()) <= 2 * REQUESTS
+    assert max(wakeups.values()) < len(streams)

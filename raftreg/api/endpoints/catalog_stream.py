@@ -1,8 +1,9 @@
 """/v1/raftreg/catalog: the replication stream from which other datacenters copy this catalog."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import AbstractContextManager
+from functools import partial
 from typing import Final
 
 from raftreg.access.guard import GuardedRegistry
@@ -13,7 +14,6 @@ from raftreg.datacenters.endpoint import DATACENTER_HEADER, PROBE
 from raftreg.datacenters.export import CatalogExport
 from raftreg.errors import NoLeader, Refused
 from raftreg.http.message import Request, Response
-from raftreg.runtime.event_loop import LoopAdmission
 
 _HEADERS: Final = {
     "Content-Type": "application/octet-stream",
@@ -81,36 +81,19 @@ async def _stream(
     may_continue: Callable[[], bool],
     relaying: AbstractContextManager[None],
 ) -> AsyncGenerator[bytes]:
-    recent, loop, due = context.registry.recent, asyncio.get_running_loop(), 0.0
+    recent, scheduler, now = context.registry.recent, context.exports, asyncio.get_running_loop().time
+    poll_s, due = frames.HEARTBEAT_S / _POLLS, 0.0
     with recent.reading(request.connection) as reading, relaying:
         while may_continue():
-            if export.is_behind or loop.time() >= due:
-                due = loop.time() + frames.HEARTBEAT_S
-                steps = export.catch_up()
-                while (data := await _next_step(context.export_admission, steps)) is not None:
+            if export.is_behind or now() >= due:
+                due, step = now() + frames.HEARTBEAT_S - poll_s, partial(next, export.catch_up(), None)
+                while (data := await scheduler.run(step)) is not None:
                     if not may_continue():
                         return
                     reading.sending_since = recent.taken
                     yield data
                     reading.sending_since = None
                     await asyncio.sleep(0)
-            if not export.is_behind:
-                await recent.wait(min(frames.HEARTBEAT_S / _POLLS, due - loop.time()))
-            else:
-                await asyncio.sleep(_BATCH_S)
-
-
-def _next_step(admission: LoopAdmission, steps: Iterator[bytes]) -> asyncio.Future[bytes | None]:
-    """Produce the next frame within the time that all streams share in an event loop iteration. None is the end."""
-    result: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
-
-    def step() -> None:
-        if not result.cancelled():
-            try:
-                result.set_result(next(steps, None))
-            except Exception as error:
-                result.set_exception(error)
-
-    if admission.admits(step):
-        step()
-    return result
+            await (
+                asyncio.sleep(_BATCH_S) if export.is_behind else scheduler.idle(partial(recent.wait, poll_s))
+            )
