@@ -1,6 +1,7 @@
 """`raftreg kv rollout`: tries new values on some instances of a service before all of them get the values."""
 
 import base64
+import shlex
 import threading
 from typing import Any, Final
 
@@ -8,6 +9,7 @@ import click
 
 from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
+from raftreg.cli.kv_changes import target_options
 from raftreg.cli.options import (
     CommandGroup,
     author,
@@ -41,9 +43,12 @@ def rollout() -> None:
 
 def _steps(context: click.Context, parameter: click.Parameter, text: str | None) -> list[int] | None:
     try:
-        return None if text is None else [int(step) for step in text.split(",")]
+        steps = None if text is None else [int(step) for step in text.split(",")]
     except ValueError:
         raise click.BadParameter(f'expected percentages such as 10,50, got "{text}"') from None
+    if steps and (steps != sorted(set(steps)) or steps[0] < 1 or steps[-1] > 100):
+        raise click.BadParameter(f'expected percentages that increase from 1 to at most 100, got "{text}"')
+    return steps
 
 
 def _duration(context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
@@ -191,13 +196,26 @@ def wait(rollout_id: str, timeout: float | None, as_json: bool, http_addr: str |
 
     The rollout continues if this command is interrupted or times out.
     """
-    ended = wait_for_rollout(client_for(http_addr), rollout_id, timeout, quiet=as_json)
+    if not rollout_id:
+        raise ConfigError("the ID is empty; raftreg kv rollout status lists the rollouts")
+    client = client_for(http_addr)
+    ended = wait_for_rollout(client, rollout_id, timeout, quiet=as_json)
+    revert = [_revert_command(client, ended)] if ended["Status"] == "promoted" else []
     if as_json:
-        table.show_json(ended)
+        table.show_json(ended | {"Revert": revert})
     if ended["Status"] != "promoted":
         raise CommandFailed(f"rollout {rollout_id} was aborted: {ended['Reason']}")
     if not as_json:
         table.say(f"promoted rollout {rollout_id} of {', '.join(ended['Keys'])}: {ended['Reason']}")
+        table.say("to revert this, run:")
+        table.say(f"  {revert[0]}")
+
+
+def _revert_command(client: Client, promoted: dict[str, Any]) -> str:
+    keys, index = promoted["Keys"], str(promoted["ModifyIndex"])
+    folders = [keys[0][: end + 1] for end, char in enumerate(keys[0]) if char == "/"]
+    folder = max((one for one in folders if all(key.startswith(one) for key in keys)), default="")
+    return shlex.join(["raftreg", "kv", "rollback", folder, "--undo", index, *target_options(client)])
 
 
 def wait_for_rollout(

@@ -131,9 +131,12 @@ def sync(
         )
     errors = report.errors | {key: f'a session holds the lock on "{key}"' for key in plan.blocked}
     problems += [f"{directory / key.removeprefix(prefix)}: {error}" for key, error in errors.items()]
-    fail_on(problems + (_rollout_problems(changes, report) if service else []))
-    for key, reason in plan.spared.items():
-        warn(f'"{key}" is not deleted, because {reason}')
+    diverging = _diverging_rollouts(client, prefix, files, changes, delete=delete)
+    if service:
+        problems += _rollout_problems(changes, report) + ([] if dry_run else diverging)
+    fail_on(problems)
+    for line in [*diverging, *(f'"{key}" is not deleted, because {why}' for key, why in plan.spared.items())]:
+        warn(line)
     if report.staged:
         effect = "another cannot start" if service else "this change aborts it"
         warn(f"a running rollout has {name_keys(report.staged)}, so {effect}")
@@ -199,6 +202,26 @@ def _apply(
         raise stopped(writer, len(changes), reason)
 
 
+def _diverging_rollouts(
+    client: Client, prefix: str, files: Mapping[str, bytes], changes: Sequence[PlannedChange], *, delete: bool
+) -> list[str]:
+    """Describe the running rollouts of keys that already match the directory, as after a commit was reverted."""
+    response = client.call("GET", _ROLLOUTS, accept=(200, 403, 404, 409), warns=False)
+    changed, lines = {change.key for change in changes}, []
+    for rollout in response.rows() if response.status == 200 else ():
+        keys = [
+            key
+            for key in rollout["Keys"]
+            if key.startswith(prefix) and (delete or key.removeprefix(prefix) in files)
+        ]
+        if rollout["Status"] == "running" and keys and changed.isdisjoint(rollout["Keys"]):
+            abort = shlex.join(["raftreg", "kv", "rollout", "abort", rollout["ID"], *target_options(client)])
+            lines.append(
+                f"a running rollout will make {name_keys(keys)} differ from the directory. To stop it, run `{abort}`."
+            )
+    return lines
+
+
 def _rollout_problems(changes: Sequence[PlannedChange], report: ValidationReport) -> list[str]:
     problems = [f'"{key}" has no rule, which a rollout needs' for key in report.without_rule]
     if (
@@ -245,7 +268,7 @@ def _stage(
         _print_json(changes, Revert=[abort], Rollout=rollout_id)
         return
     say(f"started rollout {rollout_id} of {count_keys(len(changes))} ({_summary(changes)})")
-    say("to follow it, run:")
+    say("to follow it, and get the command that reverts its promotion, run:")
     say(f"  {wait}")
     say("to revert it while it runs, run:")
     say(f"  {abort}")

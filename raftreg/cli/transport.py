@@ -454,10 +454,12 @@ class CommandClient:
         *,
         accept: tuple[int, ...] = (200,),
         headers: Mapping[str, str] | None = None,
+        warns: bool = True,
     ) -> CommandResponse:
         """Send one request. Raises CommandFailed if no node responds or the status is not in `accept`.
 
         Parameters that are None or False are omitted, and those that are True are sent without a value.
+        `warns` prints a warning if the result is filtered or outdated.
         """
         if self.datacenter:
             parameters = {**(parameters or {}), "dc": self.datacenter}
@@ -474,7 +476,7 @@ class CommandClient:
             response = replace(response, status=404)
         if response.status not in accept:
             raise self._refusal(response, self._requests.address_of(reply.node))
-        if method == "GET" and response.status in (200, 404):
+        if warns and method == "GET" and response.status in (200, 404):
             self._warn_if_filtered(response)
             if self.datacenter and path.startswith(("/v1/catalog/", "/v1/health/")):
                 self._warn_if_outdated(response)

@@ -1,6 +1,7 @@
 """`raftreg kv rollout wait` and `status`."""
 
 import json
+import shlex
 
 import pytest
 
@@ -27,7 +28,9 @@ def test_wait_returns_after_the_promotion(cli, node):
     row = cli.output("kv", "rollout", "status", rollout).splitlines()[-1].split()
     assert (["cart-1", "127.0.0.1"], True) == (row[:2], row[3].isdigit())
     lines = cli.output("kv", "rollout", "wait", rollout, "--timeout", "30s").splitlines()
-    assert f"promoted rollout {rollout} of cart/a: all steps passed" == lines[-1]
+    assert f"promoted rollout {rollout} of cart/a: all steps passed" == lines[-3]
+    cli.output(*shlex.split(lines[-1])[1:])
+    assert "old\n" == cli.output("kv", "get", "cart/a")
 
 
 def test_wait_fails_after_a_timeout_and_after_an_abort(cli, node):
@@ -40,6 +43,7 @@ def test_wait_fails_after_a_timeout_and_after_an_abort(cli, node):
     assert (1, "aborted") == (result.exit_code, json.loads(result.stdout)["Status"])
     assert "too slow" in result.stderr
     assert cli.failure("kv", "rollout", "wait", "0" * 8).startswith("no such rollout")
+    assert "the ID is empty" in cli.run("kv", "rollout", "wait", "").stderr
 
 
 def test_rollback_names_the_rollouts_that_it_aborts(cli, node):

@@ -281,6 +281,24 @@ def test_a_rollout_stages_the_change(cli, tmp_path):
     assert {"a": b"2"} == values(cli, "stage/")
 
 
+@pytest.mark.parametrize("commit", [{"a": b"2"}, {"b": b"2"}])
+def test_a_reverted_commit_names_the_rollout_that_would_still_release_it(cli, tmp_path, commit):
+    name, before = tmp_path.name, fill(tmp_path / "before", {"a": b"1"})
+    cli.output("services", "register", "undone", "--address", "127.0.0.1", "--port", "3")
+    cli.output("kv", "rule", "set", f"{name}/")
+    cli.output("kv", "sync", before, name)
+    options = (name, "--delete", "--rollout", "undone", "--steps", "50")
+    after = fill(tmp_path / "after", {"a": b"1"} | commit)
+    assert 2 == cli.run("kv", "sync", after, *options[:-1], "50,10", "--dry-run").exit_code
+    abort = f"rollout abort {json.loads(cli.output('kv', 'sync', after, *options, '--json'))['Rollout']}"
+    assert abort in cli.failure("kv", "sync", before, *options)
+    for arguments in (options[:2], (*options, "--dry-run")):
+        result = cli.run("kv", "sync", before, *arguments)
+        assert (0, True) == (result.exit_code, abort in result.stderr)
+    cli.output("kv", *abort.split())
+    assert "nothing to change" in cli.output("kv", "sync", before, *options)
+
+
 def test_a_write_just_before_the_rollout_starts_aborts_it(cli, node, tmp_path, monkeypatch):
     cli.output("services", "register", "late", "--address", "127.0.0.1", "--port", "2")
     cli.output("kv", "rule", "set", "late/")
