@@ -36,6 +36,7 @@ _OMISSIONS: Final = {
     "deleted-keys": 'deleted keys under "{}": their histories are no longer kept',
     "no-rule": '"{}": it has no rule, so it has no history',
     "locked": '"{}": it is in use as a lock',
+    "held": '"{}": a session holds its lock',
 }
 _PREVIEW_MAX: Final = 40  # characters of a value in the table of versions
 _LISTED_MAX: Final = 10  # keys in an error message
@@ -212,9 +213,12 @@ def _is_prefix(target: str) -> bool:
 
 def _history(client: Client, key: str, path: str, parameters: dict[str, Any]) -> dict[str, Any]:
     response = client.call("GET", path, parameters, accept=(200, 404))
+    if response.status == 404 and _is_prefix(key) and not response.body:
+        raise _failure(client, response, "the history of a prefix")
     if response.status == 404:
+        hint = "" if _is_prefix(key) else ", and a prefix must end in /"
         raise client.not_found(
-            f'no history of "{key}"', "only keys with a rule have one: see raftreg kv rule"
+            f'no history of "{key}"', f"only keys with a rule have one (see raftreg kv rule){hint}"
         )
     return response.table("Versions") if _is_prefix(key) else {"Versions": response.rows()}
 
@@ -263,7 +267,10 @@ def diff(context: click.Context, key: str, old: str | None, new: str | None, htt
     """
     try:
         parameters = {"recurse": _is_prefix(key), "from": old, "to": new}
-        response = client_for(http_addr).call("GET", f"/v1/raftreg/kv/diff/{key}", parameters)
+        client = client_for(http_addr)
+        response = client.call("GET", f"/v1/raftreg/kv/diff/{key}", parameters, accept=(200, 404))
+        if response.status == 404:
+            raise _failure(client, response, "kv diff")
         result = response.table("Changes", "From", "To")
         for change in result["Changes"]:
             _show_change(change, result["From"], result["To"])
@@ -307,7 +314,7 @@ def _differences(before: Version, after: Version) -> Iterator[bytes]:
 )
 @click.option("--force", is_flag=True, help="Skip validation, and let --undo overwrite later changes.")
 @click.option("--dry-run", is_flag=True, help="Validate and print the changes without making them.")
-@click.option("--skip-missing", is_flag=True, help="Leave out the keys whose history is too short.")
+@click.option("--skip-missing", is_flag=True, help="Leave out the keys that cannot be rolled back.")
 @click.option("--yes", is_flag=True, help="Delete keys without the prompt, which appears only on a terminal.")
 @why_option
 @output
@@ -328,7 +335,8 @@ def rollback(
     """Restore earlier values of a key, or of all keys with a prefix that ends in /.
 
     A rollback is one new change, so it can be rolled back too. Keys that did not exist then are deleted. Under
-    a prefix, keys that a session holds are listed and left alone.
+    a prefix, keys that a session holds or that have no rule are left alone. If one of them has changed and is not
+    just a lock, the command exits with 1.
 
     \b
       raftreg kv rollback app/timeout --why "requests time out"
@@ -350,7 +358,9 @@ def rollback(
     body |= {name: True for name, is_set in (("Force", force), ("SkipMissing", skip_missing)) if is_set}
     client = client_for(http_addr)
     if dry_run:
-        _show_preview(_result(client, client.post(_PREVIEW, body, accept=_STATUSES), body), as_json)
+        preview = _result(client, client.post(_PREVIEW, body, accept=(*_STATUSES, 404)), body)
+        _show_preview(preview, as_json)
+        _check_complete(preview, body, "would be")
         return
     if not yes and _is_terminal():
         body = _confirmed(client, body)
@@ -368,6 +378,18 @@ def rollback(
     for rollout_id in () if as_json else result.get("AbortedRollouts", ()):
         table.say(f"aborted rollout {rollout_id}")
     _warn_omitted(result, "Skipped", "did not roll back")
+    _check_complete(result, body, "is")
+
+
+def _is_partial(result: dict[str, Any]) -> bool:
+    """Return whether a rollback leaves out a key that is not just a lock."""
+    count: int = result.get("SkippedCount", 0)
+    return count > sum(row["Reason"] == "locked" for row in result.get("Skipped", ()))
+
+
+def _check_complete(result: dict[str, Any], body: dict[str, Any], verb: str) -> None:
+    if _is_partial(result) and "SkipMissing" not in body:
+        raise CommandFailed(f"the rollback {verb} incomplete. To accept that, add `--skip-missing`.")
 
 
 def _is_terminal() -> bool:
@@ -384,7 +406,16 @@ def _result(client: Client, response: CommandResponse, body: dict[str, Any]) -> 
     if response.status == 410 and "Prefix" in body:
         advice = "Nothing was rolled back. To roll back the other keys, add `--skip-missing`."
         raise CommandFailed(f"{response.table('Error')['Error']}. {advice}")
-    raise client.failure(response)
+    raise _failure(client, response, "--dry-run")
+
+
+def _failure(client: Client, response: CommandResponse, feature: str) -> CommandFailed:
+    """A 404 without a message means that the node lacks the route."""
+    if response.status == 404 and not response.body:
+        return CommandFailed(
+            f"{client.address} is too old for {feature}; upgrade that node, or use another one"
+        )
+    return client.failure(response)
 
 
 def _show_preview(preview: dict[str, Any], as_json: bool) -> None:
@@ -416,6 +447,10 @@ def _confirmed(client: Client, body: dict[str, Any]) -> dict[str, Any]:
         body = {**body, "SkipMissing": True}
         response = client.post(_PREVIEW, body, accept=_STATUSES)
     preview = _result(client, response, body)
+    if _is_partial(preview) and "SkipMissing" not in body:
+        _warn_omitted(preview, "Skipped", "cannot roll back")
+        _confirm("roll back the other keys?")
+        body = {**body, "SkipMissing": True}
     if deleted := _deleted_keys(preview):
         for key in deleted:
             click.echo(f"  {table.plain(key)}", err=True)

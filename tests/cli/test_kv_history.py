@@ -198,6 +198,32 @@ def test_a_terminal_gets_a_prompt_before_keys_are_deleted_or_left_out(cli, monke
     assert "  prompt/new\n" in cli.run(*command, "--skip-missing", "--yes").stdout
 
 
+def test_a_rollback_that_leaves_out_a_setting_fails(cli, node, monkeypatch):
+    def acquire(key):
+        assert request(node.port, "PUT", f"/v1/kv/part/{key}?acquire={session}", b"held").json()
+
+    session = request(node.port, "PUT", "/v1/session/create").json()["ID"]
+    write(cli, "part/held", b"1")
+    first, _ = write(cli, "part/a", b"1", b"2")
+    command = ("kv", "rollback", "part/", "--to", str(first))
+    acquire("leader")
+    assert 0 == cli.run(*command, "--dry-run").exit_code
+    acquire("held")
+    with monkeypatch.context() as patched:
+        patched.setattr("raftreg.cli.kv_history._is_terminal", lambda: True)
+        assert (1, b"2") == (cli.run(*command, given=b"n\n").exit_code, kept(cli, "part/")["part/a"][0])
+    for result in (cli.run(*command, "--dry-run"), cli.run(*command)):
+        assert (1, True) == (result.exit_code, '"part/held": a session holds' in result.stderr)
+    assert b"1" == kept(cli, "part/")["part/a"][0]
+    assert 0 == cli.run(*command, "--skip-missing").exit_code
+
+
+@pytest.mark.parametrize("command", ["diff a", "history a/", "history a/ --purge", "rollback a --dry-run"])
+def test_a_node_without_the_route_is_named_as_too_old(command):
+    with Stranger(b"", status=404) as old:
+        assert "is too old for" in Runner(old.address).run("kv", *command.split()).stderr
+
+
 def test_rollback_reports_a_cluster_that_is_too_old():
     with Stranger(b"needs feature level 7", status=409) as old:
         assert "needs feature level 7" in Runner(old.address).failure("kv", "rollback", "a")

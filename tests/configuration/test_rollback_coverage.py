@@ -120,10 +120,12 @@ def test_a_key_that_was_changed_under_a_lock_is_rolled_back(level, flags):
 @async_test(run)
 async def test_changed_keys_without_a_rule_are_named(center):
     await center.rule("app/db/")
+    await center.set("app/deleted", b"1")
     index = await center.set("app/same", b"1")
     await center.set("app/plain", b"1")
+    await center.ok("DELETE", "/v1/kv/app/deleted")
     result = (await center.ok("POST", "rollback", {"Prefix": "app/", "To": index})).json
-    assert {"app/plain": "no-rule"} == reasons(result["Skipped"])
+    assert {"app/plain": "no-rule", "app/deleted": "no-rule"} == reasons(result["Skipped"])
 
 
 @async_test(run)

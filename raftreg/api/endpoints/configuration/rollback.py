@@ -7,6 +7,7 @@ from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.configuration.rollouts import aborted_by, check_overruled, with_overruled
 from raftreg.api.endpoints.configuration.timelines import (
     AT_ONCE,
+    HELD,
     LOCKED,
     NO_HISTORY,
     NO_RULE,
@@ -24,7 +25,7 @@ from raftreg.errors import Refused
 from raftreg.http.large_json import Frame
 from raftreg.http.message import Request, Response
 from raftreg.model import KVEntry
-from raftreg.model.keys import ROLLBACK_BYTES_MAX, ROLLBACK_KEYS_MAX
+from raftreg.model.keys import LOCK_FLAG, ROLLBACK_BYTES_MAX, ROLLBACK_KEYS_MAX, SEMAPHORE_FLAG
 from raftreg.registry import Registry
 from raftreg.registry.validation import InvalidValues
 from raftreg.runtime.event_loop import paced
@@ -33,7 +34,7 @@ from raftreg.state.features.kv_history import KeyVersion, is_lock
 from raftreg.state.features.kv_rollouts import KeyChange
 from raftreg.state.history_queries import NOW, HistoryGaps, KeyTimeline, KeyTimelines
 from raftreg.state.ruled_writes import KVRollback, stale_keys
-from raftreg.state.tombstones import as_name
+from raftreg.state.tombstones import as_name, as_text
 
 _ROLLBACK: Final = Object(
     "Rollback",
@@ -144,6 +145,14 @@ class _Plan:
                 return
         if recurse:
             await self._missing.add_gaps(gaps)
+            await self._skip_deleted_without_rule(index)
+
+    async def _skip_deleted_without_rule(self, index: int) -> None:
+        state, prefix = self._registry.state, as_name(self.scope.key)
+        rules = state.kv_rules.index
+        async for name, deleted in paced(() if rules.find(prefix) else state.kv.gone.hold(), 4 * AT_ONCE):
+            if deleted > index and name.startswith(prefix) and not rules.find(name):
+                self.skipped.add(as_text(name), NO_RULE)
 
     def _restore(self, timeline: KeyTimeline, index: int, gaps: HistoryGaps, unchanged_since: int) -> None:
         """Add the change that gives a key its state at that index, unless it has that already."""
@@ -154,7 +163,11 @@ class _Plan:
         if self.scope.recurse and entry is not None and _stays_a_lock(entry, timeline.version_at(index)):
             # A lock that was released and never held a setting is not worth a mention.
             if entry.session is not None or timeline.history:
-                self.skipped.add(timeline.key, LOCKED)
+                is_setting = entry.session is not None and any(
+                    one.value is not None and one.flags not in (LOCK_FLAG, SEMAPHORE_FLAG)
+                    for one in timeline.history
+                )
+                self.skipped.add(timeline.key, HELD if is_setting else LOCKED)
         elif not is_covered or difference is None:
             self._add_missing(timeline)
         else:

@@ -24,6 +24,7 @@ from raftreg.structs import FrozenStruct
 AT_ONCE: Final = 250  # keys per event loop iteration
 # Why a key is left out. With DELETED_KEYS, the name is a prefix of keys whose own names are lost.
 NO_HISTORY, DELETED_KEYS, NO_RULE, LOCKED = "no-history", "deleted-keys", "no-rule", "locked"
+HELD: Final = "held"  # a setting that a session holds, whereas a LOCKED key is only a lock
 _LISTED_MAX: Final = 1000
 _LISTED_CHARACTERS_MAX: Final = 256 * 1024
 _NAMED_IN_TEXT: Final = 10
