@@ -16,6 +16,7 @@ from functools import partial
 from typing import Final
 
 from raftreg.formats.addresses import Address
+from raftreg.http.tls_transport import SlicingProtocol
 from raftreg.runtime.connection_budget import ConnectionBudget
 from raftreg.runtime.event_loop import LoopAdmission
 from raftreg.runtime.logs import LogDeduplicator
@@ -189,7 +190,7 @@ class TlsListener:
         with connection.dup() as spare:
             try:
                 await asyncio.get_running_loop().connect_accepted_socket(
-                    self._connect,
+                    lambda: SlicingProtocol(self._connect()),
                     connection,
                     ssl=self._context(),
                     ssl_handshake_timeout=HANDSHAKE_S,

@@ -57,14 +57,14 @@ class Transfer:
 
     def is_abandoned(self) -> bool:
         """Return whether the connection has closed, which may have kept the sender from ever starting."""
-        return self.transport.is_closing() and not _unread(self.transport)
+        return self.transport.is_closing() and not unread_bytes(self.transport)
 
     def measure(self, now: float) -> None:
         """Decide whether the client, at its recent speed, would need more than SENDING_S in total."""
         elapsed_s = now - self._measured_at
         if self._bytes_left is not None and elapsed_s < MEASURED_S:
             return
-        unread = _unread(self.transport)
+        unread = unread_bytes(self.transport)
         left = unread + self.waiting
         if self._bytes_left is not None:
             # A client that has read everything is waiting for the node.
@@ -76,7 +76,7 @@ class Transfer:
         self._bytes_left, self._measured_at = left, now
 
 
-def _unread(transport: asyncio.Transport) -> int:
+def unread_bytes(transport: asyncio.Transport) -> int:
     """Return the bytes in the buffers of the transport and, on Linux, of the kernel, which drains in finer steps."""
     try:
         buffered = transport.get_write_buffer_size()

@@ -2,25 +2,31 @@
 
 import asyncio
 import logging
+import socket
 import ssl
 
 import pytest
+import uvloop
 
 from raftreg.formats.addresses import Address
 from raftreg.http import tls_listener
+from raftreg.http.budgets import ClientBudgets
 from raftreg.http.listener import Listener
 from raftreg.http.message import Response
 from raftreg.http.tls_listener import TlsListener
+from raftreg.runtime import send_budget
 from raftreg.tls.client import client_tls
+from tests.asynchronous import until
 from tests.certificates import Authority
 
 pytestmark = pytest.mark.real_time
 
 REQUEST = b"GET /v1/kv/a HTTP/1.1\r\nHost: x\r\n\r\n"
+LARGE = bytes(range(256)) * 2500
 
 
 async def _hello(request):
-    return Response(200, {}, b"hello")
+    return Response(200, {}, LARGE if request.path == "/large" else b"hello")
 
 
 class Ports:
@@ -41,7 +47,10 @@ class Ports:
 
     async def __aenter__(self):
         https = TlsListener(Address("127.0.0.1", 0), lambda: self.context)
-        self._listener = Listener(_hello, lambda path: (1000, ""), "127.0.0.1", 0, https=https)
+        self.budgets = ClientBudgets()
+        self._listener = Listener(
+            _hello, lambda path: (1000, ""), "127.0.0.1", 0, https=https, budgets=self.budgets
+        )
         await self._listener.start()
         self._listener.start_https()
         self.http, self.https = self._listener.port, https.port
@@ -67,12 +76,12 @@ async def _ask(port, tls=None):
         writer.close()
 
 
-def _run(scenario, folder):
+def _run(scenario, folder, run=asyncio.run):
     async def main():
         async with Ports(folder) as ports:
             await scenario(ports)
 
-    asyncio.run(main())
+    run(main())
 
 
 def test_certificate_rotation_keeps_open_connections(tmp_path):
@@ -170,5 +179,49 @@ def test_silent_connections_make_room_for_waiting_clients(tmp_path, monkeypatch)
         assert b"" == await asyncio.wait_for(silent[0][0].read(), 10)
         for _, writer in silent:
             writer.close()
+
+    _run(scenario, tmp_path)
+
+
+def _request_large(ports):
+    """Request a large response with the small buffers of a real network, and return the socket. Blocks."""
+    plain = socket.socket()
+    plain.settimeout(10)
+    plain.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+    plain.connect(("127.0.0.1", ports.https))
+    client = ports.trust().wrap_socket(plain, server_hostname="localhost")
+    client.sendall(b"GET /large HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+    return client
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
+def test_an_unread_response_is_counted_and_arrives_whole_before_the_close(run, tmp_path, monkeypatch):
+    monkeypatch.setattr(tls_listener, "_SHUTDOWN_S", 0.01)
+
+    async def scenario(ports):
+        with await asyncio.to_thread(_request_large, ports) as client, client.makefile("rb") as response:
+            await until(lambda: ports.budgets.responses.used > len(LARGE) // 4)
+            received = b""
+            while chunk := await asyncio.to_thread(response.read, 50_000):
+                received += chunk
+                await asyncio.sleep(0.02)
+        assert LARGE == received.partition(b"\r\n\r\n")[2]
+        await until(lambda: not ports.budgets.responses.used and not ports.budgets.connections.used)
+
+    _run(scenario, tmp_path, run)
+
+
+def test_a_closing_connection_does_not_wait_forever_for_its_client(tmp_path, monkeypatch):
+    monkeypatch.setattr(send_budget, "SENDING_S", 0.0)
+
+    async def scenario(ports):
+        with await asyncio.to_thread(_request_large, ports) as client:
+            await until(lambda: ports.budgets.responses.used)
+            for connection in ports._listener._web.open:
+                connection._close()
+            await until(lambda: not ports.budgets.connections.used)
+            with client.makefile("rb") as response:
+                assert len(await asyncio.to_thread(response.read)) < len(LARGE)
 
     _run(scenario, tmp_path)
