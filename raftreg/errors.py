@@ -12,6 +12,7 @@
     ├── OutcomeUnknown          indefinite failure: the write may or may not have been applied
     └── StartRefused            an operator must intervene: one-line message, exit code 1
         ├── ConfigError         a setting is missing, unknown or malformed
+        ├── StartDelayed        the cause may pass by itself, such as a full disk: exit code 75
         ├── NewerFormat         a newer release wrote this entry, file or message
         └── Damaged             a file is corrupt; names the file, the offset and the remedy
     Fatal (BaseException)       the process must stop now; only the event loop's supervisor may catch it
@@ -112,6 +113,10 @@ class StartRefused(RaftregError):
 
 class ConfigError(StartRefused):
     """A setting is missing, unknown or malformed."""
+
+
+class StartDelayed(StartRefused):
+    """The cause may pass without a change to this node, so a supervisor should start it again."""
 
 
 class NewerFormat(StartRefused):

@@ -14,7 +14,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Final
 
-from raftreg.errors import StartRefused
+from raftreg.errors import StartDelayed, StartRefused
 from raftreg.formats.addresses import Address
 
 log = logging.getLogger(__name__)
@@ -81,7 +81,7 @@ ADDRESS_WAIT_S: Final = 10.0
 _ADDRESS_RETRY_S: Final = 0.5
 
 
-class AddressUnavailable(StartRefused):
+class AddressUnavailable(StartDelayed):
     """A listen address is not assigned to this machine, or its name does not resolve. Both happen while it boots."""
 
 

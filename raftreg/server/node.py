@@ -5,7 +5,7 @@
 Components start from left to right. SIGTERM and SIGINT shut down gracefully with exit code 0: duties stop, blocking
 queries return, requests in flight finish, and a leader transfers leadership. SIGHUP reloads the configuration. An error
 that needs an operator exits with a one-line message and code 1. If continuing could break a guarantee, the process
-exits immediately with code 70. A listen address that does not exist yet gives code 75, so that a supervisor retries.
+exits immediately with code 70. A cause that may pass (StartDelayed) gives code 75, so that a supervisor retries.
 """
 
 import asyncio
@@ -14,6 +14,7 @@ import logging
 import os
 import signal
 import sys
+import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, cast
 
@@ -24,7 +25,7 @@ from raftreg.consensus import Consensus, StateMachine
 from raftreg.consensus.memory import LocalConsensus
 from raftreg.datacenters import Datacenters
 from raftreg.duties import Duties
-from raftreg.errors import ConfigError, StartRefused
+from raftreg.errors import ConfigError, StartDelayed, StartRefused
 from raftreg.formats.addresses import Address
 from raftreg.model import node_id_of
 from raftreg.model.acl import AclMode
@@ -59,6 +60,8 @@ EXIT_TRY_AGAIN = 75  # EX_TEMPFAIL
 # The GIL switch interval. With Python's default of 5 ms, the disk thread would delay every write.
 SWITCH_S = 0.0005
 STOP_S_MAX = 20.0  # shutdown is aborted after this long
+# With this pause before exit code 75, restarts stay below systemd's default limit of five in ten seconds.
+RETRY_PAUSE_S = 2.0
 
 
 def run(config: Config, load: Callable[[], Config] | None = None) -> int:
@@ -79,8 +82,15 @@ def run(config: Config, load: Callable[[], Config] | None = None) -> int:
             runner.run(_serve(config, load))
     except StartRefused as error:
         log.error(error)
-        return EXIT_TRY_AGAIN if isinstance(error, AddressUnavailable) else EXIT_REFUSED
+        # The node has already waited for a missing address.
+        if isinstance(error, StartDelayed) and not isinstance(error, AddressUnavailable):
+            threading.Event().wait(RETRY_PAUSE_S)
+        return _exit_code(error)
     return 0
+
+
+def _exit_code(error: StartRefused) -> int:
+    return EXIT_TRY_AGAIN if isinstance(error, StartDelayed) else EXIT_REFUSED
 
 
 def _listen_addresses(config: Config) -> dict[str, Address | None]:
@@ -110,7 +120,7 @@ def end_process(error: BaseException) -> None:
     """
     if isinstance(error, StartRefused):
         log.error(error)
-        code = EXIT_REFUSED
+        code = _exit_code(error)
     else:
         log.critical("fatal, stopping at once: %s", error, exc_info=error)
         code = EXIT_FATAL
@@ -261,13 +271,19 @@ class Server:
         self.datacenters = front.datacenters
 
     async def _read_certificate(self, metrics: Metrics) -> "ServedCertificate | None":
-        """Load the HTTPS certificate, or return None if HTTPS is disabled. Raises ConfigError if it is invalid."""
+        """Load the HTTPS certificate, or return None if HTTPS is disabled. Raises StartRefused if it is invalid."""
         if self.config.https is None:
             return None
         # Imported late, for a faster start without HTTPS.
         from raftreg.tls.server import ServedCertificate
 
-        served = await asyncio.to_thread(ServedCertificate, self.config, self._clock)
+        try:
+            served = await asyncio.to_thread(ServedCertificate, self.config, self._clock)
+        except ConfigError as error:
+            # After a reboot, the program that provides the files may not have written them yet.
+            if await asyncio.to_thread(_has_run_before, self.config):
+                raise StartDelayed(str(error)) from None
+            raise
         metrics.add_gauge(
             "certificate_expiration_timestamp_seconds",
             "When the first certificate of the HTTPS chain expires.",
@@ -287,6 +303,13 @@ class Server:
         self.reloads.add("audit file", audit.reload)
         await self._parts.start(audit.start, audit.stop)
         return audit
+
+
+def _has_run_before(config: Config) -> bool:
+    # Imported late, for a faster start of `raftreg dev`.
+    from raftreg.consensus.cluster.identity import LOG_DIRECTORY
+
+    return config.data_dir is not None and any(config.data_dir.glob(f"{LOG_DIRECTORY}/*"))
 
 
 def _check_ports(config: Config) -> None:

@@ -1,6 +1,7 @@
 """Starting and stopping an in-memory node, and its startup errors."""
 
 import base64
+import errno
 import gc
 import json
 import os
@@ -15,6 +16,7 @@ from click.testing import CliRunner
 
 from raftreg.cli.root import raftreg
 from raftreg.config import load
+from raftreg.consensus.storage.disk import RealDisk
 from raftreg.errors import StartRefused
 from raftreg.formats.addresses import Address
 from raftreg.runtime import logs, startup
@@ -122,16 +124,52 @@ def test_a_missing_address_gives_an_exit_code_that_is_restarted(
         flags |= {"raft": f"127.0.0.1:{free.getsockname()[1]}", listener: f"{host}:9848"}
     config = load(flags, {"RAFTREG_CLUSTER_KEY": base64.b64encode(b"k" * 32).decode()})
     _missing_address(monkeypatch, 1000)
+    assert 75 == _exit_code(config, monkeypatch)
+    assert (True, []) == (f"(--{listener})" in caplog.messages[-1], list(tmp_path.iterdir()))
+
+
+def _exit_code(config, monkeypatch):
+    """Run a node that fails to start in this process."""
     # These would change the test process.
     for owner, name in (
         (logs, "configure"),
         (sys, "setswitchinterval"),
         (gc, "freeze"),
+        (gc, "set_threshold"),
         (server, "tune_malloc"),
     ):
         monkeypatch.setattr(owner, name, lambda *_, **__: None)
-    assert 75 == server.run(config)
-    assert (True, []) == (f"(--{listener})" in caplog.messages[-1], list(tmp_path.iterdir()))
+    monkeypatch.setattr(server, "RETRY_PAUSE_S", 0.0)
+    return server.run(config)
+
+
+def _single_node(data_dir, **flags):
+    raft = f"127.0.0.1:{free_ports(1)[0]}"
+    common = {"node": "n1", "data-dir": str(data_dir), "http": "127.0.0.1:0", "dns": "off", "raft": raft}
+    return load(common | {"peers": f"n1={raft}"} | flags, {})
+
+
+@pytest.mark.parametrize(("number", "code"), [(errno.ENOSPC, 75), (errno.EDQUOT, 75), (errno.EACCES, 1)])
+def test_a_start_on_a_full_disk_is_retried(number, code, tmp_path, monkeypatch, caplog):
+    def fail(*_):
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(RealDisk, "write", fail)
+    assert code == _exit_code(_single_node(tmp_path), monkeypatch)
+    assert os.strerror(number) in caplog.messages[-1]
+
+
+@pytest.mark.parametrize(("has_run", "code"), [(True, 75), (False, 1)])
+def test_a_missing_certificate_is_retried_unless_the_node_is_new(
+    has_run, code, tmp_path, monkeypatch, caplog
+):
+    if has_run:
+        (tmp_path / "log").mkdir()
+        (tmp_path / "log" / "segment").touch()
+    late = str(tmp_path / "late.pem")
+    files = {"https": "127.0.0.1:0", "tls-cert-file": late, "tls-key-file": late}
+    assert code == _exit_code(_single_node(tmp_path, **files), monkeypatch)
+    assert "late.pem cannot be read" in caplog.messages[-1]
 
 
 def test_non_local_address_is_rejected() -> None:

@@ -14,7 +14,7 @@ import msgpack
 
 from raftreg.consensus.storage.checksum import crc32c
 from raftreg.consensus.storage.disk import Disk, RealDisk
-from raftreg.errors import Damaged, StartRefused
+from raftreg.errors import Damaged, StartDelayed, StartRefused
 
 RESTORE_FILES_HINT = (
     "Restore the right files, or the whole data directory as this node left it; an older copy is unsafe: it "
@@ -55,7 +55,8 @@ def explained(path: Path, doing: str) -> Iterator[None]:
     except OSError as error:
         number = error.errno or 0
         hint = _HINTS.get(number, "Fix that and start again")
-        raise StartRefused(f"{path}: cannot {doing}: {error.strerror or error}. {hint}.") from error
+        failure = StartDelayed if number in (errno.ENOSPC, errno.EDQUOT) else StartRefused
+        raise failure(f"{path}: cannot {doing}: {error.strerror or error}. {hint}.") from error
 
 
 def sync_directory(path: Path, *, disk: Disk | None = None) -> None:
