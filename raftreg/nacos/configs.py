@@ -114,10 +114,10 @@ class NacosConfigs:
             if not request.listen:
                 self._subscriptions.remove(call.connection, (key, one.tenant or ""))
                 continue
-            known = (one.md5 or "")[:64]
-            md5 = self.md5_for(call.connection, key) if key in readable else known
+            client_hash = (one.md5 or "")[:64]
+            md5 = self.md5_for(call.connection, key) if key in readable else client_hash
             self._subscriptions.add((key, one.tenant or ""), _Listener(self, call, key, names, md5))
-            if not is_current(known, md5):
+            if not is_current(client_hash, md5):
                 changed.append(names)
             elif key in readable:
                 await self._report_fetch(call.connection, key)

@@ -147,11 +147,11 @@ class NacosSubscriptions:
         """Mark a token's subscriptions if its permissions have changed. Most ACL writes concern other tokens."""
         if token in self._by_topic:
             try:
-                rights = registry_for(self._access, token[1], "").rights
+                permissions = registry_for(self._access, token[1], "").rights
             except Refused:
-                rights = False
-            if self._rights.setdefault(token, rights) != rights:
-                self._rights[token] = rights
+                permissions = False
+            if self._rights.setdefault(token, permissions) != permissions:
+                self._rights[token] = permissions
                 self._mark((token,))
 
     def _watch(self, subscription: NacosSubscription, topics: tuple[Topic, ...]) -> None:

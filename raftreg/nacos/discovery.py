@@ -132,12 +132,12 @@ class _ServiceSubscription(NacosSubscription):
 async def _encode_hosts(
     registry: Registry, name: NacosName, instances: Iterable[Instance], clusters: str, healthy_only: bool
 ) -> bytes:
-    wanted, rows = set(clusters.split(",")), []
+    cluster_names, rows = set(clusters.split(",")), []
     async for instance in paced(instances, _AT_ONCE):
         if not is_listed(registry, name, instance):
             continue
         host = host_json(name, instance)
-        is_selected = (not clusters or host["clusterName"] in wanted) and (
+        is_selected = (not clusters or host["clusterName"] in cluster_names) and (
             host["healthy"] or not healthy_only
         )
         if host["enabled"] and is_selected:

@@ -159,26 +159,26 @@ class NacosRegistrations:
     async def _replace(self, call: NacosCall, name: NacosName, instances: list[NacosInstance]) -> None:
         """Make these the connection's instances of a service. The new ones are added first, so there is no gap."""
         connection, node = call.connection, self._context.node_name
-        wanted = {}
+        desired = {}
         async for instance in paced(instances, _AT_ONCE):
             service_id = instance_id(name, instance)
             self._reject_persistent(service_id)
-            wanted[service_id] = registration_of(node, name, instance, connection)
+            desired[service_id] = registration_of(node, name, instance, connection)
         async with connection.writing:
-            known = connection.registrations
+            current = connection.registrations
             if connection.is_closed:
                 raise Refused(500, "the connection is closed")
-            if wanted and name.in_catalog not in known and len(known) >= ENTRIES_MAX:
+            if desired and name.in_catalog not in current and len(current) >= ENTRIES_MAX:
                 raise Refused(413, f"a connection may register up to {ENTRIES_MAX} services")
-            registration = known.setdefault(name.in_catalog, NacosRegistration())
-            registration.secret, registration.wanted = call.secret, wanted
-            registration.written.update(wanted)
-            await _run_all(self._register(call.registry, command) for command in wanted.values())
-            dropped = registration.written.difference(wanted)
+            registration = current.setdefault(name.in_catalog, NacosRegistration())
+            registration.secret, registration.wanted = call.secret, desired
+            registration.written.update(desired)
+            await _run_all(self._register(call.registry, command) for command in desired.values())
+            dropped = registration.written.difference(desired)
             await _run_all(self._deregister(call.registry, one, connection.id) for one in dropped)
             registration.written -= dropped
-            if not wanted:
-                del known[name.in_catalog]
+            if not desired:
+                del current[name.in_catalog]
 
     def _find(self, service_id: str) -> tuple[Service | None, tuple[Check, ...]]:
         return find_record(self._registry.state.catalog, service_id)

@@ -128,8 +128,8 @@ class NacosRequests:
     async def _admit(self, secret: str, peer: str) -> None:
         """Apply `client-rate` to the token, or to the address if the token is unknown. Raises Refused (429)."""
         if self._limiter is not None:
-            known = self._access.acl.accessors if self._access.mode != "off" else {}
-            if wait_s := self._limiter.take(known.get(secret) or peer, self._context.clock.now()):
+            accessors = self._access.acl.accessors if self._access.mode != "off" else {}
+            if wait_s := self._limiter.take(accessors.get(secret) or peer, self._context.clock.now()):
                 # Clients retry within 0.1 s, and after three failures the Go client repeats all its requests.
                 await asyncio.sleep(min(wait_s, _HOLD_S))
                 raise Refused(

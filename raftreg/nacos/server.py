@@ -93,7 +93,7 @@ class NacosServer:
         self._is_stopping = True
         self._spawn(self._renew())
         for connection in self._connections.values():
-            _send_away(connection, self._clock.now())
+            _redirect_client(connection, self._clock.now())
         for _ in range(20):
             await asyncio.sleep(_STOP_S / 20 if self._connections else 0)
         for task in self._tasks:
@@ -131,7 +131,7 @@ class NacosServer:
             await asyncio.sleep(_MOVE_S)
         await self._requests.registrations.release(connection)
 
-    def _is_unfit(self) -> bool:
+    def _should_redirect(self) -> bool:
         """Return whether clients should use another node."""
         return (
             self._is_stopping or self._registry.standing.is_cut_off() or self._registry.consensus.is_removed()
@@ -140,10 +140,10 @@ class NacosServer:
     async def _tick(self) -> None:
         while True:
             await asyncio.sleep(TICK_S)
-            now, is_unfit = self._clock.now(), self._is_unfit()
+            now, should_redirect = self._clock.now(), self._should_redirect()
             for transport, connection in tuple(self._connections.items()):
-                if is_unfit:
-                    _send_away(connection, now)
+                if should_redirect:
+                    _redirect_client(connection, now)
                 if connection.reset_at is not None and now - connection.reset_at >= RESET_S:
                     transport.abort()
                 elif connection.probed_at is not None and now - connection.probed_at >= REPLY_S:
@@ -194,7 +194,11 @@ class NacosServer:
         if payload is None:
             raise GRPCError(Status.INVALID_ARGUMENT, "the call has no message")
         # The Rust client sends its setup first, and doubles its delay after each rejection, but not after a reset.
-        if payload.type == "ServerCheckRequest" and not connection.is_set_up.is_set() and self._is_unfit():
+        if (
+            payload.type == "ServerCheckRequest"
+            and not connection.is_set_up.is_set()
+            and self._should_redirect()
+        ):
             raise GRPCError(Status.UNAVAILABLE, "this node has no contact with the cluster: use another node")
         # A write must end before the connection's instances are deregistered, even if the client is gone.
         responding = self._spawn(self._respond(connection, payload))
@@ -246,7 +250,7 @@ def _set_up(connection: NacosConnection, first: NacosPayload | None) -> None:
         connection.send("SetupAckRequest", {"abilityTable": {"supportPersistentInstanceByGrpc": True}})
 
 
-def _send_away(connection: NacosConnection, now: float) -> None:
+def _redirect_client(connection: NacosConnection, now: float) -> None:
     """Tell a client to move. It closes this connection before it registers again, so its instances must stay."""
     if connection.reset_at is None:
         connection.reset_at = now
