@@ -205,5 +205,5 @@ class CatalogMirror:
         instance_id = service_id.removeprefix(f"{name}/").removesuffix(MARK + address) if has_lease else ""
         listing = Listing(service, (), "" if host is None else host.node.address, instance_id)
         key = listing.app, listing.id
-        known = self.apps.get(listing.app, {}).get(listing.id) or self.changed.get(key, (0, listing))[1]
-        self._note(index, known)
+        existing = self.apps.get(listing.app, {}).get(listing.id) or self.changed.get(key, (0, listing))[1]
+        self._note(index, existing)

@@ -162,44 +162,44 @@ class EurekaReads:
                 )
         raise Refused(404, "no such instance")
 
-    async def _list(self, registry: Registry, visibility: _Visibility, wanted: _ListName) -> _ListBody:
+    async def _list(self, registry: Registry, visibility: _Visibility, list_name: _ListName) -> _ListBody:
         """Return a list that is at least as new as the mirror is now."""
-        stamp = self._stamp(wanted)
-        if body := self._cached(visibility, wanted, stamp):
+        stamp = self._stamp(list_name)
+        if body := self._cached(visibility, list_name, stamp):
             return body
-        if self._length(wanted) <= _SMALL_MAX:
-            return self._add(visibility, wanted)
+        if self._length(list_name) <= _SMALL_MAX:
+            return self._add(visibility, list_name)
         async with self._large_queue:
-            if body := self._cached(_Visibility(registry), wanted, stamp):
+            if body := self._cached(_Visibility(registry), list_name, stamp):
                 return body
             if self._last_large is not None:
                 await self._last_large.is_idle.wait()
             await self._mirror.update()
-            self._last_large = self._add(_Visibility(registry), wanted)
+            self._last_large = self._add(_Visibility(registry), list_name)
             return self._last_large
 
-    def _stamp(self, wanted: _ListName) -> _Stamp:
+    def _stamp(self, list_name: _ListName) -> _Stamp:
         # Within one version, the delta changes only by losing its oldest entries.
-        return self._mirror.version, -len(self._mirror.changed) if wanted.kind == "delta" else 0
+        return self._mirror.version, -len(self._mirror.changed) if list_name.kind == "delta" else 0
 
-    def _length(self, wanted: _ListName) -> int:
+    def _length(self, list_name: _ListName) -> int:
         """Return the number of instances that encoding the list must look at."""
-        if wanted.kind == "application":
-            return len(self._mirror.apps.get(wanted.name, ()))
-        return len(self._mirror.changed) if wanted.kind == "delta" else self._mirror.instance_count
+        if list_name.kind == "application":
+            return len(self._mirror.apps.get(list_name.name, ()))
+        return len(self._mirror.changed) if list_name.kind == "delta" else self._mirror.instance_count
 
-    def _cached(self, visibility: _Visibility, wanted: _ListName, stamp: _Stamp) -> _ListBody | None:
-        body = self._bodies.get((wanted, visibility.key))
+    def _cached(self, visibility: _Visibility, list_name: _ListName, stamp: _Stamp) -> _ListBody | None:
+        body = self._bodies.get((list_name, visibility.key))
         return body if body is not None and body.stamp >= stamp else None
 
-    def _add(self, visibility: _Visibility, wanted: _ListName) -> _ListBody:
-        bodies, key = self._bodies, (wanted, visibility.key)
+    def _add(self, visibility: _Visibility, list_name: _ListName) -> _ListBody:
+        bodies, key = self._bodies, (list_name, visibility.key)
         bodies.pop(key, None)
-        rows = self._rows(wanted.form, visibility, wanted.kind, wanted.name)
+        rows = self._rows(list_name.form, visibility, list_name.kind, list_name.name)
         size = sum(body.size for body in bodies.values())
         while len(bodies) >= _CACHED_MAX or size > _CACHED_BYTES_MAX:
             size -= bodies.pop(next(iter(bodies))).size
-        bodies[key] = _ListBody(rows, self._stamp(wanted), visibility)
+        bodies[key] = _ListBody(rows, self._stamp(list_name), visibility)
         return bodies[key]
 
     def _rows(self, form: _Format, visibility: _Visibility, kind: str, name: str) -> Iterator[bytes]:

@@ -93,10 +93,10 @@ async def register(context: ApiContext, request: Request, target: InstancePath) 
     await read_barrier(context)
     _require_vips(context, fields)
     service = replace(service, id=_catalog_id(context, target.app, fields["instanceId"]))
-    known, place = _records(context, target.app, fields["instanceId"]), fold_address(service.address)
+    records, place = _records(context, target.app, fields["instanceId"]), fold_address(service.address)
     previous, is_alive, keeps_maintenance = EurekaStatus("UNKNOWN"), False, False
-    if known:
-        old = known[-1]
+    if records:
+        old = records[-1]
         previous = old.status
         is_alive = any(lease.status == "passing" for lease in old.checks_like(LEASE_CHECK))
         if is_alive and 0 < dirty_timestamp(fields) < dirty_timestamp(old.fields):
@@ -111,9 +111,9 @@ async def register(context: ApiContext, request: Request, target: InstancePath) 
     if status.override and status.override != "UP" and not keeps_maintenance:
         checks += (registration.override_check(service, status.override),)
     # If a simultaneous Nacos registration gets the same ID first, its lease must not stay behind.
-    command = Register(service.node, service=service, checks=checks, replace_checks=not known, moves=True)
+    command = Register(service.node, service=service, checks=checks, replace_checks=not records, moves=True)
     await agent.register(HttpCaller(context, request), command)
-    if known:
+    if records:
         await reset_check_timers(context, place, checks)
     # Another node may have registered the same ID at another address.
     for attempt, other in enumerate(_records(context, target.app, fields["instanceId"])[:-1], 1):
