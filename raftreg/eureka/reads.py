@@ -76,18 +76,18 @@ class _Visibility:
 
     def __init__(self, registry: Registry) -> None:
         self.key: Hashable = None
-        self.judge: Authorizer | None = None
+        self.authorizer: Authorizer | None = None
         if not isinstance(registry, GuardedRegistry):
             return
         registry.refresh()
         caller = registry.caller
         if not caller.open.issuperset(_RESOURCES):
             self.key = tuple(one.read_rules(_RESOURCES) for one in (caller.rights, caller.strict) if one)
-            self.judge = Authorizer(caller.rights, caller.strict)
-            self._may = cache(self.judge.may)
+            self.authorizer = Authorizer(caller.rights, caller.strict)
+            self._may = cache(self.authorizer.may)
 
     def allows(self, service: str, node: str) -> bool:
-        if self.judge is None:
+        if self.authorizer is None:
             return True
         return self._may("service", "read", service) and (not node or self._may("node", "read", node))
 
@@ -147,8 +147,8 @@ class EurekaReads:
                 else:
                     response.large = body
         finally:
-            if visibility.judge is not None:
-                registry.note_missing(visibility.judge.lacks)
+            if visibility.authorizer is not None:
+                registry.note_missing(visibility.authorizer.lacks)
         return response
 
     def _instance(self, form: _Format, visibility: _Visibility, app: str, instance_id: str) -> bytes:

@@ -206,7 +206,7 @@ class NacosConfigs:
 def _own_ids(connection: NacosConnection, rollout: Rollout) -> list[tuple[str, str]]:
     """Return the ID and address of each instance of the rollout's service that the connection has registered."""
     registration = connection.registrations.get(rollout.service)
-    commands = {} if registration is None else registration.wanted
+    commands = {} if registration is None else registration.desired
     return [
         (one, fold_address(command.service.address if command.service else ""))
         for one, command in commands.items()

@@ -49,7 +49,7 @@ class NacosRegistration(MutableStruct):
     """A connection's ephemeral instances of one service. `written` has all IDs that may be in the catalog."""
 
     secret: str = ""
-    wanted: dict[str, Register] = field(default_factory=dict)
+    desired: dict[str, Register] = field(default_factory=dict)
     written: set[str] = field(default_factory=set)
 
 

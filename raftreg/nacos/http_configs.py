@@ -83,7 +83,7 @@ class HttpConfigs:
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
                     while not connection.outbox:
-                        if self._is_unfit():
+                        if self._should_redirect():
                             raise Overloaded("this node is stopping or has no leader: use another node")
                         if connection.outdated:
                             await self._subscriptions.refresh_one(connection)
@@ -94,7 +94,7 @@ class HttpConfigs:
         finally:
             self._polls.remove(connection)
 
-    def _is_unfit(self) -> bool:
+    def _should_redirect(self) -> bool:
         registry = self._registry
         return registry.stopping or registry.standing.is_cut_off() or registry.consensus.is_removed()
 
@@ -102,7 +102,7 @@ class HttpConfigs:
         """Wake the polls if this node is unfit, because no change will."""
         self._is_ticking = bool(self._polls)
         if self._is_ticking:
-            for connection in self._polls if self._is_unfit() else ():
+            for connection in self._polls if self._should_redirect() else ():
                 connection.has_work.set()
             asyncio.get_running_loop().call_later(_TICK_S, self._tick)
 

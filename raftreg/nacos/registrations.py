@@ -171,7 +171,7 @@ class NacosRegistrations:
             if desired and name.in_catalog not in current and len(current) >= ENTRIES_MAX:
                 raise Refused(413, f"a connection may register up to {ENTRIES_MAX} services")
             registration = current.setdefault(name.in_catalog, NacosRegistration())
-            registration.secret, registration.wanted = call.secret, desired
+            registration.secret, registration.desired = call.secret, desired
             registration.written.update(desired)
             await _run_all(self._register(call.registry, command) for command in desired.values())
             dropped = registration.written.difference(desired)
@@ -265,14 +265,14 @@ class NacosRegistrations:
             for name, registration in tuple(connection.registrations.items()):
                 registry = registry_if_valid(self._access, registration.secret, connection.peer)
                 if registry is not None and registry.may("service", "write", name):
-                    yield from ((connection, name, service_id) for service_id in registration.wanted)
+                    yield from ((connection, name, service_id) for service_id in registration.desired)
 
     async def _restore(self, connection: NacosConnection, name: str, service_id: str) -> None:
         async with connection.writing:
             registration = connection.registrations.get(name)
-            if registration is not None and service_id in registration.wanted and not connection.is_closed:
+            if registration is not None and service_id in registration.desired and not connection.is_closed:
                 registry = registry_for(self._access, registration.secret, connection.peer)
-                await self._register(registry, registration.wanted[service_id])
+                await self._register(registry, registration.desired[service_id])
 
 
 def _writable(call: NacosCall, request: NacosNamingRequest) -> NacosName:
