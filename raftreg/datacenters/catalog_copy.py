@@ -16,7 +16,7 @@ from raftreg.state.deferred_free import free_some
 from raftreg.state.machine import Decoded
 
 _TABLES: Final = (NODES, SERVICES, CHECKS)  # in the order of `CatalogFrame.counters`; each names its counter
-_FREEING_REST_S: Final = 0.002
+_FREEING_PAUSE_S: Final = 0.002
 _generations: Final = count(1)  # shared, so that a link that is added again does not repeat one
 
 
@@ -103,9 +103,9 @@ class CatalogCopy:
         """Discard what is incomplete, because the stream has ended."""
         self._pending, self._pending_bytes = [], 0
         if self.incoming is not None:
-            debris: list[object] = [self.incoming.tables()]
+            garbage: list[object] = [self.incoming.tables()]
             self.incoming = None
-            _free(debris)
+            _free(garbage)
 
     def drop(self) -> None:
         self.interrupt()
@@ -199,12 +199,12 @@ def _apply(catalog: Catalog, changes: Changes, unit: CatalogUnit) -> None:
     catalog.sources.removed.clear()
 
 
-def _free(debris: list[object]) -> None:
+def _free(garbage: list[object]) -> None:
     """Free replaced tables over several event loop iterations."""
 
     def steps() -> Iterator[None]:
-        while debris:
-            free_some(debris)
+        while garbage:
+            free_some(garbage)
             yield
 
-    spread(steps(), 1, _FREEING_REST_S)
+    spread(steps(), 1, _FREEING_PAUSE_S)

@@ -94,11 +94,11 @@ class Datacenters:
         if name in ("", self._local.datacenter):
             return local
         if name == ALL:
-            return MergedRegistry(local, self._up, self._watch)
+            return MergedRegistry(local, self._links_up, self._watch)
         link = self.links.get(name)
         return local.over(link.registry) if link is not None and link.has_copy else None
 
-    def _up(self) -> list[Link]:
+    def _links_up(self) -> list[Link]:
         """Return the links that are up, in an order that is the same on all nodes."""
         return [link for _, link in sorted(self.links.items()) if link.is_up]
 

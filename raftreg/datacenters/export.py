@@ -37,17 +37,17 @@ class CatalogExport:
         state: State,
         recent: EventBuffer,
         cluster_id: str,
-        rights: PermissionSet | None,
+        permissions: PermissionSet | None,
         since: int = 0,
         epoch: str = "",
         partial: bool = False,
     ) -> None:
-        """`rights` is None without ACLs. `since` and `epoch` describe the copy that the receiver has.
+        """`permissions` is None without ACLs. `since` and `epoch` describe the copy that the receiver has.
 
         With `partial`, the receiver supports partial units.
         """
-        self._state, self._recent, self._rights, self._partial = state, recent, rights, partial
-        rules = None if rights is None else rights.rules_for("node", "service")
+        self._state, self._recent, self._permissions, self._partial = state, recent, permissions, partial
+        rules = None if permissions is None else permissions.rules_for("node", "service")
         self._epoch = hashlib.sha256(repr((cluster_id, rules)).encode()).hexdigest()[:32]
         origin, _, mark = epoch.partition(".")
         is_same = origin == self._epoch and self._is_in_history(mark)
@@ -55,7 +55,7 @@ class CatalogExport:
         # Other rules change results without a change of the records, so clients of the old copy need higher indexes.
         self._lifts = not is_same and bool(epoch) and since <= state.index
         # A name that is left only on hidden nodes has no tombstone, so its absence needs a higher index too.
-        self._lifts_absent = self._lifts or (bool(epoch) and rights is not None)
+        self._lifts_absent = self._lifts or (bool(epoch) and permissions is not None)
 
     @property
     def is_behind(self) -> bool:
@@ -91,9 +91,9 @@ class CatalogExport:
         return oldest <= self.position <= self._state.index
 
     def _may_read(self, node: str, service_id: str, service: str) -> bool:
-        rights = self._rights
-        return rights is None or bool(
-            rights.level("node", node) and (not service_id or rights.level("service", service))
+        permissions = self._permissions
+        return permissions is None or bool(
+            permissions.level("node", node) and (not service_id or permissions.level("service", service))
         )
 
     def _full_copy(self) -> Iterator[bytes]:

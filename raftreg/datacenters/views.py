@@ -183,10 +183,10 @@ class MergedRegistry:
 
     async def read(self, query: "StateQuery[T]", options: ReadOptions = _DEFAULT_READ) -> ReadResult[T]:
         """The sum of the indexes falls when a link goes down, so a blocking query returns when it differs."""
-        once, rights = ReadOptions(options.mode, max_stale_s=options.max_stale_s), self._local.rights
+        once, permissions = ReadOptions(options.mode, max_stale_s=options.max_stale_s), self._local.rights
         if options.index:
             with _blocking(options, self._local.freshness) as deadline:
-                while not self._local.stopping and self._local.rights == rights:
+                while not self._local.stopping and self._local.rights == permissions:
                     waiter = self._watch.register(query.topics())
                     try:
                         index = (await self._read(query, once)).index
@@ -211,18 +211,18 @@ class MergedRegistry:
         # The local result holds the encoded bodies for the latest versions of the other parts.
         # Tokens with the same permissions here may have different ones there.
         key = tuple(versions), self._local.rights
-        kept = cast("tuple[object, Encodings] | None", own.encodings.get(ALL))
-        if kept is None or kept[0] != key:
-            previous = own.encodings if kept is None else kept[1]
-            kept = key, own.encodings.within(key)
-            kept[1].inherit(previous)
-            own.encodings.keep(ALL, kept)
+        cached = cast("tuple[object, Encodings] | None", own.encodings.get(ALL))
+        if cached is None or cached[0] != key:
+            previous = own.encodings if cached is None else cached[1]
+            cached = key, own.encodings.within(key)
+            cached[1].inherit(previous)
+            own.encodings.keep(ALL, cached)
         return ReadResult(
             sum(part.index for part in parts),
             _merge(own.value, {name: part.value for name, part in others.items()}),
             own.known_leader,
             max(part.last_contact_ms for part in parts),
-            kept[1],
+            cached[1],
             any(part.filtered for part in parts),
             own.repeat,
         )

@@ -93,7 +93,7 @@ async def test_the_age_includes_the_backlog(tmp_path, monkeypatch):
 
 
 class Load:
-    """Clients of dc1 that use dc2, and what they were told."""
+    """Clients of dc1 that use dc2, and the responses that they received."""
 
     def __init__(self, dc1, dc2):
         self.dc1, self.dc2, self.is_running = dc1, dc2, True
