@@ -36,7 +36,7 @@ class ExportScheduler:
 
     def _wake(self, _: object) -> None:
         idle, self._idle, self._waiting = self._idle, [], None
-        spread(_settle(future, lambda: None) for future in idle)
+        spread(map(partial(_settle, step=lambda: None), idle))
 
 
 def _settle(result: asyncio.Future[T], step: Callable[[], T]) -> None:

@@ -34,11 +34,11 @@ async def get_catalog(context: ApiContext, request: Request) -> Response:
     check_datacenter(context, query.get("dc"))
     if query.get("name") != context.datacenter:
         raise Refused(409, f'Wrong name: this is the datacenter "{context.datacenter}"')
-    consensus, mode = registry.consensus, access and access.mode
+    consensus, state, mode = registry.consensus, registry.state, access and access.mode
     headers = _HEADERS | {DATACENTER_HEADER: context.datacenter}
     if query.get("since") == PROBE:
         is_current = consensus.has_leader() and await registry.try_catch_up()
-        return Response(200, headers | ({"X-Consul-Index": str(registry.state.index)} if is_current else {}))
+        return Response(200, headers | ({"X-Consul-Index": str(state.index)} if is_current else {}))
     try:
         since = parse_unsigned(query.get("since") or "0")
     except Refused:
@@ -61,7 +61,7 @@ async def get_catalog(context: ApiContext, request: Request) -> Response:
         return is_authorized and consensus.has_leader() and not consensus.is_removed()
 
     export = CatalogExport(
-        registry.state,
+        state,
         registry.recent,
         consensus.status().cluster_id or context.node_id,  # An in-memory node has a new ID at each start.
         None if caller is None else caller.rights,
