@@ -36,6 +36,7 @@ _OMISSIONS: Final = {
     "deleted-keys": 'deleted keys under "{}": their histories are no longer kept',
     "no-rule": '"{}": it has no rule, so it has no history',
     "locked": '"{}": it is in use as a lock',
+    "restored": 'keys under "{}": a backup was restored since then',
     "held": '"{}": a session holds its lock',
 }
 _PREVIEW_MAX: Final = 40  # characters of a value in the table of versions

@@ -57,7 +57,7 @@ class FetchReporter:
         """Queue the fetch, and return True, if it adds evidence."""
         table, catalog = self._state.kv_rollouts, self._state.catalog
         target = table.find_reader(catalog, rollout, instance, client)
-        if target is None or index < target.modify_index:
+        if target is None or not target.modify_index <= index <= self._state.index:
             return False
         bits = sum(1 << place for place, change in enumerate(rollout.changes) if was_read(change.key))
         restarts = bool(target.fetched) and (

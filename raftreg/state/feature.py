@@ -64,6 +64,8 @@ class Feature(FrozenStruct, Generic[Table], frozen=True):
     on_restore: Callable[[Table, Table, RestoreCommit], Table] | None = None
     # Names the contents that need a feature level above 1. A cluster below that level rejects the backup.
     needed_levels: Callable[[Table], Iterable[tuple[str, int]]] = lambda table: ()
+    # Runs when a restore has replaced the state. Gets the index of the backup, and that of the restore.
+    after_restore: Callable[[Table, CoreTables, int, int], None] | None = None
 
     def table(self, state: object) -> Table:
         table: Table = getattr(state, self.name)

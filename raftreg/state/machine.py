@@ -214,6 +214,9 @@ class State(StateTables):
         self._use_tables(
             restored, {*_PRESERVED_ON_RESTORE, *(one.name for one in FEATURES if not one.in_backup)}
         )
+        for feature in FEATURES:
+            if feature.after_restore is not None:
+                feature.after_restore(feature.table(self), self, staged.backup_index, self.index)
         changes.index = self.index
         changes.touch(EVERYTHING)
         changes.records.append(RESET)

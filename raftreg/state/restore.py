@@ -26,6 +26,10 @@ class PendingRestore:
         self._loader = Loader(limits, lift=index)
         self._digest = hashlib.sha256()
 
+    @property
+    def backup_index(self) -> int:
+        return self._loader.index
+
     def add(self, command: RestoreChunk) -> None:
         """Load the next chunk. Raises ValueError if it is malformed, which makes the restore unusable."""
         self._loader.feed(command.data)

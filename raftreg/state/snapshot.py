@@ -139,6 +139,11 @@ class Loader:
         """The estimated size of the records so far."""
         return size_of(self._tables)
 
+    @property
+    def index(self) -> int:
+        """The index at which the snapshot was taken, or 0 before its first chunk."""
+        return self._header[0] if self._header else 0
+
     def feed(self, data: bytes) -> None:
         """Load the next chunk of whole msgpack objects. Raises ValueError if it does not continue the snapshot."""
         unpacker = msgpack.Unpacker(unicode_errors="surrogateescape", max_buffer_size=max(1, len(data)))

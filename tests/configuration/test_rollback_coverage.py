@@ -87,6 +87,26 @@ async def test_values_from_before_the_rule_can_be_restored_after_restores(center
 
 
 @async_test(run)
+async def test_a_point_between_a_backup_and_its_restore_is_rejected(center):
+    await center.rule()
+    saved = await center.set("app/a", b"1")
+    backup = b"".join(center.state.freeze_archive()())
+    lost = await center.set("app/a", b"2")
+    await restore(center, backup)
+    restored = center.state.index
+    for reply in (
+        await center.call("POST", "rollback", {"Prefix": "app/", "To": lost}),
+        await center.call("GET", f"diff/app/?recurse&from={lost}"),
+        await center.call("GET", f"value/app/a?at={lost}"),
+    ):
+        assert (400, True) == (reply.status, f"use the index {saved}" in reply.text)
+    assert {"app/": "restored"} == reasons((await center.history(f"app/?recurse&since={lost}"))["Incomplete"])
+    for index in saved, restored:
+        await center.set("app/a", b"3")
+        assert ["app/a"] == await roll_back(center, Prefix="app/", To=index)
+
+
+@async_test(run)
 async def test_a_time_finds_its_versions_in_the_backup_of_another_cluster(center):
     other = State()
     for number, command in enumerate([LevelRaise(9), KVSet("app/name", b"shop"), RuleSet(KeyRule("app/"))]):

@@ -190,10 +190,11 @@ class HistoryTable:
 
     `gaps` names the deleted keys whose histories were dropped. Below the feature level HISTORY_GAPS, `floor` rises to
     the index of their deletion instead. `purged` is the last index at which versions were removed without a write.
+    The last restore has discarded the versions between `backup_index` and `restore_index`.
     """
 
     def __init__(self) -> None:
-        self.floor = self.purged = 0
+        self.floor = self.purged = self.backup_index = self.restore_index = 0
         self.live: OrderedTable[KeyHistory] = OrderedTable(_history_size)
         self.deleted: OrderedDict[bytes, KeyHistory] = OrderedDict()
         self.deleted_bytes = 0
@@ -315,6 +316,10 @@ class HistoryTable:
             rules = cast("_Tables", core).kv_rules.index
             self._evict(changes, rules, len(self.deleted) - DELETED_MAX, lambda history: 1)
 
+    def after_restore(self, core: CoreTables, backup_index: int, restore_index: int) -> None:
+        if core.level >= HISTORY_GAPS and cast("_Tables", core).kv_rules.rules:
+            self.backup_index, self.restore_index = backup_index, restore_index
+
     def _follow_sessions(self, changes: Changes, tables: _Tables) -> None:
         """Close the histories of keys that were deleted along with their session."""
         version = KeyVersion(changes.index, changes.time, "delete", NOBODY, 0, None)
@@ -394,7 +399,10 @@ FEATURE: Final = Feature[HistoryTable](
     counters=(
         HeaderCounter(24, "floor", default=0, on_restore="keep"),
         HeaderCounter(25, "purged", default=0, on_restore="raise if used"),
+        HeaderCounter(28, "backup_index", default=0, on_restore="keep", in_backup=False),
+        HeaderCounter(29, "restore_index", default=0, on_restore="keep", in_backup=False),
     ),
     after_command=HistoryTable.after_command,
     needed_levels=_needed_levels,
+    after_restore=HistoryTable.after_restore,
 )

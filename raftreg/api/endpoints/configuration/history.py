@@ -12,11 +12,13 @@ from raftreg.api.endpoints.configuration.timelines import (
     AT_ONCE,
     NO_HISTORY,
     NO_RULE,
+    RESTORED,
     Difference,
     Omissions,
     check_has_rule,
     gone_response,
     parse_point,
+    parse_recorded_point,
     version_json,
 )
 from raftreg.api.endpoints.kv import RAW_HEADERS, entry_json, get_key
@@ -69,8 +71,9 @@ async def _prefix_history(
 ) -> Response:
     """With `since`, the response also names the keys that may have changes which are not listed."""
     registry, prefix = context.registry, request.rest
-    check_has_rule(registry.state, prefix, recurse=True)
-    gaps, omitted = HistoryGaps(registry.state, prefix, since, NOW), Omissions(registry, prefix)
+    state = registry.state
+    check_has_rule(state, prefix, recurse=True)
+    gaps, omitted = HistoryGaps(state, prefix, since, NOW), Omissions(registry, prefix)
     newest: list[tuple[int, int, str, KeyVersion]] = []
     total, order = 0, count(0, -1)
     async for timeline in paced(result.value, AT_ONCE):
@@ -85,6 +88,8 @@ async def _prefix_history(
                     await asyncio.sleep(0)
     if since:
         await omitted.add_gaps(gaps)
+    if 0 < since < state.kv_history.restore_index:
+        omitted.add(prefix, RESTORED)
     rows = ({"Key": key, **version_json(version)} for _, _, key, version in sorted(newest, reverse=True))
     return _object_response(options, result, {"Total": total, **omitted.json("Incomplete")}, "Versions", rows)
 
@@ -113,9 +118,13 @@ async def get_diff(context: ApiContext, request: Request) -> Response:
     check_has_rule(registry.state, key, recurse=recurse)
     if not recurse and not any(timeline.history for timeline in timelines):
         raise Refused(404, f'The key "{key}" has no history')
-    new = await parse_point(context, timelines, query.get("to"), "to") if "to" in query else result.index
+    new = (
+        await parse_recorded_point(context, timelines, query.get("to"), "to")
+        if "to" in query
+        else result.index
+    )
     if "from" in query:
-        old = await parse_point(context, timelines, query.get("from"), "from")
+        old = await parse_recorded_point(context, timelines, query.get("from"), "from")
     else:
         old = await _last_change(timelines, new) - 1
     sides = [HistoryGaps(registry.state, key, index, index) for index in (old, new)]
@@ -174,7 +183,7 @@ async def get_value(context: ApiContext, request: Request) -> Response:
         return _entries_response(request, options, values, values.value)
     options = parse_options(context, request)
     result = await read(context, options, KeyTimelines(key, recurse))
-    index, entries = await parse_point(context, result.value, query.get("at"), "at"), []
+    index, entries = await parse_recorded_point(context, result.value, query.get("at"), "at"), []
     gaps, missing = HistoryGaps(context.registry.state, key, index, index), Omissions(context.registry, key)
     first_missing = None
     async for timeline in paced(result.value, AT_ONCE):

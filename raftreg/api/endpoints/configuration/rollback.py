@@ -15,7 +15,7 @@ from raftreg.api.endpoints.configuration.timelines import (
     Omissions,
     check_has_rule,
     gone_response,
-    parse_point,
+    parse_recorded_point,
 )
 from raftreg.api.registry_calls import parse_author, request_id, write
 from raftreg.api.request_options import check_datacenter
@@ -29,6 +29,7 @@ from raftreg.model.keys import LOCK_FLAG, ROLLBACK_BYTES_MAX, ROLLBACK_KEYS_MAX,
 from raftreg.registry import Registry
 from raftreg.registry.validation import InvalidValues
 from raftreg.runtime.event_loop import paced
+from raftreg.state import State
 from raftreg.state.commands import Ok
 from raftreg.state.features.kv_history import KeyVersion, is_lock
 from raftreg.state.features.kv_rollouts import KeyChange
@@ -129,13 +130,14 @@ class _Plan:
     async def _restore_all(self) -> None:
         key, recurse = self.scope.key, self.scope.recurse
         if "To" in self.body:
-            index = await parse_point(self._context, self.timelines, self.body["To"], "To")
+            index = await parse_recorded_point(self._context, self.timelines, self.body["To"], "To")
         else:
             versions = next(iter(self.timelines)).versions
             if len(versions) < 2:
                 raise Refused(404, f'The key "{key}" has no earlier version')
             index = versions[-2].index
-        gaps = HistoryGaps(self._registry.state, key, index, index)
+        state = self._registry.state
+        gaps = HistoryGaps(state, key, index, index)
         async for timeline in paced(self.timelines, AT_ONCE):
             if timeline.has_rule:
                 self._restore(timeline, index, gaps, self.body.get("UnchangedSince", NOW))
@@ -145,11 +147,10 @@ class _Plan:
                 return
         if recurse:
             await self._missing.add_gaps(gaps)
-            await self._skip_deleted_without_rule(index)
+            await self._skip_deleted_without_rule(state, index)
 
-    async def _skip_deleted_without_rule(self, index: int) -> None:
-        state, prefix = self._registry.state, as_name(self.scope.key)
-        rules = state.kv_rules.index
+    async def _skip_deleted_without_rule(self, state: State, index: int) -> None:
+        prefix, rules = as_name(self.scope.key), state.kv_rules.index
         async for name, deleted in paced(() if rules.find(prefix) else state.kv.gone.hold(), 4 * AT_ONCE):
             if deleted > index and name.startswith(prefix) and not rules.find(name):
                 self.skipped.add(as_text(name), NO_RULE)

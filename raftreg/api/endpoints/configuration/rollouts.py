@@ -174,7 +174,7 @@ async def read_as_instance(
     def was_read(key: str) -> bool:
         return query.covers(key) and key not in rejected and registry.has_permission("key", "read", key)
 
-    if counts and confirms and 0 < options.read.index <= registry.state.index:
+    if counts and confirms and options.read.index:
         check_datacenter(context, request.query.get("dc"))
         await registry.fetches.report(instance, client, options.read.index, was_read)
     result = await read(context, options, query)

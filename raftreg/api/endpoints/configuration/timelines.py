@@ -25,6 +25,7 @@ AT_ONCE: Final = 250  # keys per event loop iteration
 # Why a key is left out. With DELETED_KEYS, the name is a prefix of keys whose own names are lost.
 NO_HISTORY, DELETED_KEYS, NO_RULE, LOCKED = "no-history", "deleted-keys", "no-rule", "locked"
 HELD: Final = "held"  # a setting that a session holds, whereas a LOCKED key is only a lock
+RESTORED: Final = "restored"  # The name is a prefix, whose changes between a backup and its restore are lost.
 _LISTED_MAX: Final = 1000
 _LISTED_CHARACTERS_MAX: Final = 256 * 1024
 _NAMED_IN_TEXT: Final = 10
@@ -37,6 +38,20 @@ def check_has_rule(state: State, key: str, *, recurse: bool) -> None:
     name, rules = as_name(key), state.kv_rules.index
     if not (rules.covered(name) if recurse else rules.find(name)):
         raise Refused(404, f'"{key}" has no rule, so it has no history')
+
+
+async def parse_recorded_point(
+    context: ApiContext, timelines: Iterable[KeyTimeline], given: object, name: str
+) -> int:
+    """Like `parse_point`, but reject a point whose values the last restore has discarded."""
+    index, table = await parse_point(context, timelines, given, name), context.registry.state.kv_history
+    if table.backup_index < index < table.restore_index:
+        raise Refused(
+            400,
+            f"Invalid {name}: a restore has discarded the changes between the backup and this point. "
+            f"For the values of the backup, use the index {table.backup_index}.",
+        )
+    return index
 
 
 async def parse_point(context: ApiContext, timelines: Iterable[KeyTimeline], given: object, name: str) -> int:
