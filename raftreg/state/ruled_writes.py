@@ -340,6 +340,9 @@ def start_rollout(state: StateTables, changes: Changes, command: RolloutStart) -
             raise Refused(
                 400, f'The key "{change.key}" has no rule. Create one with: raftreg kv rule set PREFIX'
             )
+        entry = state.kv.get(change.key)
+        if entry is not None and entry.session is not None and state.level >= ROLLOUT_EVIDENCE:
+            raise Refused(409, f'A session holds the lock on "{change.key}". Wait until it is released.')
     return state.kv_rollouts.start(changes, replace(command.rollout, author=command.author), state)
 
 

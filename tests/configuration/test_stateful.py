@@ -285,6 +285,7 @@ class Scenario:
     def can_stage(self, changes):
         model = self.model
         is_free = all(changes.keys().isdisjoint(one.changes) for one in model.running.values())
+        is_free = is_free and changes.keys().isdisjoint(model.holders)
         return is_free and all(map(model.rule_of, changes)) and not model.rejects(changes)
 
     def do_fetch(self):
