@@ -135,4 +135,4 @@ async def test_a_client_that_has_the_value_already_confirms_it_in_the_next_step(
         await node.api("POST", "raftreg/kv/rollouts", body)
         for client in first, second:
             await client.listen("app.yml", md5(b"new").hexdigest())
-        await first.push("ConfigChangeNotifyRequest")
+        assert "app.yml" == (await first.push("ConfigChangeNotifyRequest"))["dataId"]
