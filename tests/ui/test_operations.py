@@ -134,6 +134,22 @@ def test_a_rollout_is_aborted_at_its_service_and_promoted_at_its_key(page: Page,
         assert value == b64decode(registry.entry("staged/a")["Value"]).decode()
 
 
+def test_a_rollout_shows_what_it_waits_for(page: Page, registry: RegistryClient):
+    registry.register("held")
+    registry.put("/v1/raftreg/kv/rules/held/", {"Format": "auto"})
+    registry.store("held/a.json", b"{}")
+    rollout = {"Service": "held", "Changes": [{"Key": "held/a.json", "Value": "[]"}], "Percent": 100}
+    registry.put("/v1/raftreg/kv/rollouts", rollout, method="POST")
+    page.goto("/ui/key?name=held/a.json")
+    expect(page.locator("main").get_by_text("json", exact=True)).to_be_visible()
+    page.click("button[name=promote]")
+    expect(page.locator("dialog")).to_contain_text("has not fetched")
+    page.keyboard.press("Escape")
+    (instance,) = page.request.get("/v1/raftreg/kv/rollouts?service=held").json()[0]["Instances"]
+    assert page.request.get(f"/v1/raftreg/kv/value/held/a.json?instance={instance}").ok
+    expect(page.locator("[data-progress]")).to_contain_text("all instances have the new values")
+
+
 def test_a_folder_is_exported_and_imported(page: Page, registry: RegistryClient, tmp_path: Path):
     registry.store(f"copy/{MARKUP}", b"\xff\x00", flags=3)
     page.goto("/ui/keys?under=copy/")

@@ -200,6 +200,7 @@ export default {
   faultMinutes: "Duration in minutes",
   faultNeedsEffect: "Enter a delay, an HTTP status, or both.",
   fault: ({ Delay, Abort, Percent }, until) => `${number(Percent)}% of requests ${[Delay && `wait ${Delay}`, Abort && `get ${Abort}`].filter(Boolean).join(" and ")} until ${until}.`,
+  rolloutProgress: (text) => `Status: ${text}`,
   rolloutRunning: (percent) => `Rollout in progress${percent ? ` (${percent}%)` : ""}`,
   promote: "Promote",
   abort: "Abort",

@@ -201,6 +201,7 @@ export default {
   faultMinutes: "持续时间（分钟）",
   faultNeedsEffect: "请至少填写延迟或 HTTP 状态码。",
   fault: ({ Delay, Abort, Percent }, until) => `${number(Percent)}% 的请求${[Delay && `延迟 ${Delay}`, Abort && `返回 ${Abort}`].filter(Boolean).join("并")}，直到 ${until}。`,
+  rolloutProgress: (text) => `状态：${text}`,
   rolloutRunning: (percent) => `正在灰度发布${percent ? `（${percent}%）` : ""}`,
   promote: "全量发布",
   abort: "中止",

@@ -6,7 +6,7 @@ import { age, button, card, chip, dateTime, emptyList, errorNotice, field, infoN
 import { confirm, openForm } from "../dialogs.js";
 import { diffView, displayed, editor, textOf } from "../editor.js";
 import { html, keyed } from "../render.js";
-import { rolloutBanner, runningRollouts } from "../rollouts.js";
+import { pollRollouts, rolloutBanner, runningRollouts } from "../rollouts.js";
 import { formatOf, syntaxError } from "../syntax.js";
 import { hasHiddenCharacters } from "../text.js";
 import { breadcrumbs, ruleFor } from "./keys.js";
@@ -43,7 +43,7 @@ export function key(app) {
 
   const newValue = () => (usesCrLf(text ?? "") ? draft.replaceAll("\n", "\r\n") : draft);
   const isChanged = () => mode !== "read" && draft !== withLf(text ?? "");
-  const format = () => rule?.Format || (mode !== "read" && formatOf(keyName, draft)) || formatOf(keyName, text ?? "");
+  const format = () => (rule?.Format !== "auto" && rule?.Format) || (mode !== "read" && formatOf(keyName, draft)) || formatOf(keyName, text ?? "");
 
   async function setEntry(loaded) {
     entry = loaded ?? null;
@@ -173,6 +173,7 @@ export function key(app) {
     // A prefix filter would exclude rules and rollouts.
     filters: [["kind", "key"], ["kind", "rule"], ["kind", "rollout"]],
     load,
+    tick: pollRollouts({ key: keyName }, () => rollouts, (polled) => (rollouts = polled)),
     change(changes) {
       feed.add(changes);
       return changes.some((change) => change.Key === keyName || change.Key === undefined) && load();

@@ -7,7 +7,7 @@ import {
 } from "../components.js";
 import { confirm } from "../dialogs.js";
 import { html, keyed } from "../render.js";
-import { rolloutBanner, runningRollouts } from "../rollouts.js";
+import { pollRollouts, rolloutBanner, runningRollouts } from "../rollouts.js";
 import { CATALOG_FILTERS } from "../service_list.js";
 import { sortedRows } from "../tables.js";
 import { trafficCard } from "../traffic.js";
@@ -153,6 +153,7 @@ export function service(app) {
     // Keys are included for the fault, which is stored in one.
     filters: [...CATALOG_FILTERS, ["kind", "config"], ["kind", "rollout"], ["kind", "key"]],
     load,
+    tick: pollRollouts({ service: serviceName }, () => rollouts, (polled) => (rollouts = polled)),
     change(changes) {
       feed.add(changes.filter((change) => change.Kind !== "rollout"));
       if (changes.some((change) => change.Kind === "config" || (change.Kind === "rollout" && isOwn(change)))) return load();
