@@ -17,7 +17,7 @@ from tests.crash.durable_member import Promises, Station, kept, recovered
 from tests.crash.memory_disk import Image, MemoryDisk, Op
 from tests.crash.power_cuts import Settling
 
-POINTS_AT_LEAST = {"single voter": 240, "follower": 120}
+POINTS_AT_LEAST = {"single voter": 240, "follower": 120, "compaction": 100}
 NO_OP = b"\x01"
 
 
@@ -105,6 +105,28 @@ def single_voter(start: Callable[[], Station], chance: random.Random) -> None:
             station.begin()
 
 
+def compaction(start: Callable[[], Station], chance: random.Random) -> None:
+    """A single voter takes the steps of `LogCompaction.compact` twice, with a restart in between."""
+    station = start()
+    station.join()
+    for life in range(2):
+        station.lead()
+        for number in range(10):
+            station.propose(b"%d.%d " % (life, number) + b"x" * chance.choice([1, 400]))
+        station.run()
+        snapshotter, last_segment = station.raft.snapshotter, station.wal.end_segment()
+        for _ in range(2):
+            station.propose(b"no effect")
+            station.run()
+        for step in (snapshotter.write_now, station.store.keep_only_newest, snapshotter.became_durable):
+            step()
+            station.run()
+        assert (1, True) == (len(station.store.indexes()), station.wal._segments.oldest > last_segment)
+        station.close()
+        station = start()
+        station.begin()
+
+
 def follower(start: Callable[[], Station], chance: random.Random) -> None:
     """A member of three: entries, a tail that another leader replaces, votes, a snapshot from the leader, restarts."""
     station = start()
@@ -166,7 +188,7 @@ def _small(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) ->
     monkeypatch.setattr("raftreg.consensus.storage.segments.ALLOCATE_BYTES", 1024)
 
 
-WORKLOADS = {"single voter": single_voter, "follower": follower}
+WORKLOADS = {"single voter": single_voter, "follower": follower, "compaction": compaction}
 
 
 def cut_everywhere(workload: str, seed: int, disk: MemoryDisk | None = None, **limits: int) -> Crashes:
