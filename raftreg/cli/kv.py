@@ -53,6 +53,7 @@ from raftreg.cli.transport import Client, CommandFailed
 from raftreg.cli.typos import warn_about_keys
 from raftreg.errors import ConfigError
 from raftreg.formats.text_files import decode_text
+from raftreg.model.keys import LOCK_FLAG, SEMAPHORE_FLAG
 
 # `raftreg kv export` and `raftreg kv import`, in the format of `consul kv export`.
 
@@ -121,6 +122,8 @@ def _export_files(directory: Path, prefix: str, stored: dict[str, StoredKey]) ->
     for key, entry in stored.items():
         if entry.is_held:
             table.warn(f'"{key}" is not exported, because a session holds its lock')
+        elif entry.flags in (LOCK_FLAG, SEMAPHORE_FLAG):
+            table.warn(f'"{key}" is not exported, because it is a lock')
         elif not is_folder_key(key, entry.value):
             files[key.removeprefix(prefix)] = entry.value
     try:

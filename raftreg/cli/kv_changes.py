@@ -18,7 +18,7 @@ import click
 from raftreg.cli.kv_history import count_keys
 from raftreg.cli.output import progress, say, warn
 from raftreg.cli.transport import Client, CommandFailed, CommandResponse
-from raftreg.model.keys import ROLLBACK_BYTES_MAX, ROLLBACK_KEYS_MAX
+from raftreg.model.keys import ROLLBACK_BYTES_MAX, ROLLBACK_KEYS_MAX, SEMAPHORE_FLAG
 
 OPERATIONS_MAX: Final = 128  # in one transaction or rollout
 VALUE_MAX: Final = 512 * 1024  # bytes
@@ -72,9 +72,15 @@ class PlannedChange:
 
 def stored_keys(rows: Sequence[Mapping[str, Any]]) -> dict[str, StoredKey]:
     """Convert the entries of a response from /v1/kv."""
+    # The key that lists the holders of a semaphore has no session. Each holder has a held key next to it.
+    folders = {row["Key"].rpartition("/")[0] for row in rows if row.get("Session")}
     return {
         row["Key"]: StoredKey(
-            base64.b64decode(row["Value"] or ""), row["Flags"], row["ModifyIndex"], bool(row.get("Session"))
+            base64.b64decode(row["Value"] or ""),
+            row["Flags"],
+            row["ModifyIndex"],
+            bool(row.get("Session"))
+            or (row["Flags"] == SEMAPHORE_FLAG and row["Key"].rpartition("/")[0] in folders),
         )
         for row in rows
     }

@@ -279,7 +279,7 @@ def diff(context: click.Context, key: str, old: str | None, new: str | None, htt
         table.warn(str(error))
         context.exit(2)
     _warn_omitted(result, "Incomplete", "cannot compare")
-    context.exit(2 if result.get("Incomplete") else 1 if result["Changes"] else 0)
+    context.exit(2 if result.get("Incomplete") or client.hidden(response) else 1 if result["Changes"] else 0)
 
 
 def _show_change(change: dict[str, Any], old: int, new: int | None) -> None:

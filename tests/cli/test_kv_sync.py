@@ -10,6 +10,7 @@ import pytest
 
 from raftreg.cli import kv_changes, kv_sync
 from raftreg.cli.transport import Client, Unreachable
+from raftreg.model.keys import LOCK_FLAG, SEMAPHORE_FLAG
 from tests.cli.test_cli import Runner, Stranger
 from tests.cli.test_kv_history import exported, versions
 from tests.dev_node import DevNode
@@ -153,6 +154,16 @@ def test_delete_spares_locks_neighbours_and_keys_that_no_file_can_have(cli, node
     result = cli.run("kv", "sync", fill(tmp_path, {"a": b"1", "leader": b"mine"}), "app")
     assert (1, True) == (result.exit_code, 'a session holds the lock on "app/leader"' in result.stderr)
     assert spared | {"/leader": b"held"} == values(cli, "app")
+
+
+def test_prune_spares_a_semaphore_in_use_and_export_skips_released_locks(cli, node, tmp_path):
+    for key, flags in (("used", SEMAPHORE_FLAG), ("unused", SEMAPHORE_FLAG), ("released", LOCK_FLAG)):
+        request(node.port, "PUT", f"/v1/kv/slots/{key}/.lock?flags={flags}", b"{}")
+    acquire(node, "slots/used/holder")
+    result = cli.run("kv", "export", "slots/", "--dir", str(tmp_path))
+    assert (0, {}) == (result.exit_code, files_in(tmp_path))
+    cli.run("kv", "import", "-", "--prune", "slots/", given=exported({"slots/a": b"1"}))
+    assert {"a", "used/.lock", "used/holder"} == set(values(cli, "slots/"))
 
 
 @pytest.mark.parametrize("command", ["sync", "import"])
@@ -342,6 +353,9 @@ def test_a_reader_can_dry_run_and_a_partial_writer_writes_nothing(tmp_path):
         result = run(reader + ' key_prefix "app/k" { policy = "write" }')
         assert (1, True) == (result.exit_code, 'the token may not write "app/z"' in result.stderr)
         assert 404 == client.call("GET", "/v1/kv/app/", {"keys": True}, accept=(200, 404)).status
+        client.call("PUT", "/v1/kv/app/hidden", body=b"1")
+        run('key_prefix "app/k" { policy = "read" }', "--dry-run")
+        assert 2 == cli.run("kv", "diff", "app/", "--token-file", str(tmp_path / ".token")).exit_code
 
 
 @pytest.mark.parametrize(
