@@ -21,7 +21,7 @@ from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
 from raftreg.cli.options import DATACENTER, CommandGroup, datacenter, http_address, output, read_bytes
 from raftreg.cli.output import progress
-from raftreg.cli.transport import Client, CommandFailed, Timeouts
+from raftreg.cli.transport import NO_LEADER, Client, CommandFailed, Timeouts
 from raftreg.clock import Clock, SystemClock
 from raftreg.config.parsers import parse_timeout
 from raftreg.consensus.storage.atomic_files import sync_directory
@@ -296,7 +296,15 @@ def restore(file: str, yes: bool, http_addr: str | None) -> None:
 
 
 def _download(client: Client, stale: bool) -> bytes:
-    return client.get(_PATH, {"stale": stale}).body
+    try:
+        return client.get(_PATH, {"stale": stale}).body
+    except CommandFailed as failed:
+        if not stale or NO_LEADER.decode() not in str(failed):
+            raise
+        raise CommandFailed(
+            "The node has no leader, so it cannot check the token, or it has no data yet. Use the token in its "
+            "acl-management-token-file, or stop the node and use --data-dir."
+        ) from None
 
 
 def _read_directory(data_dir: Path) -> bytes:

@@ -45,3 +45,8 @@ def test_a_restarted_survivor_saves_its_whole_log(tmp_path):
         assert (True, b"write") == _contents(node.get("/v1/snapshot?stale", **root).body)
         assert 500 == node.get("/v1/snapshot", **root).status
         assert 500 == node.get("/v1/snapshot?stale", X_Consul_Token=other).status
+        token_file = tmp_path / "other"
+        token_file.write_text(other)
+        options = ("--stale", "--http-addr", f"127.0.0.1:{node.http}", "--token-file", token_file)
+        rejected = raftreg("snapshot", "save", file, *options)
+        assert (1, True) == (rejected.returncode, "--data-dir" in rejected.stderr), rejected.stderr
