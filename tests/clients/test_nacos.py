@@ -99,7 +99,8 @@ def test_go_and_rust_libraries(tmp_path, name):
         client.wait_for("config app.yml", value.__eq__)
     anonymous = site.hosts.library(name)
     assert "Permission denied" in anonymous("get", "app.yml")
-    assert name == "nacos-go" or "Permission denied" in anonymous("subscribe", "web")
+    assert anonymous("register", "web", {"ip": "10.0.0.9", "port": 1}) is not True
+    assert [80] == [one["Port"] for one in site.passing("web")]
     site.assert_no_secret_is_logged()
 
 

@@ -1,12 +1,16 @@
 """Real clients of Nacos's HTTP API against three nodes with default deny."""
 
+import json
+import subprocess
+from contextlib import suppress
+
 import pytest
 
-from tests.clients.installed import needs
+from tests.clients.installed import PROMETHEUS, needs
 from tests.clients.nacos.site import Site, ports, register
 from tests.clients.private_network import isolated
 from tests.clients.test_nacos import METADATA
-from tests.e2e.cluster import wait_until
+from tests.e2e.cluster import request, wait_until
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -21,7 +25,7 @@ def test_library_uses_services_and_configurations(tmp_path, name):
     client = site.hosts.library(name, site.token)
     register(client, "web", port=80, weight=0.25, metadata=METADATA)
     register(client, "web", port=81, ephemeral=False)
-    assert METADATA == site.passing("web")[0]["Meta"]
+    assert {80: METADATA, 81: {}} == {one["Port"]: one["Meta"] for one in site.passing("web")}
     found = sorted((one["weight"], one["ephemeral"]) for one in client("instances", "web"))
     assert ([(0.25, True), (1, False)], ["web"]) == (found, client("services"))
     assert client("subscribe", "web") is True
@@ -82,6 +86,29 @@ def test_go_client_registers_persistent_instances_over_http(tmp_path):
     other.wait_for("service db", lambda hosts: [one["ephemeral"] for one in hosts] == [False])
     assert other("deregister", "db", {"ip": client.address, "port": 5432, "ephemeral": False}) is True
     assert [] == site.passing("db")
-    assert 2 == sum(
-        log.read_text().count('"/nacos/v1/ns/instance/db"') for log in tmp_path.glob("*.audit.log")
-    )
+    logs, path = list(tmp_path.glob("*.audit.log")), '"/nacos/v1/ns/instance/db"'
+    wait_until("both are in the audit log", lambda: sum(log.read_text().count(path) for log in logs) == 2)
+
+
+@needs("prometheus")
+@isolated
+def test_prometheus_discovers_instances(tmp_path):
+    site = Site(tmp_path)
+    query = f"serviceName=web&ip=10.0.0.2&port=80&ephemeral=false&metadata=a.b%3Dc&accessToken={site.token}"
+    assert "ok" == site.reader.request("POST", f"/nacos/v1/ns/instance?{query}").text
+    discovery = {"url": "http://127.0.0.1:8501/nacos/prometheus", "refresh_interval": "1s"}
+    discovery["basic_auth"] = {"username": "nacos", "password": site.token}
+    # Dropped targets are listed, but not scraped.
+    job = {"job_name": "nacos", "http_sd_configs": [discovery], "relabel_configs": [{"action": "drop"}]}
+    (tmp_path / "prometheus.yml").write_text(json.dumps({"scrape_configs": [job]}))
+
+    def targets():
+        with suppress(OSError, ValueError):
+            return request(9090, "GET", "/api/v1/targets").json()["data"]["droppedTargets"] or None
+
+    with subprocess.Popen([PROMETHEUS, "--web.listen-address=127.0.0.1:9090"], cwd=tmp_path) as process:
+        try:
+            [labels] = [target["discoveredLabels"] for target in wait_until("a target", targets)]
+        finally:
+            process.kill()
+    assert ("10.0.0.2:80", "c") == (labels["__address__"], labels["a_b"])
