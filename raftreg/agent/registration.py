@@ -16,11 +16,7 @@ from raftreg.registry import ReadOptions
 from raftreg.registry.member_advice import NOT_CAUGHT_UP
 from raftreg.state.commands import Deregister, Register
 from raftreg.state.instance_lookup import place_of
-from raftreg.state.queries import (
-    CheckById,
-    ChecksCalled,
-    ServicesCalled,
-)
+from raftreg.state.queries import CheckById, ChecksCalled, ServicesCalled
 from raftreg.versions import HOSTS, INSTANCES
 
 # Time for this node to register itself after an election, and for the leader to see that it is alive.

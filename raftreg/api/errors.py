@@ -34,11 +34,7 @@ log = logging.getLogger(__name__)
 
 NO_LEADER = "No cluster leader"  # Consul's text; clients match it and try another server
 MISSING = "X-Raftreg-Missing"  # the permission that a denied request lacks
-FAILED_READ_HEADERS = {
-    "X-Consul-Index": "1",
-    "X-Consul-KnownLeader": "false",
-    "X-Consul-LastContact": "0",
-}
+FAILED_READ_HEADERS = {"X-Consul-Index": "1", "X-Consul-KnownLeader": "false", "X-Consul-LastContact": "0"}
 
 
 def failure_response(error: RaftregError) -> Response:

@@ -80,11 +80,7 @@ class Prober:
     """Probes the checks of this node, and its share of those of absent members. It has no overhead without checks."""
 
     def __init__(
-        self,
-        registry: Registry,
-        note: NoteOutput,
-        kinds: Maker,
-        observer: Observer | None = None,
+        self, registry: Registry, note: NoteOutput, kinds: Maker, observer: Observer | None = None
     ) -> None:
         """`note` receives new output of a check whose status is unchanged. `kinds` creates the probes."""
         self._registry = registry

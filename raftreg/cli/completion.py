@@ -3,11 +3,7 @@
 import click
 from click.shell_completion import get_completion_class
 
-_WHERE = {
-    "bash": "~/.bashrc",
-    "zsh": "~/.zshrc",
-    "fish": "~/.config/fish/completions/raftreg.fish",
-}
+_WHERE = {"bash": "~/.bashrc", "zsh": "~/.zshrc", "fish": "~/.config/fish/completions/raftreg.fish"}
 
 
 @click.command()

@@ -315,11 +315,7 @@ def remove(name: str, force: bool, http_addr: str | None) -> None:
 @raft.command()
 @click.argument("old")
 @click.argument("new", required=False)
-@click.option(
-    "--standby/--voter",
-    default=None,
-    help="Role of the new node.  [the role of OLD]",
-)
+@click.option("--standby/--voter", default=None, help="Role of the new node.  [the role of OLD]")
 @click.option("--force", is_flag=True, help="Replace a healthy node even though another one has failed.")
 @_no_wait
 @_timeout

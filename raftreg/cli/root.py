@@ -15,12 +15,7 @@ from raftreg.errors import ConfigError, RaftregError
 
 # The sections of `raftreg --help`, with the module of each command. Only the requested module is imported.
 _SECTIONS = {
-    "Try it out": {
-        "dev": "agent",
-        "demo": "demo",
-        "bench": "bench",
-        "verify": "verify",
-    },
+    "Try it out": {"dev": "agent", "demo": "demo", "bench": "bench", "verify": "verify"},
     "Services": {
         "services": "services",
         "checks": "checks",

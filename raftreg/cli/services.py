@@ -119,10 +119,7 @@ def _watch_instances(client: Client, name: str, timeout_s: float) -> Iterator[Co
     end, index, has_warned = clock.now() + timeout_s, 0, False
     while True:
         left_s = end - clock.now()
-        parameters = {
-            "index": index or None,
-            "wait": f"{max(_BLOCK_S_MIN, min(_BLOCK_S, left_s)):.3f}s",
-        }
+        parameters = {"index": index or None, "wait": f"{max(_BLOCK_S_MIN, min(_BLOCK_S, left_s)):.3f}s"}
         try:
             response = client.get(f"/v1/health/service/{name}", parameters)
         except CommandFailed as failure:

@@ -200,11 +200,7 @@ def fault_options(function: F) -> F:
 @click.option("--seconds", type=click.FloatRange(min=1.0), default=30.0, help="How long the load runs.  [30]")
 @click.option("--seed", type=int, default=1, help="Determines the faults and the operations.  [1]")
 @click.option(
-    "--workloads",
-    metavar="NAME,...",
-    default="all",
-    callback=_workloads,
-    help="Workloads to run.  [all]",
+    "--workloads", metavar="NAME,...", default="all", callback=_workloads, help="Workloads to run.  [all]"
 )
 @click.option(
     "--faults",
@@ -221,10 +217,7 @@ def fault_options(function: F) -> F:
     help="Maximum total operations per second; 0 for no limit.  [600]",
 )
 @click.option(
-    "--timeout",
-    type=click.FloatRange(min=0.1),
-    default=3.0,
-    help="Request timeout in seconds.  [3]",
+    "--timeout", type=click.FloatRange(min=0.1), default=3.0, help="Request timeout in seconds.  [3]"
 )
 @fault_options
 @click.option(

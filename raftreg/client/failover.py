@@ -253,12 +253,7 @@ class Sender(ABC, Generic[A]):
         return None
 
     async def _first(
-        self,
-        running: dict[A, KnownNode],
-        request: RegistryRequest,
-        until: float,
-        *,
-        continues: bool = False,
+        self, running: dict[A, KnownNode], request: RegistryRequest, until: float, *, continues: bool = False
     ) -> Reply | None:
         """Return the first response, or None at `until`. Without `continues`, also None once an attempt fails."""
         while (left_s := until - self.clock.now()) > 0:

@@ -92,13 +92,7 @@ MakeTransport = Callable[[Delegate, Clock, str, Address, ClusterKeys], Transport
 """(delegate, clock, own name, address to listen on, cluster keys) -> transport, not started."""
 
 
-def _sockets(
-    delegate: Delegate,
-    clock: Clock,
-    name: str,
-    listen: Address,
-    keys: ClusterKeys,
-) -> Transport:
+def _sockets(delegate: Delegate, clock: Clock, name: str, listen: Address, keys: ClusterKeys) -> Transport:
     return TcpTransport(delegate, clock, name=name, listen=listen, key=keys)
 
 

@@ -42,9 +42,7 @@ def add_gauges(metrics: Metrics, registry: Registry, duties: Duties) -> None:
         "raft_learners", "Members that do not vote.", lambda: sum(not p.voter for p in status().peers)
     )
     metrics.add_gauge(
-        "raft_learner_lag",
-        "Lag of the slowest learner in entries; on the leader.",
-        lambda: _lag(status()),
+        "raft_learner_lag", "Lag of the slowest learner in entries; on the leader.", lambda: _lag(status())
     )
     metrics.add_gauge("raft_strangers", "Pending nodes waiting to join.", lambda: len(status().strangers))
     metrics.add_gauge("state_index", "Commands applied, as clients see it.", lambda: registry.state.index)

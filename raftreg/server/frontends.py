@@ -307,8 +307,7 @@ def _log_listeners(config: Config, ports: tuple[int, int], dns: Address | None) 
     where = "not served" if dns is None else f"on {dns}"
     if config.data_dir is None:
         log.info(
-            "raftreg %s in memory: %s, DNS %s; all data is lost when it stops",
-            *(__version__, http, where),
+            "raftreg %s in memory: %s, DNS %s; all data is lost when it stops", *(__version__, http, where)
         )
         return
     log.info(

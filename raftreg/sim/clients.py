@@ -192,13 +192,7 @@ class SimulatedClient:
 
     # -- calls --
     async def _change(
-        self,
-        host: SimulatedHost,
-        registry: Registry,
-        kind: str,
-        key: str,
-        argument: object,
-        command: Command,
+        self, host: SimulatedHost, registry: Registry, kind: str, key: str, argument: object, command: Command
     ) -> Any:
         """Write, and record the outcome in the history. Return the result, or None on an error."""
         cluster, number, invoked = self.cluster, self.number, self.loop.now

@@ -36,9 +36,7 @@ class DirectedFaultInjector(FaultInjector):
         """
         leader = self.cluster.leader() or name
         self._isolate(
-            SimulatedFault(fault.at_s, "isolate", fault.host, rng.uniform(0.2, 0.8), fault.dice),
-            leader,
-            rng,
+            SimulatedFault(fault.at_s, "isolate", fault.host, rng.uniform(0.2, 0.8), fault.dice), leader, rng
         )
         self._schedule(0.001, self.cluster.write_at, leader, rng.choice((1, 1, 2, 5)))
         if fault.kind == "tail-power":

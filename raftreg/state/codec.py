@@ -35,14 +35,7 @@ _VERSION_BYTE = bytes((VERSION,))
 _UNSIGNED_MAX = 2**64 - 1
 _INDEX_MAX = 2**62
 # What msgpack raises for bytes that it cannot read.
-MALFORMED = (
-    ValueError,
-    TypeError,
-    OverflowError,
-    RecursionError,
-    MemoryError,
-    msgpack.UnpackException,
-)
+MALFORMED = (ValueError, TypeError, OverflowError, RecursionError, MemoryError, msgpack.UnpackException)
 
 T = TypeVar("T")
 # Checks an unpacked value and returns the value for the record, or raises ValueError.

@@ -6,16 +6,7 @@ from operator import attrgetter
 from typing import TypeVar
 
 from raftreg.model import Session
-from raftreg.state.changes import (
-    DELETE,
-    LOCK_DELAYS,
-    MANY_DELAYS,
-    SESSIONS,
-    SET,
-    TOPICS_MAX,
-    Changes,
-    fold,
-)
+from raftreg.state.changes import DELETE, LOCK_DELAYS, MANY_DELAYS, SESSIONS, SET, TOPICS_MAX, Changes, fold
 from raftreg.state.sizes import SizedDict
 from raftreg.state.tombstones import as_text
 from raftreg.structs import FrozenStruct

@@ -22,8 +22,7 @@ from raftreg.state.features.coordinates import AllCoordinates, CoordinatesUpdate
 from raftreg.state.queries import ServiceNodes
 
 _COORD = Object(
-    "Coordinate",
-    {"Vec": ListOf(FLOAT, "[]float64"), "Error": FLOAT, "Adjustment": FLOAT, "Height": FLOAT},
+    "Coordinate", {"Vec": ListOf(FLOAT, "[]float64"), "Error": FLOAT, "Adjustment": FLOAT, "Height": FLOAT}
 )
 _UPDATE = Object(
     "CoordinateUpdateRequest",

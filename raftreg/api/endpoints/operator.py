@@ -252,11 +252,7 @@ async def get_health(context: ApiContext, request: Request) -> Response:
         "FailureTolerance": failure_tolerance(servers),
         "Servers": [
             _common_json(server)
-            | {
-                "SerfStatus": _STATUSES[server.is_alive],
-                "Leader": server.is_leader,
-                "Voter": server.is_voter,
-            }
+            | {"SerfStatus": _STATUSES[server.is_alive], "Leader": server.is_leader, "Voter": server.is_voter}
             for server in servers
         ],
     }

@@ -46,12 +46,7 @@ _SERVICE_NAME: Final = lazy_pattern(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
 _NS: Final = 10**9
 _TIME: Final = lazy_pattern(r"([^.Z+]+)(?:\.([0-9]{1,9})[0-9]*)?(Z|[+-][0-9]{2}:[0-9]{2})")
 
-_COMMON: Final = {
-    "Namespace": NAMESPACE,
-    "Partition": PARTITION,
-    "CreateIndex": UINT,
-    "ModifyIndex": UINT,
-}
+_COMMON: Final = {"Namespace": NAMESPACE, "Partition": PARTITION, "CreateIndex": UINT, "ModifyIndex": UINT}
 LINKS_MAX: Final = 128  # policies, roles or identities of one kind: every node merges their rules
 _LINKS: Final = ListOf(Object("ACLLink", {"ID": STRING, "Name": STRING}), "[]structs.ACLLink", LINKS_MAX)
 _VARIABLES: Final = Object("ACLTemplatedPolicyVariables", {"Name": STRING})

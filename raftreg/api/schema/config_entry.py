@@ -115,13 +115,7 @@ _DESTINATION = Fields(
 _ROUTE = Fields({"Match": Fields({"HTTP": _HTTP_MATCH}), "Destination": _DESTINATION})
 _SPLIT = Fields({"Weight": _FLOAT, **_TARGET, **_HEADER_CHANGES}, {"Weight": 0})
 _HASH_POLICY = Fields(
-    {
-        "Field": _TEXT,
-        "FieldValue": _TEXT,
-        "CookieConfig": _ANY_MAP,
-        "SourceIP": _FLAG,
-        "Terminal": _FLAG,
-    }
+    {"Field": _TEXT, "FieldValue": _TEXT, "CookieConfig": _ANY_MAP, "SourceIP": _FLAG, "Terminal": _FLAG}
 )
 _FAILOVER_POLICY = Fields({"Mode": _TEXT, "Regions": _TEXTS})
 _LOCALITY = Fields({"Mode": _TEXT})

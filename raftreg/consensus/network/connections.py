@@ -116,12 +116,7 @@ class Connections:
     """Implements `ConnectionOwner`. Calls `on_change` with a peer's name when it connects or disconnects."""
 
     def __init__(
-        self,
-        delegate: Delegate,
-        clock: Clock,
-        name: str,
-        keys: ClusterKeys,
-        on_change: Callable[[str], None],
+        self, delegate: Delegate, clock: Clock, name: str, keys: ClusterKeys, on_change: Callable[[str], None]
     ) -> None:
         self.live: dict[str, Connection] = {}
         self.connections: set[Connection] = set()

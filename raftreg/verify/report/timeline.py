@@ -112,11 +112,7 @@ class Timeline:
 
     def _latency(self, top: float) -> None:
         y = Scale(*LATENCIES_S, top + LATENCY_HEIGHT, top, is_log=True)
-        self._title(
-            top,
-            "Latency",
-            [("line-p50", "p50"), ("line-p99", "p99"), ("line-max", "max")],
-        )
+        self._title(top, "Latency", [("line-p50", "p50"), ("line-p99", "p99"), ("line-max", "max")])
         self._grid(y, [(tick, seconds(tick)) for tick in y.ticks()])
         spans = [
             sorted(call.returned_s - call.invoked_s for call in bucket if call.ok) for bucket in self._buckets

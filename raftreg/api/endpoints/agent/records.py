@@ -20,13 +20,7 @@ from raftreg.model.instances import ZERO_WEIGHT, protocol_of
 from raftreg.state import StateQuery
 from raftreg.state.changes import fold
 from raftreg.state.instance_lookup import services_called
-from raftreg.state.queries import (
-    ChecksCalled,
-    NodeChecks,
-    NodeServices,
-    ServiceNodes,
-    ServicesCalled,
-)
+from raftreg.state.queries import ChecksCalled, NodeChecks, NodeServices, ServiceNodes, ServicesCalled
 
 
 def local_services(context: ApiContext) -> list[Service]:
