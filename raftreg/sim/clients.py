@@ -48,7 +48,7 @@ class Locker:
         self._schedule(1.0 + self.chance.random(), self._begin)
 
     def _schedule(self, seconds: float, step: object, *args: object) -> None:
-        self.loop.at(self.loop.now + seconds, self.loop.world, self._spawn, step, args)
+        self.loop.after(seconds, self._spawn, step, args)
 
     def _spawn(self, step: object, args: tuple[object, ...]) -> None:
         if self.cluster.busy:
@@ -62,22 +62,20 @@ class Locker:
         host = self.cluster.hosts[self.chance.choice(self.cluster.doors)]
         if not host.up or host.registry is None:
             return None
-        pending_result: asyncio.Future[object] = self.loop.create_future()
-        self.loop.soon(host.life, self._send, host.registry, command, pending_result)
-        self.loop.at(self.loop.now + CALL_TIMEOUT_S, self.loop.world, _settle, pending_result, None)
-        return await pending_result
+        future: asyncio.Future[object] = self.loop.create_future()
+        self.loop.soon(host.life, self._send, host.registry, command, future)
+        self.loop.after(CALL_TIMEOUT_S, _settle, future, None)
+        return await future
 
-    def _send(self, registry: Registry, command: Command, pending_result: asyncio.Future[object]) -> None:
-        self.loop.spawn(self._call(registry, command, pending_result))
+    def _send(self, registry: Registry, command: Command, future: asyncio.Future[object]) -> None:
+        self.loop.spawn(self._call(registry, command, future))
 
-    async def _call(
-        self, registry: Registry, command: Command, pending_result: asyncio.Future[object]
-    ) -> None:
+    async def _call(self, registry: Registry, command: Command, future: asyncio.Future[object]) -> None:
         try:
             result = (await in_time(self.cluster, registry, registry.write(command), TIMEOUT_S)).value
         except (NotApplied, OutcomeUnknown, Refused):
             result = None
-        self.loop.soon(self.loop.world, _settle, pending_result, result)
+        self.loop.soon(self.loop.world, _settle, future, result)
 
     async def _begin(self) -> None:
         self._round += 1
@@ -100,9 +98,9 @@ class Locker:
         self._schedule(self.chance.random() * PAUSE_S, self._begin)
 
 
-def _settle(pending_result: asyncio.Future[object], result: object) -> None:
-    if not pending_result.done():
-        pending_result.set_result(result)
+def _settle(future: asyncio.Future[object], result: object) -> None:
+    if not future.done():
+        future.set_result(result)
 
 
 REGISTERS = ("r0", "r1", "r2", "r3")
@@ -138,7 +136,7 @@ class SimulatedClient:
 
     def _pause(self) -> None:
         delay = self.chance.expovariate(1.0 / self.cluster.profile.think_s)
-        self.loop.at(self.loop.now + delay, self.loop.world, self._start_call)
+        self.loop.after(delay, self._start_call)
 
     def _start_call(self) -> None:
         """Start a call on a random host, unless that host is down."""
@@ -152,7 +150,7 @@ class SimulatedClient:
         work = self.chance.choices(self._kinds, self._weights)[0]
         self._call += 1
         self.loop.soon(host.life, self._begin, work, host, host.registry, self._call)
-        self.loop.at(self.loop.now + CALL_TIMEOUT_S, self.loop.world, self._give_up, self._call)
+        self.loop.after(CALL_TIMEOUT_S, self._give_up, self._call)
 
     def _begin(self, work: Any, host: SimulatedHost, registry: Registry, call: int) -> None:
         self.loop.spawn(self._run_call(work, host, registry, call))
@@ -213,8 +211,8 @@ class SimulatedClient:
         self._acked_index = max(self._acked_index, read_result.index)
         if cluster.trapped == host.name:
             cluster.trapped = None
-            self.loop.at(self.loop.now + self.chance.random() * 0.0006, self.loop.world, host.crash)
-            self.loop.at(self.loop.now + 0.6, self.loop.world, host.start)
+            self.loop.after(self.chance.random() * 0.0006, host.crash)
+            self.loop.after(0.6, host.start)
         cluster.checks.acked_index = max(cluster.checks.acked_index, read_result.index)
         cluster.close_call(slot, Operation(number, kind, key, argument, result, invoked, self.loop.now, True))
         return read_result
@@ -225,9 +223,9 @@ class SimulatedClient:
 
     async def _write(self, host: SimulatedHost, registry: Registry) -> None:
         key, value = self.chance.choice(REGISTERS), self._value()
-        pending_result = await self._change(host, registry, "write", key, value, KVSet(key, value))
-        if pending_result is not None:
-            self._seen[key] = pending_result.index
+        result = await self._change(host, registry, "write", key, value, KVSet(key, value))
+        if result is not None:
+            self._seen[key] = result.index
 
     async def _cas(self, host: SimulatedHost, registry: Registry) -> None:
         key, value = self.chance.choice(REGISTERS), self._value()
@@ -337,7 +335,7 @@ class Watcher:
         self._next()
 
     def _next(self) -> None:
-        self.loop.at(self.loop.now + self.chance.uniform(0.1, 0.6), self.loop.world, self._start_call)
+        self.loop.after(self.chance.uniform(0.1, 0.6), self._start_call)
 
     def _start_call(self) -> None:
         cluster = self.cluster

@@ -65,14 +65,14 @@ class Cluster(HostGroup):
     ) -> None:
         """Read from one host every `spacing` seconds."""
         for step in range(int(seconds / spacing)):
-            self.loop.at(self.loop.now + step * spacing, self.loop.world, self._probe, name, mode)
+            self.loop.after(step * spacing, self._probe, name, mode)
 
     def probe_writes(self, without: str, seconds: float, spacing: float = 0.012) -> None:
         """Write every `spacing` seconds, through all hosts but `without`."""
         others = [name for name in self.names if name != without] or self.names
         for step in range(int(seconds / spacing)):
             name = others[step % len(others)]
-            self.loop.at(self.loop.now + step * spacing, self.loop.world, self._probe, name, None)
+            self.loop.after(step * spacing, self._probe, name, None)
 
     def _probe(self, name: str, mode: ReadMode | None) -> None:
         """Make a read, or a write if `mode` is None."""

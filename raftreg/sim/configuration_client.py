@@ -41,9 +41,7 @@ class ConfigurationClient:
         self._schedule()
 
     def _schedule(self) -> None:
-        self.loop.at(
-            self.loop.now + self.chance.expovariate(1.0 / _PAUSE_S), self.loop.world, self._start_call
-        )
+        self.loop.after(self.chance.expovariate(1.0 / _PAUSE_S), self._start_call)
 
     def _start_call(self) -> None:
         if not self.cluster.busy:
@@ -66,9 +64,8 @@ class ConfigurationClient:
         if registry.state.kv_rollouts.staged:
             instance = self.chance.choice(_INSTANCES)
             self.loop.spawn(registry.fetches.report(instance, "", registry.state.index, _STAGED.__eq__))
-        step = self.chance.choices(
-            (self._set_rule, self._set, self._roll_back, self._roll_out), (2, 5, 1, 2)
-        )[0]
+        steps = self._set_rule, self._set, self._roll_back, self._roll_out
+        step = self.chance.choices(steps, (2, 5, 1, 2))[0]
         self.loop.spawn(step(registry) if registry.state.kv_rules.rules else self._prepare(registry))
 
     async def _write(self, registry: Registry, command: Command) -> Ok | None:
@@ -87,10 +84,9 @@ class ConfigurationClient:
         return None
 
     async def _prepare(self, registry: Registry) -> None:
+        node = Node("app", "", "192.0.2.1")
         for name in _INSTANCES:
-            await self._write(
-                registry, Register("app", Node("app", "", "192.0.2.1"), Service("app", name, "web"))
-            )
+            await self._write(registry, Register("app", node, Service("app", name, "web")))
         await self._write(registry, LevelRaise(ROLLOUT_EVIDENCE))
         await self._set_rule(registry)
 
@@ -122,9 +118,8 @@ class ConfigurationClient:
         if not running:
             changes = (KeyChange(_STAGED, self._value().removeprefix(_INVALID)),)
             steps = self.chance.choice(((50,), (50, 100)))
-            await self._write(
-                registry, RolloutStart(Rollout(str(self._count), "web", changes, (), 50, steps, _WAIT_S))
-            )
+            rollout = Rollout(str(self._count), "web", changes, (), 50, steps, _WAIT_S)
+            await self._write(registry, RolloutStart(rollout))
         elif self.chance.random() < 0.05:
             written = await self._write(registry, RolloutEnd(running[0].id, promote=True))
             if written:
@@ -157,9 +152,8 @@ class ConfigurationClient:
         if ROLLOUTS not in topics or host.raft is None:
             return
         member = host.raft.member
-        led_s = self.loop.now - checks.terms_began_s.get(
-            member.log.term_at(member.applied_index + 1) or 0, 0.0
-        )
+        term = member.log.term_at(member.applied_index + 1) or 0
+        led_s = self.loop.now - checks.terms_began_s.get(term, 0.0)
         for rollout in state.kv_rollouts.rollouts.values():
             is_new = rollout.modify_index == state.kv_rollouts.changed
             if is_new and rollout.reason == ALL_STEPS_PASSED and led_s < _WAIT_S * _DRIFT:

@@ -35,21 +35,20 @@ class DirectedFaultInjector(FaultInjector):
         `tail-power` also cuts the new leader's power.
         """
         leader = self.cluster.leader() or name
-        self._isolate(
-            SimulatedFault(fault.at_s, "isolate", fault.host, rng.uniform(0.2, 0.8), fault.dice), leader, rng
-        )
-        self._schedule(0.001, self.cluster.write_at, leader, rng.choice((1, 1, 2, 5)))
+        isolation = SimulatedFault(fault.at_s, "isolate", fault.host, rng.uniform(0.2, 0.8), fault.dice)
+        self._isolate(isolation, leader, rng)
+        self.loop.after(0.001, self.cluster.write_at, leader, rng.choice((1, 1, 2, 5)))
         if fault.kind == "tail-power":
             delay = rng.uniform(0.3, 0.9)
-            self._schedule(delay, self._power_of_leader, fault, leader, rng)
+            self.loop.after(delay, self._power_of_leader, fault, leader, rng)
 
     def _long_tail(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Give an isolated leader many uncommitted entries, and restart it so that it forgets its commit index."""
         leader = self.cluster.leader() or name
         self._isolate(SimulatedFault(fault.at_s, "isolate", fault.host, 0.45, fault.dice), leader, rng)
         for step in range(30):
-            self._schedule(0.002 + 0.008 * step, self.cluster.write_at, leader, 1)
-        self._schedule(rng.uniform(0.7, 0.9), self._kill, fault, leader, rng)
+            self.loop.after(0.002 + 0.008 * step, self.cluster.write_at, leader, 1)
+        self.loop.after(rng.uniform(0.7, 0.9), self._kill, fault, leader, rng)
 
     def _one_of_two(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Partition off a bare majority that includes the leader, slow some of its disks, then cut its power.
@@ -70,15 +69,15 @@ class DirectedFaultInjector(FaultInjector):
             self.cluster.hosts[each].pace.slow_until = self.loop.now + wait
             self.cluster.hosts[each].pace.slow_s = 3.0
         for step in range(4):
-            self._schedule(wait * step / 5, self.cluster.write_at, leader, 2)
+            self.loop.after(wait * step / 5, self.cluster.write_at, leader, 2)
         for each in both:
             back = rng.uniform(0.05, 0.2) if each in slow else rng.uniform(1.5, 3.0)
-            self._schedule(wait, self._lose_power, each, back)
+            self.loop.after(wait, self._lose_power, each, back)
 
     def _lose_power(self, name: str, back: float) -> None:
         if not self._healed:
             self.cluster.hosts[name].crash(power=True)
-            self._schedule(back, self.cluster.revive, name)
+            self.loop.after(back, self.cluster.revive, name)
 
     def _trap(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Crash the leader right after it acknowledged a write."""
@@ -114,7 +113,7 @@ class DirectedFaultInjector(FaultInjector):
         """Cut the power of a host while it writes a snapshot."""
 
         def copied(host: str) -> None:
-            self._schedule(rng.uniform(0.0, 0.004), self._lose_power, host, rng.uniform(0.05, 0.5))
+            self.loop.after(rng.uniform(0.0, 0.004), self._lose_power, host, rng.uniform(0.05, 0.5))
 
         self.cluster.when_copied.append(copied)
 
@@ -131,18 +130,18 @@ class DirectedFaultInjector(FaultInjector):
         for way in ways:
             self.network.cut(*way)
         for way in ways[1:]:
-            self._schedule(0.9, self._repair, *way)
+            self.loop.after(0.9, self._repair, *way)
         return_paths = [self.network.paths[other, requester] for other in rest]
         for path in return_paths:
             path.slow_s = 0.025
 
         def cut_return_paths() -> None:
-            self._schedule(0.012, self._repair, leader, requester)
-            self._schedule(0.0125, self.cluster.probe_reads, leader, 0.08, 0.002, "consistent")
-            self._schedule(0.0135, self.cluster.probe_reads, leader, 0.08, 0.002)
-            self._schedule(0.026, self.cluster.probe_writes, leader, 0.06, 0.003)
+            self.loop.after(0.012, self._repair, leader, requester)
+            self.loop.after(0.0125, self.cluster.probe_reads, leader, 0.08, 0.002, "consistent")
+            self.loop.after(0.0135, self.cluster.probe_reads, leader, 0.08, 0.002)
+            self.loop.after(0.026, self.cluster.probe_writes, leader, 0.06, 0.003)
             for path in return_paths:
-                self._schedule(0.006, setattr, path, "slow_s", 0.0)
+                self.loop.after(0.006, setattr, path, "slow_s", 0.0)
 
         self.network.when_sent.append((messages.REQUEST_PREVOTE, requester, cut_return_paths))
 
@@ -154,9 +153,9 @@ class DirectedFaultInjector(FaultInjector):
         lost, third = rng.sample(self._others(leader), 2)
         self._isolate(SimulatedFault(fault.at_s, "isolate", 0, 0.2, 0), third, rng)
         for step in range(4):
-            self._schedule(0.05 * step, self.cluster.write_at, leader, 2)
-        self._schedule(0.35, self._lose_power, leader, 4.0)
-        self._schedule(0.352, self._wipe, fault, lost, rng)
+            self.loop.after(0.05 * step, self.cluster.write_at, leader, 2)
+        self.loop.after(0.35, self._lose_power, leader, 4.0)
+        self.loop.after(0.352, self._wipe, fault, lost, rng)
 
     def _split(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Let two candidates that cannot reach each other campaign at once, and duplicate each vote."""
@@ -167,10 +166,10 @@ class DirectedFaultInjector(FaultInjector):
         self._cut_paths([(one, other), (other, one)], 1.0)
         for number, voter in enumerate(voters):
             self.network.paths[(one, other)[number % 2], voter].slow_s = 0.06
-            self._schedule(1.0, setattr, self.network.paths[(one, other)[number % 2], voter], "slow_s", 0.0)
+            self.loop.after(1.0, setattr, self.network.paths[(one, other)[number % 2], voter], "slow_s", 0.0)
             for candidate in (one, other):
                 self.network.paths[voter, candidate].duplicating_until = self.loop.now + 1.0
-        self._schedule(0.001, self._kill, fault, leader, rng)
+        self.loop.after(0.001, self._kill, fault, leader, rng)
 
     def _deafen_leader(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Drop all traffic to the leader, but none from it."""
@@ -182,7 +181,7 @@ class DirectedFaultInjector(FaultInjector):
         greatest = self.cluster.names[-1]  # the transferee of any leader while all logs are equal
         if len(self.cluster.names) >= 5:
             self._hand_to(greatest)
-            self._schedule(0.4, self._isolate_with_follower, greatest, rng)
+            self.loop.after(0.4, self._isolate_with_follower, greatest, rng)
 
     def _hand_to(self, transferee: str) -> None:
         leader = self.cluster.leader()
@@ -201,15 +200,15 @@ class DirectedFaultInjector(FaultInjector):
         arrive = self.loop.now + 1.85  # before any side closes the silent connection
         self.network.paths[friend, previous].stalled_until = arrive
         for step in range(16):
-            self._schedule(0.006 * step, self.cluster.write_at, previous, 1)
+            self.loop.after(0.006 * step, self.cluster.write_at, previous, 1)
 
         def elected(leader: str) -> None:
             """Second term: a new leader overwrites those entries, then transfers leadership back."""
             for way in ways:
-                self._schedule(0.02, self._repair, *way)
+                self.loop.after(0.02, self._repair, *way)
             if leader in rest:
-                self._schedule(0.3, self._hand_to, previous)
-                self._schedule(arrive - self.loop.now - 0.25, self._leave_behind, previous, friend, rest)
+                self.loop.after(0.3, self._hand_to, previous)
+                self.loop.after(arrive - self.loop.now - 0.25, self._leave_behind, previous, friend, rest)
 
         self.cluster.when_elected.append(elected)
 
@@ -219,7 +218,7 @@ class DirectedFaultInjector(FaultInjector):
             return
         self._cut_paths([(previous, other) for other in (friend, *rest[1:])], 1.5)
         for step in range(3):
-            self._schedule(0.01 + 0.03 * step, self.cluster.write_at, previous, 1)
+            self.loop.after(0.01 + 0.03 * step, self.cluster.write_at, previous, 1)
 
     def _power_of_leader(self, fault: SimulatedFault, old: str, rng: Stream) -> None:
         """Cut the power of a leader right after its election."""
@@ -229,11 +228,11 @@ class DirectedFaultInjector(FaultInjector):
 
     def _transfer_leadership(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Make the leader transfer its leadership, and isolate it before the outcome reaches it."""
-        self._schedule(0.02, self._hand_over_now, fault, name, rng)
+        self.loop.after(0.02, self._hand_over_now, fault, name, rng)
 
     def _hand_over_now(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         if self._hand_over_unless_healed(name):
-            self._schedule(rng.uniform(0.001, 0.004), self._isolate_unless_healed, fault, name, rng)
+            self.loop.after(rng.uniform(0.001, 0.004), self._isolate_unless_healed, fault, name, rng)
 
     def _hand_over_unless_healed(self, name: str) -> bool:
         host = self.cluster.hosts[name]

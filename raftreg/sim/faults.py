@@ -97,14 +97,11 @@ class FaultInjector:
         self._healed = True
         self.cluster.trapped = None
 
-    def _schedule(self, seconds: float, undo: Callable[..., object], *args: object) -> None:
-        self.loop.at(self.loop.now + seconds, self.loop.world, undo, *args)
-
     def _end_busy(self, fault: SimulatedFault, kind: str, leader: str) -> None:
         """Crash the leader with writes in flight."""
         rng = self.cluster.chance.stream("fault", fault.dice, leader)
         self.cluster.write_at(leader, rng.choice((0, 1, 3)))
-        self._schedule(rng.uniform(0.0, 0.006), self.kinds[kind], fault, leader, rng)
+        self.loop.after(rng.uniform(0.0, 0.006), self.kinds[kind], fault, leader, rng)
 
     def _probe(self, fault: SimulatedFault, leader: str) -> None:
         """Read from an isolated or paused leader while writing through the others, to expose stale reads."""
@@ -114,15 +111,13 @@ class FaultInjector:
 
     def _kill(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].crash(power=False)
-        self._schedule(
-            rng.uniform(0.02, 0.5) if rng.random() < 0.7 else fault.lasts_s, self.cluster.revive, name
-        )
+        down_s = rng.uniform(0.02, 0.5) if rng.random() < 0.7 else fault.lasts_s
+        self.loop.after(down_s, self.cluster.revive, name)
 
     def _power(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].crash(power=True)
-        self._schedule(
-            rng.uniform(0.05, 1.0) if rng.random() < 0.7 else fault.lasts_s, self.cluster.revive, name
-        )
+        down_s = rng.uniform(0.05, 1.0) if rng.random() < 0.7 else fault.lasts_s
+        self.loop.after(down_s, self.cluster.revive, name)
 
     def _restart(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].stop_orderly()
@@ -132,7 +127,7 @@ class FaultInjector:
             self.cluster.wiped = name
             self.cluster.hosts[name].crash(power=True)
             self.cluster.hosts[name].wipe()
-            self._schedule(0.1, self.cluster.revive, name)
+            self.loop.after(0.1, self.cluster.revive, name)
 
     def _pause(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].pause(fault.lasts_s, suspended=False)
@@ -144,7 +139,7 @@ class FaultInjector:
     def _cut_paths(self, ways: list[tuple[str, str]], lasts_s: float) -> None:
         for way in ways:
             self.network.cut(*way)
-            self._schedule(lasts_s, self._repair, *way)
+            self.loop.after(lasts_s, self._repair, *way)
 
     def _repair(self, source: str, target: str) -> None:
         if not self._healed:
@@ -180,7 +175,7 @@ class FaultInjector:
     def _reset(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         others = self._others(name)
         if fault.kind == "reset-leader":  # The others notice at once, the leader does not.
-            self._schedule(0.02, self._deafen, fault, name, rng)
+            self.loop.after(0.02, self._deafen, fault, name, rng)
         elif others:
             self.network.break_connection(name, rng.choice(others))
 
@@ -206,9 +201,9 @@ class FaultInjector:
         ways = [way for other in self._others(name) for way in ((name, other), (other, name))]
         while at < end:
             down = rng.uniform(0.01, 0.3)
-            self._schedule(at, self._flap_down, ways, down)
+            self.loop.after(at, self._flap_down, ways, down)
             if rng.random() < 0.5:
-                self._schedule(at, self._reset, fault, name, rng)
+                self.loop.after(at, self._reset, fault, name, rng)
             at += down + rng.uniform(0.01, 0.4)
 
     def _flap_down(self, ways: list[tuple[str, str]], down: float) -> None:
@@ -225,7 +220,7 @@ class FaultInjector:
         other = rng.choice(self._others(name) or [name])
         if other != name:
             self.network.leak(name, other, rng.uniform(0.05, 0.8))
-            self._schedule(rng.uniform(0.02, 0.2), self.network.break_connection, name, other)
+            self.loop.after(rng.uniform(0.02, 0.2), self.network.break_connection, name, other)
 
     # -- disks and clocks --
     def _slow(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
@@ -244,7 +239,7 @@ class FaultInjector:
     def _full(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         host = self.cluster.hosts[name]
         host.disk.full = True
-        self._schedule(fault.lasts_s, host.make_room)
+        self.loop.after(fault.lasts_s, host.make_room)
 
     def _wall_jump(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].clock.wall_offset_s += rng.uniform(-4000.0, 4000.0)

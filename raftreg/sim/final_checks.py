@@ -22,9 +22,8 @@ def _describe_hosts(cluster: Cluster) -> str:
         raft = host.raft
         if raft is not None:
             state = f"term {raft.member.term}, last {raft.member.log.last}, commit {raft.member.commit_index}"
-            rows.append(
-                f"{host.name}{'*' if raft.member.leading else ''} {state} {format_members(raft.member.members)}"
-            )
+            mark = "*" if raft.member.leading else ""
+            rows.append(f"{host.name}{mark} {state} {format_members(raft.member.members)}")
     return "; ".join(rows)
 
 

@@ -200,9 +200,7 @@ class SimulatedHost:
         self.crash(power=broken and rng.random() < 0.5)
         if outdated:
             self.wipe()  # As an operator would, replace the rejected disk copy.
-        self.cluster.loop.at(
-            self.cluster.loop.now + RESTART_S, self.cluster.loop.world, self.cluster.revive, self.name
-        )
+        self.cluster.loop.after(RESTART_S, self.cluster.revive, self.name)
 
     def crash(self, *, power: bool = False) -> None:
         """Kill the process, or with `power` cut the host's power."""
@@ -236,9 +234,7 @@ class SimulatedHost:
         await registry.stop()
         await node.stop()
         self.crash(power=False)
-        self.cluster.loop.at(
-            self.cluster.loop.now + RESTART_S, self.cluster.loop.world, self.cluster.revive, self.name
-        )
+        self.cluster.loop.after(RESTART_S, self.cluster.revive, self.name)
 
     @property
     def acts(self) -> bool:

@@ -80,6 +80,10 @@ class SimLoop(asyncio.AbstractEventLoop):
         heappush(self._heap, handle)
         return handle
 
+    def after(self, seconds: float, callback: Callable[..., object], *args: Any) -> None:
+        """Schedule a callback outside all hosts, so that no crash cancels it."""
+        self.at(self.now + seconds, self.world, callback, *args)
+
     def call_soon(  # type: ignore[override]  # it has the methods that asyncio uses
         self, callback: Callable[[Unpack[Ts]], object], *args: *Ts, context: Context | None = None
     ) -> SimHandle:

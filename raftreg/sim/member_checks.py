@@ -124,9 +124,7 @@ class MemberChecks:
     # -- by a timer --
     def _check_periodically(self) -> None:
         self.check_sets()
-        self.cluster.loop.at(
-            self.cluster.loop.now + POLL_S, self.cluster.loop.world, self._check_periodically
-        )
+        self.cluster.loop.after(POLL_S, self._check_periodically)
 
     def check_sets(self) -> None:
         """Check that each node uses the configuration from its snapshot and log.
@@ -138,9 +136,7 @@ class MemberChecks:
             if raft is None:
                 continue
             logged = _members_in_log(raft.member.log)
-            if logged is not None and (
-                logged != raft.member.members or logged != raft.member.log.latest.members
-            ):
+            if logged is not None and not (logged == raft.member.members == raft.member.log.latest.members):
                 text = f"{host.name} uses {format_members(raft.member.members)}, its log says {format_members(logged)}"
                 self.cluster.checks.violated("set of the log", text)
             applied = int(raft.member.applied_index)

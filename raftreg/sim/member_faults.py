@@ -47,9 +47,8 @@ class MemberFaultInjector(DirectedFaultInjector):
         """Kill the leader just after it appended a membership change."""
         done = self.cluster.operator.act(rng)
         if done is not None:
-            self._schedule(
-                rng.uniform(0.0, 0.006), self._kill_life, done.leader, done.leader.life, fault, rng
-            )
+            delay = rng.uniform(0.0, 0.006)
+            self.loop.after(delay, self._kill_life, done.leader, done.leader.life, fault, rng)
 
     def _kill_life(self, host: SimulatedHost, process: object, fault: SimulatedFault, rng: Stream) -> None:
         if host.life is process and host.up and not self._healed:
@@ -64,10 +63,10 @@ class MemberFaultInjector(DirectedFaultInjector):
         names = list(self.cluster.hosts)
         ways = [(a, b) for a in names for b in names if (a in side) != (b in side)]
         lasts_s = rng.uniform(0.3, 3.0)
-        self._schedule(rng.uniform(0.0, 0.003), self._cut_paths, ways, lasts_s)
+        self.loop.after(rng.uniform(0.0, 0.003), self._cut_paths, ways, lasts_s)
         if rng.random() < 0.5:
             at = rng.uniform(0.3, 1.5)
-            self._schedule(at, self._kill_life, done.leader, done.leader.life, fault, rng)
+            self.loop.after(at, self._kill_life, done.leader, done.leader.life, fault, rng)
 
     def _concerned(self, done: Done, rng: Stream) -> list[str]:
         if done.change is None or rng.random() < 0.5:
@@ -91,15 +90,11 @@ class MemberFaultInjector(DirectedFaultInjector):
     def _lose_disk(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Replace a host's disk by an empty one."""
         host = self.cluster.hosts[name]
-        if (
-            host.media.member is None
-            or not self._keeps_quorum_without(host)
-            or not self._some_founder_knows(host)
-        ):
-            return
-        host.crash(power=True)
-        host.wipe()
-        self._schedule(rng.uniform(0.05, 2.0), self.cluster.revive, name)
+        is_member = host.media.member is not None
+        if is_member and self._keeps_quorum_without(host) and self._some_founder_knows(host):
+            host.crash(power=True)
+            host.wipe()
+            self.loop.after(rng.uniform(0.05, 2.0), self.cluster.revive, name)
 
     def _some_founder_knows(self, lost: SimulatedHost) -> bool:
         """Return whether another initial member still has its data.
@@ -118,7 +113,7 @@ class MemberFaultInjector(DirectedFaultInjector):
         host.crash(power=True)
         host.shelf.remove(previous[0])
         host.put_in(previous[0])
-        self._schedule(rng.uniform(0.05, 2.0), self.cluster.revive, name)
+        self.loop.after(rng.uniform(0.05, 2.0), self.cluster.revive, name)
 
     def _old_copy(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Roll a host's disk back to a copy from before its latest process.
@@ -133,11 +128,11 @@ class MemberFaultInjector(DirectedFaultInjector):
         self._probation_until = self.loop.now + quiet_s + PROBATION_S * timing
         if quiet_s:
             self._leave_some_behind(leader, name, quiet_s, rng)
-            self._schedule(quiet_s, self._pause_unless_healed, leader, rng.uniform(0.5, 1.2))
+            self.loop.after(quiet_s, self._pause_unless_healed, leader, rng.uniform(0.5, 1.2))
         elif host.media.take_outdated() is None:
             host.stop_orderly()  # The restart makes the latest copy stale.
             return
-        self._schedule(quiet_s, self._put_copy_in, host, rng.uniform(0.01, 0.1))
+        self.loop.after(quiet_s, self._put_copy_in, host, rng.uniform(0.01, 0.1))
 
     def _leave_some_behind(self, leader: str, name: str, seconds: float, rng: Stream) -> None:
         """Let a bare majority continue without the other hosts, and restart the host `name` meanwhile.
@@ -153,9 +148,9 @@ class MemberFaultInjector(DirectedFaultInjector):
         rest = [other for other in self.cluster.hosts if other not in friends]
         self._cut_paths([way for a in friends for b in rest for way in ((a, b), (b, a))], seconds)
         self.cluster.hosts[name].crash(power=False)
-        self._schedule(0.02, self.cluster.revive, name)
+        self.loop.after(0.02, self.cluster.revive, name)
         for step in range(6):
-            self._schedule(seconds - 0.3 + 0.04 * step, self.cluster.write_at, leader, 2)
+            self.loop.after(seconds - 0.3 + 0.04 * step, self.cluster.write_at, leader, 2)
 
     def _pause_unless_healed(self, name: str, seconds: float) -> None:
         if not self._healed:
@@ -168,7 +163,7 @@ class MemberFaultInjector(DirectedFaultInjector):
         copy = host.media.take_outdated()
         if copy is not None:
             host.put_in(copy)
-        self._schedule(back, self.cluster.revive, host.name)
+        self.loop.after(back, self.cluster.revive, host.name)
 
     def _all_know(self, host: SimulatedHost) -> bool:
         """Return whether all voters are fault-free and connected to the host's current process."""

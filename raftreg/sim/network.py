@@ -188,7 +188,7 @@ class Network:
 
     def _retry_later(self, pair: frozenset[str]) -> None:
         delay = self.chance.uniform(*HANDSHAKE_RETRY_S)
-        self.loop.at(self.loop.now + delay, self.loop.world, self._dial, pair)
+        self.loop.after(delay, self._dial, pair)
 
     def _dial(self, pair: frozenset[str]) -> None:
         one, other = (self.wires.get(name) for name in sorted(pair))
@@ -460,9 +460,9 @@ class SimulatedHandshake:
         if network.is_open(source.name, at.name) and self._alive():
             loop.at(loop.now + path.delay_s(), at.life, self._step, step)
         else:
-            loop.at(loop.now + 1e-4, loop.world, self._redial)
+            loop.after(1e-4, self._redial)
         # If one side dies or pauses mid-handshake, the other times out.
-        loop.at(loop.now + 1.0, loop.world, self._redial)
+        loop.after(1.0, self._redial)
 
     def _alive(self) -> bool:
         return all(

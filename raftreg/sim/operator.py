@@ -76,11 +76,8 @@ class Operator:
         return Done(leader, change)
 
     def _leaders(self) -> list[SimulatedHost]:
-        return [
-            host
-            for host in self.cluster.hosts.values()
-            if host.up and host.raft is not None and host.raft.member.leading
-        ]
+        hosts = self.cluster.hosts.values()
+        return [host for host in hosts if host.up and host.raft is not None and host.raft.member.leading]
 
     def _options(self, leader: SimulatedHost) -> list[MemberChange | None]:
         """Return the possible changes, repeated by weight. None stands for a leadership transfer."""
@@ -132,39 +129,35 @@ class Operator:
 
     def _request_change(self, rng: Stream, change: MemberChange) -> None:
         """Request a member change from the registry of some member."""
-        entry_nodes = [
-            host for host in self.cluster.hosts.values() if host.up and host.name in self.cluster.doors
-        ]
-        host = rng.choice(entry_nodes)
+        hosts = self.cluster.hosts.values()
+        host = rng.choice([host for host in hosts if host.up and host.name in self.cluster.doors])
         if host.registry is None or host.node is None:
             return
         self.cluster.log(host.name, f"is asked to have somebody {describe(change)}")
-        change_request = MemberChangeRequest(
+        request = MemberChangeRequest(
             change.kind, change.old or change.member, change.member if change.old else "", force=True
         )
         number = self._wait(self.loop.world)
-        self.loop.soon(
-            host.life, self._begin_request, host.node, host.registry.membership, change_request, number
-        )
+        self.loop.soon(host.life, self._begin_request, host.node, host.registry.membership, request, number)
 
     def _begin_request(
-        self, node: RaftNode, membership: Membership, change_request: MemberChangeRequest, number: int
+        self, node: RaftNode, membership: Membership, request: MemberChangeRequest, number: int
     ) -> None:
-        self.loop.spawn(self._apply_change(node, membership, change_request, number))
+        self.loop.spawn(self._apply_change(node, membership, request, number))
 
     async def _apply_change(
-        self, node: RaftNode, membership: Membership, change_request: MemberChangeRequest, number: int
+        self, node: RaftNode, membership: Membership, request: MemberChangeRequest, number: int
     ) -> None:
         try:
-            changed = await membership.change(change_request)
+            changed = await membership.change(request)
         except Refused as error:
-            self._note(node, change_request.kind, f"refused by the registry: {error}")
+            self._note(node, request.kind, f"refused by the registry: {error}")
         except (NotApplied, OutcomeUnknown) as error:
-            self._note(node, change_request.kind, f"{type(error).__name__} of the registry")
+            self._note(node, request.kind, f"{type(error).__name__} of the registry")
             if isinstance(error, OutcomeUnknown):
                 return  # A leader may still carry it out.
         else:
-            self._note(node, change_request.kind, "done by the registry" if changed.done else "done already")
+            self._note(node, request.kind, "done by the registry" if changed.done else "done already")
         self._waiting.pop(number, None)
 
     def _submit(self, leader: SimulatedHost, work: Callable[[RaftNode], object]) -> None:
@@ -210,17 +203,14 @@ class Operator:
     # -- after the faults --
     def heal(self) -> None:
         """Repair the configuration from now on: replace members without disks, and promote learners."""
-        leader = self.cluster.leader()
-        change = self._next_repair(self.cluster.hosts[leader]) if leader is not None else None
-        if (
-            leader is not None
-            and change is not None
-            and _is_available_through_api(self.cluster.hosts[leader], change)
-        ):
-            self.ask(self.cluster.hosts[leader], change)
+        if (name := self.cluster.leader()) is not None:
+            leader = self.cluster.hosts[name]
+            change = self._next_repair(leader)
+            if change is not None and _is_available_through_api(leader, change):
+                self.ask(leader, change)
         if self.cluster.busy:
             pause = HEALING_EVERY_S * self.cluster.profile.timing
-            self.loop.at(self.loop.now + pause, self.loop.world, self.heal)
+            self.loop.after(pause, self.heal)
 
     def _next_repair(self, leader: SimulatedHost) -> MemberChange | None:
         """Return the next change that repairs the configuration."""
@@ -251,11 +241,7 @@ class Operator:
 
 def _pending_nodes_of(leader: SimulatedHost) -> set[str]:
     """Return the ids of the pending nodes that the leader knows."""
-    return (
-        {pending_node.id for pending_node in leader.node.status().strangers}
-        if leader.node is not None
-        else set()
-    )
+    return {node.id for node in leader.node.status().strangers} if leader.node is not None else set()
 
 
 def _is_available_through_api(leader: SimulatedHost, change: MemberChange) -> bool:

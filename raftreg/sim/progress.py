@@ -70,7 +70,7 @@ class ClusterProgress:
     def _check_periodically(self) -> None:
         if self.ended:
             return
-        self.loop.at(self.loop.now + POLL_S, self.loop.world, self._check_periodically)
+        self.loop.after(POLL_S, self._check_periodically)
         checks, now = self.cluster.checks, self.loop.now
         self._commits.append((now, checks.newest))
         if not checks.newest or not self.cluster.busy:

@@ -80,10 +80,7 @@ def run(
     patches = small_sizes()
     if mutant is not None:
         MUTANTS[mutant].apply(patches)
-    with ExitStack() as stack:
-        stack.enter_context(quietly())
-        stack.enter_context(patches)
-        stack.enter_context(watching(cluster.checks, cluster.monotonic))
+    with quietly(), patches, watching(cluster.checks, cluster.monotonic), ExitStack() as stack:
         if profile.membership is not None:
             stack.enter_context(watching_members(cluster.member_checks))
         failure = _live(cluster, list(chosen), seconds)

@@ -33,9 +33,7 @@ class TokenClient:
         self._schedule()
 
     def _schedule(self) -> None:
-        self.loop.at(
-            self.loop.now + self.chance.expovariate(1.0 / _PAUSE_S), self.loop.world, self._start_call
-        )
+        self.loop.after(self.chance.expovariate(1.0 / _PAUSE_S), self._start_call)
 
     def _start_call(self) -> None:
         """Start a random ACL change or check on a random host."""
