@@ -36,9 +36,8 @@ class MissingPermissions:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._rows: dict[tuple[str, str, str], MissingPermission] = {}
-        self._together: dict[
-            tuple[str, str, tuple[str, ...]], list[MissingPermission]
-        ] = {}  # Caches the rows for each combination of arguments to `note`.
+        # Caches the rows for each combination of arguments to `note`.
+        self._together: dict[tuple[str, str, tuple[str, ...]], list[MissingPermission]] = {}
 
     def note(self, who: str, accessor: str, needs: tuple[str, ...]) -> None:
         """Count missing permissions. Must be cheap, since every filtered read calls it."""

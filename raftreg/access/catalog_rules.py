@@ -67,11 +67,8 @@ def deregister(authorizer: Authorizer, state: State, command: Deregister) -> Non
     if not names:
         authorizer.require(*node)
     for name in names:
-        authorizer.require_either(
-            node,
-            RequiredPermission("service", "write", name),
-            display_name=name if name == command.service_id else None,
-        )
+        given = name if name == command.service_id else None
+        authorizer.require_either(node, RequiredPermission("service", "write", name), display_name=given)
 
 
 def operate(authorizer: Authorizer, state: State, step: TxnOperation, made: Registered) -> None:

@@ -25,9 +25,8 @@ class DnsLookup:
     def __init__(self, access: AclResolver) -> None:
         self._access = access
         self._guard: _CollectingRegistry | None = None
-        self._by_query_token: dict[
-            str, _QueryTokenRegistry
-        ] = {}  # by the secret of the prepared query's token
+        # By the secret of the prepared query's token.
+        self._by_query_token: dict[str, _QueryTokenRegistry] = {}
         access.on_forget(self._forget)
 
     def __call__(self, query: "StateQuery[T]", /) -> QueryResult[T]:
@@ -43,9 +42,8 @@ class DnsLookup:
         if guard is None and secret:
             if len(self._by_query_token) >= _TOKENS_MAX:
                 self._by_query_token.clear()
-            guard = self._by_query_token[secret] = _QueryTokenRegistry(
-                access.registry, access, access.caller(secret, "", "dns")
-            )
+            caller = access.caller(secret, "", "dns")
+            guard = self._by_query_token[secret] = _QueryTokenRegistry(access.registry, access, caller)
         elif guard is None:
             guard = self._guard = _CollectingRegistry(access.registry, access, access.caller("", "", "dns"))
         guard.refresh()
@@ -103,23 +101,20 @@ class _CollectingRegistry(GuardedRegistry):
         found = self._whole.local(query)
         if not isinstance(found.value, Sequence) or len(found.value) < _LONG:
             return super().local(query)
-        if (
-            self._large_result is None
-            or self._large_result[0] is not found
-            or self._large_result[1] is not self.caller
-        ):
+        cached = self._large_result
+        if cached is None or cached[0] is not found or cached[1] is not self.caller:
             before, self.lacks = self.lacks, {}
-            self._large_result = found, self.caller, super().local(query), self.lacks
+            cached = self._large_result = found, self.caller, super().local(query), self.lacks
             self.lacks = before
-        self.lacks.update(self._large_result[3])
-        return self._large_result[2]
+        self.lacks.update(cached[3])
+        return cached[2]
 
-    def _note(self, missing_permissions: Collection[object]) -> None:
-        self.lacks.update(dict.fromkeys(map(str, missing_permissions)))
+    def _note(self, missing: Collection[object]) -> None:
+        self.lacks.update(dict.fromkeys(map(str, missing)))
 
 
 class _QueryTokenRegistry(_CollectingRegistry):
     """The view of a prepared query's token. Missing permissions are attributed to the token, not the client."""
 
-    def _note(self, missing_permissions: Collection[object]) -> None:
-        GuardedRegistry._note(self, missing_permissions)
+    def _note(self, missing: Collection[object]) -> None:
+        GuardedRegistry._note(self, missing)

@@ -180,19 +180,15 @@ class GuardedRegistry(ConditionalRegistry):
 
     def permit_key_write(self, key: str) -> Precondition | None:
         """Return the precondition for `begin_write` of a key, or None if only `write` can decide."""
-        if (
-            self.caller.expires_ns
-            or self.state.level < PRECONDITIONS
-            or not self._is_explicitly_allowed("key", "write", key)
-        ):
+        if self.caller.expires_ns or self.state.level < PRECONDITIONS:
+            return None
+        if not self._is_explicitly_allowed("key", "write", key):
             return None
         return Precondition(self.caller.accessor, self.caller.version)
 
-    def _note(self, missing_permissions: Collection[object]) -> None:
-        if missing_permissions:
-            self._access.missing.note(
-                self.caller.who, self.caller.accessor, tuple(map(str, missing_permissions))
-            )
+    def _note(self, missing: Collection[object]) -> None:
+        if missing:
+            self._access.missing.note(self.caller.who, self.caller.accessor, tuple(map(str, missing)))
 
     def require(self, resource: str, access: str, name: str = "") -> None:
         if VERDICT.get() is None and self._is_explicitly_allowed(resource, access, name):
@@ -391,9 +387,8 @@ class GuardedRegistry(ConditionalRegistry):
         authorizer = self._authorizer()
         value, filtered = await _filter_rows(result_filter, authorizer, result.value)
         encodings = result.encodings.within(authorizer.rights)
-        seen = _FilteredResult(
-            ReadResult(result.index, value, encodings=encodings, filtered=filtered), authorizer.lacks
-        )
+        visible = ReadResult(result.index, value, encodings=encodings, filtered=filtered)
+        seen = _FilteredResult(visible, authorizer.lacks)
         rows = len(value) if isinstance(value, tuple | dict) else 1
         result.encodings.keep(authorizer.rights, seen, rows * _ROW_BYTES)
         return seen
@@ -420,11 +415,9 @@ def _closed(member: Any) -> object:
     async def deny_async(*args: object, **named: object) -> NoReturn:
         deny()
 
-    return (
-        wraps(member)(deny_async if iscoroutinefunction(member) else deny)
-        if callable(member)
-        else property(deny)
-    )
+    if not callable(member):
+        return property(deny)
+    return wraps(member)(deny_async if iscoroutinefunction(member) else deny)
 
 
 def _close_unguarded() -> set[str]:
@@ -458,8 +451,8 @@ class _RemoteGuard(GuardedRegistry):
     def whole(self) -> Registry:
         return self._whole
 
-    def _note(self, missing_permissions: Collection[object]) -> None:
-        self._local._note(missing_permissions)
+    def _note(self, missing: Collection[object]) -> None:
+        self._local._note(missing)
 
 
 def _subject(query: "StateQuery[Any]") -> Any:
@@ -502,42 +495,33 @@ class UnknownTokenRegistry(GuardedRegistry):
         raise Refused(self._status, UNKNOWN)
 
 
-async def _filter_rows(
-    result_filter: ResultFilter, authorizer: Authorizer, value: Any
-) -> tuple[object, bool]:
+async def _filter_rows(rule: ResultFilter, authorizer: Authorizer, value: Any) -> tuple[object, bool]:
     """Return the visible part of a result, and whether anything was hidden. Yields during long results."""
     if isinstance(value, TxnOutcome):
-        results, is_filtered = await _filter_rows(
-            replace(result_filter, form="rows"), authorizer, value.results
-        )
+        results, is_filtered = await _filter_rows(replace(rule, form="rows"), authorizer, value.results)
         return replace(value, results=cast("Any", results)), is_filtered
-    if result_filter.form == "one" or isinstance(value, Mapping) or not value:
-        return _filter_rows_now(result_filter, authorizer, value)
+    if rule.form == "one" or isinstance(value, Mapping) or not value:
+        return _filter_rows_now(rule, authorizer, value)
     allowed_rows: list[object] = []
-    assert result_filter.row is not None
+    assert rule.row is not None
     count = 0
-    for count, row in enumerate(
-        value if result_filter.rows is None else result_filter.rows(authorizer, value), 1
-    ):
-        visible = result_filter.row(authorizer, row)
+    for count, row in enumerate(value if rule.rows is None else rule.rows(authorizer, value), 1):
+        visible = rule.row(authorizer, row)
         if visible is not None:
             allowed_rows.append(visible)
-        if count % result_filter.at_once == 0:
+        if count % rule.at_once == 0:
             await asyncio.sleep(0)
     return tuple(allowed_rows), len(allowed_rows) < count
 
 
-def _filter_rows_now(result_filter: ResultFilter, authorizer: Authorizer, value: Any) -> tuple[object, bool]:
-    row = result_filter.row
+def _filter_rows_now(rule: ResultFilter, authorizer: Authorizer, value: Any) -> tuple[object, bool]:
+    row = rule.row
     assert row is not None
-    if result_filter.form == "one":
+    if rule.form == "one":
         visible = None if value is None else row(authorizer, value)
         return visible, visible is None and value is not None
     rows: Iterable[Any] = value.items() if isinstance(value, Mapping) else value
-    filtered = [
-        row(authorizer, one)
-        for one in (rows if result_filter.rows is None else result_filter.rows(authorizer, value))
-    ]
+    filtered = [row(authorizer, one) for one in (rows if rule.rows is None else rule.rows(authorizer, value))]
     allowed_rows = [one for one in filtered if one is not None]
     if isinstance(value, Mapping):
         return dict(cast("list[tuple[str, object]]", allowed_rows)), len(allowed_rows) < len(filtered)

@@ -73,9 +73,8 @@ def _is_foreign(state: State, permissions: PermissionSet, kind: str, node: str, 
     if kind == "check":
         name = host.checks[name].service_id if name in host.checks else ""
     service = host.services.get(name)
-    return service is not None and any(
-        permissions.level("service", one) < WRITE for one in (service.name, *destinations(service))
-    )
+    names = () if service is None else (service.name, *destinations(service))
+    return any(permissions.level("service", one) < WRITE for one in names)
 
 
 def _records(permissions: PermissionSet, command: Command) -> Iterator[_Record]:
@@ -127,9 +126,7 @@ def _check_owners(node: str, check: Check) -> Iterator[_Record]:
 
 DEFAULT_READ: Final = ReadOptions()
 _ATTEMPTS_MAX: Final = 8
-_ACLS_CHANGING_TEXT: Final = (
-    "the permissions of this request, or the records it replaces, kept changing: try again"
-)
+_ACLS_CHANGED: Final = "the permissions of this request, or the records it replaces, kept changing: try again"
 
 
 class _Attempts:
@@ -151,7 +148,7 @@ class _Attempts:
         if not is_edited:
             self._attempts_left -= 1
         if not self._attempts_left or (is_edited and self._now() >= self._deadline):
-            raise Overloaded(_ACLS_CHANGING_TEXT)
+            raise Overloaded(_ACLS_CHANGED)
 
 
 class AclModeSource(Protocol):

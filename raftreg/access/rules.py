@@ -259,9 +259,8 @@ def _operate(
         if verb == "delete-tree":
             authorizer.require_tree(step.kv.key)
         else:
-            authorizer.require(
-                "key", "read" if verb in ("check-index", "check-session") else "write", step.kv.key
-            )
+            access = "read" if verb in ("check-index", "check-session") else "write"
+            authorizer.require("key", access, step.kv.key)
     else:
         catalog_rules.operate(authorizer, state, step, made)
 
@@ -376,11 +375,8 @@ def _service(authorizer: Authorizer, service: Service) -> Service | None:
 
 def _instance(authorizer: Authorizer, row: Any) -> object:
     """Filter a (node, service) or (node, service, checks) row."""
-    return (
-        row
-        if authorizer.may("node", "read", row[0].name) and authorizer.may("service", "read", row[1].name)
-        else None
-    )
+    may = authorizer.may
+    return row if may("node", "read", row[0].name) and may("service", "read", row[1].name) else None
 
 
 def _check(authorizer: Authorizer, check: Check) -> Check | None:
@@ -419,7 +415,7 @@ def _lock(authorizer: Authorizer, row: queries.LockRow) -> object:
     return row if _key(authorizer, entry) and _session(authorizer, session) else None
 
 
-def _key(authorizer: Authorizer, entry: KVEntry) -> KVEntry | None:
+def _key(authorizer: Authorizer, entry: KVEntry | KeyTimeline) -> object:
     return entry if authorizer.may("key", "read", entry.key) else None
 
 
@@ -463,10 +459,6 @@ def _read_unless_recursive(
         authorizer.require("key", "read", query.key)
 
 
-def _timeline(authorizer: Authorizer, timeline: KeyTimeline) -> KeyTimeline | None:
-    return timeline if authorizer.may("key", "read", timeline.key) else None
-
-
 def _sees_rule(authorizer: Authorizer, prefix: str) -> bool:
     return bool(authorizer.rights.level("operator", "")) or authorizer.may("key", "read", prefix)
 
@@ -476,15 +468,13 @@ def _key_rule(authorizer: Authorizer, rule: KeyRule) -> KeyRule | None:
 
 
 def _sees_rollout(authorizer: Authorizer, service: str, keys: Iterable[str]) -> bool:
-    return authorizer.may("service", "read", service) and all(
-        authorizer.may("key", "read", key) for key in keys
-    )
+    may = authorizer.may
+    return may("service", "read", service) and all(may("key", "read", key) for key in keys)
 
 
 def _rollout(authorizer: Authorizer, rollout: Rollout) -> Rollout | None:
-    return (
-        rollout if _sees_rollout(authorizer, rollout.service, (one.key for one in rollout.changes)) else None
-    )
+    keys = (change.key for change in rollout.changes)
+    return rollout if _sees_rollout(authorizer, rollout.service, keys) else None
 
 
 def _session(authorizer: Authorizer, session: Session) -> Session | None:
@@ -558,7 +548,7 @@ QUERIES: Final[Mapping[type, ResultFilter]] = {
     queries.KVGet: ResultFilter(before=_read_key),
     queries.KVList: ResultFilter(_key, _KEYS),
     queries.KVKeys: ResultFilter(_key_name, _KEYS, rows=_listing),
-    KeyTimelines: ResultFilter(_timeline, _KEYS, before=_read_unless_recursive, at_once=250),
+    KeyTimelines: ResultFilter(_key, _KEYS, before=_read_unless_recursive, at_once=250),
     InstanceValues: ResultFilter(_key, _KEYS, before=_read_unless_recursive),
     RuleList: ResultFilter(_key_rule, _KEYS),
     RolloutList: ResultFilter(_rollout, _KEYS | {"service"}, at_once=20),
@@ -632,10 +622,8 @@ def _tree(authorizer: Authorizer, change: Change) -> Sequence[Change]:
         return (change,)
     if authorizer.may("key", "read", prefix):
         return (("tree", DELETE, prefix, *author),)
-    return [
-        ("tree" if is_prefix else "key", DELETE, name, *author)
-        for name, is_prefix in authorizer.rights.readable_below(prefix)
-    ]
+    readable = authorizer.rights.readable_below(prefix)
+    return [("tree" if is_prefix else "key", DELETE, name, *author) for name, is_prefix in readable]
 
 
 def _sees_check(authorizer: Authorizer, node: str, service_id: str, service: str) -> bool:

@@ -56,11 +56,8 @@ def find_service(caller: Caller, service_id: str, access: str = "read") -> Servi
     if service_id == SERVER_SERVICE:
         return None
     source = caller.source
-    own = (
-        []
-        if source == UNKNOWN_HOST
-        else own_services_called(caller.registry.state.catalog, source, service_id)
-    )
+    catalog = caller.registry.state.catalog
+    own = [] if source == UNKNOWN_HOST else own_services_called(catalog, source, service_id)
     if len(own) == 1 and _may(caller, own[0], access):
         return own[0]
     found = permitted(caller.node, caller.registry.whole.local(ServicesCalled(service_id)).value, access)

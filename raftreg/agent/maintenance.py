@@ -33,10 +33,8 @@ async def set_maintenance(caller: Caller, service_id: str, enable: bool, reason:
 
 def _check_of(caller: Caller, reason: str, service: Service) -> Check:
     """Return the check that keeps a service in maintenance, under an ID that no other service uses."""
-    host, check_id = (
-        caller.registry.state.catalog.hosts[fold(service.node)],
-        SERVICE_MAINTENANCE + service.id,
-    )
+    host = caller.registry.state.catalog.hosts[fold(service.node)]
+    check_id = SERVICE_MAINTENANCE + service.id
     while check_id in host.checks and host.checks[check_id].service_id != service.id:
         check_id += ending_of(host, service)
     return Check(

@@ -145,11 +145,8 @@ async def remove_service(caller: Caller, service: Service, name: str) -> None:
         if written.index <= began and written.value:
             return
         left = [one for at, one in registry.local(query).value if at == place and one.create_index <= began]
-        left = [
-            one
-            for one in left
-            if one.name == service.name or caller.registry.may(*permission_for(one, "write"))
-        ]
+        may = caller.registry.may
+        left = [one for one in left if one.name == service.name or may(*permission_for(one, "write"))]
         if written.value or not left:
             break
         service = left[-1]
