@@ -143,9 +143,8 @@ def _check(context: ApiContext, access: AclResolver, request: Request, route: Ro
             _deny(guard, "key", "write")
     else:
         resources = next((needed for prefix, needed in _WRITTEN if path.startswith(prefix)), None)
-        if not permissions.writes_some or (
-            resources is not None and permissions.writes_some.isdisjoint(resources)
-        ):
+        writable = permissions.writes_some
+        if not writable or (resources is not None and writable.isdisjoint(resources)):
             _deny(guard, "query" if resources is None else resources[0], "write")
 
 

@@ -54,9 +54,8 @@ class DirectWrites:
 
     def is_usual(self, headers: Mapping[str, str]) -> bool:
         """Return whether these headers allow the fast path."""
-        return all(name.lower() in _HEADERS for name in headers) and self._is_allowed_host(
-            headers.get("Host", "")
-        )
+        has_usual_names = all(name.lower() in _HEADERS for name in headers)
+        return has_usual_names and self._is_allowed_host(headers.get("Host", ""))
 
     def begin(
         self, plain: RawRequest, fail: Fail, connection: ClientConnection | None = None

@@ -47,10 +47,8 @@ UNKNOWN_BODY_MAX = 128 * 1024  # body size limit for unknown paths
 def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> HttpHandler:
     """Return the top-level request handler. It raises only Fatal and CancelledError."""
     router, pacer = Router(routes), Pacer()
-    refusal, refused = (
-        create_origin_check(context.allowed_hosts, context.certificate),
-        partial(_report, context),
-    )
+    refusal = create_origin_check(context.allowed_hosts, context.certificate)
+    refused = partial(_report, context)
     links = {} if context.datacenters is None else context.datacenters.links
     context.event_filters.follow(context.registry, context.node_name)
 

@@ -94,16 +94,13 @@ async def get_nodes(context: LookupContext, request: Request) -> Response:
     result = await read(context, options, Nodes())
 
     def row(node: Node) -> object:
-        return (
-            filtered_row(predicate, node_json(node, context.datacenter))
-            if has_pairs(node.meta, meta)
-            else LEFT_OUT
-        )
+        if has_pairs(node.meta, meta):
+            return filtered_row(predicate, node_json(node, context.datacenter))
+        return LEFT_OUT
 
     rows = partial(nearest, context, near, result.value, lambda node: node, row)
-    return rows_response(
-        options, result, metered(predicate, rows), variant=(meta, near_variant(context, near))
-    )
+    variant = meta, near_variant(context, near)
+    return rows_response(options, result, metered(predicate, rows), variant=variant)
 
 
 async def get_services(context: LookupContext, request: Request) -> Response:
@@ -168,9 +165,8 @@ async def _service_list(
         return LEFT_OUT
 
     rows = partial(nearest, context, near, result.value, itemgetter(0), row)
-    response = rows_response(
-        options, result, metered(predicate, rows), variant=(tags, meta, near_variant(context, near))
-    )
+    variant = tags, meta, near_variant(context, near)
+    response = rows_response(options, result, metered(predicate, rows), variant=variant)
     response.headers.update(headers)
     return response
 

@@ -122,11 +122,10 @@ _INLINE_BYTES: Final = 512  # Larger entries may have many regular expressions, 
 
 async def put(context: ApiContext, request: Request) -> Response:
     """PUT /v1/config: store an entry, optionally with `cas`. Without links, `?dc` is ignored, as in Consul."""
-    entry, warnings = (
-        _validated(request.body)
-        if len(request.body) <= _INLINE_BYTES
-        else await asyncio.to_thread(_validated, request.body)
-    )
+    if len(request.body) <= _INLINE_BYTES:
+        entry, warnings = _validated(request.body)
+    else:
+        entry, warnings = await asyncio.to_thread(_validated, request.body)
     command = ConfigSet(entry, _parse_cas(request))
     await _check_routing(context, command, entry.kind, entry.name, entry.body)
     written = await write_in_body_datacenter(context, request, command)
@@ -160,11 +159,8 @@ async def _check_routing(
         if command.cas != (0 if stored is None else stored.modify_index):
             return  # The write returns false.
     for problem in await steps.run(conflicts.introduced(entries, kind, name, body)):
-        is_readable = registry.may("service", "read", problem.service)
-        raise Refused(
-            500,
-            f'discovery chain "{problem.service if is_readable else name}": {visible_text(problem, registry)}',
-        )
+        chain = problem.service if registry.may("service", "read", problem.service) else name
+        raise Refused(500, f'discovery chain "{chain}": {visible_text(problem, registry)}')
 
 
 def _parse_cas(request: Request) -> int | None:

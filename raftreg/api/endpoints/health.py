@@ -70,9 +70,8 @@ async def _checks(
         return filtered_row(predicate, check_json(pair[1])) if has_pairs(pair[0].meta, meta) else LEFT_OUT
 
     rows = partial(nearest, context, near, result.value, itemgetter(0), row)
-    return rows_response(
-        options, result, metered(predicate, rows), variant=(meta, near_variant(context, near))
-    )
+    variant = meta, near_variant(context, near)
+    return rows_response(options, result, metered(predicate, rows), variant=variant)
 
 
 async def get_service(context: LookupContext, request: Request) -> Response:
@@ -104,9 +103,8 @@ async def _instances(
 
     def row(instance: Instance) -> object:
         node, service, checks = instance
-        if not (
-            has_tags(service, tags) and has_pairs(node.meta, meta) and (not passing or is_passing(checks))
-        ):
+        matches = has_tags(service, tags) and has_pairs(node.meta, meta)
+        if not matches or (passing and not is_passing(checks)):
             return LEFT_OUT
         if reuses_rows:
             key = context.datacenter, node.name, service.id
@@ -114,9 +112,8 @@ async def _instances(
         return filtered_row(predicate, health_json(node, merged(service), checks, context.datacenter))
 
     rows = partial(nearest, context, near, result.value, itemgetter(0), row)
-    response = rows_response(
-        options, result, metered(predicate, rows), variant=(passing, tags, meta, near_variant(context, near))
-    )
+    variant = passing, tags, meta, near_variant(context, near)
+    response = rows_response(options, result, metered(predicate, rows), variant=variant)
     response.headers.update(headers)
     return response
 

@@ -78,10 +78,8 @@ def pending_nodes_json(context: ApiContext, status: Status) -> list[Json]:
 async def post_add(context: ApiContext, request: Request) -> Response:
     """POST /v1/raftreg/members/add: {Member, Standby}. Add a pending node as a learner."""
     body = _body(context, request, _ADD)
-    change_request = MemberChangeRequest(
-        "add", str(body.get("Member", "")), standby=bool(body.get("Standby"))
-    )
-    return await _change(context, request, change_request)
+    change = MemberChangeRequest("add", str(body.get("Member", "")), standby=bool(body.get("Standby")))
+    return await _change(context, request, change)
 
 
 async def post_promote(context: ApiContext, request: Request) -> Response:
@@ -93,8 +91,8 @@ async def post_promote(context: ApiContext, request: Request) -> Response:
 async def post_remove(context: ApiContext, request: Request) -> Response:
     """POST /v1/raftreg/members/remove: {Member, Force}. Remove a member permanently. Its data is not deleted."""
     body = _body(context, request, _REMOVE)
-    change_request = MemberChangeRequest("remove", str(body.get("Member", "")), force=bool(body.get("Force")))
-    return await _change(context, request, change_request)
+    change = MemberChangeRequest("remove", str(body.get("Member", "")), force=bool(body.get("Force")))
+    return await _change(context, request, change)
 
 
 async def post_replace(context: ApiContext, request: Request) -> Response:
@@ -119,8 +117,8 @@ def _body(context: ApiContext, request: Request, shape: Object) -> dict[str, obj
         raise Refused(400, f"Bad request: Error parsing {shape.name}: {error}") from None
 
 
-async def _change(context: ApiContext, request: Request, change_request: MemberChangeRequest) -> Response:
-    changed = await context.registry.membership.change(change_request)
+async def _change(context: ApiContext, request: Request, change: MemberChangeRequest) -> Response:
+    changed = await context.registry.membership.change(change)
     body = {
         "Kind": changed.kind,
         "Member": changed.member,

@@ -92,23 +92,13 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
         await context.discovery.wait(registry, resource_request, version, left_s)
 
 
-def _note_rejection(
-    context: ApiContext, discovery_request: _DiscoveryRequest, resource_request: ResourceRequest
-) -> None:
-    client, rejections = (
-        discovery_request.node.id[:200] if discovery_request.node else "",
-        context.discovery.rejections,
-    )
-    if discovery_request.error_detail is None:
-        rejections.clear(client, resource_request.kind)
+def _note_rejection(context: ApiContext, body: _DiscoveryRequest, requested: ResourceRequest) -> None:
+    client = body.node.id[:200] if body.node else ""
+    rejections = context.discovery.rejections
+    if body.error_detail is None:
+        rejections.clear(client, requested.kind)
     else:
-        rejections.add(
-            client,
-            client,
-            resource_request.kind,
-            discovery_request.error_detail.message,
-            resource_request.names,
-        )
+        rejections.add(client, client, requested.kind, body.error_detail.message, requested.names)
 
 
 def _parse(request: Request) -> _DiscoveryRequest:

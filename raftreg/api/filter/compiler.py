@@ -181,12 +181,8 @@ def _at(
     inner = subfield(kind, selector[0])
     if inner is None:
         raise FilterError(f"Selector {_quote('.'.join(selector))} is not valid")
-    return _field(
-        selector[0],
-        _at(selector[1:], inner, test, when_absent, cost),
-        isinstance(kind, MapField),
-        when_absent,
-    )
+    nested = _at(selector[1:], inner, test, when_absent, cost)
+    return _field(selector[0], nested, isinstance(kind, MapField), when_absent)
 
 
 def _field(name: str, inner: Predicate, in_map: bool, when_absent: bool) -> Predicate:

@@ -33,16 +33,11 @@ def _fields(shape: Object) -> dict[str, Kind]:
 
 
 _TEXT_MAP = MapField(STRING)
-_RECORD_FIELDS: dict[str, Kind] = {
-    "Namespace": STRING,
-    "Partition": STRING,
-    "CreateIndex": INT,
-    "ModifyIndex": INT,
-}
+_COMMON: dict[str, Kind] = {"Namespace": STRING, "Partition": STRING, "CreateIndex": INT, "ModifyIndex": INT}
 _OF_NODES: dict[str, Kind] = {
     **dict.fromkeys(("ID", "Node", "Address", "Datacenter", "PeerName"), STRING),
     "TaggedAddresses": _TEXT_MAP,
-    **_RECORD_FIELDS,
+    **_COMMON,
 }
 
 NODE = Struct({**_OF_NODES, "Meta": _TEXT_MAP, "Locality": _kind(catalog.LOCALITY)})
@@ -55,7 +50,7 @@ FLAT_SERVICE = Struct(
         **{
             f"Service{name}": kind
             for name, kind in SERVICE.fields.items()
-            if name not in ("Service", *_RECORD_FIELDS)
+            if name not in ("Service", *_COMMON)
         },
         "ServiceName": STRING,
         "Checks": ListField(CHECK),

@@ -165,22 +165,20 @@ class KeyCache:
         """Return the verified claims of a JWT. Raises Refused: 403 with the reason, or 503 without keys."""
         if config.source is None:
             return await asyncio.to_thread(verified_claims, config, token, now_s)
-        requested_key = await asyncio.to_thread(key_id, config, token)
+        kid = await asyncio.to_thread(key_id, config, token)
         cached = self._cached(config.source, clock)
-        if cached.age_s > USABLE_S or (
-            requested_key and all(key.id not in (requested_key, "") for key in cached.keys)
-        ):
+        if cached.age_s > USABLE_S or (kid and all(key.id not in (kid, "") for key in cached.keys)):
             await cached.refresh()
         elif cached.age_s > FRESH_S:
             # While the issuer is down, logins do not wait for each new attempt.
             await cached.refresh(wait=not cached.failure)
-        elif not requested_key or all(key.id != requested_key for key in cached.keys):
+        elif not kid or all(key.id != kid for key in cached.keys):
             # Without key IDs, only a failed verification shows that the keys may have been rotated.
             try:
-                return await _verify(cached, config, token, requested_key, now_s)
+                return await _verify(cached, config, token, kid, now_s)
             except BadSignature:
                 await cached.refresh()
-        return await _verify(cached, config, token, requested_key, now_s)
+        return await _verify(cached, config, token, kid, now_s)
 
     def _cached(self, source: KeySource, clock: Clock) -> _CachedKeys:
         cached = self._sources.pop(source) if source in self._sources else _CachedKeys(source, clock)
@@ -189,14 +187,12 @@ class KeyCache:
 
 
 async def _verify(
-    cached: _CachedKeys, config: JwtConfig, token: str, requested_key: str, now_s: float
+    cached: _CachedKeys, config: JwtConfig, token: str, kid: str, now_s: float
 ) -> dict[str, Any]:
     if cached.age_s > USABLE_S:
         raise Refused(503, _UNAVAILABLE)
-    issuer, keys = (
-        cached.issuer,
-        tuple(key.pem for key in cached.keys if not requested_key or key.id in (requested_key, "")),
-    )
+    issuer = cached.issuer
+    keys = tuple(key.pem for key in cached.keys if not kid or key.id in (kid, ""))
     claims = await asyncio.to_thread(verified_claims, replace(config, keys=keys), token, now_s)
     if issuer and claims.get("iss") != issuer:
         raise Refused(403, "error validating claims: the issuer claim (iss) is not that of OIDCDiscoveryURL")

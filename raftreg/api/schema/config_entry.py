@@ -51,12 +51,10 @@ class Fields(FrozenStruct, frozen=True):
 FieldShape = ScalarShape | ListShape | MapShape | Fields
 Json = dict[str, object]
 
-_TEXT, _FLAG, _INT, _FLOAT = (
-    ScalarShape("text"),
-    ScalarShape("flag"),
-    ScalarShape("int"),
-    ScalarShape("float"),
-)
+_TEXT = ScalarShape("text")
+_FLAG = ScalarShape("flag")
+_INT = ScalarShape("int")
+_FLOAT = ScalarShape("float")
 _DURATION, _ANY_MAP = ScalarShape("duration"), ScalarShape("any map")
 _TEXTS = ListShape(_TEXT)
 _OPTIONAL_COUNT = ScalarShape("count", is_optional=True)

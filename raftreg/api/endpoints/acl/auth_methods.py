@@ -81,11 +81,9 @@ async def put(context: ApiContext, request: Request) -> Response:
 
 def _method(name: str, given: str, body: Body) -> AuthMethod:
     """Parse the auth method in a request body. Raises Refused if it is invalid."""
-    ttl_s, locality, config = (
-        body.get("MaxTokenTTL", 0.0),
-        body.get("TokenLocality", ""),
-        body.get("Config") or {},
-    )
+    ttl_s = body.get("MaxTokenTTL", 0.0)
+    locality = body.get("TokenLocality", "")
+    config = body.get("Config") or {}
     if ttl_s > TTL_S_MAX:
         raise Refused(
             500, f"MaxTokenTTL {format_duration(ttl_s)} cannot be more than {format_duration(TTL_S_MAX)}"

@@ -58,18 +58,16 @@ async def get_one(context: ApiContext, request: Request) -> Response:
         raise Refused(400, "Bad request: Missing policy ID")
     if len(request.rest) != UUID_LENGTH:
         raise Refused(500, _LOOKUP)
-    return await _policy_response(context, request, request.rest.lower())
+    return await _get_policy(context, request, request.rest.lower())
 
 
 async def get_named(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/policy/name/NAME: return a policy. 404 for an unknown name."""
     # Go's client escapes the name twice, which matters for the slash in builtin/global-read-only.
-    return await _policy_response(context, request, decode_percent(request.rest), by_name=True)
+    return await _get_policy(context, request, decode_percent(request.rest), by_name=True)
 
 
-async def _policy_response(
-    context: ApiContext, request: Request, key: str, *, by_name: bool = False
-) -> Response:
+async def _get_policy(context: ApiContext, request: Request, key: str, *, by_name: bool = False) -> Response:
     options = parse_options(context, request)
     result = await found(context, options, "policies", key, AclPolicy, by_name=by_name)
     policy = result.value

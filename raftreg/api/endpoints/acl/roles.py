@@ -39,17 +39,15 @@ async def get_one(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/role/ID: return a role. 404 for an unknown one."""
     if len(request.rest) != UUID_LENGTH:
         raise Refused(500, _LOOKUP)
-    return await _role_response(context, request, request.rest.lower())
+    return await _get_role(context, request, request.rest.lower())
 
 
 async def get_named(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/role/name/NAME: return a role. 404 for an unknown one."""
-    return await _role_response(context, request, request.rest, by_name=True)
+    return await _get_role(context, request, request.rest, by_name=True)
 
 
-async def _role_response(
-    context: ApiContext, request: Request, key: str, *, by_name: bool = False
-) -> Response:
+async def _get_role(context: ApiContext, request: Request, key: str, *, by_name: bool = False) -> Response:
     options = parse_options(context, request)
     result = await found(context, options, "roles", key, AclRole, by_name=by_name)
     headers = index_headers(options, result, effective=False)

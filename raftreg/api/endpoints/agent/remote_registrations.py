@@ -130,11 +130,8 @@ def hint_at_checks(
         return
     for check in checks if expects_local_agent(context, request) else ():
         if check.type == "script" or targets_localhost(check):
-            what = (
-                "the script of this check runs on"
-                if check.type == "script"
-                else "for this check localhost is"
-            )
+            is_script = check.type == "script"
+            what = "the script of this check runs on" if is_script else "for this check localhost is"
             text = f"{what} the machine of node {check.node}: use the address of the service instead"
             context.hints.give(request, response, "localhost", text)
             break

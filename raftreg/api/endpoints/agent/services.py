@@ -52,10 +52,7 @@ async def get_services(context: ApiContext, request: Request) -> Response:
     await catch_up(context)
     visible = await visible_services(context, request)
     services = readable(context, visible)
-    rows = (
-        filtered_item(service.id, predicate, agent_service_json(service, context.datacenter))
-        for service in services
-    )
+    rows = (filtered_item(one.id, predicate, agent_service_json(one, context.datacenter)) for one in services)
     response = local_rows_response(rows, frame=OBJECT, pretty=options.pretty)
     return mark_filtered(context, response, hidden=len(visible) - len(services))
 
@@ -74,9 +71,8 @@ async def get_service(context: ApiContext, request: Request) -> Response:
         left_s = deadline - context.clock.now()
         if not waits or not client_hash or body["ContentHash"] != client_hash or left_s <= 0:
             return _definition_response(body, options)
-        result = await context.registry.whole.read(
-            query, ReadOptions(mode="stale", index=index, wait_s=left_s)
-        )
+        blocking = ReadOptions(mode="stale", index=index, wait_s=left_s)
+        result = await context.registry.whole.read(query, blocking)
         waits = result.index > index  # otherwise it timed out, or the node is shutting down
 
 
@@ -132,11 +128,9 @@ async def register(context: ApiContext, request: Request) -> Response:
     await agent.register(HttpCaller(context, request), command)
     if service.address and service_source(service) == UNKNOWN_HOST:
         await _remove_from_proxies(context, request, service)
-    after = (
-        dict(services_called(context.registry.state.catalog, service.id))
-        if before.keys() - {place}
-        else before
-    )
+    after = before
+    if before.keys() - {place}:
+        after = dict(services_called(context.registry.state.catalog, service.id))
     replaced = [before[gone] for gone in sorted(before.keys() - after.keys())]
     if place in before or replaced:
         await reset_check_timers(context, place, checks)

@@ -32,8 +32,8 @@ async def get_activity(context: ApiContext, request: Request) -> Response:
     await context.registry.check_complete()
     rows: list[dict[str, Any]] = []
     listed_keys: set[str] = set()
-    missing_permissions: set[object] = set()
-    async for index, time_ms, change in _newest_first(context.registry, event_filter, missing_permissions):
+    missing: set[object] = set()
+    async for index, time_ms, change in _newest_first(context.registry, event_filter, missing):
         if len(rows) == limit:
             break
         if change[0] == "key":
@@ -43,9 +43,7 @@ async def get_activity(context: ApiContext, request: Request) -> Response:
         row = change_json(change, with_value=False)
         if row["Kind"] != "check" or "Status" not in row or row["Status"] != row.get("Was"):
             rows.append(row | {"Index": index, "Time": time_text(time_ms)})
-    return mark_filtered(
-        context, local_rows_response(rows, pretty="pretty" in query), hidden=len(missing_permissions)
-    )
+    return mark_filtered(context, local_rows_response(rows, pretty="pretty" in query), hidden=len(missing))
 
 
 async def _newest_first(

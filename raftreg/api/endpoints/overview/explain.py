@@ -59,11 +59,8 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
         _instance(row) | {"RemovalWaitsFor": _awaited_node(catalog, outages, row)}
         async for row in paced(rows, _ROWS_AT_ONCE)
     ]
-    before: Json = {
-        "Service": display_name,
-        "Summary": await _summary(display_name, instances),
-        "Fault": fault,
-    } | rejected
+    summary = await _summary(display_name, instances)
+    before: Json = {"Service": display_name, "Summary": summary, "Fault": fault} | rejected
     before["RemovalsHeld"] = None if hold is None else hold.json()
     xds = await diagnose(context.discovery, context.registry, name)
     if any(xds.values()):
@@ -121,20 +118,17 @@ def _fault(context: ApiContext, name: str) -> Json | None:
     return next((fault.json() for fault in faults.values()), None)
 
 
-async def _similar(name: str, service_names: list[str]) -> list[str]:
+async def _similar(name: str, names: list[str]) -> list[str]:
     """Return the known names that contain the name or resemble it, the best first."""
     from difflib import get_close_matches  # deferred for faster startup
 
     if len(name) > 256:  # difflib takes quadratic time
         return []
     lowered = name.lower()
-    found = [
-        one
-        for one in service_names
-        if len(lowered) > 2 and (lowered in one.lower() or one.lower() in lowered)
-    ][:SIMILAR_MAX]
-    for start in range(0, len(service_names), _AT_ONCE):
-        found += get_close_matches(name, service_names[start : start + _AT_ONCE], SIMILAR_MAX)
+    overlapping = (one for one in names if lowered in one.lower() or one.lower() in lowered)
+    found = list(overlapping)[:SIMILAR_MAX] if len(lowered) > 2 else []
+    for start in range(0, len(names), _AT_ONCE):
+        found += get_close_matches(name, names[start : start + _AT_ONCE], SIMILAR_MAX)
         await asyncio.sleep(0)
     best = get_close_matches(name, found, SIMILAR_MAX, cutoff=0.0)
     return list(dict.fromkeys(best))
