@@ -179,15 +179,10 @@ def _text(results: "BenchResults") -> str:
     blocks += map(_table, (summary.election_table(results), summary.replication_table(results)))
     if results.checked:
         facts = [_item(f"  {name}", text) for name, text in summary.consistency_facts(results).items()]
-        facts += [
-            _item(
-                f"  {each.outcome}",
-                f"{each.title}: {each.text}",
-                "red" if each.outcome == "FAIL" else "yellow",
-            )
-            for each in results.checked.verdicts
-            if each.outcome != "PASS"
-        ]
+        for each in results.checked.verdicts:
+            if each.outcome != "PASS":
+                color = "red" if each.outcome == "FAIL" else "yellow"
+                facts.append(_item(f"  {each.outcome}", f"{each.title}: {each.text}", color))
         blocks.append([click.style("Consistency", bold=True), *facts])
     blocks += map(_table, summary.impact_tables(results))
     blocks.append([_item("Warning", text, "yellow") for text in summary.caveats(results)])

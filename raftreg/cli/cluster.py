@@ -141,10 +141,8 @@ def _fetch_row(peer: dict[str, Any], own: dict[str, Any], client: Client) -> _Ro
 
 
 def _peer_row(peer: dict[str, Any], own: dict[str, Any], client: Client) -> _Row:
-    name, heard = (
-        peer["Name"],
-        "alive" if peer["Connected"] else "not started" if _is_forming(own) else "failed",
-    )
+    name = peer["Name"]
+    heard = "alive" if peer["Connected"] else "not started" if _is_forming(own) else "failed"
     if name == own["Node"]:
         return _Row(name, client.address, own, _state(own))
     is_https = isinstance(client.address, HttpsAddress)  # never send the token over plain HTTP then
@@ -192,11 +190,8 @@ def _check_quorum(own: dict[str, Any], rows: list[_Row]) -> None:
     if not own["Leader"] and (absent := [row.name for row in rows if row.state == "not started"]):
         raise CommandFailed(f"the cluster has not formed yet: waiting for {', '.join(absent)}")
     if not own["Leader"]:
-        hint = (
-            "see the notes above"
-            if own.get("Advice") and own.get("Role") != "starting"
-            else "see the logs of the nodes"
-        )
+        has_notes = own.get("Advice") and own.get("Role") != "starting"
+        hint = "see the notes above" if has_notes else "see the logs of the nodes"
         raise CommandFailed(f"there is no leader, so writes fail; {hint}")
     voters = [row for row in rows if row.voter]
     others = ", ".join(f"{row.name} ({row.state})" for row in voters if row.state != "alive")

@@ -64,11 +64,8 @@ def client_for(http_addr: str | None, patience: Timeouts | None = None) -> Clien
     if chosen is None:
         here = parse_node(THIS_MACHINE, is_https=wants_https(os.environ))
         return create(here, is_default=True)
-    addresses = [
-        parse_node(part, is_https=wants_https(os.environ))
-        for part in map(str.strip, chosen.split(","))
-        if part
-    ]
+    parts = map(str.strip, chosen.split(","))
+    addresses = [parse_node(part, is_https=wants_https(os.environ)) for part in parts if part]
     if not addresses:
         raise ConfigError(f'expected HOST:PORT, or several separated by commas, got "{chosen}"')
     return create(*dict.fromkeys(addresses))

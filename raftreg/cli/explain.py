@@ -39,11 +39,8 @@ def explain(
         else:
             _print_rejected(missing)
         similar = ", ".join(missing["Similar"])
-        what = (
-            f"instance {service_id or ''}".strip() + f" of {name}"
-            if service_id or node
-            else f"service {name}"
-        )
+        instance = f"instance {service_id or ''}".strip()
+        what = f"{instance} of {name}" if service_id or node else f"service {name}"
         raise client.not_found(f"no such {what}", similar and f"did you mean {similar}?")
     found = response.table("Summary", "Instances")
     if as_json:

@@ -213,18 +213,9 @@ def list_members(stale: bool, wide: bool, as_json: bool, http_addr: str | None) 
         table.show_json(listing)
         return
     rows = [_member_cells(row) for row in listing["Members"]]
-    rows += [
-        (
-            row["Name"],
-            "pending",
-            f"waiting {row['ConnectedSeconds']:.0f}s",
-            None,
-            "now",
-            row["Address"],
-            row["ID"],
-        )
-        for row in listing["Strangers"]
-    ]
+    for row in listing["Strangers"]:
+        state = f"waiting {row['ConnectedSeconds']:.0f}s"
+        rows.append((row["Name"], "pending", state, None, "now", row["Address"], row["ID"]))
     table.show(("Node", "Role", "State", "Lag", "Contact", "Address", "Id"), rows, long=("Id",), wide=wide)
     count = sum(row["Role"] == "voter" for row in listing["Members"])
     voters = "1 voter" if count == 1 else f"{count} voters"
@@ -356,11 +347,8 @@ def replace(
     if force:
         body["Force"] = True
     changed = _change(client, "replace", body)
-    _print_result(
-        changed,
-        f"{changed['Member']} replaces {changed['Old']}",
-        f"{changed['Member']} has already replaced it",
-    )
+    member = changed["Member"]
+    _print_result(changed, f"{member} replaces {changed['Old']}", f"{member} has already replaced it")
     if not changed.get("Standby", standby) and not no_wait:  # absent in older releases
         _print_notes(wait_for_voter(client, changed["Member"], timeout_s))
 

@@ -30,10 +30,8 @@ def show(
     if not wide and sys.stdout.isatty():
         edge = shutil.get_terminal_size().columns if cut else None
         columns = [column for column, name in enumerate(header) if name not in long]
-        header, rows = (
-            [header[column] for column in columns],
-            [[row[column] for column in columns] for row in rows],
-        )
+        header = [header[column] for column in columns]
+        rows = [[row[column] for column in columns] for row in rows]
     texts = [list(header)] + [[_format_cell(cell) for cell in row] for row in rows]
     widths = [max(_width(row[column]) for row in texts) for column in range(len(header))]
     for row in texts:

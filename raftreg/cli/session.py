@@ -38,19 +38,12 @@ def list_sessions(
     if as_json:
         table.show_json(rows)
         return
-    summaries = [
-        (
-            row["ID"],
-            row["Name"] or "-",
-            row["Node"],
-            row["TTL"] or "-",
-            row["Behavior"],
-            format_duration(row["LockDelay"] / 1e9),
-        )
-        for row in rows
-    ]
+    lines = []
+    for row in rows:
+        delay = format_duration(row["LockDelay"] / 1e9)
+        lines.append((row["ID"], row["Name"] or "-", row["Node"], row["TTL"] or "-", row["Behavior"], delay))
     head = ("ID", "Name", "Node", "TTL", "Behavior", "LockDelay")
-    table.show(head, summaries, long=("Behavior", "LockDelay"), wide=wide)
+    table.show(head, lines, long=("Behavior", "LockDelay"), wide=wide)
 
 
 @session.command()

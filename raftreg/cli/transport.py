@@ -51,11 +51,8 @@ def advice(status: int, text: str, headers: Mapping[str, str], *, has_token: boo
     right = headers.get("x-raftreg-missing")
     if has_token:
         return f"the token lacks {right}" if right else ""
-    return (
-        f"this requires {right}, but no token was sent: {_TOKEN_HINT}"
-        if right
-        else f"no token was sent: {_TOKEN_HINT}"
-    )
+    problem = f"this requires {right}, but no token was sent" if right else "no token was sent"
+    return f"{problem}: {_TOKEN_HINT}"
 
 
 def hidden(body: bytes, headers: Mapping[str, str], *, has_token: bool) -> str:
@@ -246,10 +243,8 @@ def _hedge_s(request: RegistryRequest) -> float:
     renewals.
     """
     is_read = request.method == "GET" and not request.path.startswith(("/v1/agent/", "/v1/snapshot"))
-    is_quick = (
-        is_read or request.path.startswith(("/v1/kv/", "/v1/session/renew/"))
-    ) and not request.parameters.get("index")
-    return HEDGE_S if is_quick else float("inf")
+    is_quick = is_read or request.path.startswith(("/v1/kv/", "/v1/session/renew/"))
+    return HEDGE_S if is_quick and not request.parameters.get("index") else float("inf")
 
 
 def explain(error: Exception, address: Address, *, is_default: bool) -> str:
@@ -590,10 +585,8 @@ class CommandClient:
         if text[:1] == ["No path to datacenter"]:
             hint = "raftreg status lists the linked datacenters"
         hint = response.headers.get("x-raftreg-hint", hint)
-        right = advice(
-            response.status, text[0] if text else "", response.headers, has_token=bool(self._token())
-        )
-        hint = right or hint
+        first_line = text[0] if text else ""
+        hint = advice(response.status, first_line, response.headers, has_token=bool(self._token())) or hint
         if "x-raftreg-missing" in response.headers and not self._token() and self._awaits_bootstrap(address):
             hint = f"no token exists yet: {_BOOTSTRAP}"
         reason = " ".join(map(str.strip, text[:_ERROR_LINES_MAX])) or "empty response"

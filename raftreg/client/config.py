@@ -24,14 +24,8 @@ _DISK_S: Final = 0.5  # wait for a node this long before using the disk cache
 _REJECTED_MAX: Final = 500  # characters of keys in a URL
 _ABSENT: Final = object()
 _BOOLEANS: Final = {
-    "true": True,
-    "1": True,
-    "yes": True,
-    "on": True,
-    "false": False,
-    "0": False,
-    "no": False,
-    "off": False,
+    **dict.fromkeys(("true", "1", "yes", "on"), True),
+    **dict.fromkeys(("false", "0", "no", "off"), False),
 }
 
 

@@ -254,13 +254,10 @@ class Lookups:
         if self._disk_cache.is_used:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(watched.changed.wait(), _DISK_S)
-            if (
-                watched.all is None
-                and (stored := await self._disk_cache.load(self._cache_key(name))) is not None
-            ):
+            stored = await self._disk_cache.load(self._cache_key(name)) if watched.all is None else None
+            if stored is not None and watched.all is None:
                 body, age = stored
-                if watched.all is None:
-                    watched.take(instances_of(body), self._clock.now() - age)
+                watched.take(instances_of(body), self._clock.now() - age)
         if watched.all is None:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(watched.changed.wait(), self._timeout_s)

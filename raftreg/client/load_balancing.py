@@ -69,7 +69,7 @@ class Calls:
         if seen.failures >= _FAILURES_MAX:
             seen.out_until = self.clock.now() + min(_EJECTION_S * 2**seen.outs, _EJECTION_MAX_S)
             # One more failure ejects it again.
-            seen.outs, seen.failures = (min(seen.outs + 1, 10), _FAILURES_MAX - 1)
+            seen.outs, seen.failures = min(seen.outs + 1, 10), _FAILURES_MAX - 1
 
     def usable(self, instances: Sequence[ServiceInstance]) -> Sequence[ServiceInstance]:
         """Return the instances that are not ejected. At most half of them are left out."""

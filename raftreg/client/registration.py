@@ -265,11 +265,9 @@ class RegisteredProgram:
                 return False  # Another worker may have registered the instance.
             # A worker that exits before registering was signalled before our handler was installed.
             is_explicit = is_explicit or not was_registered
-            left = (
-                AfterWorkerExit.NOTHING
-                if self._worker is None
-                else await self._worker.leave(told=is_explicit)
-            )
+            left = AfterWorkerExit.NOTHING
+            if self._worker is not None:
+                left = await self._worker.leave(told=is_explicit)
             if left is AfterWorkerExit.NOTHING:
                 request = RegistryRequest("PUT", f"/v1/agent/service/deregister/{self.id}", accept=(200, 404))
                 await self._requests.send(request, _LEAVE_S)
@@ -318,11 +316,8 @@ class RegisteredProgram:
         while not self._finished.is_set():
             if self._requests.clock.now() > warn_at:
                 warn_at = math.inf
-                log.warning(
-                    "%s is not registered yet: nothing listens on its port %d",
-                    self._what.service,
-                    self._what.port,
-                )
+                service, port = self._what.service, self._what.port
+                log.warning("%s is not registered yet: nothing listens on its port %d", service, port)
             for host in dict.fromkeys((self._address, _LOOPBACK)):
                 with contextlib.suppress(OSError, TimeoutError):
                     async with asyncio.timeout(1.0):

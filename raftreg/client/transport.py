@@ -109,11 +109,8 @@ class Requests(Sender[ProgramAttempt]):
         result = await self._exchange(node, request, headers)
         if log.isEnabledFor(logging.DEBUG):
             outcome = result.status if isinstance(result, Reply) else result.why
-            log.debug(
-                "%s, %.0f ms",
-                redact(f"{request.what} at {node.url}: {outcome}"),
-                1000 * (self.clock.now() - began),
-            )
+            took_ms = 1000 * (self.clock.now() - began)
+            log.debug("%s, %.0f ms", redact(f"{request.what} at {node.url}: {outcome}"), took_ms)
         return result
 
     async def _exchange(
