@@ -63,11 +63,9 @@ def case_name(clients: int, size: int) -> str:
 
 def is_saturated(steps: list[RateStep], rate: int) -> bool:
     """Return whether to stop after `rate`. It takes two steps that fell behind, because one stall can cause one."""
-    return (
-        not steps
-        or steps[-1].rate != rate
-        or (len(steps) > 1 and not any(s.is_sustained for s in steps[-2:]))
-    )
+    if not steps or steps[-1].rate != rate:
+        return True
+    return len(steps) > 1 and not any(step.is_sustained for step in steps[-2:])
 
 
 def _writer(cluster: BenchCluster, size: int) -> Send:

@@ -28,24 +28,19 @@ def failover(results: BenchResults) -> tuple[str, str]:
     """Draw every write of the median round of the first fault."""
     fault = next(iter(by_fault(results)))
     rounds = sorted((each for each in results.failovers if each.fault == fault), key=lambda r: r.outage_s)
-    median_round = rounds[(len(rounds) - 1) // 2]
-    points = [(end * 1000, (end - start) * 1000) for start, end in median_round.writes]
-    events = (("detected", median_round.detect_s), ("elected", median_round.elect_s))
+    median = rounds[(len(rounds) - 1) // 2]
+    points = [(end * 1000, (end - start) * 1000) for start, end in median.writes]
+    events = (("detected", median.detect_s), ("elected", median.elect_s))
     notes = Annotations(
         {FAULT_NAMES[fault]: 0.0, **{f"{name}, {seconds(at)}": at * 1000 for name, at in events}},
-        {
-            f"write outage, {seconds(median_round.outage_s)}": (
-                median_round.gap[0] * 1000,
-                median_round.gap[1] * 1000,
-            )
-        },
+        {f"write outage, {seconds(median.outage_s)}": (median.gap[0] * 1000, median.gap[1] * 1000)},
     )
     series = Series("acknowledged write", points, has_line=False, has_dots=True)
     svg = chart(Axis("Time since the fault (ms)"), Axis("Write latency (ms)", is_log=True), [series], notes)
     return svg, (
         f"One failover as clients see it: the median {FAULT_NAMES[fault]} round, at {WRITES_PER_S} writes/s. "
         "No write is acknowledged in the shaded interval; writes that waited for the new leader complete together "
-        f"at its end. {median_round.failed_writes} writes failed, including all that were sent to a dead node."
+        f"at its end. {median.failed_writes} writes failed, including all that were sent to a dead node."
     )
 
 
@@ -155,15 +150,11 @@ def page(results: BenchResults) -> str:
         parts += ["<h2>Election</h2>", _pair(*plots), _table(summary.election_table(results))]
     if results.writes:
         plots = _captioned_plot(numbers, *commits(results)), _captioned_plot(numbers, *applies(results))
-        parts += [
-            "<h2>Replication</h2>",
-            _pair(*plots),
-            _table(summary.replication_table(results, by_follower=True)),
-        ]
+        table = _table(summary.replication_table(results, by_follower=True))
+        parts += ["<h2>Replication</h2>", _pair(*plots), table]
     if results.rates:
-        parts.append(
-            _pair(_captioned_plot(numbers, *throughput(results)), _table(summary.rate_table(results)))
-        )
+        plot = _captioned_plot(numbers, *throughput(results))
+        parts.append(_pair(plot, _table(summary.rate_table(results))))
     if checked:
         caption = (
             "The consistency run. Shaded intervals are faults. Throughput drops while clients wait for a failed "

@@ -220,10 +220,8 @@ class _Runner:
         options = self._options
         if options.remote is not None:
             return options.remote
-        ports, flags = (
-            RandomStreams(options.seed).stream(self._clock.uuid()),
-            ("--timing", options.timing, *flags),
-        )
+        ports = RandomStreams(options.seed).stream(self._clock.uuid())
+        flags = ("--timing", options.timing, *flags)
         return LocalCluster(options.nodes, ports, options.data, flags=flags, proxied=proxied)
 
     @asynccontextmanager

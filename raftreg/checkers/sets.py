@@ -58,11 +58,8 @@ def check(operations: Iterable[Operation]) -> SetFaults:
                     (resurrected if tried else unwritten)[value] = None
                 lifetime.must_be_s = min(lifetime.must_be_s, read.ended_s)
             for value, lifetime in lives.items():
-                if (
-                    value not in found
-                    and lifetime.must_be_s < read.invoked_s
-                    and lifetime.may_go_s > read.ended_s
-                ):
+                must_be_found = lifetime.must_be_s < read.invoked_s and lifetime.may_go_s > read.ended_s
+                if must_be_found and value not in found:
                     lost[value] = None
     return SetFaults(tuple(lost), tuple(resurrected), tuple(twice), tuple(unwritten))
 

@@ -132,11 +132,8 @@ class ThrowAwayCluster:
 
     def _find_leader(self) -> str | None:
         """Return the running node that a majority reports as leader, or None."""
-        seen = [
-            json.loads(response)["Leader"]
-            for name in self._running
-            if (response := self._get(name, "/v1/raftreg/status"))
-        ]
+        responses = (self._get(name, "/v1/raftreg/status") for name in self._running)
+        seen = [json.loads(response)["Leader"] for response in responses if response]
         return next((one for one in self._running if seen.count(one) > len(self._nodes) // 2), None)
 
     def _get(self, name: str, path: str) -> bytes | None:

@@ -139,11 +139,8 @@ def free_ports(count: int, chance: Stream, among: Sequence[int] = PORTS) -> list
     for port in chance.sample(among, len(among)):
         if len(found) == count:
             break
-        if (
-            not _is_listening(port)
-            and _can_bind(port, socket.SOCK_STREAM)
-            and _can_bind(port, socket.SOCK_DGRAM)
-        ):
+        kinds = socket.SOCK_STREAM, socket.SOCK_DGRAM
+        if not _is_listening(port) and all(_can_bind(port, kind) for kind in kinds):
             found.append(port)
     return found
 

@@ -187,9 +187,8 @@ async def product_of(world: SharedRun) -> str:
         if world.is_raftreg:
             return f"raftreg {json.loads(response.body).get('Version', '')}".strip()
         response = await connection.request("GET", "/v1/agent/self")
-        version = (
-            json.loads(response.body).get("Config", {}).get("Version") if response.status == 200 else None
-        )
+        agent = json.loads(response.body) if response.status == 200 else {}
+        version = agent.get("Config", {}).get("Version")
         leader = await connection.request("GET", "/v1/status/leader")
     except (NotSent, NoResponse) as error:
         raise CannotVerify(f"{error}: the node stopped responding") from None
@@ -408,12 +407,8 @@ class _Driver:
         self._fault = fault
 
     def _progress(self, share: float) -> None:
-        record = self._record
-        self._report(
-            RunProgress(
-                "running", share, len(record.calls), record.unknown, self._monitor.leader, self._fault
-            )
-        )
+        record, leader = self._record, self._monitor.leader
+        self._report(RunProgress("running", share, len(record.calls), record.unknown, leader, self._fault))
 
 
 class _SetupClient:

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from raftreg.checkers.history import Operation
+from raftreg.checkers.shrinking import value_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +44,7 @@ def measure(changes: Sequence[Operation], reads: Mapping[str, Sequence[Operation
             index_of[each.key, each.result[0]] = each.result[1]
     acknowledged: defaultdict[str, list[tuple[int, float]]] = defaultdict(list)
     for change in changes:
-        index = index_of.get((change.key, _value(change)))
+        index = index_of.get((change.key, value_of(change)))
         if change.known and index is not None:
             acknowledged[change.key].append((index, change.ended_s))
     newer = {key: _earliest_from(sorted(pairs)) for key, pairs in acknowledged.items()}
@@ -53,10 +54,6 @@ def measure(changes: Sequence[Operation], reads: Mapping[str, Sequence[Operation
         position = bisect_right(indexes, read.result[1] if isinstance(read.result, tuple) else 0)
         ages.append(max(0.0, read.invoked_s - since[position]) if position < len(since) else 0.0)
     return Staleness(tuple(sorted(ages)))
-
-
-def _value(change: Operation) -> object:
-    return change.argument[1] if isinstance(change.argument, tuple) else change.argument
 
 
 def _earliest_from(pairs: list[tuple[int, float]]) -> tuple[list[int], list[float]]:

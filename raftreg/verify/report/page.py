@@ -50,11 +50,8 @@ def html_document(title: str, parts: Iterable[str]) -> str:
     style = resources.files("raftreg.verify.report").joinpath("style.css").read_text("utf-8")
     head = f'<meta charset="utf-8"><title>{title}</title><style>{style}</style>'
     view = '<meta name="viewport" content="width=device-width, initial-scale=1">'
-    return (
-        f'<!doctype html><html lang="en"><head>{head}{view}</head><body>'
-        + "\n".join(parts)
-        + "</body></html>\n"
-    )
+    body = "\n".join(parts)
+    return f'<!doctype html><html lang="en"><head>{head}{view}</head><body>{body}</body></html>\n'
 
 
 def _safe(words: object) -> str:

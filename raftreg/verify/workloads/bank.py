@@ -25,10 +25,8 @@ class Bank(Workload):
     def __init__(self, world: SharedRun) -> None:
         super().__init__(world)
         self._folder = f"{world.prefix}/bank/"
-        self._opening_balances = {
-            f"account-{number}": f"{OPENING}:opening-{number}" for number in range(ACCOUNTS)
-        }
-        gets = [{"KV": {"Verb": "get", "Key": self._folder + account}} for account in self._opening_balances]
+        self._opening = {f"account-{number}": f"{OPENING}:opening-{number}" for number in range(ACCOUNTS)}
+        gets = [{"KV": {"Verb": "get", "Key": self._folder + account}} for account in self._opening]
         self._get_all = json.dumps(gets)
         self.transfers: list[AccountsTransfer] = []
         self.snapshots: list[AccountsRead] = []
@@ -36,8 +34,7 @@ class Bank(Workload):
     async def prepare(self, caller: RecordingClient) -> None:
         """Open the accounts."""
         operations = [
-            _operation("set", self._folder + account, text)
-            for account, text in self._opening_balances.items()
+            _operation("set", self._folder + account, text) for account, text in self._opening.items()
         ]
         reply = await caller.write("PUT", "/v1/txn", json.dumps(operations).encode())
         if reply.answer is None or reply.answer.status != 200:
@@ -97,7 +94,7 @@ class Bank(Workload):
         if self.missing or not moved or not self.snapshots:
             reason = self.missing or f"{moved} transfers and {len(self.snapshots)} reads: too few to compare"
             return [empty(name, reason) for name, _ in names]
-        faults = check(self._opening_balances, ACCOUNTS * OPENING, self.transfers, self.snapshots)
+        faults = check(self._opening, ACCOUNTS * OPENING, self.transfers, self.snapshots)
         text = f"{moved:,} transfers, {len(self.snapshots):,} reads of all accounts"
         return [
             _verdict(name, [each for each in faults if each.kind in kinds], text) for name, kinds in names
