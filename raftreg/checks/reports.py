@@ -82,11 +82,9 @@ class Reports:
         Two results are written even without a status change: the first failure of a new check, so that every node can
         show the reason, and the first success while the registration node is down (see `state.outages`).
         """
-        check, state, outcome = (
-            self._registry.local(CheckById(*key)).value,
-            self._registry.state,
-            result.outcome,
-        )
+        check = self._registry.local(CheckById(*key)).value
+        state = self._registry.state
+        outcome = result.outcome
         if check is None or check.probe != result.probe:
             return None
         # The index keeps this from overwriting a newer registration or move.

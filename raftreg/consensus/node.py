@@ -193,12 +193,9 @@ class RaftNode:
     def _send_member(self, member: str, message: list[Any]) -> bool:
         """Send a Raft message, but only if this process has been admitted as a member with that peer."""
         peers, transport = self._peers, self._transport
-        return (
-            peers is not None
-            and transport is not None
-            and peers.act_together(member)
-            and transport.send(member, message)
-        )
+        if peers is None or transport is None:
+            return False
+        return peers.act_together(member) and transport.send(member, message)
 
     def _reset(self, member: str) -> None:
         if self._transport is not None:

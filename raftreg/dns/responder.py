@@ -201,11 +201,7 @@ class Responder:
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         """Invalidate the plans that depend on these topics."""
-        if (
-            not self._dependents
-            and not self._overview.is_built
-            and not (self._remote and self._remote.is_used)
-        ):
+        if not (self._dependents or self._overview.is_built or (self._remote and self._remote.is_used)):
             return  # Without DNS clients, writes cost nothing here.
         if EVERYTHING in topics or ACL in topics:
             self.forget()

@@ -77,16 +77,9 @@ class ClusterDuty:
             for peer in status.peers
             if peer.match_index and peer.id != status.id
         }
-        self._samples.append(
-            [
-                self._wall_ms(),
-                round(writes, 1),
-                _quantile(commits, 0.5),
-                _quantile(commits, 0.99),
-                max(lags.values(), default=0) if leads else None,
-                lags if leads else {},
-            ]
-        )
+        latencies = _quantile(commits, 0.5), _quantile(commits, 0.99)
+        lag_max = max(lags.values(), default=0) if leads else None
+        self._samples.append([self._wall_ms(), round(writes, 1), *latencies, lag_max, lags if leads else {}])
         return 1.0
 
     def _wall_ms(self) -> int:

@@ -126,11 +126,8 @@ def _tolerance(status: Status) -> int:
 def _lags(status: Status) -> dict[str, float]:
     if status.role != "leader":
         return {}
-    return {
-        peer.name: max(0, status.last_index - (peer.match_index or 0))
-        for peer in status.peers
-        if peer.id != status.id
-    }
+    others = (peer for peer in status.peers if peer.id != status.id)
+    return {peer.name: max(0, status.last_index - (peer.match_index or 0)) for peer in others}
 
 
 _AT_ONCE: Final = 500  # instances to evaluate per event loop iteration

@@ -134,11 +134,8 @@ class SessionDuty:
                 moving.append(session.id)
             elif session.ttl_s:
                 is_expiring = True
-                if (
-                    self._owns_deadlines()
-                    and session.id in self._sessions
-                    and session.id not in self._expiring
-                ):
+                is_tracked = self._owns_deadlines() and session.id in self._sessions
+                if is_tracked and session.id not in self._expiring:
                     self._deadlines.set((_TTL, session.id), now)
                     self._abandoned.add(session.id)
                     self._wake()
@@ -150,11 +147,8 @@ class SessionDuty:
             self._drop_deadlines()
             return _IDLE_S
         epoch = self._registry.standing.epoch()
-        if (
-            not self._leading
-            or epoch != self._epoch
-            or (self._takeover_index is not None and not self._owns_deadlines())
-        ):
+        is_new_epoch = not self._leading or epoch != self._epoch
+        if is_new_epoch or (self._takeover_index is not None and not self._owns_deadlines()):
             self._drop_deadlines()
             self._leading = self._all_dirty = True
             self._epoch, self._began = epoch, self._clock.now()

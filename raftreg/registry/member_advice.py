@@ -221,18 +221,16 @@ def advice_on_pending_node(status: Status, stranger: PendingNodeStatus) -> str:
     return _pending_node_note(status, stranger).text
 
 
-def _pending_node_note(status: Status, pending_node: PendingNodeStatus) -> Note:
-    alive = _live_namesakes(status, pending_node)
+def _pending_node_note(status: Status, node: PendingNodeStatus) -> Note:
+    alive = _live_namesakes(status, node)
     if alive:
-        text = f"{alive[0].name} is a member and alive, and {second_process(pending_node)}"
-        return Note("second-process", text, {"Name": alive[0].name, "ID": pending_node.id})
-    command = what_to_run(pending_node.name, pending_node.id, [peer.id for peer in status.peers])
-    values = {"Name": pending_node.name, "Command": command}
-    if is_back(status, pending_node):
-        return Note(
-            "back-empty", f"{pending_node.name} is back with an empty data directory: {command}", values
-        )
-    return Note("waits", f"{pending_node.name} waits to be added: {command}", values)
+        text = f"{alive[0].name} is a member and alive, and {second_process(node)}"
+        return Note("second-process", text, {"Name": alive[0].name, "ID": node.id})
+    command = what_to_run(node.name, node.id, [peer.id for peer in status.peers])
+    values = {"Name": node.name, "Command": command}
+    if is_back(status, node):
+        return Note("back-empty", f"{node.name} is back with an empty data directory: {command}", values)
+    return Note("waits", f"{node.name} waits to be added: {command}", values)
 
 
 def _live_namesakes(status: Status, pending_node: PendingNodeStatus) -> list[PeerStatus]:

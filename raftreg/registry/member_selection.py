@@ -78,15 +78,15 @@ def resolve(status: Status, wish: MemberChangeRequest) -> MemberChange:
     if not wish.which:
         raise Refused(400, "which node? Give its name, id or Raft address")
     members = [peer for peer in status.peers if is_called(peer, wish.which)]
-    pending_nodes = [node for node in status.strangers if is_called(node, wish.which)]
+    pending = [node for node in status.strangers if is_called(node, wish.which)]
     match wish.kind:
         case "add":
-            return _add(status, wish, members, pending_nodes)
+            return _add(status, wish, members, pending)
         case "promote":
-            _reject_pending_nodes(wish, members, pending_nodes, "it is not a member yet: add it first")
+            _reject_pending_nodes(wish, members, pending, "it is not a member yet: add it first")
             return MemberChange("promote", _single_match(status, wish.which, members).id)
         case "remove":
-            _reject_pending_nodes(wish, members, pending_nodes, "it is not a member: just stop it")
+            _reject_pending_nodes(wish, members, pending, "it is not a member: just stop it")
             peer = _single_match(status, wish.which, members)
             if not wish.force:
                 _check_removal(status, peer)
@@ -109,51 +109,47 @@ def voter_called(status: Status, which: str) -> str:
 
 def _add(
     status: Status,
-    change_request: MemberChangeRequest,
+    request: MemberChangeRequest,
     members: Sequence[PeerStatus],
-    pending_nodes: Sequence[PendingNodeStatus],
+    pending: Sequence[PendingNodeStatus],
 ) -> MemberChange:
-    if not pending_nodes and members:
-        peer = _single_match(status, change_request.which, members)
-        if change_request.standby and not is_standby(peer):
+    if not pending and members:
+        peer = _single_match(status, request.which, members)
+        if request.standby and not is_standby(peer):
             role = "a voter" if peer.voter else "a learner that will vote"
             raise Refused(409, f"{peer.name} is {role}: remove it, then add it with --standby")
         return MemberChange("add", peer.id, standby=is_standby(peer))
-    if not pending_nodes:
-        raise NoPendingNode(
-            f'no node "{change_request.which}" waits to be added ({_waiting(status)}): {_START_IT}'
-        )
-    pending_node = _one(change_request.which, pending_nodes)
-    namesakes = [peer for peer in status.peers if peer.name.lower() == pending_node.name.lower()]
+    if not pending:
+        raise NoPendingNode(f'no node "{request.which}" waits to be added ({_waiting(status)}): {_START_IT}')
+    node = _one(request.which, pending)
+    namesakes = [peer for peer in status.peers if peer.name.lower() == node.name.lower()]
     if namesakes:
         raise Refused(
             409,
-            f"{pending_node.name} is a member already, with another data directory ({namesakes[0].id}): "
-            f"if that is lost, replace it: raftreg operator raft replace {pending_node.name}",
+            f"{node.name} is a member already, with another data directory ({namesakes[0].id}): "
+            f"if that is lost, replace it: raftreg operator raft replace {node.name}",
         )
-    return MemberChange("add", pending_node.id, standby=bool(change_request.standby))
+    return MemberChange("add", node.id, standby=bool(request.standby))
 
 
 def _substitute(status: Status, old: PeerStatus, by: str) -> NodeStatus:
     """Return the pending node that replaces `old`."""
     named = by or old.name
-    pending_nodes = [node for node in status.strangers if is_called(node, named)]
-    if pending_nodes:
-        pending_node = _one(named, pending_nodes)
-        if is_namesake(status, old, pending_node):
+    pending = [node for node in status.strangers if is_called(node, named)]
+    if pending:
+        new = _one(named, pending)
+        if is_namesake(status, old, new):
             raise Refused(
-                409, f"{old.name} is alive, so its namesake cannot replace it: {second_process(pending_node)}"
+                409, f"{old.name} is alive, so its namesake cannot replace it: {second_process(new)}"
             )
-        others = [
-            peer for peer in status.peers if same_name(peer.name, pending_node.name) and peer.id != old.id
-        ]
+        others = [peer for peer in status.peers if same_name(peer.name, new.name) and peer.id != old.id]
         if others:
             raise Refused(
                 409,
-                f"{pending_node.id} has the name of another member, {others[0].id}: replace that one by it, "
+                f"{new.id} has the name of another member, {others[0].id}: replace that one by it, "
                 "or start it with another --node",
             )
-        return pending_node
+        return new
     present = [peer for peer in status.peers if is_called(peer, named) and peer.id != old.id]
     if present:
         raise Refused(409, f"{present[0].name} is a member already: once it is a voter, remove {old.name}")
@@ -177,13 +173,13 @@ def _check_removal(status: Status, peer: PeerStatus) -> None:
 
 
 def _reject_pending_nodes(
-    change_request: MemberChangeRequest,
+    request: MemberChangeRequest,
     members: Sequence[PeerStatus],
-    pending_nodes: Sequence[PendingNodeStatus],
+    pending: Sequence[PendingNodeStatus],
     text: str,
 ) -> None:
-    if pending_nodes and not members:
-        raise Refused(404, f"cannot {change_request.kind} {pending_nodes[0].name}: {text}")
+    if pending and not members:
+        raise Refused(404, f"cannot {request.kind} {pending[0].name}: {text}")
 
 
 def _single_match(status: Status, which: str, found: Sequence[PeerStatus]) -> PeerStatus:

@@ -247,7 +247,7 @@ _PEER: Final = (
     "caught_up",
     "standby",
 )
-_PENDING_NODE_FIELDS: Final = ("id", "name", "address", "connected_s")
+_PENDING: Final = ("id", "name", "address", "connected_s")
 _STATUS: Final = (
     *("id", "name", "role", "term", "leader_id", "leader_name", "leader_address", "commit_index", "applied_index"),
     *("last_index", "durable_index", "snapshot_index", "cluster_id", "leader_contact_s", "members_index"),
@@ -259,9 +259,7 @@ def _packed(status: Status) -> dict[str, object]:
     """Encode a status for the wire. Fields are keyed by name, so that newer releases can add more."""
     return {name: getattr(status, name) for name in _STATUS} | {
         "peers": [{name: getattr(peer, name) for name in _PEER} for peer in status.peers],
-        "strangers": [
-            {name: getattr(node, name) for name in _PENDING_NODE_FIELDS} for node in status.strangers
-        ],
+        "strangers": [{name: getattr(node, name) for name in _PENDING} for node in status.strangers],
     }
 
 
@@ -272,8 +270,7 @@ def _unpacked(value: object) -> Status:
             **{name: fields[name] for name in _STATUS},
             peers=tuple(PeerStatus(**{name: row[name] for name in _PEER}) for row in fields["peers"]),
             strangers=tuple(
-                PendingNodeStatus(**{name: row[name] for name in _PENDING_NODE_FIELDS})
-                for row in fields["strangers"]
+                PendingNodeStatus(**{name: row[name] for name in _PENDING}) for row in fields["strangers"]
             ),
         )
     except (KeyError, TypeError):

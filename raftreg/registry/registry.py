@@ -156,9 +156,8 @@ class Registry:
             checked = with_author(command, author)
             if needs_rules(state, command):
                 rules_index = state.kv_rules.changed
-                if (request_id is None or not state.remembers(request_id)) and not await self._is_valid(
-                    command
-                ):
+                is_retry = request_id is not None and state.remembers(request_id)
+                if not is_retry and not await self._is_valid(command):
                     continue
                 checked = with_rules(command, rules_index, author)
             chunks = self._encode(checked, request_id, precondition)

@@ -52,9 +52,8 @@ class Watches:
         self._prefix_lengths: dict[int, int] = {}  # bytes -> how many prefixes of that length are watched
         self._fresh: deque[Waiter] = deque()  # waiters of the current change
         self._due: deque[deque[Waiter]] = deque()  # waiters by change, woken round-robin
-        self._sibling_waiters: deque[set[Waiter]] = (
-            deque()
-        )  # woken by the timer, which runs while there are any
+        # Woken by the timer, which runs while there are any.
+        self._sibling_waiters: deque[set[Waiter]] = deque()
         self._is_waking = False  # whether `_wake_due` is scheduled
         self.is_writing: Callable[[], bool] = bool  # whether writes are in flight at this node
 

@@ -363,9 +363,7 @@ class Writer:
 
     def abandon(self) -> None:
         """Stop accepting and retrying writes. Pending ones fail with NoLeader or OutcomeUnknown."""
-        unknown = sum(
-            len(attempts.open) for attempts in self._batches_in_flight if attempts.may_have_happened
-        )
+        unknown = sum(len(batch.open) for batch in self._batches_in_flight if batch.may_have_happened)
         if unknown:
             log.warning(
                 "writes left without an outcome: %d; their clients cannot know whether they happened", unknown

@@ -146,11 +146,8 @@ class Reloads:
 def _waiting(old: Config, new: Config) -> list[str]:
     """Return the changed settings that take effect only after a restart."""
     names = [field.name for field in fields(Config) if field.name not in _READ_AGAIN]
-    return [
-        name.replace("_", "-")
-        for name in (*names, "https_address")
-        if getattr(old, name) != getattr(new, name)
-    ]
+    changed = (name for name in (*names, "https_address") if getattr(old, name) != getattr(new, name))
+    return [name.replace("_", "-") for name in changed]
 
 
 def _state_of(file: Path) -> tuple[int, ...]:

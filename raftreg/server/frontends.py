@@ -123,11 +123,9 @@ class Frontends:
         mirror = CatalogMirror(registry)
         await parts.start(mirror.start, mirror.stop)
         prober = Prober(registry, context.check_outputs.note, ProbeFactory(_probe_settings(config)), metrics)
-        https = (
-            None
-            if certificate is None or config.https is None
-            else TlsListener(config.https.address, lambda: certificate.context)
-        )
+        https = None
+        if certificate is not None and config.https is not None:
+            https = TlsListener(config.https.address, lambda: certificate.context)
         protocols = [create_protocol(mirror), _nacos_protocol(config, context, access)]
         calls = listener_calls(context, metrics, config.limits, self._audit, self._tracer, protocols)
         listener = _make_listener(config, calls, access, https, protocols, self._budgets)
@@ -306,9 +304,7 @@ def _log_listeners(config: Config, ports: tuple[int, int], dns: Address | None) 
     http = ", ".join(f"{name} on {Address(at.host, port)}" for name, at, port in served if at is not None)
     where = "not served" if dns is None else f"on {dns}"
     if config.data_dir is None:
-        log.info(
-            "raftreg %s in memory: %s, DNS %s; all data is lost when it stops", *(__version__, http, where)
-        )
+        log.info("raftreg %s in memory: %s, DNS %s; all data is lost when it stops", __version__, http, where)
         return
     log.info(
         "raftreg %s, node %s: %s, DNS %s, Raft on %s, data in %s",

@@ -211,9 +211,8 @@ class State(StateTables):
                 table = feature.on_restore(feature.table(self), feature.table(restored), command)
                 setattr(restored, feature.name, table)
         self.debris += [self.tables(), staged]
-        self._use_tables(
-            restored, {*_PRESERVED_ON_RESTORE, *(one.name for one in FEATURES if not one.in_backup)}
-        )
+        not_in_backup = (one.name for one in FEATURES if not one.in_backup)
+        self._use_tables(restored, {*_PRESERVED_ON_RESTORE, *not_in_backup})
         for feature in FEATURES:
             if feature.after_restore is not None:
                 feature.after_restore(feature.table(self), self, staged.backup_index, self.index)

@@ -134,12 +134,8 @@ def _has_otlp(text: str) -> bool:
 def _url(text: str) -> SplitResult:
     try:
         url = urlsplit(text)
-        if (
-            url.scheme in ("http", "https")
-            and url.hostname
-            and url.port != 0
-            and re.fullmatch("[!-~]+", text)
-        ):
+        is_http = url.scheme in ("http", "https")
+        if is_http and url.hostname and url.port != 0 and re.fullmatch("[!-~]+", text):
             return url
     except ValueError as error:
         raise ConfigError("write http://HOST:4318") from error

@@ -216,13 +216,9 @@ class Resources:
         }
         self._named |= {kind: former._named[kind] for kind in same}
         self._previous_selections = former._selections
-        self._selections.update(
-            {
-                resource_request: cached
-                for resource_request, cached in former._selections.items()
-                if resource_request.kind in same
-            }
-        )
+        for request, cached in former._selections.items():
+            if request.kind in same:
+                self._selections[request] = cached
 
     def all_of(self, kind: Kind) -> Mapping[str, object]:
         """Return the source of a resource type. It is the same object while nothing changes."""

@@ -142,12 +142,8 @@ class ClusterPeers:
     def known(self) -> frozenset[str]:
         """The IDs in all configurations that are or may become active, and this node's own ID."""
         raft = self.runner.raft
-        return (
-            self.newest.members.all
-            | raft.member.members.all
-            | raft.member.committed_members.members.all
-            | {self._own_id}
-        )
+        in_use, committed = raft.member.members, raft.member.committed_members.members
+        return self.newest.members.all | in_use.all | committed.all | {self._own_id}
 
     @property
     def removed(self) -> bool:
@@ -347,11 +343,9 @@ class ClusterPeers:
         A single voter also does this: it may be running on a copy or on another cluster's data, which those peers
         detect.
         """
-        members, settings, of = (
-            self.newest.members.all - {self._own_id},
-            self._settings,
-            self._address_book.of,
-        )
+        members = self.newest.members.all - {self._own_id}
+        settings = self._settings
+        of = self._address_book.of
         addresses = [(member, of(member)) for member in sorted(members)]
         targets = [DialTarget(name_of(member), address, member) for member, address in addresses if address]
         if members.isdisjoint(self._connected_peers):

@@ -82,11 +82,9 @@ class MemberChanges:
         if not member.settled:
             why = "this leader has not committed an entry of its own term yet: try again in a moment"
             raise Refused(_CONFLICT, why)
-        in_progress = member.log.latest.index
-        if in_progress > member.commit_index:
-            why = (
-                f"another change of members (entry {in_progress}) is not committed yet: try again when it is"
-            )
+        latest = member.log.latest.index
+        if latest > member.commit_index:
+            why = f"another change of members (entry {latest}) is not committed yet: try again when it is"
             raise Refused(_CONFLICT, why)
 
     def _check_level(self, joining: str) -> None:

@@ -131,9 +131,8 @@ class Quota:
         if self._unmeasured - self._refreshed_at_bytes > _REFRESH_EVERY_BYTES:
             self.refresh()
         limit = self.limit
-        if not self._low_disks and (
-            limit is None or (size < _SMALL_BYTES and self.used < limit * _SAFE_USAGE)
-        ):
+        surely_fits = limit is None or (size < _SMALL_BYTES and self.used < limit * _SAFE_USAGE)
+        if surely_fits and not self._low_disks:
             return command
         growth = growth_of(self._state, command)
         if not (
@@ -153,19 +152,17 @@ class Quota:
 
     def _has_room(self, command: Command, growth: int, size: int) -> bool:
         self._forget_finished()
-        is_maintenance_write = _is_maintenance_write(self._state, command)
+        is_maintenance = _is_maintenance_write(self._state, command)
         # Overwriting a large value does not grow the state, but it does grow the Raft log on disk.
         if (
             self._low_disks
-            and not is_maintenance_write
+            and not is_maintenance
             and (growth > 0 or (size > _TRACKED_BYTES and _stores(unwrapped(command))))
         ):
             return False
         if growth <= 0 or self.limit is None:
             return True
-        return self.used + self._in_flight_bytes + growth <= self.limit * (
-            HEADROOM if is_maintenance_write else 1
-        )
+        return self.used + self._in_flight_bytes + growth <= self.limit * (HEADROOM if is_maintenance else 1)
 
     def _make_room(self, command: Command, growth: int) -> bool:
         """Evict histories of deleted keys ahead of the command, if that is enough for it. Return whether it is."""

@@ -93,11 +93,9 @@ def _service(host: Host | None, service: Service) -> int:
 def _check(host: Host | None, check: Check, service: Service | None, *, keep_status: bool = False) -> int:
     old = None if host is None else host.checks.get(check.id)
     if old is not None and old.service_id == check.service_id:
-        status_source = old if keep_status else check
+        output = old.output if keep_status else check.output
         label = {"service_name": old.service_name, "service_tags": old.service_tags}
-        return check_size(replace(check, node=old.node, output=status_source.output, **label)) - check_size(
-            old
-        )
+        return check_size(replace(check, node=old.node, output=output, **label)) - check_size(old)
     if host is not None and (service is None or service.id != check.service_id):
         service = host.services.get(check.service_id)
     return check_size(check) + (0 if service is None else label_size(service.name, service.tags))
