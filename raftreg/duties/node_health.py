@@ -169,6 +169,7 @@ class LivenessDuty:
             return
         index = catalog.node_index(name)
         is_member = any(fold(peer.name) == fold(name) for peer in status.peers)
+        is_removed = not is_member and fold(name) in self._members
         if not self._has_grace:
             while targets and any(service.address for service in host.listed_services):
                 if not await self._write(Rehome(name, moves.least_loaded(targets))):
@@ -176,10 +177,12 @@ class LivenessDuty:
         elif not targets:
             return
         else:
-            is_done = await self._move_sessions(name, silent_since if is_member else None, targets)
+            is_done = await self._move_sessions(
+                name, silent_since if is_member else None, targets, is_removed
+            )
             if not (await self._move_away(host, targets) and is_done):
                 return
-        if not is_member and status.members_committed and fold(name) in self._members:
+        if is_removed and status.members_committed:
             log.info("node %s was removed from the cluster: it leaves the catalog", name)
             await self._write(Deregister(name))
         else:
@@ -187,9 +190,13 @@ class LivenessDuty:
             if self._has_grace:
                 self._evacuated[name] = index
 
-    async def _move_sessions(self, name: str, renewed_since: float | None, targets: Sequence[Host]) -> bool:
+    async def _move_sessions(
+        self, name: str, renewed_since: float | None, targets: Sequence[Host], is_removed: bool
+    ) -> bool:
         """Move the sessions that stay. Return whether none was left to move or to expire."""
-        moving, is_expiring = self._sessions.release(name, renewed_since) if self._sessions else ([], False)
+        if self._sessions is None:
+            return True
+        moving, is_expiring = self._sessions.release(name, renewed_since, is_removed=is_removed)
         for begin in range(0, len(moving), _SESSIONS_MAX):
             target = targets[begin // _SESSIONS_MAX % len(targets)].node.name
             await self._write(Move(name, target, sessions=tuple(moving[begin : begin + _SESSIONS_MAX])))

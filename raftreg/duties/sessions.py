@@ -118,16 +118,16 @@ class SessionDuty:
         due = [self._deadlines.due((_TTL, str(session_id))) for session_id in payload[:TIMES_MAX]]
         return [None if at is None else round(max(0.0, at - now), 1) for at in due]
 
-    def release(self, node: str, renewed_since: float | None) -> tuple[list[str], bool]:
+    def release(self, node: str, renewed_since: float | None, *, is_removed: bool) -> tuple[list[str], bool]:
         """Prepare the sessions of a member for its loss. Return those to move, and whether others are about to expire.
 
         Those with a renewal since that time move, and the rest end. A session with a TTL ends here rather than with
-        serfHealth, so that no renewal is acknowledged meanwhile. None means that the member was removed, which is no
-        sign that its clients failed: a TTL then decides.
+        serfHealth, so that no renewal is acknowledged meanwhile. None means that the node is not a member, which is no
+        sign that its clients failed: a TTL then decides. A session without checks stays, unless the node `is_removed`.
         """
         moving, is_expiring, now = [], False, self._clock.now()
         for session in self._registry.state.sessions.on_node(node):
-            if not is_movable(session) or (renewed_since is not None and not session.check_ids()):
+            if not is_movable(session) or not (is_removed or session.check_ids()):
                 continue
             renewed_at = self._renewals.get(session.id, -math.inf)
             if session.ttl_s if renewed_since is None else renewed_at >= renewed_since:

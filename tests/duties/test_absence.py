@@ -253,12 +253,22 @@ async def test_restore_restarts_the_grace_period(scene):
 @async_test(run)
 async def test_removed_members_sessions_with_a_ttl_move_at_once(scene):
     await scene.lock("ttl", 15)
+    await scene.lock("no checks", 15, checks=())
     await scene.lock("no TTL", 0)
     await scene.add("n2", "a")
     scene.members = ("n1", "n3")
     await scene.at(1, steps=2)
-    assert ({"ttl": "n1"}, {"n1": 1}) == (scene.holders(), scene.passing())
+    assert ({"ttl": "n1", "no checks": "n1"}, {"n1": 1}) == (scene.holders(), scene.passing())
     assert scene.registry.state.catalog.host("n2") is None
+
+
+@async_test(run)
+async def test_session_of_another_clusters_node_moves_only_if_it_would_end(scene):
+    await scene.start("old", "11111111-1111-1111-1111-111111111111")
+    await scene.lock("serf", 15, node="old")
+    await scene.lock("no checks", 15, checks=(), node="old")
+    await scene.at(1, steps=3)
+    assert {"serf": "n1", "no checks": "old"} == scene.holders()
 
 
 @async_test(run)
