@@ -33,6 +33,11 @@ _NACOS_TYPES: Final = (
 _LARGE_READS: Final = (
     *(f"/v1/kv/{LARGE_PREFIX}?recurse", f"/v1/kv/{LARGE_PREFIX}0", "/v1/snapshot", "/v1/raftreg/events"),
     *("/v1/agent/monitor?loglevel=debug", "/v1/raftreg/catalog?name=dc1", "/v1/kv/barrier?index=99999999"),
+    *(
+        f"/v1/raftreg/kv/value/{LARGE_PREFIX}?recurse&at=0s",
+        "/v1/raftreg/kv/history/?recurse",
+        "/eureka/apps",
+    ),
 )
 
 
@@ -56,6 +61,10 @@ def _http(rng: random.Random, token: str) -> tuple[str, bytes]:
         return "upload", f"PUT /v1/kv/upload {headers}Content-Length: 500001\r\n\r\n".encode() + bytes(
             500_000
         )
+    if rng.random() < 0.1:
+        form = "Listening-Configs=" + "".join(f"app{n}%02g%02%01" for n in range(rng.choice((1, 2000))))
+        headers += f"Long-Pulling-Timeout: 30000\r\nContent-Length: {len(form)}\r\n"
+        return "long poll of Nacos", f"POST /nacos/v1/cs/configs/listener {headers}\r\n{form}".encode()
     target, count = rng.choice(_LARGE_READS), rng.choice((1, 1, 50))
     return f"{count} x GET {target}", f"GET {target} {headers}\r\n".encode() * count
 

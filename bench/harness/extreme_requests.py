@@ -8,12 +8,19 @@ import copy
 import json
 import random
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from typing import Any, Final
 from urllib.parse import quote
 
+from bench.harness.protocol_requests import (
+    EUREKA_REGISTER,
+    PROTOCOL_METHODS,
+    encode_form,
+    eureka_instance,
+    valid_form,
+)
 from raftreg.api.routes import ROUTES, Route
 
 BYTES_MAX: Final = 20 << 20  # of a generated body
@@ -37,11 +44,18 @@ _SELECTORS: Final = ("Service.Service", "Checks.Notes", "Checks.Status", "Node",
 _PARAMETERS: Final = (
     *("tag", "node-meta", "near", "separator", "note", "reason", "name", "service", "node", "dc", "cas"),
     *("flags", "limit", "max_stale", "acquire", "ns", "since", "kind", "prefix", "format", "loglevel"),
+    *("from", "to", "at", "instance"),
 )
 _HEADERS: Final = ("Accept-Encoding", "Cache-Control", "Idempotency-Key", "X-Request-Id", "Origin", "Accept")
 # Values that decide what a health check connects to. A sidecar without checks would get a TCP check.
 _TARGETS: Final = frozenset({"HTTP", "SidecarService"})
 _UUID: Final = "11111111-2222-3333-4444-555555555555"
+_CONFIGURATION: Final = "/v1/raftreg/kv/"
+_RULED: Final = "schema0/"  # `extreme_schemas` gives it a rule, and with that a history
+_PROTOCOL_ROUTES: Final = [
+    (Route(path), method) for path, methods in PROTOCOL_METHODS.items() for method in methods
+]
+_PROTOCOL_SHARE: Final = 0.15
 _RAW: Final = "@raw@"  # stands for JSON text that `json` cannot write
 
 
@@ -80,7 +94,14 @@ def _bodies(name: str, probed: str) -> dict[str, list[Any]]:
     wanted = {"Service": name, "Tags": ["t"], "NodeMeta": {"k": "v"}, "IgnoreCheckIDs": ["c"]}
     template = {"Type": "name_prefix_match", "Regexp": "(a)"}
     links = {"Policies": [{"Name": "reader"}], "ServiceIdentities": [{"ServiceName": name}]}
+    changes = {"Changes": [{"Key": f"{_RULED}0", "Base64": "W10="}]}
+    rollbacks = [{"Prefix": _RULED, "To": "1s", "SkipMissing": True, "Why": "w"}, {"Key": name, "To": "1s"}]
     return {
+        f"{_CONFIGURATION}rules/{{prefix...}}": [{"History": 100}],
+        f"{_CONFIGURATION}validate": [changes],
+        f"{_CONFIGURATION}rollback": rollbacks,
+        f"{_CONFIGURATION}rollback/preview": rollbacks,
+        f"{_CONFIGURATION}rollouts": [changes | {"Service": name, "Instances": [name], "Wait": "1s"}],
         "/v1/agent/service/register": [
             service | {"Name": name, "Checks": [ttl]},
             {"Name": name, "Checks": [http]},
@@ -150,7 +171,9 @@ def _numbered(value: Any, number: int) -> Any:
     if isinstance(value, str):
         return f"{value}{number}"
     if isinstance(value, dict):
-        names = [key for key in ("CheckID", "ServiceName", "DestinationName", "Service") if key in value]
+        names = [
+            key for key in ("CheckID", "ServiceName", "DestinationName", "Service", "Key") if key in value
+        ]
         return value | {key: _numbered(value[key], number) for key in names}
     return value
 
@@ -175,9 +198,13 @@ class ExtremeRequests:
             callers += ["management"] * 6
         made = Extreme(method, route.path, "", rng.choice(callers))
         has_body = method in ("PUT", "POST")
-        made.target = self._path(made, name, 0.1 if has_body else 0.3) + self._query(made, route)
-        if has_body or rng.random() < 0.03:
-            made.body = self._body(made, bodies.get(route.path.partition(":")[0], [{"Name": name}]))
+        made.target = self._path(made, name, 0.1 if has_body else 0.3)
+        if route.path in PROTOCOL_METHODS:
+            self._add_parameters(made, name)
+        else:
+            made.target += self._query(made, route)
+            if has_body or rng.random() < 0.03:
+                made.body = self._body(made, bodies.get(route.path.partition(":")[0], [{"Name": name}]))
         if rng.random() < 0.05:
             header = rng.choice(_HEADERS)
             made.headers[header] = rng.choice(("a", ",", "gzip;", "a=")) * rng.choice((100, 12_000))
@@ -194,13 +221,15 @@ class ExtremeRequests:
     def _next_route(self, bodies: dict[str, list[Any]]) -> tuple[Route, str]:
         """Alternate between all routes in turn, and those that have the most to parse or to filter."""
         rng = self._random
+        if rng.random() < _PROTOCOL_SHARE:
+            return rng.choice(_PROTOCOL_ROUTES)
         if rng.random() < 0.5:
             route = rng.choice([one for one in ROUTES for _ in bodies.get(one.path, ())])
             return route, "POST" if "POST" in route.methods else "PUT"
         if rng.random() < 0.2:
             return rng.choice([one for one in ROUTES if one.by_peer is not None]), "GET"
         if not self._due:
-            self._due = [(route, method) for route in ROUTES for method in route.methods]
+            self._due = [(route, method) for route in ROUTES for method in route.methods] + _PROTOCOL_ROUTES
             rng.shuffle(self._due)
         return self._due.pop()
 
@@ -215,6 +244,8 @@ class ExtremeRequests:
         if not brace:
             return begin
         text = {"node...": "fuzzed", "state...": "any"}.get(rest.partition("}")[0], name)
+        if begin.startswith(_CONFIGURATION) and rest.startswith("key"):
+            text = self._random.choice((name, _RULED, f"{_RULED}0"))
         if self._random.random() < share:
             text, what = self._text(65_001)
             made.changes.append(f"path {what}")
@@ -224,6 +255,8 @@ class ExtremeRequests:
     def _query(self, made: Extreme, route: Route) -> str:
         rng = self._random
         pairs = [flag for flag in ("pretty", "recurse", "stale", "cached") if rng.random() < 0.1]
+        if made.target.endswith(_RULED):
+            pairs.append("recurse")
         if route.filters and rng.random() < 0.7:
             term = f"{rng.choice(_SELECTORS)} " + rng.choice(
                 ("== x", "contains x", f"matches `{rng.choice(_PATTERNS)}|@`")
@@ -245,7 +278,17 @@ class ExtremeRequests:
                 made.changes.append(f"{name}={what}")
         return "?" + "&".join(pairs) if pairs else ""
 
-    def _body(self, made: Extreme, valid: list[Any]) -> bytes:
+    def _add_parameters(self, made: Extreme, name: str) -> None:
+        """Complete a request of Nacos or Eureka."""
+        is_json = (made.route, made.method) == (EUREKA_REGISTER, "POST")
+        valid = eureka_instance(name) if is_json else valid_form(made.route, name)
+        data = self._body(made, [valid], json.dumps if is_json else encode_form)
+        if made.method == "POST" or (made.method == "PUT" and made.route.startswith("/nacos/")):
+            made.body = data
+        else:
+            made.target += f"?{data[:60_000].decode()}"
+
+    def _body(self, made: Extreme, valid: list[Any], encode: Callable[[Any], str] | None = None) -> bytes:
         rng = self._random
         if made.route == "/v1/snapshot" and rng.random() < 0.5:
             made.changes.append("gzip bomb")
@@ -253,13 +296,19 @@ class ExtremeRequests:
         if made.route.startswith(("/v1/kv/", "/v1/event/", "/v1/snapshot")):
             return rng.choice((b"[", b"x")) * rng.choice(_LENGTHS)
         root, self._raw = [copy.deepcopy(rng.choice(valid))], "0"
-        for _ in range(rng.choice((1, 1, 1, 2, 2, 3))):
+        # Some of these requests stay valid, so that later ones find instances, histories and rollouts.
+        is_valid = (encode is not None or made.route.startswith(_CONFIGURATION)) and rng.random() < 0.3
+        for _ in range(0 if is_valid else rng.choice((1, 1, 1, 2, 2, 3))):
             container, key, path = rng.choice(list(_places(root)))
             room = BYTES_MAX // len(json.dumps(root)) * len(json.dumps(container[key])) // 2
             container[key], what = self._inflated(container[key], room)
             made.changes.append(f"{path[3:] or 'body'} {what}")
-        text = json.dumps(root[0], separators=(",", ":"), ensure_ascii=rng.random() < 0.5)
-        text = text.replace(f'"{_RAW}"', self._raw, max(1, BYTES_MAX // 2 // len(self._raw)))
+        encode = encode or partial(json.dumps, separators=(",", ":"), ensure_ascii=rng.random() < 0.5)
+        text, count = encode(root[0]), max(1, BYTES_MAX // 2 // len(self._raw))
+        if encode is encode_form:
+            text = text.replace(f"%22{_RAW}%22", _RAW).replace(_RAW, quote(self._raw), count)
+        else:
+            text = text.replace(f'"{_RAW}"', self._raw, count)
         return text.encode("utf-8", "surrogatepass")[:BYTES_MAX]
 
     def _inflated(self, value: Any, room: int) -> tuple[Any, str]:

@@ -4,11 +4,14 @@ import json
 import random
 import re
 from pathlib import Path
+from unittest import mock
 
 from bench.fuzz_limits import TOKENS, run
 from bench.harness.extreme_clients import extreme_client
 from bench.harness.extreme_requests import ExtremeRequests, _bodies, _places
 from bench.harness.extreme_schemas import schema_requests
+from bench.harness.protocol_requests import PROTOCOL_METHODS
+from raftreg.nacos.http_api import create_protocol
 
 
 def test_extreme_requests_do_not_harm_a_cluster(tmp_path: Path) -> None:
@@ -27,6 +30,13 @@ def test_requests_follow_from_the_seed() -> None:
     for seed in range(5):
         assert extreme_client(random.Random(seed), TOKENS) == extreme_client(random.Random(seed), TOKENS)
         assert schema_requests(random.Random(seed)) == schema_requests(random.Random(seed))
+
+
+def test_every_route_of_the_nacos_http_api_is_fuzzed() -> None:
+    routes = [one for one in create_protocol(mock.Mock(), mock.Mock()).routes if "{" not in one.path]
+    assert len(routes) > 10
+    for route in routes:
+        assert set(route.methods) == set(PROTOCOL_METHODS[route.path]), route.path
 
 
 def test_health_checks_probe_only_the_given_address() -> None:
