@@ -208,6 +208,7 @@ ACCEPT: Final = "text/plain, text/*, */*"
 _PORTS: Final = {"http": 80, "https": 443}
 _TOO_LATE: Final = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
 _NO_HTTPS: Final = "http: server gave HTTP response to HTTPS client"
+_CONTROL: Final = lazy_pattern(r"[\x00-\x08\x0a-\x1f\x7f]")
 _TOKEN: Final = lazy_pattern(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 _BAD_ESCAPE: Final = lazy_pattern(r"%(?![0-9A-Fa-f]{2}).{0,2}")
 _SCHEME: Final = lazy_pattern(r"[A-Za-z][A-Za-z0-9+.-]*:")
@@ -402,7 +403,7 @@ def _request(target: HttpTarget, method: str, headers: Mapping[str, list[str]], 
 
 
 def _checked(name: str, value: str) -> str:
-    if any(character < " " and character != "\t" for character in value) or "\x7f" in value:
+    if _CONTROL.search(value):
         raise ProbeFailed(f"net/http: invalid header field value {quoted(value)} for key {name}")
     return value.strip()
 

@@ -27,6 +27,7 @@ SMALL_BYTES: Final = DEPTH_MAX  # A body of this size cannot exceed any limit.
 _LITERAL_BYTES: Final = 32  # allowed per value outside of strings, on average: long numbers are slow to parse
 _NOT_BRACKETS: Final = bytes(set(range(256)) - set(b"[]{}"))
 _DEPTH_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")  # as signed bytes: 1 and -1
+_CHUNK_BYTES: Final = 16 * 1024
 _MASK: Final = b"__"
 
 
@@ -44,11 +45,16 @@ def check_text(body: bytes, values_max: int = VALUES_MAX, containers_max: int = 
     """Return whether the nesting is within DEPTH_MAX. Raises Refused (413) if the body exceeds another limit."""
     if b"\\" in body and body.count(b"\\") > ESCAPES_MAX:
         raise _too_many("escape sequences", ESCAPES_MAX)
-    # Each value has at most two strings: its name, and itself.
-    parts = _unescaped(body).split(b'"', 4 * values_max + 1)
-    if len(parts) > 4 * values_max + 1:
-        raise _too_many("values", values_max)
-    structure = b"".join(parts[::2]).translate(None, b" \t\r\n")
+    text, quotes, outside = _unescaped(body), 0, []
+    # In chunks, because allocating all strings at once takes twice as long.
+    for at in range(0, len(text), _CHUNK_BYTES):
+        parts = text[at : at + _CHUNK_BYTES].split(b'"')
+        outside.append(b"".join(parts[quotes % 2 :: 2]))
+        quotes += len(parts) - 1
+        # Each value has at most two strings: its name, and itself.
+        if quotes > 4 * values_max:
+            raise _too_many("values", values_max)
+    structure = b"".join(outside).translate(None, b" \t\r\n")
     steps = structure.translate(_DEPTH_STEPS, _NOT_BRACKETS)
     containers = steps.count(1)
     if containers > DEPTH_MAX:

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftreg.formats.json_text import DecodeError, Number, json_bytes, parse_json
+from raftreg.errors import Refused
+from raftreg.formats.json_text import DecodeError, Number, check_text, json_bytes, parse_json
 
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text(),
@@ -52,3 +53,11 @@ def test_float_keeps_its_source_text() -> None:
 def test_errors_use_gos_wording(body: bytes, where: str) -> None:
     with pytest.raises(DecodeError, match=f"invalid character {where}"):
         parse_json(body)
+
+
+@pytest.mark.parametrize("padding", range(4))
+def test_strings_that_span_chunks_do_not_count_as_structure(padding: int) -> None:
+    strings = b" " * padding + b'["' + b'[,\\"' * 20_000 + b'",'
+    assert check_text(strings + b"[]]", 10, 2)
+    with pytest.raises(Refused, match="too many objects and arrays"):
+        check_text(strings + b"[[]]]", 10, 2)
