@@ -95,18 +95,25 @@ def rows_response(
     headers = index_headers(options, answer, effective=effective)
     headers["Content-Type"] = JSON_TYPE
     key = ("json", options.pretty, options.filter, variant)
-    cached = answer.encodings.get(key)
+    return shared_response(answer, key, headers, lambda: LargeBody(rows(), frame, pretty=options.pretty))
+
+
+def shared_response(
+    result: ReadResult[Any], key: Hashable, headers: dict[str, str], create: Callable[[], LargeBody]
+) -> Response:
+    """Return a body that may be large. It is created, and compressed if it is large, once per result and key."""
+    cached = result.encodings.get(key)
     if isinstance(cached, LargeBody):
         return Response(200, headers, large=cached)
     if not isinstance(cached, bytes):
-        large = LargeBody(rows(), frame, pretty=options.pretty)
+        large = create()
         cached = large.begin()
         if cached is None:
-            answer.encodings.share(key, large)
-            large.on_complete = partial(answer.encodings.keep, key, large)
+            result.encodings.share(key, large)
+            large.on_complete = partial(result.encodings.keep, key, large)
             return Response(200, headers, large=large)
-        answer.encodings.keep(key, cached)
-    return Response(200, headers, cached, repeat=answer.repeat)
+        result.encodings.keep(key, cached)
+    return Response(200, headers, cached, repeat=result.repeat)
 
 
 def local_rows_response(rows: Iterable[object], *, frame: Frame = LIST, pretty: bool = False) -> Response:

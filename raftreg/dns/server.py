@@ -23,6 +23,7 @@ from raftreg.formats.addresses import Address
 from raftreg.registry import Registry
 from raftreg.runtime.audit_log import AuditEvent, AuditFile
 from raftreg.runtime.connection_budget import ConnectionBudget
+from raftreg.runtime.event_loop import REQUESTS, wait_for_slot
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.startup import check_free, dual_stack, refusal
 
@@ -252,7 +253,8 @@ class DnsListener:
             async with asyncio.timeout(IDLE_S):
                 query = await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
             self._budget.note_request(cast("asyncio.Transport", writer.transport))
-            reply = self._reply(query, udp=False)
+            await wait_for_slot(REQUESTS)
+            reply = None if writer.is_closing() else self._reply(query, udp=False)
             if reply is None:
                 return
             self._report_filtered(reply, writer.get_extra_info("peername"))
@@ -260,11 +262,12 @@ class DnsListener:
             if reply.is_unfinished or self._may_recurse(reply):
                 data = await self._complete(query, reply, udp=False)
                 rcode = data[3] & 0x0F
+                if writer.is_closing():
+                    return
             async with asyncio.timeout(WRITE_S):
                 writer.write(len(data).to_bytes(2) + data)
                 await writer.drain()
             self._count(wire.RCODES.get(rcode, str(rcode)), "tcp")
-            await asyncio.sleep(0)  # Buffered queries are returned without yielding.
 
     # Both.
 

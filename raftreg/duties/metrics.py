@@ -180,4 +180,3 @@ class ServiceMetrics:
                 services[min(states, key=_STATES.index)] += 1
             instances.update(states)
         self._services, self._instances, self._seen = services, instances, found.index
-        await asyncio.sleep(0)  # Rendering the metrics takes a few milliseconds too.

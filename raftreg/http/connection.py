@@ -441,13 +441,17 @@ class HttpConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Enforce the connection limits of the node and of the client's address."""
         self._transport = cast(asyncio.Transport, transport)
+        limit, peer = self._server.per_address_max, transport.get_extra_info("peername")
+        # The client has reset the connection before it was accepted. Its request can be read, but has no address.
+        if peer is None and transport.get_extra_info("socket") is not None:
+            self._transport.abort()
+            return
         self._scope = _LOOPBACK if is_loopback(self._transport) else b""
         server = self._server
         server.open.add(self)
         if not server.budgets.connections.admit(self._transport):
             self.is_in_reserve = True
             server.budgets.connections.admit_to_reserve(self._transport)
-        limit, peer = server.per_address_max, transport.get_extra_info("peername")
         if limit is None or not isinstance(peer, tuple) or server.proxies.trusts(str(peer[0])):
             return
         if peer[0] in server.proxies.relays:

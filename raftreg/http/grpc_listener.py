@@ -29,7 +29,7 @@ from raftreg.formats.addresses import Address
 from raftreg.http import body_limits
 from raftreg.http.budgets import ClientBudgets
 from raftreg.http.tls_listener import TlsListener
-from raftreg.runtime.event_loop import LoopAdmission
+from raftreg.runtime.event_loop import REQUESTS, LoopAdmission, wait_for_slot
 from raftreg.runtime.memory import drop_tracebacks
 from raftreg.runtime.send_budget import Transfer
 from raftreg.runtime.startup import dual_stack
@@ -42,6 +42,7 @@ _CALL_BYTES: Final = 4096  # the approximate memory of a call without its header
 _PREFIX: Final = 5  # bytes before each message: the compression flag and the size
 _SENT_AT_ONCE: Final = 1 << 17  # bytes
 _SLICE_BYTES: Final = 1024  # at most 113 frames
+_LARGE_BYTES: Final = 64 * 1024  # A larger message may take milliseconds to decode.
 _SLICES_AT_ONCE: Final = 256  # per event loop iteration, or fewer if they are slow
 _SETTINGS_MAX: Final = 64  # h2 stores every unknown setting
 _CLOSED_STREAMS_MAX: Final = 1024  # that h2 remembers
@@ -93,7 +94,7 @@ class IncomingCall:
         self._release(self._previous)
         self._previous = 0
         loop, began = asyncio.get_running_loop(), None
-        while (message := self._next_message()) is None:
+        while (size := self._complete_size()) is None:
             if self._has_ended:
                 if self._input:
                     raise GRPCError(Status.INVALID_ARGUMENT, "the stream ends in the middle of a message")
@@ -109,9 +110,20 @@ class IncomingCall:
                     await self._arrived.wait()
             except TimeoutError:
                 raise GRPCError(Status.DEADLINE_EXCEEDED, "the request was sent too slowly") from None
+        self._connection.listener.budgets.grpc_requests.note_complete(self)
+        # Connections are read in turns, so the messages of many clients end in the same event loop iteration.
+        if size > _SLICE_BYTES:
+            await wait_for_slot(1 if size > _LARGE_BYTES else REQUESTS)
+            if self._failure is not None:
+                raise GRPCError(*self._failure)
+        with memoryview(self._input) as view:
+            message = bytes(view[_PREFIX : _PREFIX + size])
+        del self._input[: _PREFIX + size]
+        self._previous, self._has_received = _PREFIX + size, True
         return message
 
-    def _next_message(self) -> bytes | None:
+    def _complete_size(self) -> int | None:
+        """Return the size of the next message, or None if it has not arrived completely."""
         if self._failure is not None:
             raise GRPCError(*self._failure)
         if len(self._input) < _PREFIX:
@@ -121,14 +133,7 @@ class IncomingCall:
         size, limit = int.from_bytes(self._input[1:_PREFIX]), self._connection.listener.message_max
         if size > limit:
             raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a request may have up to {limit} bytes")
-        if len(self._input) < _PREFIX + size:
-            return None
-        with memoryview(self._input) as view:
-            message = bytes(view[_PREFIX : _PREFIX + size])
-        del self._input[: _PREFIX + size]
-        self._previous, self._has_received = _PREFIX + size, True
-        self._connection.listener.budgets.grpc_requests.note_complete(self)
-        return message
+        return size if len(self._input) >= _PREFIX + size else None
 
     async def send_headers(self) -> None:
         if not self._stream._send_initial_metadata_done:

@@ -19,6 +19,7 @@ from raftreg.structs import FrozenStruct
 
 ROWS_MAX: Final = 32  # per chunk; they take 0.5 ms to encode
 BYTES_MAX: Final = 32 * 1024  # a chunk ends once it reaches this size
+LARGE_ROW_BYTES: Final = 256 * 1024  # one such row makes a body large
 AT_ONCE: Final = 2  # chunks to encode before yielding
 _JOINED_BYTES: Final = 256 * 1024  # chunks are joined up to this size, to save writes
 _STEP_S: Final = 0.001
@@ -82,6 +83,8 @@ class LargeBody:
         for _ in range(AT_ONCE):
             if not self._advance():
                 return b"".join(self._chunks)
+            if self.size >= LARGE_ROW_BYTES:
+                break
         return None
 
     async def complete(

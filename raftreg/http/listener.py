@@ -39,7 +39,7 @@ from raftreg.http.message import (
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import CachedResponse, ResponseCache
 from raftreg.http.tls_listener import TlsListener
-from raftreg.runtime.event_loop import JobScheduler
+from raftreg.runtime.event_loop import JobScheduler, wait_for_slot
 from raftreg.runtime.memory import drop_tracebacks
 from raftreg.runtime.startup import dual_stack
 
@@ -47,6 +47,7 @@ log = logging.getLogger(__name__)
 _server_log = log.getChild("http")  # for aiohttp's own messages
 
 LINE_MAX = 64 * 1024  # bytes of the request line and of a header, because keys may be long
+_LONG_TARGET = 8 * 1024  # bytes; the escapes of a longer one may take milliseconds to decode
 GZIP_MIN = 256  # bytes of body below which compression costs more than it saves
 _GZIP_MAX = 1024 * 1024  # bytes of body that the event loop compresses in one step
 _GZIP_LEVEL = 1
@@ -266,6 +267,8 @@ class Listener:
         return begin(self._respond_plain(plain, connection))
 
     async def _handle(self, incoming: web.BaseRequest) -> web.StreamResponse:
+        if len(incoming.raw_path) > _LONG_TARGET:
+            await wait_for_slot()
         raw_path, _, raw_query = _target(incoming.raw_path).partition("?")
         request = Request(
             incoming.method,

@@ -5,7 +5,7 @@ import logging
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Hashable, Iterable, Sequence
-from itertools import count
+from itertools import count, islice
 from typing import Final
 
 from msgspec import field
@@ -14,7 +14,7 @@ from raftreg.access import AclResolver
 from raftreg.errors import RaftregError, Refused
 from raftreg.nacos.messages import Json, encode_payload
 from raftreg.registry import Registry
-from raftreg.runtime.event_loop import spread
+from raftreg.runtime.event_loop import JobScheduler, spread
 from raftreg.state import EVERYTHING, Topic
 from raftreg.state.changes import TREE
 from raftreg.state.commands import Register
@@ -24,6 +24,8 @@ log = logging.getLogger(__name__)
 
 ENTRIES_MAX: Final = 10_000  # subscriptions, and registered services, of one connection
 _WOKEN_AT_ONCE: Final = 8  # connections per event loop iteration
+_FEW: Final = 16  # subscriptions that are removed at once
+_REMOVED_AT_ONCE: Final = 500  # subscriptions per event loop iteration
 _TOKENS_AT_ONCE: Final = 50
 _MODULES: Final = {"NotifySubscriberRequest": "naming", "ConfigChangeNotifyRequest": "config"}
 _TOKEN: Final = "nacos-token"  # with a secret, the topic of the subscriptions that depend on its permissions
@@ -106,6 +108,7 @@ class NacosSubscriptions:
         self._access = access
         self._by_topic: dict[Topic, set[NacosSubscription]] = {}
         self._rights: dict[Topic, Hashable] = {}  # of each token, when it was last checked
+        self._removals = JobScheduler()
         access.registry.on_topics(self._on_topics)
         access.on_change(lambda: spread(map(self._check_token, tuple(self._rights)), _TOKENS_AT_ONCE))
 
@@ -130,6 +133,19 @@ class NacosSubscriptions:
         if subscription is not None:
             connection.outdated.pop(subscription, None)
             self._watch(subscription, ())
+
+    def remove_all(self, connection: NacosConnection) -> None:
+        """Remove the subscriptions of a connection that has ended. Many are removed in later event loop iterations."""
+
+        def remove_some() -> bool:
+            for key in tuple(islice(reversed(connection.subscriptions), _REMOVED_AT_ONCE)):
+                self.remove(connection, key)
+            return bool(connection.subscriptions)
+
+        if len(connection.subscriptions) > _FEW:
+            self._removals.run(remove_some)
+        else:
+            remove_some()
 
     async def refresh_one(self, connection: NacosConnection) -> None:
         """Bring the connection's oldest outdated subscription up to date."""

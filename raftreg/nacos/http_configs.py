@@ -70,8 +70,7 @@ class HttpConfigs:
                 await self._access.catch_up()
                 changed = (await self._configs.listen(http.call, request))["changedConfigs"]
         finally:
-            for key in tuple(connection.subscriptions):
-                self._subscriptions.remove(connection, key)
+            self._subscriptions.remove_all(connection)
         return text_response(200, "".join([_line(one) async for one in paced(changed, _AT_ONCE)]))
 
     async def _wait(self, connection: NacosConnection, wait_s: float) -> None:

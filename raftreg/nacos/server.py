@@ -121,8 +121,7 @@ class NacosServer:
         self._per_peer[connection.peer] -= 1
         if not self._per_peer[connection.peer]:
             del self._per_peer[connection.peer]
-        for key in tuple(connection.subscriptions):
-            self._requests.subscriptions.remove(connection, key)
+        self._requests.subscriptions.remove_all(connection)
         if connection.registrations and connection.reset_at is None:
             self._spawn(self._release(connection))
 

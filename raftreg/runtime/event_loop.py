@@ -3,8 +3,10 @@
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Final, TypeVar
+from weakref import WeakKeyDictionary
 
 from raftreg.clock import stopwatch
 
@@ -95,11 +97,38 @@ class Wake(asyncio.Future[None]):
 
 
 async def paced(items: Iterable[T], at_once: int) -> AsyncIterator[T]:
-    """Iterate over `items`, yielding to the event loop after every `at_once` of them."""
+    """Iterate over `items`, with a `wait_for_slot` after every `at_once` of them."""
     for count, item in enumerate(items, 1):
         yield item
         if count % at_once == 0:
-            await asyncio.sleep(0)
+            await wait_for_slot()
+
+
+# By event loop, and by the number of slots.
+_SLOTS: Final[WeakKeyDictionary[object, dict[int, "LoopAdmission"]]] = WeakKeyDictionary()
+
+
+async def wait_for_slot(slots: int = 1) -> None:
+    """Yield to the event loop. Of all callers with the same `slots`, that many resume per iteration, in order.
+
+    After `asyncio.sleep(0)` they would all resume in the same iteration, however many clients there are.
+    """
+    loop = asyncio.get_running_loop()
+    # A simulation runs the processes of all hosts on one loop.
+    admissions = _SLOTS.setdefault(getattr(loop, "life", loop), {})
+    if slots not in admissions:
+        admissions[slots] = LoopAdmission(slots)
+    # Not a `Wake`, after which an eager handler would have no task.
+    admitted: asyncio.Future[None] = loop.create_future()
+    if admissions[slots].admits(partial(_resolve, admitted)):
+        await asyncio.sleep(0)
+    else:
+        await admitted
+
+
+def _resolve(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
 
 
 class LoopAdmission:

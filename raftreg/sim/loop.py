@@ -27,7 +27,7 @@ CALLBACKS_MAX = 200_000  # more callbacks than this at one instant mean an infin
 class SimProcess:
     """One process on a host, from start to exit. `name` is for logs; `monotonic` is the host's clock."""
 
-    __slots__ = ("alive", "monotonic", "name", "number", "paused_until")
+    __slots__ = ("__weakref__", "alive", "monotonic", "name", "number", "paused_until")
 
     def __init__(self, name: str, number: int = 0, monotonic: Callable[[], float] | None = None) -> None:
         self.name = name

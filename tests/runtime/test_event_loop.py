@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from raftreg.runtime.event_loop import JobScheduler, LoopAdmission, fan_out, spread
+from raftreg.runtime.event_loop import JobScheduler, LoopAdmission, fan_out, paced, spread, wait_for_slot
 
 
 def test_steps_per_iteration_are_limited() -> None:
@@ -110,3 +110,28 @@ async def test_mass_responses_back_off_only_during_writes(is_writing, rests_afte
         assert 4 == len(answered)
         await done.wait()
     assert (list(range(22)), rests_after) == (answered, rests)
+
+
+async def test_concurrent_jobs_share_the_iterations() -> None:
+    done: list[int] = []
+
+    async def job(number: int) -> None:
+        async for _ in paced(range(3), 1):
+            done.append(number)
+
+    jobs = asyncio.gather(*map(job, range(20)))
+    await asyncio.sleep(0)
+    per_iteration = []
+    while not jobs.done():
+        before = len(done)
+        await asyncio.sleep(0)
+        per_iteration.append(len(done) - before)
+    assert 1 == max(per_iteration)
+    assert list(range(20)) * 3 == done
+
+
+async def test_cancelled_waiter_does_not_hold_up_the_others() -> None:
+    first, second, third = (asyncio.create_task(wait_for_slot()) for _ in range(3))
+    await asyncio.sleep(0)
+    second.cancel()
+    assert [None, None] == await asyncio.wait_for(asyncio.gather(first, third), 10)

@@ -5,8 +5,15 @@ from base64 import b64encode
 from raftreg.api.context import ApiContext
 from raftreg.api.registry_calls import read, write
 from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options, parse_unsigned
-from raftreg.api.responses import index_headers, result_response, rows_response, written_response
+from raftreg.api.responses import (
+    index_headers,
+    result_response,
+    rows_response,
+    shared_response,
+    written_response,
+)
 from raftreg.errors import Refused
+from raftreg.http.large_json import LARGE_ROW_BYTES, ConcatenatedBody
 from raftreg.http.message import Request, Response
 from raftreg.model import KVEntry
 from raftreg.model.limits import check_length
@@ -40,7 +47,12 @@ async def get_key(context: ApiContext, request: Request) -> Response:
         return Response(404, index_headers(options, result, effective=False), repeat=result.repeat)
     if "raw" in request.query:
         headers = index_headers(options, result, effective=False) | RAW_HEADERS
+        if len(entry.value) >= LARGE_ROW_BYTES:
+            return shared_response(result, "raw", headers, lambda: ConcatenatedBody(iter([entry.value])))
         return Response(200, headers, entry.value, repeat=result.repeat)
+    # Base64 adds a third. The path for rows costs too much for usual values.
+    if len(entry.value) >= LARGE_ROW_BYTES // 2:
+        return rows_response(options, result, lambda: map(entry_json, [entry]), effective=False)
     return result_response(options, result, lambda: [entry_json(entry)], effective=False)
 
 

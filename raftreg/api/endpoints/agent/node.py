@@ -25,6 +25,7 @@ from raftreg.formats.addresses import Address, parse_address
 from raftreg.http.message import Request, Response, text_response
 from raftreg.model import ACL_META, HTTP_META, SERVER_SERVICE
 from raftreg.registry import MemberChangeRequest, PeerStatus, Status, is_silent
+from raftreg.runtime.event_loop import wait_for_slot
 from raftreg.runtime.logs import Tap
 from raftreg.state.commands import Deregister, Rehome
 from raftreg.state.outages import outage_of
@@ -390,12 +391,18 @@ async def get_host(context: ApiContext, request: Request) -> Response:
     return json_response(body, pretty="pretty" in request.query)
 
 
+async def _refresh_metrics(context: ApiContext) -> None:
+    if context.refresh_metrics is not None:
+        await context.refresh_metrics()
+    # Rendering them takes a few milliseconds.
+    await wait_for_slot()
+
+
 async def get_prometheus(context: ApiContext, request: Request) -> Response:
     """GET /metrics: return all metrics in the text format of Prometheus."""
     if context.render_metrics is None:
         raise Refused(415, "Prometheus is not enabled since its retention time is not positive")
-    if context.refresh_metrics is not None:
-        await context.refresh_metrics()
+    await _refresh_metrics(context)
     return Response(
         200, {"Content-Type": "text/plain; version=0.0.4; charset=utf-8"}, context.render_metrics()
     )
@@ -405,8 +412,7 @@ async def get_metrics(context: ApiContext, request: Request) -> Response:
     """GET /v1/agent/metrics: return all metrics as JSON, or with `format=prometheus` as text."""
     if request.query.get("format") == "prometheus":
         return await get_prometheus(context, request)
-    if context.refresh_metrics is not None:
-        await context.refresh_metrics()
+    await _refresh_metrics(context)
     metrics = {} if context.summarize_metrics is None else context.summarize_metrics()
     status = context.registry.consensus.status()
     gauges = {
