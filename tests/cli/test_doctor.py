@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from raftreg.cli.cluster import _peer_row
-from raftreg.cli.doctor import _ask
+from raftreg.cli.doctor import _fetch_report
 from raftreg.cli.root import raftreg
 from raftreg.formats.addresses import HttpsAddress
 from raftreg.runtime.findings import CHECKED, NodeReport, examine
@@ -154,7 +154,7 @@ def test_doctor_examines_all_nodes_of_a_real_cluster(tmp_path: Path) -> None:
 def test_https_token_is_never_sent_to_a_plain_http_port():
     peer = {"Name": "n2", "Voter": True, "HTTP": "127.0.0.1:1", "HTTPS": None}
     client = SimpleNamespace(address=HttpsAddress("127.0.0.1", 2))
-    assert "its HTTPS port is not known" == _ask(client, "n1", peer).error
+    assert "its HTTPS port is not known" == _fetch_report(client, "n1", peer).error
     assert _peer_row({**peer, "Connected": True}, {"Node": "n1"}, client).address is None
 
 
