@@ -155,7 +155,7 @@ def _put_service(
         _require_service(authorizer, replaced, service.name)
     if not moves and _is_stored(host, service):
         return
-    alike = (at.services[one] for at, one in _stored(catalog, catalog.service_places, service.id))
+    alike = (at.services[one] for at, one in _colliding_records(catalog, catalog.service_places, service.id))
     if _has_suffix(service.id) or any(
         one.name != service.name or (one.extra and _names(one) != names) for one in alike
     ):
@@ -192,7 +192,7 @@ def _put_check(
         replaced is not None and replaced.service_id == owner.id and _is_stored(host, owner)
     ):
         return
-    alike = (at.checks[one] for at, one in _stored(catalog, catalog.check_places, check.id))
+    alike = (at.checks[one] for at, one in _colliding_records(catalog, catalog.check_places, check.id))
     if _has_suffix(check.id) or any(one.service_name != owner.name for one in alike):
         for shared in _records_sharing_id(checks_called, catalog, check.id, _place(host, node, owner)):
             if not _is_misnamed(shared, owner):
@@ -232,7 +232,7 @@ def _starts_with(record_id: str, name: str) -> bool:
     return record_id.startswith(name) and not record_id[len(name) : len(name) + 1].isalnum()
 
 
-def _stored(catalog: Catalog, index: IdIndex, record_id: str) -> Iterator[tuple[Host, str]]:
+def _colliding_records(catalog: Catalog, index: IdIndex, record_id: str) -> Iterator[tuple[Host, str]]:
     """Yield the node and ID of each record whose ID may collide with this one.
 
     Usually they all belong to one service, which is much cheaper to check than their addresses.

@@ -265,13 +265,13 @@ class GuardedRegistry(ConditionalRegistry):
         caller = self.caller
         if caller.has_token:
             author = Author(caller.who[:_WHO_MAX], author.why, author.address, caller.accessor)
-        request_id = request_id and self._scoped(request_id)
+        request_id = request_id and self._scope_request_id(request_id)
         writing = super().write(
             command, request_id=request_id, as_leader=as_leader, timing=timing, author=author
         )
-        return self._filtered(writing) if type(command) is Transaction else writing
+        return self._filter_outcome(writing) if type(command) is Transaction else writing
 
-    async def _filtered(self, transaction: Awaitable[Ok]) -> Ok:
+    async def _filter_outcome(self, transaction: Awaitable[Ok]) -> Ok:
         written = await transaction
         if isinstance(written.value, bytes) and written.value:
             # The write took effect, so its result is filtered by the permissions that allowed it.
@@ -283,12 +283,12 @@ class GuardedRegistry(ConditionalRegistry):
                 return Ok(written.index, encode_outcome(cast("TxnOutcome", outcome)))
         return written
 
-    def _scoped(self, request_id: bytes | None) -> bytes | None:
+    def _scope_request_id(self, request_id: bytes | None) -> bytes | None:
         """Return a request ID that no other token can use."""
         return request_id and hashlib.sha256(request_id + self.caller.accessor.encode()).digest()[:16]
 
     def first_result(self, request_id: bytes | None) -> Result | None:
-        return super().first_result(self._scoped(request_id))
+        return super().first_result(self._scope_request_id(request_id))
 
     def _permit_message(self, kind: str, payload: object) -> Precondition:
         rule, authorizer = MESSAGES.get(kind), self._authorizer()
@@ -306,7 +306,7 @@ class GuardedRegistry(ConditionalRegistry):
         self.require(*need)
         return Precondition(self.caller.accessor, self.caller.version)
 
-    def _admitted(self, query: "StateQuery[Any]") -> tuple[ResultFilter, Authorizer]:
+    def _authorize_query(self, query: "StateQuery[Any]") -> tuple[ResultFilter, Authorizer]:
         """Return the filter for the query's result. Raises Denied if the token may not run the query at all."""
         result_filter, authorizer = QUERIES.get(type(_subject(query))), self._authorizer()
         if result_filter is None or result_filter.form == "inside":
@@ -338,7 +338,7 @@ class GuardedRegistry(ConditionalRegistry):
         result_filter = QUERIES.get(type(subject))
         missing_permissions: Collection[object] = ()
         if result_filter is None or result_filter.before is not None or result_filter.form == "inside":
-            result_filter, authorizer = self._admitted(query)
+            result_filter, authorizer = self._authorize_query(query)
             missing_permissions = authorizer.lacks
         if result_filter.by_service and not await self._may_read_service(subject.name, options):
             _audit_hidden((str(RequiredPermission("service", "read", subject.name)),), hides=True)
@@ -395,7 +395,7 @@ class GuardedRegistry(ConditionalRegistry):
 
     def local(self, query: "StateQuery[T]") -> QueryResult[T]:
         """Run a query on the local state and filter its result."""
-        result_filter, authorizer = self._admitted(query)
+        result_filter, authorizer = self._authorize_query(query)
         found = self._whole.local(query)
         if result_filter.row is None or result_filter.resources <= authorizer.open:
             return found
@@ -406,7 +406,7 @@ class GuardedRegistry(ConditionalRegistry):
         return QueryResult(found.index, cast("T", value))
 
 
-def _closed(member: Any) -> object:
+def _denying_member(member: Any) -> object:
     """Return a member of the same kind and signature that raises Denied."""
 
     def deny(*args: object, **named: object) -> NoReturn:
@@ -425,7 +425,7 @@ def _close_unguarded() -> set[str]:
     names = {name for name in dir(Registry) if name[0] != "_"} - SAFE
     closed = {name for name in names if getattr(GuardedRegistry, name) is getattr(Registry, name)}
     for name in closed:
-        setattr(GuardedRegistry, name, _closed(getattr(Registry, name)))
+        setattr(GuardedRegistry, name, _denying_member(getattr(Registry, name)))
     return closed
 
 

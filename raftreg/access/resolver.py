@@ -414,7 +414,9 @@ def _rules(grants: Iterable[AclPolicy | AclIdentity], datacenter: str) -> Iterat
     """Yield the rules that apply in a datacenter."""
     for grant in grants:
         if not grant.datacenters or datacenter in grant.datacenters:
-            yield from _parsed(grant.name if isinstance(grant, AclPolicy) else grant.kind, _rules_text(grant))
+            yield from _parse_stored_rules(
+                grant.name if isinstance(grant, AclPolicy) else grant.kind, _rules_text(grant)
+            )
 
 
 def _drop(guards: dict[str, GuardedRegistry]) -> None:
@@ -423,7 +425,7 @@ def _drop(guards: dict[str, GuardedRegistry]) -> None:
     guards.clear()
 
 
-def _parsed(name: str, rules: str) -> tuple[AclRule, ...]:
+def _parse_stored_rules(name: str, rules: str) -> tuple[AclRule, ...]:
     """Parse stored rules. Rules that this release cannot parse deny everything."""
     try:
         return stored_rules(rules)

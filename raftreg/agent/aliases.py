@@ -25,11 +25,11 @@ def scope_aliases(context: LocalNode, command: Register) -> Register:
     if not isinstance(registry, GuardedRegistry) or all(check.type != "alias" for check in command.checks):
         return command
     permissions, catalog = registry.caller.rights, registry.state.catalog
-    checks = (_scoped(permissions, catalog, check, command.service) for check in command.checks)
+    checks = (_scope_alias(permissions, catalog, check, command.service) for check in command.checks)
     return replace(command, checks=tuple(checks))
 
 
-def _scoped(permissions: PermissionSet, catalog: Catalog, check: Check, own: Service | None) -> Check:
+def _scope_alias(permissions: PermissionSet, catalog: Catalog, check: Check, own: Service | None) -> Check:
     if check.probe is None or check.probe.kind != "alias":
         return check
     options = dict(check.probe.options or {})

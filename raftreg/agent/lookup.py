@@ -61,7 +61,7 @@ def find_service(caller: Caller, service_id: str, access: str = "read") -> Servi
     if len(own) == 1 and _may(caller, own[0], access):
         return own[0]
     found = permitted(caller.node, caller.registry.whole.local(ServicesCalled(service_id)).value, access)
-    claimed = _claimed(caller, source, "service", service_id, found, access)
+    claimed = _records_of_host(caller, source, "service", service_id, found, access)
     if claimed is None and access == "read" and caller.node.agent_view == "host" and source != UNKNOWN_HOST:
         claimed = [row for row in found if row[0] == source or _given_id(caller, row[1]) != service_id]
     if claimed is not None and not claimed:
@@ -78,7 +78,7 @@ def find_check(caller: Caller, check_id: str, access: str = "read") -> Check | N
     if len(own) == 1 and _may(caller, own[0], access):
         return own[0]
     found = permitted(caller.node, caller.registry.whole.local(ChecksCalled(check_id)).value, access)
-    claimed = _claimed(caller, source, "check", check_id, found, access)
+    claimed = _records_of_host(caller, source, "check", check_id, found, access)
     if claimed is None:
         claimed = _of_own_service(caller, source, check_id, found, access)
     if len({check.service_name for _, check in claimed}) > 1:
@@ -115,7 +115,7 @@ def permitted(
     return [row for row, right in zip(found, permissions, strict=True) if right in allowed] or found
 
 
-def _claimed(
+def _records_of_host(
     caller: Caller, source: str, kind: Kind, name: str, found: Sequence[tuple[str, Record]], access: str
 ) -> Sequence[tuple[str, Record]] | None:
     """Return the records in `found` that belong to the host `source`, or None if it never registered the ID.
@@ -155,7 +155,7 @@ def _of_own_service(
         services = permitted(
             caller.node, caller.registry.whole.local(ServicesCalled(service_id)).value, access
         )
-        claimed = _claimed(caller, source, "service", service_id, services, access)
+        claimed = _records_of_host(caller, source, "service", service_id, services, access)
         if source == UNKNOWN_HOST and len(services) > 1:
             claimed = [_newest(caller, services)]
         if claimed is not None:

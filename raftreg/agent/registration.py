@@ -80,10 +80,10 @@ async def reset_check_timers(context: LocalNode, place: str, checks: Iterable[Ch
 
     Best effort: the leader owns these timers, and a new leader resets all of them anyway.
     """
-    timed = [
+    with_timers = [
         check for check in checks if check.probe and (check.probe.ttl_s or check.probe.deregister_after_s)
     ]
-    found = (context.registry.whole.local(ChecksCalled(check.id)).value for check in timed)
+    found = (context.registry.whole.local(ChecksCalled(check.id)).value for check in with_timers)
     stored = [dict(permitted(context, rows, "write")).get(place) for rows in found]
     timers = [[check.node, check.id] for check in stored if check is not None]
     if timers and context.registry.state.level >= INSTANCES:

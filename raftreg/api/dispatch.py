@@ -66,7 +66,7 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
             and not await is_registered(context, found[0].path, found[1])
         ):
             target = router.redirect(raw_path)
-            return refused(request, not_found(request.path)) if target is None else _moved(request, target)
+            return refused(request, not_found(request.path)) if target is None else _redirect(request, target)
         route, request.rest = found
         handler = route.methods.get(request.method)
         try:
@@ -206,7 +206,7 @@ async def _without_handler(
     """Handle OPTIONS and unsupported methods, unless the path redirects or is an ID under another route."""
     target = router.redirect(request.raw_path)
     if target is not None:
-        return _moved(request, target)
+        return _redirect(request, target)
     found = router.find_id(request.path) if request.method == "GET" else None
     if found is not None:
         around, request.rest = found
@@ -227,7 +227,7 @@ async def _without_handler(
     return response
 
 
-def _moved(request: Request, path: str) -> Response:
+def _redirect(request: Request, path: str) -> Response:
     """Redirect (301) to `path` with its escapes and the query string. Only GET gets a body, as in Go."""
     location = "%".join(map(encode_path, path.split("%")))
     if request.query.text:

@@ -125,7 +125,7 @@ def _check_cache_control(text: str) -> None:
 def _parse_index(text: str, error: str) -> int:
     if not text:
         return 0
-    number = _unsigned(text)
+    number = _parse_unsigned(text)
     if number is None or number > UINT64_MAX:
         raise Refused(400, error)
     return number
@@ -142,7 +142,7 @@ def _parse_max_stale(text: str) -> float | None:
 
 def parse_unsigned(text: str) -> int:
     """Parse a uint64. Raises Refused (500) with the text of Go's strconv, as Consul does."""
-    number = _unsigned(text)
+    number = _parse_unsigned(text)
     if number is None:
         raise Refused(500, f'strconv.ParseUint: parsing "{text}": invalid syntax')
     if number > UINT64_MAX:
@@ -150,7 +150,7 @@ def parse_unsigned(text: str) -> int:
     return number
 
 
-def _unsigned(text: str) -> int | None:
+def _parse_unsigned(text: str) -> int | None:
     """Parse a string of digits, or return None. Values above 64 bits may be truncated, but stay out of range."""
     if not (text.isascii() and text.isdigit()):
         return None

@@ -103,25 +103,25 @@ class Route(FrozenStruct, frozen=True):
         return [method for method in self.methods if method != self.unlisted]
 
 
-def _listed(path: str, handler: Handler, by_peer: Handler = unsupported.no_rows) -> Route:
+def _listing_route(path: str, handler: Handler, by_peer: Handler = unsupported.no_rows) -> Route:
     """Return the route for a catalog listing, or for a listing that is always empty in raftreg."""
     return Route(
         path, REGISTRY, {"GET": handler}, failed_reads_carry_index=True, filters=True, by_peer=by_peer
     )
 
 
-def _probed(handler: Handler) -> Mapping[str, Handler]:
+def _get_and_head(handler: Handler) -> Mapping[str, Handler]:
     """Return handlers for both GET and HEAD, because load balancers and health checkers use either."""
     return {"GET": handler, "HEAD": handler}
 
 
 ROUTES: tuple[Route, ...] = (
-    Route("/", OPEN, _probed(web_ui.get_root)),
-    Route("/ui", OPEN, _probed(web_ui.get_root)),
-    Route("/ui/{path...}", OPEN, _probed(web_ui.get_page)),
-    Route("/livez", OPEN, _probed(status.get_livez)),
-    Route("/readyz", OPEN, _probed(status.get_readyz)),
-    Route("/metrics", "agent", _probed(node.get_prometheus)),
+    Route("/", OPEN, _get_and_head(web_ui.get_root)),
+    Route("/ui", OPEN, _get_and_head(web_ui.get_root)),
+    Route("/ui/{path...}", OPEN, _get_and_head(web_ui.get_page)),
+    Route("/livez", OPEN, _get_and_head(status.get_livez)),
+    Route("/readyz", OPEN, _get_and_head(status.get_readyz)),
+    Route("/metrics", "agent", _get_and_head(node.get_prometheus)),
     Route("/v1/status/leader", OPEN, {"GET": status.get_leader}),
     Route("/v1/status/peers", OPEN, {"GET": status.get_peers}),
     Route("/v1/raftreg/status", "agent", {"GET": status.get_cluster_status}),
@@ -180,22 +180,24 @@ ROUTES: tuple[Route, ...] = (
     Route("/v1/catalog/register", REGISTRY, {"PUT": catalog.register}),
     Route("/v1/catalog/deregister", REGISTRY, {"PUT": catalog.deregister}),
     Route("/v1/catalog/datacenters", OPEN, {"GET": catalog.get_datacenters}),
-    _listed("/v1/catalog/nodes", catalog.get_nodes),
-    _listed("/v1/catalog/services", catalog.get_services, unsupported.no_names),
-    _listed("/v1/catalog/service/{name...}", catalog.get_service),
-    _listed("/v1/catalog/connect/{name...}", catalog.get_connect),
-    _listed("/v1/catalog/node/{node...}", catalog.get_node, unsupported.no_node),
-    _listed("/v1/catalog/node-services/{node...}", catalog.get_node_services, unsupported.no_node_services),
-    _listed("/v1/catalog/gateway-services/{name...}", unsupported.no_rows),
-    _listed("/v1/health/node/{node...}", health.get_node),
-    _listed("/v1/health/checks/{name...}", health.get_checks),
-    _listed("/v1/health/state/{state...}", health.get_state),
-    _listed("/v1/health/service/{name...}", health.get_service),
-    _listed("/v1/health/connect/{name...}", health.get_connect),
-    _listed("/v1/health/ingress/{name...}", unsupported.no_rows),
-    _listed("/v1/peerings", unsupported.no_rows),
-    _listed("/v1/exported-services", unsupported.no_rows),
-    _listed("/v1/imported-services", unsupported.no_rows),
+    _listing_route("/v1/catalog/nodes", catalog.get_nodes),
+    _listing_route("/v1/catalog/services", catalog.get_services, unsupported.no_names),
+    _listing_route("/v1/catalog/service/{name...}", catalog.get_service),
+    _listing_route("/v1/catalog/connect/{name...}", catalog.get_connect),
+    _listing_route("/v1/catalog/node/{node...}", catalog.get_node, unsupported.no_node),
+    _listing_route(
+        "/v1/catalog/node-services/{node...}", catalog.get_node_services, unsupported.no_node_services
+    ),
+    _listing_route("/v1/catalog/gateway-services/{name...}", unsupported.no_rows),
+    _listing_route("/v1/health/node/{node...}", health.get_node),
+    _listing_route("/v1/health/checks/{name...}", health.get_checks),
+    _listing_route("/v1/health/state/{state...}", health.get_state),
+    _listing_route("/v1/health/service/{name...}", health.get_service),
+    _listing_route("/v1/health/connect/{name...}", health.get_connect),
+    _listing_route("/v1/health/ingress/{name...}", unsupported.no_rows),
+    _listing_route("/v1/peerings", unsupported.no_rows),
+    _listing_route("/v1/exported-services", unsupported.no_rows),
+    _listing_route("/v1/imported-services", unsupported.no_rows),
     Route(
         "/v1/query",
         REGISTRY,

@@ -126,18 +126,20 @@ class ClientFleet:
         survivor = next(node for node in cluster.nodes if node != victim)
         try:
             if fault == "none":
-                noticed = await self._fail_instances(survivor)
+                detection_s = await self._fail_instances(survivor)
             else:
                 async with failed(cluster, "stop" if others else fault, victim) as acting:
                     await acting
-                    noticed, _ = await asyncio.gather(self._fail_instances(survivor), asyncio.sleep(DOWN_S))
+                    detection_s, _ = await asyncio.gather(
+                        self._fail_instances(survivor), asyncio.sleep(DOWN_S)
+                    )
             for node in others:
                 await cluster.settle()
                 async with failed(cluster, "stop", node) as acting:
                     await acting
                     await asyncio.sleep(DOWN_S)
             await self._recover()
-            return FaultImpact(fault, noticed, **self._counts)
+            return FaultImpact(fault, detection_s, **self._counts)
         finally:
             self._counts.clear()
 
@@ -160,19 +162,19 @@ class ClientFleet:
     async def _fail_instances(self, survivor: str) -> dict[str, float | None]:
         """Fail the instances of the failing services until their own checks are critical, and return the times."""
         began, self._is_failing = stopwatch(), True
-        noticed: dict[str, float | None] = dict.fromkeys(KINDS)
+        detection_s: dict[str, float | None] = dict.fromkeys(KINDS)
         client = _Client(self._cluster, self._cluster.nodes.index(survivor), Counter(), TIMEOUT_S)
         try:
-            while None in noticed.values() and stopwatch() - began < NOTICE_S:
-                for kind in (kind for kind in KINDS if noticed[kind] is None):
+            while None in detection_s.values() and stopwatch() - began < NOTICE_S:
+                for kind in (kind for kind in KINDS if detection_s[kind] is None):
                     response = await client.send("GET", f"health/checks/failing-{kind}")
                     if response and {check["Status"] for check in json.loads(response.body)} == {"critical"}:
-                        noticed[kind] = stopwatch() - began
+                        detection_s[kind] = stopwatch() - began
                 await asyncio.sleep(POLL_S)
         finally:
             self._is_failing = False
             client.close()
-        return noticed
+        return detection_s
 
     async def _call(self, node: str, method: str, path: str, body: object = None) -> Any:
         """Send a request that is not counted, and return its JSON. Raises a RaftregError if it fails."""

@@ -87,7 +87,7 @@ async def write_latency(cluster: BenchCluster, clients: int, size: int, seconds:
     others = asyncio.create_task(run(clients=clients - 1, seconds=math.inf))
     try:
         async with asyncio.timeout(seconds + TIMEOUT_S):
-            applied = await _applied(cluster, leader, size, seconds)
+            applied = await _measure_apply_lag(cluster, leader, size, seconds)
     except TimeoutError:
         raise NotMeasured(f"a follower did not apply a write within {TIMEOUT_S:g} s") from None
     finally:
@@ -96,7 +96,9 @@ async def write_latency(cluster: BenchCluster, clients: int, size: int, seconds:
     return WriteLatency(clients, size, load, applied)
 
 
-async def _applied(cluster: BenchCluster, leader: str, size: int, seconds: float) -> dict[str, Samples]:
+async def _measure_apply_lag(
+    cluster: BenchCluster, leader: str, size: int, seconds: float
+) -> dict[str, Samples]:
     """Write one key repeatedly while a blocking query on each follower waits for it."""
     key, followers = f"applied/{stopwatch():.3f}", [node for node in cluster.nodes if node != leader]
     times: dict[str, list[float]] = {node: [] for node in followers}

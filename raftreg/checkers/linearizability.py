@@ -219,7 +219,7 @@ def check(
     for key in sorted(by_key):
         relevant = _relevant(by_key[key])
         if not linearizable(relevant, model, steps_max):
-            return Contradiction(key, tuple(_smaller(relevant, model, steps_max)))
+            return Contradiction(key, tuple(_shrink_history(relevant, model, steps_max)))
     return None
 
 
@@ -283,7 +283,7 @@ class _Frontier:
             if not is_return:
                 self.open.append(number)
                 continue
-            self.ways = self._best(self._finish(number))
+            self.ways = self._prune_paths(self._finish(number))
             if not self.ways:
                 return self.operations[number]
             self.open.remove(number)
@@ -339,7 +339,7 @@ class _Frontier:
         after = self.model.step(state, operation)
         return None if after == state and not operation.known else after
 
-    def _best(self, ways: set[SearchPath]) -> set[SearchPath]:
+    def _prune_paths(self, ways: set[SearchPath]) -> set[SearchPath]:
         """Drop paths that another path subsumes."""
         groups: defaultdict[tuple[int, Hashable], list[SearchPath]] = defaultdict(list)
         for way in sorted(ways, key=lambda each: (each[0] & self.unknown).bit_count()):
@@ -366,7 +366,7 @@ def _earlier(operations: Sequence[Operation]) -> list[int | None]:
     return earlier
 
 
-def _smaller(operations: list[Operation], model: Model, steps_max: int) -> list[Operation]:
+def _shrink_history(operations: list[Operation], model: Model, steps_max: int) -> list[Operation]:
     """Return a smaller counterexample: the shortest failing prefix, without unobserved calls.
 
     Each removal preserves linearizability, so the remainder still proves the violation.

@@ -76,11 +76,16 @@ def check(holds: Iterable[Hold], guarded: Iterable[Guarded] = ()) -> list[LockFa
     faults = []
     for lock in sorted(held):
         mine = sorted(held[lock], key=attrgetter("since_s"))
-        faults += _shared(mine) + _taken(mine) + _fences(mine) + _unguarded(mine, writes[lock])
+        faults += (
+            _overlapping_holds(mine)
+            + _stolen_locks(mine)
+            + _fences(mine)
+            + _unguarded_writes(mine, writes[lock])
+        )
     return faults
 
 
-def _shared(holds: list[Hold]) -> list[LockFault]:
+def _overlapping_holds(holds: list[Hold]) -> list[LockFault]:
     """Find overlapping holds. `holds` must be sorted by start time."""
     faults = []
     longest: Hold | None = None  # the one that ends last, among those that began earlier
@@ -97,7 +102,7 @@ def _shared(holds: list[Hold]) -> list[LockFault]:
     return faults
 
 
-def _taken(holds: list[Hold]) -> list[LockFault]:
+def _stolen_locks(holds: list[Hold]) -> list[LockFault]:
     return [
         LockFault("taken", f"{hold.lock} was taken from the session that held it", hold.calls)
         for hold in holds
@@ -127,7 +132,7 @@ def _fences(holds: list[Hold]) -> list[LockFault]:
     return faults
 
 
-def _unguarded(holds: list[Hold], writes: list[Guarded]) -> list[LockFault]:
+def _unguarded_writes(holds: list[Hold], writes: list[Guarded]) -> list[LockFault]:
     """Check each write against the earlier holds. Only the two that end last matter."""
     faults, position = [], 0
     lasting: list[Hold] = []  # the one that ends last, and the last one of another session

@@ -45,7 +45,7 @@ def check(operations: Iterable[Operation]) -> SetFaults:
     for key in dict.fromkeys(each.key for each in history):
         of_key = [each for each in history if each.key == key]
         lives = _lives(of_key)
-        reads = sorted((each for each in of_key if each.kind == "read" and each.known), key=_ended)
+        reads = sorted((each for each in of_key if each.kind == "read" and each.known), key=_end_time)
         for read in reads:
             found = Counter(_values(read))
             twice.update(dict.fromkeys(value for value, count in found.items() if count > 1))
@@ -64,7 +64,7 @@ def check(operations: Iterable[Operation]) -> SetFaults:
     return SetFaults(tuple(lost), tuple(resurrected), tuple(twice), tuple(unwritten))
 
 
-def _ended(operation: Operation) -> float:
+def _end_time(operation: Operation) -> float:
     return operation.ended_s
 
 

@@ -100,13 +100,13 @@ class GRPCProbe:
         try:
             await exchange(self._connector, target, self._timeout_s, call, request, tls=self._uses_tls)
         except (TimeoutError, DialTimedOut):
-            raise _failed(4, "context deadline exceeded") from None
+            raise _rpc_error(4, "context deadline exceeded") from None
         except TLSFailed as error:
             raise _unavailable(f"authentication handshake failed: {error}") from None
         except ProbeFailed as error:
             raise _unavailable(f"Error while dialing {error}") from None
         if call.code:
-            raise _failed(call.code, call.message)
+            raise _rpc_error(call.code, call.message)
         if _status_in(bytes(call.data)) != _SERVING:
             raise ProbeFailed("gRPC application didn't report service healthy")
         return CheckOutcome("passing", f"gRPC check {self._text}: success")
@@ -181,13 +181,13 @@ def _status_in(data: bytes) -> int:
     return message[1] if len(message) >= 2 and message[0] == 0x08 and message[1] < 0x80 else 0
 
 
-def _failed(code: int, message: str) -> ProbeFailed:
+def _rpc_error(code: int, message: str) -> ProbeFailed:
     name = _CODES[code] if code < len(_CODES) else f"Code({code})"
     return ProbeFailed(f"rpc error: code = {name} desc = {message}")
 
 
 def _unavailable(text: str) -> ProbeFailed:
-    return _failed(14, f'connection error: desc = "transport: {text}"')
+    return _rpc_error(14, f'connection error: desc = "transport: {text}"')
 
 
 # --- H2PING: passes if the server acknowledges a PING frame (RFC 9113, 6.7)

@@ -383,7 +383,7 @@ def _request(target: HttpTarget, method: str, headers: Mapping[str, list[str]], 
     given = {name.lower(): values for name, values in headers.items()}
     lines = [
         f"{method} {target.uri} HTTP/1.1",
-        f"Host: {_checked('Host', given.get('host', [target.host])[0])}",
+        f"Host: {_valid_header('Host', given.get('host', [target.host])[0])}",
     ]
     if "user-agent" not in given:
         lines.append(f"User-Agent: {USER_AGENT}")
@@ -395,14 +395,14 @@ def _request(target: HttpTarget, method: str, headers: Mapping[str, list[str]], 
         if not _TOKEN.fullmatch(name):
             raise ProbeFailed(f"net/http: invalid header field name {quoted(name)}")
         if name.lower() not in _OWN_HEADERS:
-            lines.extend(f"{name}: {_checked(name, value)}" for value in values)
+            lines.extend(f"{name}: {_valid_header(name, value)}" for value in values)
     if body or method in ("POST", "PUT", "PATCH"):
         lines.append(f"Content-Length: {len(body)}")
     lines.append("Connection: close")
     return "\r\n".join([*lines, "", ""]).encode("utf-8", "surrogateescape") + body
 
 
-def _checked(name: str, value: str) -> str:
+def _valid_header(name: str, value: str) -> str:
     if _CONTROL.search(value):
         raise ProbeFailed(f"net/http: invalid header field value {quoted(value)} for key {name}")
     return value.strip()

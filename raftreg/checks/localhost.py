@@ -16,18 +16,18 @@ Options = Mapping[str, object]
 
 
 def targets_localhost(check: Check) -> bool:
-    return bool(_retargeted(check, "client"))
+    return bool(_options_for_host(check, "client"))
 
 
 def aimed_at(check: Check, address: str) -> Check:
     """Return the check with localhost replaced by `address`. Other checks are returned unchanged."""
-    aimed = _retargeted(check, f"[{address}]" if ":" in address else address)
+    aimed = _options_for_host(check, f"[{address}]" if ":" in address else address)
     if check.probe is None or not aimed:
         return check
     return replace(check, probe=replace(check.probe, options={**(check.probe.options or {}), **aimed}))
 
 
-def _retargeted(check: Check, host: str) -> Options:
+def _options_for_host(check: Check, host: str) -> Options:
     """Return the options that change when localhost becomes `host`. Empty if the check does not probe localhost."""
     options = (check.probe.options if check.probe is not None else None) or {}
     if options.get("HTTP"):

@@ -266,8 +266,8 @@ class Prober:
         as in Consul. A check with no known status, or one that another node probed before, is probed sooner.
         """
         moves = (_has_moved(check) or fold(check.node) != self._assignment.node) and not changed
-        settled = moves or (self._is_first_scan and check.status != "critical")
-        watched = ProbedCheck(check, probe, self._kinds.make(probe), settled=settled)
+        was_probed = moves or (self._is_first_scan and check.status != "critical")
+        watched = ProbedCheck(check, probe, self._kinds.make(probe), settled=was_probed)
         start_s, end_s = 0.0, watched.interval_s
         if moves and not self._is_first_scan:
             # Its last probe may be an interval ago, and the failure of its node took a while to detect.
@@ -295,9 +295,9 @@ class Prober:
     def _start(self, watched: ProbedCheck, *, slow: bool) -> None:
         loop = asyncio.get_running_loop()
         watched.task = loop.create_task(self._probe(watched))
-        watched.task.add_done_callback(lambda _: self._ended(watched, slow=slow))
+        watched.task.add_done_callback(lambda _: self._on_probe_done(watched, slow=slow))
 
-    def _ended(self, watched: ProbedCheck, *, slow: bool) -> None:
+    def _on_probe_done(self, watched: ProbedCheck, *, slow: bool) -> None:
         """Free the slot of a finished probe, and schedule the next one."""
         watched.task = None
         if watched.wanted and not self._is_assigned(watched.check):

@@ -78,7 +78,7 @@ class ScriptProbe:
         except (OSError, ValueError) as error:
             if isinstance(error, OSError) and error.errno in RESOURCE_ERRNOS:
                 raise NotProbed(system_text(error)) from None
-            raise ProbeFailed(_unstarted(self._arguments[0], error)) from None
+            raise ProbeFailed(_start_error_text(self._arguments[0], error)) from None
 
     def _too_late(self, tail: Tail) -> str:
         text = f"Timed out ({format_duration(self._timeout_s)}) running check"
@@ -113,7 +113,7 @@ class _Output:
         os.close(self._reading)
 
 
-def _unstarted(program: str, error: OSError | ValueError) -> str:
+def _start_error_text(program: str, error: OSError | ValueError) -> str:
     """Describe a failure to start the program, with the text of Go's os/exec."""
     if not isinstance(error, OSError):
         return f'exec: "{program}": {error}'

@@ -47,13 +47,13 @@ _RENAMED: Final = {
 }
 # (Consul's port name, raftreg setting, default port)
 _LISTENERS: Final = (("http", "http", 8500), ("https", "https", 0), ("dns", "dns", 8600), ("grpc", "xds", 0))
-_PEERS: Final = "list all nodes in peers, or add a node to a running cluster with join"
-_CLUSTER_KEY: Final = "use cluster-key-file (raftreg keygen), which authenticates and encrypts Raft traffic"
+_PEERS_ADVICE: Final = "list all nodes in peers, or add a node to a running cluster with join"
+_KEY_ADVICE: Final = "use cluster-key-file (raftreg keygen), which authenticates and encrypts Raft traffic"
 # What to do instead, by key or by block.
 _ADVICE: Final = {
     "server": "every raftreg node is a server; there are no client agents",
-    **dict.fromkeys(("bootstrap", "bootstrap_expect", "retry_join", "start_join"), _PEERS),
-    **dict.fromkeys(("encrypt", "auto_encrypt", "verify_outgoing", "tls.internal_rpc"), _CLUSTER_KEY),
+    **dict.fromkeys(("bootstrap", "bootstrap_expect", "retry_join", "start_join"), _PEERS_ADVICE),
+    **dict.fromkeys(("encrypt", "auto_encrypt", "verify_outgoing", "tls.internal_rpc"), _KEY_ADVICE),
     **dict.fromkeys(("ui", "ui_config"), "the web UI is always served at /ui/"),
     **dict.fromkeys(("service", "services", "check", "checks"), "run raftreg services register FILE"),
     **dict.fromkeys(

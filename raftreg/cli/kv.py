@@ -543,7 +543,7 @@ def delete(
         raise ConfigError("KEY and --all cannot be used together")
     client, recurse = client_for(http_addr), recurse or every
     found = client.call("GET", f"/v1/kv/{key}", {"keys": recurse}, accept=(200, 403, 404))
-    what = _counted(len(found.texts()) if found.status == 200 else 0, key) if recurse else key
+    what = _describe_keys(len(found.texts()) if found.status == 200 else 0, key) if recurse else key
     if recurse and not yes and found.status != 404 and sys.stdin.isatty():
         _confirm(what)
     response = client.call("DELETE", f"/v1/kv/{key}", {"recurse": recurse, "cas": cas}, headers=author(why))
@@ -552,7 +552,7 @@ def delete(
     table.say(f'no such key "{key}"' if found.status == 404 and not recurse else f"deleted {what}")
 
 
-def _counted(count: int, prefix: str) -> str:
+def _describe_keys(count: int, prefix: str) -> str:
     return f'{count_keys(count)} with the prefix "{prefix}"' if prefix else f"all keys ({count})"
 
 

@@ -364,7 +364,7 @@ def rollback(
         _check_complete(preview, body, "would be")
         return
     if not yes and _is_terminal():
-        body = _confirmed(client, body)
+        body = _confirm_rollback(client, body)
     result = _result(client, client.post(_ROLLBACK, body, accept=_STATUSES, headers=author(why)), body)
     if as_json:
         table.show_json(result)
@@ -436,7 +436,7 @@ def _deleted_keys(preview: dict[str, Any]) -> list[str]:
     return [one["Key"] for one in preview["Changes"] if one["After"] is None or one["After"]["Deleted"]]
 
 
-def _confirmed(client: Client, body: dict[str, Any]) -> dict[str, Any]:
+def _confirm_rollback(client: Client, body: dict[str, Any]) -> dict[str, Any]:
     """Prompt before keys are left out or deleted. Return the request for exactly what the user has confirmed."""
     response = client.post(_PREVIEW, body, accept=(*_STATUSES, 404))
     # Either the rollback gets the same error, or the node is too old for a preview.

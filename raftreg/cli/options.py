@@ -56,16 +56,16 @@ def find_tls(environ: Mapping[str, str] = os.environ) -> Callable[[], ClientTls]
 
     The function raises ConfigError if a file is unusable.
     """
-    return partial(tls_from, environ, _given())
+    return partial(tls_from, environ, _options_as_env())
 
 
 def tls_files(environ: Mapping[str, str] = os.environ) -> dict[str, str | None]:
     """Return the current command's TLS options, with environment fallbacks, keyed by variable name."""
-    given = _given()
+    given = _options_as_env()
     return {variable: given.get(variable) or find_variable(variable, environ) for _, variable, _ in _OPTIONS}
 
 
-def _given() -> dict[str, str]:
+def _options_as_env() -> dict[str, str]:
     context = click.get_current_context(silent=True)
     given: dict[str, str] = context.meta.get(_META, {}) if context else {}
     return {variable: given[option] for option, variable, _ in _OPTIONS if option in given}

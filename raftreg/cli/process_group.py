@@ -67,7 +67,7 @@ def exit_code(status: int) -> int:
 def move_terminal(owner: int, to: int) -> bool:
     """Make group `to` the foreground group of the controlling terminal if `owner` is. Return whether it was."""
     try:
-        with open("/dev/tty", "rb", buffering=0) as terminal, _blocked(signal.SIGTTOU):
+        with open("/dev/tty", "rb", buffering=0) as terminal, _block_signal(signal.SIGTTOU):
             if os.tcgetpgrp(terminal.fileno()) != owner:
                 return False
             os.tcsetpgrp(terminal.fileno(), to)
@@ -78,7 +78,7 @@ def move_terminal(owner: int, to: int) -> bool:
 
 
 @contextmanager
-def _blocked(number: int) -> Iterator[None]:
+def _block_signal(number: int) -> Iterator[None]:
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {number})
     try:
         yield

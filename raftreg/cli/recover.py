@@ -96,7 +96,7 @@ def _plain(cell: object) -> object:
     return str(cell) if isinstance(cell, Path) else cell
 
 
-def _best(remains: list[RecoveryDirectory]) -> RecoveryDirectory:
+def _newest_directory(remains: list[RecoveryDirectory]) -> RecoveryDirectory:
     """Return the directory with the newest Raft log, among those of the same cluster as the first."""
     cluster_id = remains[0].survivor.cluster_id
     return max(
@@ -105,7 +105,7 @@ def _best(remains: list[RecoveryDirectory]) -> RecoveryDirectory:
 
 
 def _next_step(remains: list[RecoveryDirectory]) -> str:
-    best = _best(remains).survivor
+    best = _newest_directory(remains).survivor
     return (
         f"{best.name} has the newest Raft log; to recover from it, run: raftreg recover "
         f"--from-this-node --data-dir {best.path}"
@@ -114,7 +114,7 @@ def _next_step(remains: list[RecoveryDirectory]) -> str:
 
 def _check_first(remains: list[RecoveryDirectory]) -> None:
     """Raise CommandFailed if another directory has a newer Raft log than the first."""
-    first, best = remains[0].survivor, _best(remains).survivor
+    first, best = remains[0].survivor, _newest_directory(remains).survivor
     if best.place > first.place:
         raise CommandFailed(
             f"{best.path} has a newer Raft log than {first.path}: recover from it, or omit it and "

@@ -495,8 +495,8 @@ def run(
         id=service_id or f"{name}-{socket.gethostname()}-{port}",
         address=own_address or likely_address(),
         port=port,
-        tags=tags or _listed("SERVICE_TAGS"),
-        meta=parse_pairs(meta) if meta else parse_pairs(_listed("SERVICE_META"), "SERVICE_META"),
+        tags=tags or _env_list("SERVICE_TAGS"),
+        meta=parse_pairs(meta) if meta else parse_pairs(_env_list("SERVICE_META"), "SERVICE_META"),
     )
     warn_about_name(name)
     warn_about_lists(instance.tags, instance.meta)
@@ -516,6 +516,6 @@ def _run(command: tuple[str, ...], environ: dict[str, str], keeper: InstanceRepo
     return code
 
 
-def _listed(variable: str) -> tuple[str, ...]:
+def _env_list(variable: str) -> tuple[str, ...]:
     """Split a comma-separated environment variable."""
     return tuple(text.strip() for text in os.environ.get(variable, "").split(",") if text.strip())

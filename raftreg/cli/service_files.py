@@ -88,14 +88,14 @@ def _read_blocks(document: Members, file: ServiceFile) -> list[Definition]:
             if key.lower().startswith("service"):
                 file.services.append(_service(block, path))
             else:
-                checks.append(_named(block, _CHECK, path))
+                checks.append(_parse_definition(block, _CHECK, path))
     if ignored:
         output.warn(f"{file.source}: ignored the Consul agent settings {', '.join(dict.fromkeys(ignored))}")
     return checks
 
 
 def _service(block: Any, path: str) -> Definition:
-    service = _named(block, _SERVICE, path)
+    service = _parse_definition(block, _SERVICE, path)
     name = service["Name"]
     if name != name.strip() or not name.isprintable():
         raise ValueError(f"{path}.name: expected letters, digits and hyphens, got {describe(name)}")
@@ -132,7 +132,7 @@ def _attach(check: Definition, service: Definition) -> None:
     _add_check(check | {"ID": definition_id(check)}, service)
 
 
-def _named(block: Any, shape: Object, path: str) -> Definition:
+def _parse_definition(block: Any, shape: Object, path: str) -> Definition:
     definition: Definition = _convert(block, shape, path)
     if not definition.get("Name"):
         if shape is not _CHECK or "ID" not in definition:

@@ -230,7 +230,7 @@ def save(
 @output
 def inspect(file: str, as_json: bool) -> None:
     """Show the time and index of the snapshot FILE, and verify its checksums."""
-    meta, dump = _opened(file, read_bytes(file))
+    meta, dump = _read_archive(file, read_bytes(file))
     size, saved = sum(map(len, dump)), _time_of(meta)
     if as_json:
         servers = [{"ID": member, "Address": address} for member, address in meta.servers]
@@ -256,7 +256,7 @@ def check(file: str, as_json: bool) -> None:
     content = read_bytes(file)
     try:
         with progress(lambda: "checking the snapshot"):
-            _opened(file, content)
+            _read_archive(file, content)
             restored = asyncio.run(dry_run_restore([content]))
     except Refused as error:
         raise _is_bad(file, error) from None
@@ -285,7 +285,7 @@ def restore(file: str, yes: bool, http_addr: str | None) -> None:
     Everything written after the snapshot was saved is lost. On a terminal, the command asks for confirmation.
     """
     content = read_bytes(file)
-    meta, _ = _opened(file, content)
+    meta, _ = _read_archive(file, content)
     client, saved = client_for(http_addr, _RESTORING), _time_of(meta)
     question = f"replace all data in the cluster at {client.address} with the snapshot from {saved}?"
     if not yes and sys.stdin.isatty() and not click.confirm(question, err=True):
@@ -362,7 +362,7 @@ def _time_of(meta: Meta) -> str:
     return datetime.fromtimestamp(meta.wall_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def _opened(file: str, content: bytes) -> tuple[Meta, list[bytes]]:
+def _read_archive(file: str, content: bytes) -> tuple[Meta, list[bytes]]:
     try:
         meta, dump = unpack_all([content])
     except Refused as error:

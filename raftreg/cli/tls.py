@@ -162,8 +162,8 @@ def create_certificate(
     from raftreg.tls.derived_ca import issued
     from raftreg.tls.files import read_authority
 
-    ca_file = ca_file or _existing(Path(), domain, "agent-ca.pem")
-    key_file = key_file or _existing(ca_file.parent, domain, "agent-ca-key.pem", like=ca_file.name)
+    ca_file = ca_file or _default_ca_file(Path(), domain, "agent-ca.pem")
+    key_file = key_file or _default_ca_file(ca_file.parent, domain, "agent-ca-key.pem", like=ca_file.name)
     for file in (ca_file, key_file):
         if not file.exists():
             raise CommandFailed(f"{file} does not exist: run raftreg tls ca create, or give --ca and --key")
@@ -185,7 +185,7 @@ def _prefix(domain: str) -> str:
     return "raftreg" if domain == _DOMAIN else domain
 
 
-def _existing(folder: Path, domain: str, suffix: str, like: str = "") -> Path:
+def _default_ca_file(folder: Path, domain: str, suffix: str, like: str = "") -> Path:
     """Return the default file of a CA, which `raftreg tls` or `consul tls` may have created."""
     ours, consuls = folder / f"{_prefix(domain)}-{suffix}", folder / f"{domain}-{suffix}"
     is_consuls = like == f"{domain}-agent-ca.pem" or not ours.exists()

@@ -183,11 +183,11 @@ class AsyncClient:
         `drain` seconds for remaining callers. If no node is reachable, registration is retried in the background, or
         raises Unavailable with `required`.
         """
-        return self._registered(
+        return self._registered_program(
             InstanceSpec(service, port, address, tags, meta or {}, weight, ttl, drain, required)
         )
 
-    def _registered(self, what: InstanceSpec, worker: WorkerGroup | None = None) -> RegisteredProgram:
+    def _registered_program(self, what: InstanceSpec, worker: WorkerGroup | None = None) -> RegisteredProgram:
         return RegisteredProgram(self._requests, what, self._timeout_s, worker)
 
     async def config(

@@ -78,14 +78,14 @@ class FollowedSettings(Generic[T]):
         request = RegistryRequest("GET", path + self._prefix, parameters, accept=(200, 404))
         last = None
         parameters |= self._confirmation()
-        async for reply in follow(self._requests, request, self._refused):
+        async for reply in follow(self._requests, request, self._on_refusal):
             body = reply.body if reply.status == 200 else b"[]"
             if body != last:
                 last = body
                 try:
                     self._take(json.loads(body))
                 except (KeyError, TypeError, ValueError):
-                    self._refused(Refused(502, f"{reply.node} did not return a valid registry response"))
+                    self._on_refusal(Refused(502, f"{reply.node} did not return a valid registry response"))
                     parameters["peek"] = self._instance is not None
                     continue
                 parameters |= self._confirmation()
@@ -99,7 +99,7 @@ class FollowedSettings(Generic[T]):
         fits = sum(len(key) + 1 for key in self._rejected) <= _REJECTED_MAX
         return {"confirm": True, "peek": not fits, "rejected": (fits and self._rejected) or None}
 
-    def _refused(self, refusal: RaftregError) -> None:
+    def _on_refusal(self, refusal: RaftregError) -> None:
         log.warning("%s; the settings stay as they are", refusal)
         self._loaded.set()
 

@@ -185,7 +185,7 @@ class Lookups:
         if tag is None:
             return Instances(name, watched.healthy, every, age)
         return Instances(
-            name, tuple(one for one in watched.healthy if tag in one.tags), _tagged(every, tag), age
+            name, tuple(one for one in watched.healthy if tag in one.tags), _with_tag(every, tag), age
         )
 
     async def pick(
@@ -275,7 +275,7 @@ class Lookups:
         watched.take(instances_of(reply.body), self._confirmed_at(reply))
 
 
-def _tagged(instances: Iterable[ServiceInstance], tag: str) -> tuple[ServiceInstance, ...]:
+def _with_tag(instances: Iterable[ServiceInstance], tag: str) -> tuple[ServiceInstance, ...]:
     return tuple(one for one in instances if tag in one.tags)
 
 

@@ -102,11 +102,11 @@ def token_source(
     reveal it.
     """
     if token is not None:
-        return partial(str, token and _checked(token, "token="))
+        return partial(str, token and _valid_token(token, "token="))
     file, variable = token_place(environ, file)
     if file:
         return partial(_read, file)
-    return partial(str, _checked(environ[variable], variable)) if variable else str
+    return partial(str, _valid_token(environ[variable], variable)) if variable else str
 
 
 def token_place(environ: Mapping[str, str], file: str | None = None) -> tuple[str, str]:
@@ -129,10 +129,10 @@ def _read(name: str) -> str:
         why = getattr(error, "strerror", None) or error
         # The name may be the token itself, by mistake.
         raise ConfigError(f"{masked(name)} cannot be read: {why}") from None
-    return _checked(text, name)
+    return _valid_token(text, name)
 
 
-def _checked(text: str, source: str) -> str:
+def _valid_token(text: str, source: str) -> str:
     token = text.strip()
     if not token or not token.isascii() or not token.isprintable() or " " in token:
         raise ConfigError(f"{source} holds no token: expected only the SecretID, on one line")

@@ -43,7 +43,7 @@ class Unavailable(ClientError):
     tries: tuple[Try, ...] = ()
 
     def __str__(self) -> str:
-        return f"{self.what}: no registry node responded within {self.timeout:g} s{_listed(self.tries)}"
+        return f"{self.what}: no registry node responded within {self.timeout:g} s{_as_suffix(self.tries)}"
 
 
 @dataclass(eq=False)
@@ -55,7 +55,7 @@ class Unknown(ClientError):
     tries: tuple[Try, ...] = ()
 
     def __str__(self) -> str:
-        return f"{self.what}: not confirmed within {self.timeout:g} s, but it may have happened{_listed(self.tries)}"
+        return f"{self.what}: not confirmed within {self.timeout:g} s, but it may have happened{_as_suffix(self.tries)}"
 
 
 @dataclass(eq=False)
@@ -137,5 +137,5 @@ class TooOld(ClientError):
         )
 
 
-def _listed(tries: tuple[Try, ...]) -> str:
+def _as_suffix(tries: tuple[Try, ...]) -> str:
     return "".join(f"; {one}" for one in tries)

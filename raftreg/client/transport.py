@@ -76,7 +76,7 @@ class Requests(Sender[ProgramAttempt]):
         Any status other than 200 and 410 is an error, as in `send`.
         """
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_S, sock_read=silent_s)
-        async with self._opened().get(
+        async with self._open_session().get(
             self._url(node, asked), headers=self._credentials(), timeout=timeout, **self._trust(node)
         ) as response:
             if response.status not in (200, 410):
@@ -118,7 +118,7 @@ class Requests(Sender[ProgramAttempt]):
     ) -> Reply | NodeFailure:
         named = {**headers, **self._credentials()}
         try:
-            async with self._opened().request(
+            async with self._open_session().request(
                 request.method,
                 self._url(node, request),
                 data=request.body or None,
@@ -147,7 +147,7 @@ class Requests(Sender[ProgramAttempt]):
         tls = self._tls()
         return {"ssl": tls.context, "server_hostname": tls.server_name}
 
-    def _opened(self) -> aiohttp.ClientSession:
+    def _open_session(self) -> aiohttp.ClientSession:
         if self._session is None:
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=0),

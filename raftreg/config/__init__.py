@@ -163,10 +163,10 @@ def explain(
     if errors:
         raise ConfigError("; ".join(errors))
     warnings = load(flags, environ, file).warnings
-    return [_used(setting, given.get(setting.name)) for setting in SETTINGS], warnings
+    return [_effective_setting(setting, given.get(setting.name)) for setting in SETTINGS], warnings
 
 
-def _used(setting: Setting, given: "GivenValue | None") -> EffectiveSetting:
+def _effective_setting(setting: Setting, given: "GivenValue | None") -> EffectiveSetting:
     if given is None:
         return EffectiveSetting(setting.name, setting.default, "default")
     parsed = SettingValues.parse(setting, given)

@@ -84,7 +84,7 @@ class RaftNode:
             data_dir,
             PeerActions(self._send, self._reset, self._set_targets, self._work_later, self.clock.now),
             self._adopt,
-            self._guarded,
+            self._run_or_exit,
             self.on_fatal,
             self._clocks,
         )
@@ -100,7 +100,7 @@ class RaftNode:
         self._peers.take_aim()
         await self._transport.start()
         if self.runner is None:
-            self._guarded(self._peers.try_genesis)
+            self._run_or_exit(self._peers.try_genesis)
 
     def _has_no_peers(self) -> bool:
         return not self.settings.peers and not self.settings.join
@@ -113,7 +113,7 @@ class RaftNode:
         if self._stopping:
             return
         self._stopping = True
-        self._changed()
+        self._notify_change()
         if self.runner is not None:
             await self.runner.operations.resign()
             await self.runner.close()
@@ -130,7 +130,7 @@ class RaftNode:
             clock=self.clock,
             send=self._send_member,
             flush=self._flush,
-            on_change=self._changed,
+            on_change=self._notify_change,
             on_members=self._members_changed,
             on_outsider=self._announce_changes,
             addresses=self._addresses,
@@ -145,7 +145,7 @@ class RaftNode:
             loop=self._loop,
             environment=self._environment,
             has_room=self._has_room,
-            guarded=self._guarded,
+            guarded=self._run_or_exit,
             on_fatal=self.on_fatal,
         )
         self.runner.calls.handler = self._handler
@@ -206,7 +206,7 @@ class RaftNode:
             self._transport.aim(targets)
 
     def _work_later(self, seconds: float, work: Callable[[], object]) -> None:
-        self._loop.call_later(seconds, lambda: None if self._stopping else self._guarded(work))
+        self._loop.call_later(seconds, lambda: None if self._stopping else self._run_or_exit(work))
 
     def _members_changed(self) -> None:
         self._end_plain()
@@ -236,14 +236,14 @@ class RaftNode:
     def _has_room(self, member: str) -> bool:
         return self._transport is not None and self._transport.has_room(member)
 
-    def _guarded(self, work: Callable[[], object]) -> None:
+    def _run_or_exit(self, work: Callable[[], object]) -> None:
         """Run a callback. Any exception ends the process."""
         try:
             work()
         except BaseException as error:
             self.on_fatal(error)
 
-    def _changed(self) -> None:
+    def _notify_change(self) -> None:
         for callback in self._callbacks:
             callback()
 
@@ -261,18 +261,18 @@ class RaftNode:
 
     async def read_index(self, *, confirm: bool = False) -> int:
         timeout_s = self.settings.election_timeout_max_s * _READ_TIMEOUT_ELECTIONS
-        return await self._joined().calls.read_index(confirm, timeout_s)
+        return await self._require_runner().calls.read_index(confirm, timeout_s)
 
     def has_applied(self, index: int) -> bool:
         """Return whether `wait_applied` would return at once."""
         return self.runner is not None and not self._stopping and index <= self.runner.applied.index
 
     async def wait_applied(self, index: int) -> None:
-        await self._joined().applied.wait(index)
+        await self._require_runner().applied.wait(index)
 
     async def call_leader(self, data: bytes) -> bytes:
         try:
-            return await self._joined().calls.call(data)
+            return await self._require_runner().calls.call(data)
         except NotLeader as error:
             raise NoLeader(str(error)) from error
 
@@ -288,10 +288,10 @@ class RaftNode:
         return await self._member().operations.transfer_leadership(to)
 
     async def drop_fallback(self) -> None:
-        await self._joined().compaction.drop_fallback()
+        await self._require_runner().compaction.drop_fallback()
 
     async def compact(self, append: Callable[[], Awaitable[object]]) -> None:
-        await self._joined().compaction.compact(append)
+        await self._require_runner().compaction.compact(append)
 
     def join(self, address: tuple[str, int]) -> None:
         assert self._peers is not None, "not started"
@@ -340,7 +340,7 @@ class RaftNode:
             raise NotLeader(self._not_joined())
         return self.runner
 
-    def _joined(self) -> RaftRunner:
+    def _require_runner(self) -> RaftRunner:
         if self.runner is None or self._stopping:
             raise NoLeader(self._not_joined())
         return self.runner

@@ -55,7 +55,7 @@ class CopySource(Protocol):
 
 
 @contextmanager
-def _blocking(options: ReadOptions, freshness: Freshness) -> Iterator[float]:
+def _shared_wait(options: ReadOptions, freshness: Freshness) -> Iterator[float]:
     """Let identical requests join a blocking query. Yields its deadline in loop time."""
     deadline = asyncio.get_running_loop().time() + options.wait_s
     sharing = options.sharing if not options.min_index and options.max_stale_s is None else None
@@ -68,7 +68,7 @@ def _blocking(options: ReadOptions, freshness: Freshness) -> Iterator[float]:
             sharing.end()
 
 
-async def _woken(waiter: Waiter, deadline: float) -> bool:
+async def _await_change(waiter: Waiter, deadline: float) -> bool:
     """Wait for a change or the deadline. Return whether there is time left."""
     loop = asyncio.get_running_loop()
     timer = loop.call_at(deadline, waiter.future.end)
@@ -127,13 +127,13 @@ class CopyReader:
     async def _block(self, query: "StateQuery[Any]", options: ReadOptions) -> None:
         copy, permit = self._link.copy, options.permit
         generation = copy.generation
-        with _blocking(options, self._local.freshness) as deadline:
+        with _shared_wait(options, self._local.freshness) as deadline:
             while self.find(query).index <= options.index and copy.generation == generation:
                 if self._local.stopping or (permit is not None and not permit.is_current()):
                     return
                 waiter = self.watch.register(query.topics())
                 try:
-                    if not await _woken(waiter, deadline):
+                    if not await _await_change(waiter, deadline):
                         return
                 finally:
                     self.watch.remove(waiter)
@@ -185,12 +185,12 @@ class MergedRegistry:
         """The sum of the indexes falls when a link goes down, so a blocking query returns when it differs."""
         once, permissions = ReadOptions(options.mode, max_stale_s=options.max_stale_s), self._local.rights
         if options.index:
-            with _blocking(options, self._local.freshness) as deadline:
+            with _shared_wait(options, self._local.freshness) as deadline:
                 while not self._local.stopping and self._local.rights == permissions:
                     waiter = self._watch.register(query.topics())
                     try:
                         index = (await self._read(query, once)).index
-                        if index != options.index or not await _woken(waiter, deadline):
+                        if index != options.index or not await _await_change(waiter, deadline):
                             break
                     finally:
                         self._watch.remove(waiter)
@@ -247,13 +247,13 @@ class _MergedRows(NodeRows[tuple[str, Sequence[Any]], Any]):
     @staticmethod
     def _rows(part: tuple[str, Sequence[Any]]) -> Iterator[Any]:
         datacenter, rows = part
-        return (_renamed(row, datacenter) for row in rows) if datacenter else iter(rows)
+        return (_with_datacenter(row, datacenter) for row in rows) if datacenter else iter(rows)
 
 
-def _renamed(row: Any, datacenter: str) -> Any:
+def _with_datacenter(row: Any, datacenter: str) -> Any:
     """Return a record, or nested tuples of records, with the datacenter appended to the name of its node."""
     if isinstance(row, tuple):
-        return tuple([_renamed(one, datacenter) for one in row])
+        return tuple([_with_datacenter(one, datacenter) for one in row])
     if isinstance(row, Node):
         return replace(RemoteNode(*astuple(row)), name=f"{row.name}.{datacenter}", datacenter=datacenter)
     return replace(row, node=f"{row.node}.{datacenter}")

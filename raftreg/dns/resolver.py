@@ -155,7 +155,7 @@ class Resolver:
             case NodeDnsName():
                 return self._node(parsed_name, within, datacenter)
             case QueryDnsName():
-                return self._prepared(parsed_name, within)
+                return self._plan_prepared_query(parsed_name, within)
             case AddressDnsName():
                 return self._address(parsed_name.address, within)
             case NonTerminal():
@@ -211,7 +211,7 @@ class Resolver:
             tiers=((RecordGroup(record(within.name, kind, self._settings.node_ttl, address)),),)
         )
 
-    def _prepared(self, parsed_name: QueryDnsName, within: ZoneQuery) -> AnswerPlan:
+    def _plan_prepared_query(self, parsed_name: QueryDnsName, within: ZoneQuery) -> AnswerPlan:
         lookup = self._lookup
         if self._find_query is None:
             query = self._read(PreparedQueryFor(parsed_name.name))

@@ -50,11 +50,11 @@ class AclDuty:
         if lacks_mode:
             await registry.write(AclModeSet(self._mode, only_raises=True), as_leader=True)
             log.info("access control is %s: required by this node's acl setting", self._mode)
-        for accessor in self._expired()[:_REMOVED_MAX]:
+        for accessor in self._expired_tokens()[:_REMOVED_MAX]:
             await registry.write(TokenDelete(accessor), as_leader=True)
         return _POLL_S
 
-    def _expired(self) -> list[str]:
+    def _expired_tokens(self) -> list[str]:
         """Return the accessors of the tokens that can be deleted.
 
         A token that a wrong clock dated in the future is included once it has been observed for its whole lifetime.

@@ -156,7 +156,7 @@ class ClusterDuty:
                     "Role": "voter" if peer.voter else "standby" if peer.standby else "learner",
                     "Alive": is_alive,
                     "Lag": None if match is None else max(0, status.last_index - match),
-                    **_named(self._stats.get(peer.name)),
+                    **_measurements_json(self._stats.get(peer.name)),
                 }
             )
         return {
@@ -229,7 +229,7 @@ class QuotaDuty:
         return _QUOTA_S
 
 
-def _named(measurements: NodeStats | None) -> dict[str, object]:
+def _measurements_json(measurements: NodeStats | None) -> dict[str, object]:
     version, snapshot_index, free_bytes = measurements or (None, None, None)
     return {"Version": version, "SnapshotIndex": snapshot_index, "DiskFree": free_bytes}
 

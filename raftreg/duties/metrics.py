@@ -102,9 +102,9 @@ class _LeaderChanges:
         self.count = 0
         self._consensus = registry.consensus
         self._leader: str | None = None
-        registry.consensus.on_change(self._changed)
+        registry.consensus.on_change(self._on_raft_change)
 
-    def _changed(self) -> None:
+    def _on_raft_change(self) -> None:
         leader = self._consensus.status().leader_id
         if leader is not None and leader != self._leader:
             self.count += self._leader is not None

@@ -64,7 +64,7 @@ class LivenessDuty:
         self._leaving: dict[str, moves.Plan] = {}
         self._returning: dict[str, moves.Plan] = {}
         # The index of each lost member's records when nothing was left to do.
-        self._evacuated: dict[str, int] = {}
+        self._instances_moved_at: dict[str, int] = {}
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         # A restore discards the renewals that were seen, so clients need a full grace period to renew again.
@@ -98,7 +98,7 @@ class LivenessDuty:
                 silent_since[peer.name] = since
         node_index = self._registry.state.catalog.node_index
         for peer in status.peers:
-            if self._evacuated.get(peer.name) == node_index(peer.name):
+            if self._instances_moved_at.get(peer.name) == node_index(peer.name):
                 silent_since.pop(peer.name, None)
         for name in silent_since:
             self._returning.pop(name, None)
@@ -188,7 +188,7 @@ class LivenessDuty:
         else:
             await self._set_health(name, "critical", LOST)
             if self._has_grace:
-                self._evacuated[name] = index
+                self._instances_moved_at[name] = index
 
     async def _move_sessions(
         self, name: str, renewed_since: float | None, targets: Sequence[Host], is_removed: bool
@@ -267,7 +267,7 @@ class OwnNodeDuty:
             name=name,
             id=node_id,
             address=address,
-            tagged_addresses=_tagged(address),
+            tagged_addresses=_tagged_addresses(address),
             meta={"consul-network-segment": "", "consul-version": CONSUL},
         )
         self._service = Service(
@@ -350,7 +350,7 @@ def _api_meta(http_address: str, https_address: str) -> dict[str, str]:
     return {HTTP_META: http_address or f"https://{https_address}", HTTPS_META: https_address}
 
 
-def _tagged(address: str) -> dict[str, str]:
+def _tagged_addresses(address: str) -> dict[str, str]:
     """Return Consul's tagged addresses (lan, wan, lan_ipv4, ...) for an address."""
     tagged = {"lan": address, "wan": address}
     try:

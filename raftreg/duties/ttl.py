@@ -82,7 +82,7 @@ class TTLChecks:
         for key in self._deadlines.take_due(now, AT_ONCE_MAX):
             watched = self._watched[key]
             check = watched.check
-            output = _expired(watched.output)
+            output = _expiry_output(watched.output)
             due.append((key, CheckUpdate(check.node, check.id, "critical", output, check.modify_index)))
             self._expiring.add(key)
         return due
@@ -103,7 +103,7 @@ def key_of(check: Check) -> Key:
     return fold(check.node), check.id
 
 
-def _expired(output: str) -> str:
+def _expiry_output(output: str) -> str:
     """Return the output for an expired check, without nesting an earlier expiration message."""
     if not output or output.startswith(TTL_EXPIRED):
         return output or TTL_EXPIRED

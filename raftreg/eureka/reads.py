@@ -165,12 +165,12 @@ class EurekaReads:
     async def _list(self, registry: Registry, visibility: _Visibility, list_name: _ListName) -> _ListBody:
         """Return a list that is at least as new as the mirror is now."""
         stamp = self._stamp(list_name)
-        if body := self._cached(visibility, list_name, stamp):
+        if body := self._cached_body(visibility, list_name, stamp):
             return body
         if self._length(list_name) <= _SMALL_MAX:
             return self._add(visibility, list_name)
         async with self._large_queue:
-            if body := self._cached(_Visibility(registry), list_name, stamp):
+            if body := self._cached_body(_Visibility(registry), list_name, stamp):
                 return body
             if self._last_large is not None:
                 await self._last_large.is_idle.wait()
@@ -188,7 +188,7 @@ class EurekaReads:
             return len(self._mirror.apps.get(list_name.name, ()))
         return len(self._mirror.changed) if list_name.kind == "delta" else self._mirror.instance_count
 
-    def _cached(self, visibility: _Visibility, list_name: _ListName, stamp: _Stamp) -> _ListBody | None:
+    def _cached_body(self, visibility: _Visibility, list_name: _ListName, stamp: _Stamp) -> _ListBody | None:
         body = self._bodies.get((list_name, visibility.key))
         return body if body is not None and body.stamp >= stamp else None
 

@@ -23,11 +23,11 @@ def request_target(path: str, parameters: Mapping[str, object]) -> str:
         for key, value in parameters.items()
         if value is not None and value is not False
     )
-    target = _CLEANED.sub(_escaped, quote(path, safe="/", errors="surrogateescape"))
+    target = _CLEANED.sub(_percent_encode, quote(path, safe="/", errors="surrogateescape"))
     return target + (f"?{query}" if query else "")
 
 
-def _escaped(found: re.Match[str]) -> str:
+def _percent_encode(found: re.Match[str]) -> str:
     return "".join(f"%{ord(letter):02X}" for letter in found[0])
 
 

@@ -247,7 +247,9 @@ def _yaml(text: str) -> Sequence[object]:
         _check_yaml_events(yaml.parse(text, _yaml_loader()))
         return [one for one in yaml.load_all(text, _yaml_loader()) if one is not _EMPTY] or [None]
     except yaml.MarkedYAMLError as error:
-        raise InvalidDocument(_marked(error.problem_mark), f"not valid YAML: {error.problem}") from None
+        raise InvalidDocument(
+            _position_text(error.problem_mark), f"not valid YAML: {error.problem}"
+        ) from None
     # PyYAML raises the built-in errors for a value that contradicts its tag, such as `!!bool maybe`.
     except (yaml.YAMLError, LookupError, AttributeError, TypeError, OverflowError) as error:
         raise InvalidDocument(_pointer(()), f"not valid YAML: {error}") from None
@@ -279,7 +281,7 @@ def _yaml_loader() -> Any:
     return loader
 
 
-def _marked(mark: Any) -> str:
+def _position_text(mark: Any) -> str:
     return _pointer(()) if mark is None else f"line {mark.line + 1}, column {mark.column + 1}"
 
 
@@ -324,7 +326,7 @@ def _check_yaml_events(events: Iterable[Any]) -> None:
             size += 1
             problem = _TOO_DEEP if len(stack) > DEPTH_MAX + 1 else ""
         if problem:
-            raise InvalidDocument(_marked(event.start_mark), problem)
+            raise InvalidDocument(_position_text(event.start_mark), problem)
 
 
 _PARSERS: Final[dict[str, Callable[[str], Sequence[object]]]] = {

@@ -134,12 +134,12 @@ class _Parser:
     def _block(self, name: str) -> Any:
         token = self._take()
         if token.kind in ("word", "text") and self._labels:
-            return self._nested(token, lambda: self._build([(_name(token), self._block(name))]))
+            return self._read_nested(token, lambda: self._build([(_name(token), self._block(name))]))
         if token.kind == "text":
             _fail(token.line, f"{name} takes no label: write {name} {{ name = {token.text} ... }}")
         if token.text != "{" or token.kind != "sign":
             _fail(token.line, f"expected = or {{ after {name}, got {token.text}")
-        return self._nested(token, lambda: self.members("}"))
+        return self._read_nested(token, lambda: self.members("}"))
 
     def _value(self) -> Any:
         token = self._take()
@@ -153,9 +153,9 @@ class _Parser:
             case "word", "true" | "false":
                 return token.text == "true"
             case "sign", "{":
-                return self._nested(token, lambda: self.members("}"))
+                return self._read_nested(token, lambda: self.members("}"))
             case "sign", "[":
-                return self._nested(token, self._elements)
+                return self._read_nested(token, self._elements)
         return _fail(token.line, f"expected a value, got {token.text}; strings need double quotes")
 
     def _elements(self) -> list[Any]:
@@ -169,7 +169,7 @@ class _Parser:
                 break
         return found
 
-    def _nested(self, token: _Token, read: Callable[[], T]) -> T:
+    def _read_nested(self, token: _Token, read: Callable[[], T]) -> T:
         if self._depth == DEPTH_MAX:
             _fail(token.line, "nested too deeply")
         self._depth += 1

@@ -33,10 +33,10 @@ _MASK: Final = b"__"
 
 def without_strings(text: bytes) -> bytes:
     """Return JSON text with all strings removed."""
-    return b"".join(_unescaped(text).split(b'"')[::2])
+    return b"".join(_mask_escapes(text).split(b'"')[::2])
 
 
-def _unescaped(text: bytes) -> bytes:
+def _mask_escapes(text: bytes) -> bytes:
     """Mask the escapes that could hide the end of a string."""
     return text.replace(b"\\\\", _MASK).replace(b'\\"', _MASK) if b"\\" in text else text
 
@@ -45,7 +45,7 @@ def check_text(body: bytes, values_max: int = VALUES_MAX, containers_max: int = 
     """Return whether the nesting is within DEPTH_MAX. Raises Refused (413) if the body exceeds another limit."""
     if b"\\" in body and body.count(b"\\") > ESCAPES_MAX:
         raise _too_many("escape sequences", ESCAPES_MAX)
-    text, quotes, outside = _unescaped(body), 0, []
+    text, quotes, outside = _mask_escapes(body), 0, []
     # In chunks, because allocating all strings at once takes twice as long.
     for at in range(0, len(text), _CHUNK_BYTES):
         parts = text[at : at + _CHUNK_BYTES].split(b'"')

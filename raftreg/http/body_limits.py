@@ -199,7 +199,7 @@ class BodyReader:
             return _too_large(declared, limit, setting)
         is_complete = content.is_eof()  # The body arrived with the headers, as it usually does.
         if not is_complete and declared is not None and declared > SMALL_BODY:
-            rejection = await self._admitted(request, declared)
+            rejection = await self._check_admission(request, declared)
             if rejection is not None:
                 return rejection
         if "Expect" in incoming.headers and incoming.transport is not None:
@@ -209,7 +209,7 @@ class BodyReader:
             return None if len(request.body) <= limit else _too_large(len(request.body), limit, setting)
         return await self._read_chunks(incoming, request, (limit, setting), pause_s)
 
-    async def _admitted(self, request: Request, size: int) -> Response | None:
+    async def _check_admission(self, request: Request, size: int) -> Response | None:
         return None if self._admit is None else await self._admit(request, size)
 
     async def _read_chunks(
@@ -235,7 +235,7 @@ class BodyReader:
             if incoming.content_length is None and (
                 before <= SMALL_BODY < size or before <= UNCOUNTED < size
             ):
-                rejection = await self._admitted(request, size)
+                rejection = await self._check_admission(request, size)
                 if rejection is not None:
                     return rejection
             if size > UNCOUNTED and request.forwarded_to:  # The other datacenter applies the limits.

@@ -213,7 +213,7 @@ class HttpConnection(asyncio.Protocol):
             self._feed_aiohttp(data)
             return
         self._request = request
-        if not (request.key and self._reuse(self._loop.time())):
+        if not (request.key and self._serve_cached(self._loop.time())):
             self._run(request)
 
     def _feed_aiohttp(self, data: bytes) -> None:
@@ -239,10 +239,10 @@ class HttpConnection(asyncio.Protocol):
 
     # Response cache and shared waits
 
-    def _reuse(self, since: float, *, is_fresh: bool = False) -> bool:
+    def _serve_cached(self, since: float, *, is_fresh: bool = False) -> bool:
         """Serve the request from the cache, or join a blocking query with its key. Return False if neither exists.
 
-        If the local state is not fresh enough for the consistency mode, this continues in `_checked`.
+        If the local state is not fresh enough for the consistency mode, this continues in `_on_freshness`.
         """
         cache, key = self._server.known, self._request.key
         cached = cache.find(key)
@@ -253,7 +253,7 @@ class HttpConnection(asyncio.Protocol):
                 cached.count(self._loop.time() - since)
             else:
                 self._requested_at = since
-                cached.read.when_fresh(self._checked)
+                cached.read.when_fresh(self._on_freshness)
             return True
         wait = cache.waits.open.get(key)
         if wait is None or not wait.admits(since):
@@ -263,15 +263,15 @@ class HttpConnection(asyncio.Protocol):
             self._joined = wait
             wait.join(self._on_wait_finished)
         else:
-            wait.when_fresh(self._checked)
+            wait.when_fresh(self._on_freshness)
         return True
 
-    def _checked(self, is_fresh: bool) -> None:
-        """Continue `_reuse` after the freshness check. If that failed, run the handler."""
+    def _on_freshness(self, is_fresh: bool) -> None:
+        """Continue `_serve_cached` after the freshness check. If that failed, run the handler."""
         if self._requested_at is None:
             return
         since, self._requested_at = self._requested_at, None
-        if not (is_fresh and self._reuse(since, is_fresh=True)):
+        if not (is_fresh and self._serve_cached(since, is_fresh=True)):
             self._run(self._request)
         if self._held:
             self._take_held()
@@ -309,7 +309,7 @@ class HttpConnection(asyncio.Protocol):
     def _wait(self, response: EncodedResponse | Pending[EncodedResponse]) -> None:
         """Send a pending or chunked response: from a `Wake` callback if possible, otherwise from a task."""
         pending = response if isinstance(response, Pending) else later(response)
-        if pending.when_woken(partial(self._woken, pending)):
+        if pending.when_woken(partial(self._on_wakeup, pending)):
             self._pending_response = pending
         else:
             self._begin_task(pending)
@@ -318,7 +318,7 @@ class HttpConnection(asyncio.Protocol):
         self._pending_response = self._loop.create_task(self._respond_later(pending), context=pending.context)
         self._pending_response.add_done_callback(pending.close)
 
-    def _woken(self, pending: Pending[EncodedResponse]) -> None:
+    def _on_wakeup(self, pending: Pending[EncodedResponse]) -> None:
         """Resume a request that waited for a change. Must not raise, because the caller is applying a Raft command."""
         if self._pending_response is not pending:
             return
@@ -329,14 +329,14 @@ class HttpConnection(asyncio.Protocol):
                 self._wait(response)
                 return
             self._send(response)
-            self._waited()
+            self._end_wait()
             if self._held:
                 self._take_held()
         except Exception as error:
-            self._waited()
+            self._end_wait()
             self._fail(error)
 
-    def _waited(self) -> None:
+    def _end_wait(self) -> None:
         """Clear the pending request, and wake the requests that joined it."""
         shared, self._pending_response, self._owned = self._owned, None, None
         if shared is not None:
@@ -346,7 +346,7 @@ class HttpConnection(asyncio.Protocol):
         """Cancel the pending request."""
         if (handling := self._pending_response) is not None:
             if isinstance(handling, Pending):
-                self._waited()
+                self._end_wait()
             handling.cancel()
 
     async def _respond_later(self, pending: Pending[EncodedResponse]) -> None:
@@ -361,7 +361,7 @@ class HttpConnection(asyncio.Protocol):
             self._fail(error)
             return
         finally:
-            self._waited()
+            self._end_wait()
         self._send(response)
         if self._held:
             self._take_held()
@@ -389,7 +389,7 @@ class HttpConnection(asyncio.Protocol):
         request, transport = self._request, self._transport
         if transport.is_closing():
             return
-        transport.write(_addressed(response, request) if request.id or request.closes else response)
+        transport.write(_add_request_headers(response, request) if request.id or request.closes else response)
         if request.closes:
             self._close()
         elif request.body:  # An idle connection must not hold it.
@@ -402,7 +402,7 @@ class HttpConnection(asyncio.Protocol):
         try:
             for number, chunk in enumerate(chunks):
                 await scheduler.run(
-                    partial(self._write, chunk if number else _addressed(chunk, self._request))
+                    partial(self._write, chunk if number else _add_request_headers(chunk, self._request))
                 )
                 transfer.waiting -= len(chunk)
                 if self._writable is not None:
@@ -524,7 +524,7 @@ class HttpConnection(asyncio.Protocol):
         if self._joined is not None:
             self._joined.leave(self._on_wait_finished)
             self._on_wait_finished(self._joined)
-        self._checked(False)
+        self._on_freshness(False)
         if isinstance(self._pending_response, Pending):
             self._pending_response.when_woken(None)
             self._begin_task(self._pending_response)
@@ -535,7 +535,7 @@ class HttpConnection(asyncio.Protocol):
         self._close()
 
 
-def _addressed(response: bytes, request: RawRequest) -> bytes:
+def _add_request_headers(response: bytes, request: RawRequest) -> bytes:
     """Insert the headers that differ between requests with the same key. The audit log may have chosen another ID."""
     fields = b""
     if request.id and response.find(_ID_FIELD, 0, response.find(b"\r\n\r\n")) < 0:

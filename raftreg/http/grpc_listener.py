@@ -177,7 +177,7 @@ class IncomingCall:
         if before + size > PENDING_BYTES_MAX:
             limit = f"the pending requests of a connection may have up to {PENDING_BYTES_MAX} bytes"
             self.reject(f"{limit}: send fewer at once")
-        elif _counted(before + size) and not budget.make_room(size, self):
+        elif _budgeted_bytes(before + size) and not budget.make_room(size, self):
             self.reject("too many large requests are in flight: retry later")
         elif self._failure is None:  # Making room may have rejected this very call.
             self._release(-size)
@@ -188,7 +188,9 @@ class IncomingCall:
         before = connection.pending_bytes
         self._reserved -= size
         connection.pending_bytes -= size
-        connection.listener.budgets.grpc_requests.used += _counted(before - size) - _counted(before)
+        connection.listener.budgets.grpc_requests.used += _budgeted_bytes(before - size) - _budgeted_bytes(
+            before
+        )
 
     # The interface of grpclib's `Buffer`, which has no limits and costs 300 bytes for each frame.
 
@@ -207,7 +209,7 @@ class IncomingCall:
         return size
 
 
-def _counted(pending_bytes: int) -> int:
+def _budgeted_bytes(pending_bytes: int) -> int:
     """Return the part of a connection's requests that the shared budget covers. Small requests never need it."""
     return max(0, pending_bytes - body_limits.UNCOUNTED)
 
@@ -409,13 +411,13 @@ class _Connection(H2Protocol, AbstractHandler):
         call = IncomingCall(self, stream.id, relevant)
         stream.buffer = cast("Buffer", call)
         arguments = self.listener.handlers, stream, list(relevant.items()), _CODEC, None, _EVENTS
-        # A task that is cancelled before it begins would not release its stream, so `_ended` does that.
+        # A task that is cancelled before it begins would not release its stream, so `_on_call_done` does that.
         task = self.tasks[stream] = asyncio.create_task(request_handler(*arguments, lambda: None))
-        task.add_done_callback(partial(self._ended, stream, call, release_stream))
+        task.add_done_callback(partial(self._on_call_done, stream, call, release_stream))
         if self._idle is not None:
             self._idle.cancel()
 
-    def _ended(
+    def _on_call_done(
         self, stream: H2Stream, call: IncomingCall, release_stream: Callable[[], None], _: asyncio.Task[None]
     ) -> None:
         del self.tasks[stream]

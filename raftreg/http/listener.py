@@ -235,7 +235,7 @@ class Listener:
             request.shared = plain.shared
         response = await self._handler(request)
         if response.large is not None:
-            response = await self._completed(request, response, response.large)
+            response = await self._finish_body(request, response, response.large)
         assert response.stream is None
         lines = _LINES_BELOW_V1[self._policy()] if raw_path[:4] == "/v1/" else _LINES
         if (chunks := response.pieces) is not None:
@@ -292,7 +292,7 @@ class Listener:
             else:
                 response = await self._handler(request)
             if response.large is not None:
-                response = await self._completed(request, response, response.large)
+                response = await self._finish_body(request, response, response.large)
         finally:
             self._bodies.release(request)
         _add_server_headers(request, response, self._policy())
@@ -308,7 +308,9 @@ class Listener:
                 incoming, response, self._responses.hold(response.pieces, request.connection)
             )
         # This server never changes the protocol, but aiohttp's parser may have switched already.
-        return _outgoing(incoming, request, response, is_last=is_in_reserve or "Upgrade" in incoming.headers)
+        return _to_aiohttp(
+            incoming, request, response, is_last=is_in_reserve or "Upgrade" in incoming.headers
+        )
 
     @contextlib.contextmanager
     def _cancelled_on_stop(self) -> Iterator[None]:
@@ -340,9 +342,9 @@ class Listener:
         if self._on_refusal is not None and refusal.status >= 400:
             self._on_refusal(request, refusal)
         _add_server_headers(request, refusal, self._policy())
-        return _outgoing(incoming, request, refusal, is_last=True)
+        return _to_aiohttp(incoming, request, refusal, is_last=True)
 
-    async def _completed(self, request: Request, response: Response, large: LargeBody) -> Response:
+    async def _finish_body(self, request: Request, response: Response, large: LargeBody) -> Response:
         """Encode the rest of a large body into `response.pieces`, gzipped if the client accepts that."""
         compressed = _accepts_gzip(request.headers.get("Accept-Encoding", ""))
         response.headers["Vary"] = "Accept-Encoding"
@@ -483,7 +485,7 @@ def _encode_body(request: Request, response: Response) -> bytes:
     return body
 
 
-def _outgoing(
+def _to_aiohttp(
     incoming: web.BaseRequest, request: Request, response: Response, *, is_last: bool
 ) -> web.StreamResponse:
     """Convert the response to aiohttp's type. `is_last` closes the connection after it."""

@@ -96,11 +96,11 @@ def _ip_of(text: str) -> IPv4Address | IPv6Address | None:
 
 def _hops(headers: Mapping[str, str]) -> Iterator[str]:
     """Yield the forwarded addresses, nearest first. `Forwarded` counts only without `X-Forwarded-For`."""
-    if listed := _joined(headers, "x-forwarded-for"):
+    if listed := _join_header(headers, "x-forwarded-for"):
         yield from map(str.strip, reversed(listed.split(",")))
         return
     element = ""
-    for part in reversed(_ESCAPE.sub("", _joined(headers, "forwarded")).split(",")):
+    for part in reversed(_ESCAPE.sub("", _join_header(headers, "forwarded")).split(",")):
         element = part + element
         # With an odd number of quotation marks, the comma was inside a quoted value.
         if element.count('"') % 2 == 0:
@@ -111,7 +111,7 @@ def _hops(headers: Mapping[str, str]) -> Iterator[str]:
         yield ""
 
 
-def _joined(headers: Mapping[str, str], name: str) -> str:
+def _join_header(headers: Mapping[str, str], name: str) -> str:
     """Return the end of a header's lines as one list. A value that is cut off is made invalid."""
     text = ",".join(value[-_HEADER_MAX - 1 :] for given, value in headers.items() if given.lower() == name)
     return text if len(text) <= _HEADER_MAX else "?" + text[-_HEADER_MAX:]

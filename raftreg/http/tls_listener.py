@@ -140,7 +140,7 @@ class TlsListener:
             self._handshakes.add(task)
             self._silent[connection] = task, loop.time()
             self._budget.borrowed += _DESCRIPTORS
-            task.add_done_callback(partial(self._ended, connection))
+            task.add_done_callback(partial(self._on_handshake_done, connection))
 
     def _make_room(self, now: float) -> None:
         """Drop the connections that have sent nothing, if others have been waiting for long."""
@@ -150,7 +150,7 @@ class TlsListener:
                 if now - since >= _SILENT_S:
                     task.cancel()
 
-    def _ended(self, connection: socket.socket, task: asyncio.Task[None]) -> None:
+    def _on_handshake_done(self, connection: socket.socket, task: asyncio.Task[None]) -> None:
         self._handshakes.remove(task)
         self._budget.borrowed -= _DESCRIPTORS
         if self._silent.pop(connection, None) is not None:

@@ -70,28 +70,28 @@ class _Reader:
         self.errors: list[str] = []
         self.unknown: dict[str, None] = {}
         plain: dict[str, list[object]] = {}
-        for given, value in _parsed(text):
+        for given, value in _parse_document(text):
             word = given.lower()
             if value is None:
                 continue
             if word in PLAIN:
                 plain.setdefault(word, []).append(value)
             elif word.removesuffix(_PREFIX) in NAMED:
-                self._named(word, value)
+                self._add_named_rules(word, value)
             else:
                 self._unknown(given, value)
         for word, values in plain.items():
             self._add(word, "", [value for value in values if value != ""])
         del self.errors[1:]  # Only the first is reported, and this object is cached.
 
-    def _named(self, word: str, value: object) -> None:
+    def _add_named_rules(self, word: str, value: object) -> None:
         for names in _elements(value):
             if not isinstance(names, tuple):
-                self._malformed(f"{word} needs a name and a block")
+                self._add_parse_error(f"{word} needs a name and a block")
                 continue
             for name, blocks in names:
                 if blocks == [] or (name.lower() == "policy" and isinstance(blocks, str)):
-                    self._malformed(f"{word} needs a name and a block")
+                    self._add_parse_error(f"{word} needs a name and a block")
                 for block in _elements(blocks):
                     self._block(word, name, block if isinstance(block, tuple) else [("policy", block)])
 
@@ -101,7 +101,7 @@ class _Reader:
             if field.lower() == "policy":
                 levels.append(value)
             elif field.lower() != "intentions" or not word.startswith("service"):
-                self._malformed(f"unknown field {_quoted(field)} in {word} {_quoted(name)}")
+                self._add_parse_error(f"unknown field {_quoted(field)} in {word} {_quoted(name)}")
             elif value not in ("", None):
                 self._level(f"{word} intentions", value)
         if not levels:
@@ -115,9 +115,9 @@ class _Reader:
             return
         level = DENY if DENY in levels else levels[-1]
         if DENY < level < max(levels):
-            self._malformed(f"{word} is given conflicting levels: keep one of them")
+            self._add_parse_error(f"{word} is given conflicting levels: keep one of them")
         resource = word.removesuffix(_PREFIX)
-        self.rules.append(AclRule(resource, _folded(resource, name), word != resource, level))
+        self.rules.append(AclRule(resource, _fold_name(resource, name), word != resource, level))
 
     def _level(self, word: str, given: object) -> int:
         level = LEVELS.get(given.lower()) if isinstance(given, str) else None
@@ -130,12 +130,14 @@ class _Reader:
         self.unknown[given] = None
         scope = given.lower().removesuffix(_PREFIX)
         if scope in _SCOPES:
-            self._malformed(f"{scope}s are not supported: move the rules out of the {given} block")
+            self._add_parse_error(f"{scope}s are not supported: move the rules out of the {given} block")
         elif given.lower() not in _ABSENT and _denies(value):
             advice = f"use {', '.join(PLAIN)}, or one of {', '.join(NAMED)} with or without {_PREFIX}"
-            self._malformed(f"unknown resource {_quoted(given)}, so its deny rule would be ignored: {advice}")
+            self._add_parse_error(
+                f"unknown resource {_quoted(given)}, so its deny rule would be ignored: {advice}"
+            )
 
-    def _malformed(self, why: str) -> None:
+    def _add_parse_error(self, why: str) -> None:
         self.errors.append(f"Failed to parse ACL rules: {why}")
 
 
@@ -144,7 +146,7 @@ def _read(text: str) -> _Reader:
     return _Reader(text)
 
 
-def _parsed(text: str) -> Iterable[tuple[str, object]]:
+def _parse_document(text: str) -> Iterable[tuple[str, object]]:
     """Parse HCL or JSON. Objects become tuples of pairs, to preserve repeated names."""
     from raftreg.formats.hcl import parse_members  # imported late, for a faster start
 
@@ -184,7 +186,7 @@ def _quoted(value: object) -> str:
     return json.dumps(value)[:_QUOTED_MAX]
 
 
-def _folded(resource: str, name: str) -> str:
+def _fold_name(resource: str, name: str) -> str:
     return name if resource in _CASED else name.lower()
 
 

@@ -63,17 +63,19 @@ def render(query: PreparedQuery, name: str) -> PreparedQuery:
     def put(field: str) -> Put:
         def of(text: str) -> str:
             try:
-                return _filled(text, values)
+                return _interpolate(text, values)
             except _Wrong as wrong:
                 message = f"Bad {wrong.kind} '{text}' in {field}: {wrong.why}"
                 raise Refused(500, f"failed compiling template: {message}") from None
 
         return of
 
-    return replace(query, service=_rendered(query.service, put, query.template.remove_empty_tags))
+    return replace(query, service=_render_service(query.service, put, query.template.remove_empty_tags))
 
 
-def _rendered(service: ServiceQuery, put: Callable[[str], Put], remove_empty_tags: bool) -> ServiceQuery:
+def _render_service(
+    service: ServiceQuery, put: Callable[[str], Put], remove_empty_tags: bool
+) -> ServiceQuery:
     tags = _each(service.tags, put("Service.Tags"))
     if tags is not None and remove_empty_tags:
         tags = tuple(tag for tag in tags if tag)
@@ -117,7 +119,7 @@ def _values(query: PreparedQuery, name: str) -> _Values:
     return _Values(variables, found or ())
 
 
-def _filled(text: str, values: _Values) -> str:
+def _interpolate(text: str, values: _Values) -> str:
     """Interpolate the `${...}` expressions in a string."""
     parts = []
     at = 0

@@ -32,7 +32,7 @@ class LeaderChanges:
         self._waiters: dict[asyncio.Future[None], None] = {}  # in arrival order
         self._timer: asyncio.TimerHandle | None = None
         self._scopes: set[asyncio.Timeout] = set()
-        consensus.on_change(self._changed)
+        consensus.on_change(self._on_raft_change)
 
     async def pause(self) -> None:
         """Wait until the role or the leader changes, or for RETRY_S if a leader is known.
@@ -77,7 +77,7 @@ class LeaderChanges:
         except TimeoutError:
             raise OutcomeUnknown("the leader changed before it responded") from None
 
-    def _changed(self) -> None:
+    def _on_raft_change(self) -> None:
         self._wake()
         now = asyncio.get_running_loop().time() if self._scopes else 0.0
         for scope in self._scopes:

@@ -120,7 +120,9 @@ def _add(
             raise Refused(409, f"{peer.name} is {role}: remove it, then add it with --standby")
         return MemberChange("add", peer.id, standby=is_standby(peer))
     if not pending:
-        raise NoPendingNode(f'no node "{request.which}" waits to be added ({_waiting(status)}): {_START_IT}')
+        raise NoPendingNode(
+            f'no node "{request.which}" waits to be added ({_pending_text(status)}): {_START_IT}'
+        )
     node = _one(request.which, pending)
     namesakes = [peer for peer in status.peers if peer.name.lower() == node.name.lower()]
     if namesakes:
@@ -155,7 +157,7 @@ def _substitute(status: Status, old: PeerStatus, by: str) -> NodeStatus:
         raise Refused(409, f"{present[0].name} is a member already: once it is a voter, remove {old.name}")
     hint = "" if by else f", or name another pending node: replace {old.name} NEW"
     raise NoPendingNode(
-        f'no node "{named}" waits to replace {old.name} ({_waiting(status)}): {_START_IT}{hint}'
+        f'no node "{named}" waits to replace {old.name} ({_pending_text(status)}): {_START_IT}{hint}'
     )
 
 
@@ -196,7 +198,7 @@ def _one(which: str, found: Sequence[K]) -> K:
     return found[0]
 
 
-def _waiting(status: Status) -> str:
+def _pending_text(status: Status) -> str:
     names = _names(status.strangers)
     return f"pending: {', '.join(names)}" if names else "none is pending"
 

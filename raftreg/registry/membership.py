@@ -127,7 +127,7 @@ class Membership:
         """Return the leader's view of the members, their progress and the pending nodes. Raises NoLeader."""
         self._require_membership()
         status, warnings = _fields(await self._leader_rpc.tell(_VIEW, None), 2)
-        return MembersView(_unpacked(status), tuple(map(str, warnings)))
+        return MembersView(_unpack_status(status), tuple(map(str, warnings)))
 
     def _require_membership(self) -> None:
         """Raise Refused if this node is not a member, since it then has no leader to call."""
@@ -141,7 +141,7 @@ class Membership:
             raise Refused(409, f"{outside}; ask a node that is a member{where}")
 
     # -- on the leader --
-    def _leading(self) -> Status:
+    def _leader_status(self) -> Status:
         status = self._consensus.status()
         if status.role != "leader":
             raise NotLeader("this node is not the leader")
@@ -149,7 +149,7 @@ class Membership:
 
     async def _on_resolve(self, caller: str, payload: object) -> object:
         kind, which, by, standby, force = _fields(payload, 5)
-        self._leading()
+        self._leader_status()
         await self._consensus.read_index(confirm=True)
         step = await self._step(
             MemberChangeRequest(
@@ -164,7 +164,7 @@ class Membership:
         end = loop.time() + self._call_timeout_s
         while True:
             try:
-                return resolve(self._leading(), change_request)
+                return resolve(self._leader_status(), change_request)
             except NoPendingNode:
                 if loop.time() >= end:
                     raise
@@ -173,28 +173,28 @@ class Membership:
     async def _on_change(self, caller: str, payload: object) -> object:
         kind, member, old, standby = _fields(payload, 4)
         step = MemberChange(kind, str(member), str(old), bool(standby))
-        self._leading()
+        self._leader_status()
         await self._consensus.read_index(confirm=True)
-        await self._settled()
+        await self._await_config_commit()
         if kind == "add" and not standby:
             self.called.add(step.member)
-        status = self._leading()
+        status = self._leader_status()
         if status.members_committed and is_done(status, step):
             return [False, []]  # An uncommitted configuration does not count: it may be rolled back.
         await self._consensus.change_members(step)
         return [True, self._warnings() if kind in ("promote", "remove") else []]
 
-    async def _settled(self) -> None:
+    async def _await_config_commit(self) -> None:
         """Wait until the current configuration is committed. Raft allows only one change at a time."""
         loop = asyncio.get_running_loop()
         end = loop.time() + _SETTLE_S
         while True:
-            if self._leading().members_committed or loop.time() >= end:
+            if self._leader_status().members_committed or loop.time() >= end:
                 return
             await asyncio.sleep(_POLL_S)
 
     async def _on_resolve_successor(self, caller: str, payload: object) -> object:
-        status = self._leading()
+        status = self._leader_status()
         await self._consensus.read_index(confirm=True)
         return [status.id, voter_called(status, str(payload)) if payload else ""]
 
@@ -204,13 +204,13 @@ class Membership:
         Returns the id of the present leader.
         """
         before, successor = map(str, _fields(payload, 2))
-        status = self._leading()
+        status = self._leader_status()
         if successor == status.id or (not successor and before != status.id):
             return status.id  # An earlier attempt transferred it.
         return await self._consensus.transfer_leadership(successor or None)
 
     async def _on_view(self, caller: str, payload: object) -> object:
-        return [_packed(self._leading()), self._warnings()]
+        return [_pack_status(self._leader_status()), self._warnings()]
 
     def _warnings(self) -> list[str]:
         return warnings_on(self._consensus.status())
@@ -255,7 +255,7 @@ _STATUS: Final = (
 )  # fmt: skip
 
 
-def _packed(status: Status) -> dict[str, object]:
+def _pack_status(status: Status) -> dict[str, object]:
     """Encode a status for the wire. Fields are keyed by name, so that newer releases can add more."""
     return {name: getattr(status, name) for name in _STATUS} | {
         "peers": [{name: getattr(peer, name) for name in _PEER} for peer in status.peers],
@@ -263,7 +263,7 @@ def _packed(status: Status) -> dict[str, object]:
     }
 
 
-def _unpacked(value: object) -> Status:
+def _unpack_status(value: object) -> Status:
     try:
         fields = cast("dict[str, Any]", value)
         return Status(

@@ -123,9 +123,9 @@ class ReadRounds:
         assert joined is not None
         task = asyncio.get_running_loop().create_task(self._run([joined]))
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_round_done)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_round_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if self._round_timer is not None and not task.cancelled():
             self._round_timer.cancel()
@@ -336,7 +336,7 @@ class Reader:
                     self._schedule_removal_check()
                 waiter = self._watch.register(topics + beside)
                 try:
-                    if not await self._woken(waiter, deadline):
+                    if not await self._await_change(waiter, deadline):
                         return self._results.find(query)
                 finally:
                     self._watch.remove(waiter)
@@ -366,7 +366,7 @@ class Reader:
         elif len(self._watch):
             self._schedule_removal_check()
 
-    async def _woken(self, waiter: Waiter, deadline: float) -> bool:
+    async def _await_change(self, waiter: Waiter, deadline: float) -> bool:
         """Return whether the waiter was woken before the deadline (in loop time)."""
         timer = asyncio.get_running_loop().call_at(deadline, _expire, waiter.future)
         try:
@@ -384,7 +384,7 @@ class Reader:
         while self._state.index < index:
             waiter = self._watch.register((EVERY_COMMAND,))
             try:
-                if self.stopping or not await self._woken(waiter, deadline):
+                if self.stopping or not await self._await_change(waiter, deadline):
                     at = self._state.index
                     raise Refused(500, f"min-index {index} was not reached in time: this node is at {at}")
             finally:

@@ -29,12 +29,12 @@ from raftreg.state.commands import (
     ACLS_OFF,
     Command,
     Failed,
+    KeyRulesChanged,
     Ok,
     Outdated,
     PermissionsChanged,
     Precondition,
     Result,
-    RulesChanged,
     Transaction,
     WriteRequest,
     precondition_of,
@@ -152,7 +152,7 @@ class Registry:
         state = self.state
         for _ in range(_VALIDATIONS_MAX):
             if request_id is not None:
-                request_id = self._current_id(request_id, RulesChanged)
+                request_id = self._current_id(request_id, KeyRulesChanged)
             checked = with_author(command, author)
             if needs_rules(state, command):
                 rules_index = state.kv_rules.changed
@@ -169,7 +169,7 @@ class Registry:
             )
             if not isinstance(result, Failed):
                 return result
-            if not isinstance(result.error(), RulesChanged):
+            if not isinstance(result.error(), KeyRulesChanged):
                 raise result.error()
         raise Overloaded("the rules for keys kept changing: try again")
 

@@ -60,12 +60,12 @@ class FetchReporter:
         if target is None or not target.modify_index <= index <= self._state.index:
             return False
         bits = sum(1 << place for place, change in enumerate(rollout.changes) if was_read(change.key))
-        restarts = bool(target.fetched) and (
+        is_new_reader = bool(target.fetched) and (
             table.find_reader(catalog, rollout, target.read_as, target.client) is not target
         )
-        if not bits & ~(0 if restarts else bits_of(target.fetched)):
+        if not bits & ~(0 if is_new_reader else bits_of(target.fetched)):
             return False
-        fetch = TargetFetch(rollout.id, target.name, bytes_of(bits), instance, client, index, restarts)
+        fetch = TargetFetch(rollout.id, target.name, bytes_of(bits), instance, client, index, is_new_reader)
         earlier = self._pending.get((rollout.id, target.name))
         if earlier is not None and earlier.index >= target.modify_index:
             fetch = replace(earlier, fetched=bytes_of(bits | bits_of(earlier.fetched)))

@@ -438,7 +438,7 @@ class Writer:
         loop = asyncio.get_running_loop()
         task = loop.create_task(self._run(attempts))
         # runs even if cancelled before it starts
-        task.add_done_callback(partial(self._ended, attempts, attempts.open))
+        task.add_done_callback(partial(self._on_batch_done, attempts, attempts.open))
         self._batches_in_flight[attempts] = task, loop.time() + self._timeout_s
         if self._timer is None:
             self._timer = loop.call_later(self._timeout_s, self._time_out)
@@ -467,7 +467,7 @@ class Writer:
             attempts.give_up(STOPPING)
             raise
 
-    def _ended(self, attempts: Attempts, batch: list[PendingWrite], _: object) -> None:
+    def _on_batch_done(self, attempts: Attempts, batch: list[PendingWrite], _: object) -> None:
         del self._batches_in_flight[attempts]
         self._commands_in_flight -= len(batch)
         self._bytes_in_flight -= sum([len(write.data) for write in batch])

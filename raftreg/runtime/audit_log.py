@@ -185,7 +185,7 @@ class AuditFile:
             for number in range(self._options.files_max, 0, -1):
                 with suppress(FileNotFoundError):
                     os.replace(f"{path}.{number - 1}" if number > 1 else path, f"{path}.{number}")
-            self._replace_file(_opened(self._options))
+            self._replace_file(_open_file(self._options))
         except OSError as error:
             self._log_once("rotation", f"the audit log {path} cannot be rotated, and grows: {error.strerror}")
             return False
@@ -199,7 +199,7 @@ class AuditFile:
                 if os.path.samestat(os.fstat(self._file), os.stat(self._options.file)):
                     return
             self._replace_file(-1)
-        self._replace_file(_opened(self._options))
+        self._replace_file(_open_file(self._options))
 
     def _replace_file(self, file: int) -> None:
         previous, self._file = self._file, file
@@ -208,7 +208,7 @@ class AuditFile:
 
     def _reopen(self, options: AuditOptions) -> None:
         with self._lock:
-            self._replace_file(_opened(options))
+            self._replace_file(_open_file(options))
             self._options = options
 
     def _log_once(self, trouble: str, text: str) -> None:
@@ -229,7 +229,7 @@ class AuditFile:
             log.warning("%d events are missing in the audit log", count)
 
 
-def _opened(options: AuditOptions) -> int:
+def _open_file(options: AuditOptions) -> int:
     """Open the file with mode 0600. An existing file keeps its mode unless that is world-accessible."""
     file = os.open(options.file, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOCTTY, _MODE)
     mode = os.fstat(file).st_mode

@@ -117,7 +117,7 @@ def _leaderless(reports: Reports) -> Iterator[Finding]:
         )
 
 
-def _lagging(reports: Reports) -> Iterator[Finding]:
+def _lag_findings(reports: Reports) -> Iterator[Finding]:
     committed = max((facts["CommitIndex"] for _, facts in _facts_by_node(reports)), default=0)
     for name, facts in _facts_by_node(reports):
         behind = committed - facts["AppliedIndex"]
@@ -132,7 +132,7 @@ def _lagging(reports: Reports) -> Iterator[Finding]:
             )
 
 
-def _skewed(reports: Reports) -> Iterator[Finding]:
+def _clock_findings(reports: Reports) -> Iterator[Finding]:
     reachable = [report for report in reports if report.facts is not None]
     middle = median(report.offset_s for report in reachable) if reachable else 0.0
     doubt = max((report.doubt_s for report in reachable), default=0.0)
@@ -337,7 +337,7 @@ def _silent_dns(reports: Reports) -> Iterator[Finding]:
 
 
 def _long_critical(reports: Reports, after_s: float) -> Iterator[Finding]:
-    for check in _latest(reports, "Critical"):
+    for check in _latest_checks(reports, "Critical"):
         age = check["Now"] - check["Since"]
         if age > after_s:
             yield Finding(
@@ -371,7 +371,7 @@ def _removals_held(reports: Reports) -> Iterator[Finding]:
 
 
 def _flapping(reports: Reports) -> Iterator[Finding]:
-    for check in _latest(reports, "Flapping"):
+    for check in _latest_checks(reports, "Flapping"):
         yield Finding(
             "flapping",
             "warning",
@@ -382,7 +382,7 @@ def _flapping(reports: Reports) -> Iterator[Finding]:
         )
 
 
-def _latest(reports: Reports, kind: str) -> Iterator[dict[str, Any]]:
+def _latest_checks(reports: Reports, kind: str) -> Iterator[dict[str, Any]]:
     """Yield the checks reported by the most up-to-date node. The state is replicated, so one node suffices."""
     facts_by_node = [facts for _, facts in _facts_by_node(reports)]
     if facts_by_node:
@@ -463,8 +463,8 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "node-unreachable": _unreachable,
     "no-leader": _leaderless,
     "not-caught-up": _not_caught_up,
-    "lag": _lagging,
-    "clock-skew": _skewed,
+    "lag": _lag_findings,
+    "clock-skew": _clock_findings,
     "slow-disk": _slow_disks,
     "disk-room": _full_disks,
     "state-quota": _full_state,

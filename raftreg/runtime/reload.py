@@ -101,7 +101,7 @@ class Reloads:
                     refusals.append(f"the old {part.name} stays in use: {type(error).__name__}")
                 else:
                     changes += [changed] if changed else []
-            waiting = ", ".join(_waiting(self._started_with, self._config))
+            waiting = ", ".join(_needing_restart(self._started_with, self._config))
             changes += [f"from the next start on: {waiting}"] if waiting else []
         log.info("reloaded (%s): %s", reason, "; ".join(changes) or "nothing changed")
         for refusal in refusals:
@@ -143,7 +143,7 @@ class Reloads:
         return await asyncio.to_thread(lambda: {file: _state_of(file) for file in files})
 
 
-def _waiting(old: Config, new: Config) -> list[str]:
+def _needing_restart(old: Config, new: Config) -> list[str]:
     """Return the changed settings that take effect only after a restart."""
     names = [field.name for field in fields(Config) if field.name not in _READ_AGAIN]
     changed = (name for name in (*names, "https_address") if getattr(old, name) != getattr(new, name))

@@ -326,7 +326,7 @@ def _check_ports(config: Config) -> None:
         check_free(config.raft, "Raft (--raft)")
 
 
-def _advertised(config: Config, listens: Address | None) -> str:
+def _advertised_address(config: Config, listens: Address | None) -> str:
     """Return the advertised address of a listener, or "" if it is disabled or its port is not fixed."""
     return str(Address(config.advertise, listens.port)) if listens is not None and listens.port else ""
 
@@ -387,8 +387,8 @@ def _make_duties(
         rejoin=config.rejoin == "auto",
         admit=config.admit == "auto",
         hold_removals_above=config.hold_removals_above,
-        http_address=_advertised(config, config.http),
-        https_address=_advertised(config, config.https_address),
+        http_address=_advertised_address(config, config.http),
+        https_address=_advertised_address(config, config.https_address),
         member_grace_s=config.member_grace_s,
         acl=access.least,
         management_token=config.management_token,

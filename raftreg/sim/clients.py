@@ -176,16 +176,16 @@ class SimulatedClient:
     def read_now(self, registry: Registry, mode: ReadMode) -> None:
         self.probing += 1
         self.loop.spawn(self._checked_read(registry, KVGet(REGISTERS[0]), mode)).add_done_callback(
-            self._probed
+            self._on_probe_done
         )
 
     def overwrite_now(self, host: SimulatedHost, registry: Registry) -> None:
         """Make an additional write to a key that no other call uses."""
         self.probing += 1
         work = self._change(host, registry, "probe", "probe", None, KVSet("probe", self._value()))
-        self.loop.spawn(work).add_done_callback(self._probed)
+        self.loop.spawn(work).add_done_callback(self._on_probe_done)
 
-    def _probed(self, _: object) -> None:
+    def _on_probe_done(self, _: object) -> None:
         self.probing -= 1
 
     # -- calls --

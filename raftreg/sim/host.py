@@ -122,7 +122,9 @@ class SimulatedHost:
             exclusive=False,
         )
         replica = WatchedReplica(State(results_max=profile.results_max), cluster.checks, self)
-        node = RaftNode(settings, replica, self.clock, lambda error: self._ended(process, error), environment)
+        node = RaftNode(
+            settings, replica, self.clock, lambda error: self._on_fatal_error(process, error), environment
+        )
         replica.node = node
         self.registry = Registry(
             node,
@@ -168,7 +170,7 @@ class SimulatedHost:
             self.cluster.introduce(self, node.status().id)
             self._check_promises()
         except (StartRefused, SyncFailed) as error:
-            self._ended(self.life, error)
+            self._on_fatal_error(self.life, error)
 
     def _check_promises(self) -> None:
         """Check that the entries, term and vote that were durable before the restart are still there."""
@@ -185,7 +187,7 @@ class SimulatedHost:
             self.cluster.checks.violated("kept on disk", f"{self.name} voted {vote}, and starts with {found}")
 
     # -- ends --
-    def _ended(self, process: SimProcess, error: BaseException) -> None:
+    def _on_fatal_error(self, process: SimProcess, error: BaseException) -> None:
         """Handle a fatal error, which is expected only after a disk fault or if peers reject an old disk copy."""
         if not process.alive:
             return

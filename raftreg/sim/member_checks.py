@@ -49,7 +49,7 @@ class MemberChecks:
         for member in self.cluster.places:
             journal = self.cluster.journal_of(member)
             if journal is not None:
-                sets += [placed.members for placed in _placed(journal) if placed.index > newest]
+                sets += [placed.members for placed in _member_entries(journal) if placed.index > newest]
         return sets
 
     # -- hooks --
@@ -150,7 +150,7 @@ class MemberChecks:
                 self.cluster.checks.violated("set of the log", text)
 
 
-def _placed(journal: RaftLog) -> list[MembersEntry]:
+def _member_entries(journal: RaftLog) -> list[MembersEntry]:
     return [*journal._members, *([journal.base] if journal.base is not None else [])]
 
 

@@ -59,7 +59,7 @@ class MemberFaultInjector(DirectedFaultInjector):
         done = self.cluster.operator.act(rng)
         if done is None:
             return
-        side = {done.leader.name, *self._concerned(done, rng)}
+        side = {done.leader.name, *self._affected_hosts(done, rng)}
         names = list(self.cluster.hosts)
         ways = [(a, b) for a in names for b in names if (a in side) != (b in side)]
         lasts_s = rng.uniform(0.3, 3.0)
@@ -68,7 +68,7 @@ class MemberFaultInjector(DirectedFaultInjector):
             at = rng.uniform(0.3, 1.5)
             self.loop.after(at, self._kill_life, done.leader, done.leader.life, fault, rng)
 
-    def _concerned(self, done: Done, rng: Stream) -> list[str]:
+    def _affected_hosts(self, done: Done, rng: Stream) -> list[str]:
         if done.change is None or rng.random() < 0.5:
             return []
         host = self.cluster.host_of(done.change.member)

@@ -450,7 +450,7 @@ class SimulatedHandshake:
 
     def begin(self) -> None:
         """Send the dialer's hello."""
-        self._deliver_step(self.dialer, self._dialed)
+        self._deliver_step(self.dialer, self._on_dialed)
 
     def _deliver_step(self, at: SimTransport, step: Any) -> None:
         """Run a step on one side after its packet has travelled. Give up if it cannot arrive."""
@@ -479,11 +479,11 @@ class SimulatedHandshake:
         else:
             self._redial()
 
-    def _dialed(self) -> None:
+    def _on_dialed(self) -> None:
         self.hello = self.dialer.delegate.own_hello()
-        self._deliver_step(self.acceptor, self._accepted)
+        self._deliver_step(self.acceptor, self._on_accepted)
 
-    def _accepted(self) -> None:
+    def _on_accepted(self) -> None:
         refusal = self.acceptor.delegate.judge(self.hello)
         if refusal is not None:
             self._refuse(self.dialer, self.acceptor.name, refusal)

@@ -97,7 +97,7 @@ def _removal(host: Host | None, service_id: str | None = None, check_id: str | N
 
 
 def _set_node(catalog: Catalog, host: Host | None, node: Node) -> int:
-    renaming = _removal(_renamed(catalog, node))
+    renaming = _removal(_renamed_node(catalog, node))
     if host is None:
         return renaming
     old = host.node
@@ -121,14 +121,14 @@ def _set_check(host: Host | None, check: Check) -> int:
 def cascaded_records(catalog: Catalog, command: Register | Transaction) -> int:
     """Return how many services and checks the command would remove or rewrite without naming them."""
     if isinstance(command, Register):
-        return 0 if command.node is None else _records(_renamed(catalog, command.node))
+        return 0 if command.node is None else _records(_renamed_node(catalog, command.node))
     counts: dict[tuple[str, str | None], int] = {}  # by node and service
     for step in command.operations:
         if step.verb == "get" or step.kv is not None:
             continue
         deletes = step.verb.startswith("delete")
         if step.node is not None:
-            host = catalog.host(step.node.name) if deletes else _renamed(catalog, step.node)
+            host = catalog.host(step.node.name) if deletes else _renamed_node(catalog, step.node)
             if host is not None:
                 counts[host.node.name, None] = _records(host)
         elif step.service is not None:
@@ -163,7 +163,7 @@ def _records(host: Host | None) -> int:
     return 0 if host is None else len(host.services) + len(host.checks)
 
 
-def _renamed(catalog: Catalog, node: Node) -> Host | None:
+def _renamed_node(catalog: Catalog, node: Node) -> Host | None:
     """Return the node that has the same ID and another name. Setting `node` removes it."""
     previous = catalog.name_of_id.get(node.id)
     return None if previous is None or previous == fold(node.name) else catalog.hosts.get(previous)

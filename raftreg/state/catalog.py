@@ -82,7 +82,7 @@ class Catalog:
 
     def instances(self, service_name: str) -> Iterator[tuple[Host, list[str]]]:
         """Return the nodes that have instances of a service, sorted by name, each with its sorted instance IDs."""
-        return self._placed(self._instances.get(fold(service_name), {}))
+        return self._by_host(self._instances.get(fold(service_name), {}))
 
     def meshed(self, service_name: str) -> Iterator[tuple[Host, list[str]]]:
         """Like `instances`, for the Connect proxies and the Connect-native instances of a service.
@@ -91,18 +91,18 @@ class Catalog:
         """
         by_name = self._meshed.get(fold(service_name), {})
         for name in sorted(by_name):
-            yield from self._placed(by_name[name])
+            yield from self._by_host(by_name[name])
 
     def meshed_at(self, address: str) -> Iterator[Service]:
         """Yield all proxies and Connect-native instances at an address."""
-        for host, service_ids in self._placed(self._meshed_at.get(address, {})):
+        for host, service_ids in self._by_host(self._meshed_at.get(address, {})):
             yield from map(host.services.__getitem__, service_ids)
         if address:
-            for host, service_ids in self._placed(self._meshed_at.get("", {})):
+            for host, service_ids in self._by_host(self._meshed_at.get("", {})):
                 if host.node.address == address:
                     yield from map(host.services.__getitem__, service_ids)
 
-    def _placed(self, places: ServiceIds) -> Iterator[tuple[Host, list[str]]]:
+    def _by_host(self, places: ServiceIds) -> Iterator[tuple[Host, list[str]]]:
         return ((self.hosts[name], places[name]) for name in sorted(places))
 
     def row(self, service_name: str) -> ServiceRow | None:

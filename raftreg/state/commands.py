@@ -59,11 +59,11 @@ class PermissionsChanged(Outdated):
         super().__init__(status, text)
 
 
-class RulesChanged(Outdated):
+class KeyRulesChanged(Outdated):
     """The values were validated by other key rules than the current ones."""
 
 
-_OUTDATED: Final = {OUTDATED: PermissionsChanged, RULES_CHANGED: RulesChanged}
+_OUTDATED: Final = {OUTDATED: PermissionsChanged, RULES_CHANGED: KeyRulesChanged}
 
 
 def refusal_of(status: int, text: str) -> Refused:
@@ -669,7 +669,7 @@ def result_from_row(row: object) -> Result:
         raise ValueError("result: not an array")
     if len(row) == 3 and row[0] == 0 and type(row[1]) is int and row[1] >= 0 and type(row[2]) is bool:
         return Ok(row[1], row[2])  # the result of most writes
-    result: Result = _numbered(_RESULTS, row[0], "result").record(row[1:])
+    result: Result = _shape_by_number(_RESULTS, row[0], "result").record(row[1:])
     return result
 
 
@@ -681,7 +681,7 @@ def _command_shape(number: object) -> Shape[Any]:
     raise ValueError(f"command number {str(number)[:40]} is not known to this release")
 
 
-def _numbered(shapes: Sequence[Shape[Any]], number: object, what: str) -> Shape[Any]:
+def _shape_by_number(shapes: Sequence[Shape[Any]], number: object, what: str) -> Shape[Any]:
     if type(number) is not int or not 0 <= number < len(shapes):
         raise ValueError(f"{what} number {str(number)[:40]} is not known to this release")
     return shapes[number]
@@ -697,7 +697,7 @@ def record_from_row(row: object) -> Record:
     """Convert an unpacked array to a record, or raise ValueError."""
     if type(row) is not list or len(row) != 2:
         raise ValueError("record: not an array of 2 fields")
-    record: Record = _numbered(_RECORDS, row[0], "record").record(row[1])
+    record: Record = _shape_by_number(_RECORDS, row[0], "record").record(row[1])
     return record
 
 

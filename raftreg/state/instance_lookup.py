@@ -124,7 +124,7 @@ def own_services_called(catalog: Catalog, source: str, name: str) -> list[Servic
     """
     return [
         host.services[service_id]
-        for host, service_id in _scanned(catalog, source)
+        for host, service_id in _scan_instances(catalog, source)
         if service_id.startswith(name) and given_service_id(host, host.services[service_id]) == name
     ]
 
@@ -138,13 +138,13 @@ def own_checks_called(catalog: Catalog, source: str, name: str) -> list[Check]:
         return [check] if check.service_id in catalog.sources.services(source).get(node, ()) else []
     return [
         check
-        for host, service_id in _scanned(catalog, source)
+        for host, service_id in _scan_instances(catalog, source)
         for check in host.checks_of(service_id)
         if check.id.startswith(name) and given_check_id(host, host.services[service_id], check) == name
     ]
 
 
-def _scanned(catalog: Catalog, source: str) -> list[tuple[Host, str]]:
+def _scan_instances(catalog: Catalog, source: str) -> list[tuple[Host, str]]:
     by_node = catalog.sources.services(source)
     if sum(map(len, by_node.values())) > _SCANNED_MAX:
         return []

@@ -112,7 +112,7 @@ class KVTable:
             records += [("key", DELETE, old.key) for old in removed]
             changes.debris.append(removed)
         else:
-            self.entries.replace(names, partial(_released, changes))
+            self.entries.replace(names, partial(_unlocked_entries, changes))
         if len(names) > TOPICS_MAX:
             changes.touch((TREE, as_text(_common_prefix(names[0], names[-1]))))
         else:
@@ -232,7 +232,7 @@ class KVTable:
         return as_text(name[:end])
 
 
-def _released(changes: Changes, entries: Iterable[KVEntry]) -> list[KVEntry]:
+def _unlocked_entries(changes: Changes, entries: Iterable[KVEntry]) -> list[KVEntry]:
     """Return the entries without their locks, and record each change."""
     index = changes.index
     changes.records += [("key", SET, old.key, old.flags, len(old.value), None, old.value) for old in entries]

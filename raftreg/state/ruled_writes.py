@@ -270,7 +270,7 @@ def write(state: State, changes: Changes, command: RuledWrite) -> object:
     inner = command.command
     names, prefixes = targets_of(inner)
     recorder = _Recorder(state, names, prefixes)
-    staged = {name: _content(state, name) for name in _staged(state, names, tuple(prefixes))}
+    staged = {name: _content(state, name) for name in _staged_values(state, names, tuple(prefixes))}
     result = apply_to_core(state, changes, inner)
     if changes.records:
         recorder.finish(changes, command.author)
@@ -291,7 +291,9 @@ def _content(state: StateTables, name: bytes) -> tuple[bytes, int, str | None] |
     return None if entry is None else (entry.value, entry.flags, entry.session)
 
 
-def _staged(state: StateTables, names: Iterable[bytes], prefixes: tuple[bytes, ...] = ()) -> Iterator[bytes]:
+def _staged_values(
+    state: StateTables, names: Iterable[bytes], prefixes: tuple[bytes, ...] = ()
+) -> Iterator[bytes]:
     staged = state.kv_rollouts.staged
     yield from (name for name in names if name in staged)
     if prefixes:
@@ -329,7 +331,7 @@ def roll_back(state: StateTables, changes: Changes, command: KVRollback) -> bool
         return False
     _change_all(state, changes, command.changes, command.author, "rollback")
     names = [*(as_name(change.key) for change in command.changes), *map(as_name, command.overruled or ())]
-    _abort_rollouts(state, changes, _staged(state, names), "was rolled back")
+    _abort_rollouts(state, changes, _staged_values(state, names), "was rolled back")
     return True
 
 
@@ -382,7 +384,9 @@ def delete_rule(state: StateTables, changes: Changes, command: RuleDelete) -> bo
         table.remove_between(changes, begin, end)
     table.remove_deleted(changes, [name for name in table.deleted if rules.find(name) is rule])
     state.kv_rules.remove(changes, command)
-    unruled = [name for name in _staged(state, (), (prefix,)) if state.kv_rules.index.find(name) is None]
+    unruled = [
+        name for name in _staged_values(state, (), (prefix,)) if state.kv_rules.index.find(name) is None
+    ]
     _abort_rollouts(state, changes, unruled, "has no rule any more")
     return True
 

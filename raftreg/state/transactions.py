@@ -85,7 +85,7 @@ def transact(core: Core, changes: Changes, command: Transaction) -> bytes:
     if _cannot_fail(operations):
         outcome = run(core, changes, operations)
         assert not outcome.errors, "unconditional operations never fail"
-        return _encoded(outcome)
+        return _encode_outcome_fast(outcome)
 
     def is_full(_: TxnOperation, found: Records) -> bool:
         nonlocal size
@@ -94,7 +94,7 @@ def transact(core: Core, changes: Changes, command: Transaction) -> bytes:
 
     outcome = run(copy_of(core, operations), Changes(changes.index), operations, is_full)
     if outcome.errors or size <= OUTCOME_BYTES_MAX:
-        encoded = _encoded(outcome)
+        encoded = _encode_outcome_fast(outcome)
         size = len(encoded)
     if size > OUTCOME_BYTES_MAX:
         text = f"Transaction result({size} bytes) too large, max size: {OUTCOME_BYTES_MAX} bytes"
@@ -149,7 +149,7 @@ def _least_encoded(found: Records, room: int) -> int:
     return size
 
 
-def _encoded(outcome: TxnOutcome) -> bytes:
+def _encode_outcome_fast(outcome: TxnOutcome) -> bytes:
     """Return what `encode_outcome` returns, several times faster for keys."""
     if not outcome.errors:
         rows = [(0, one) if type(one) is KVEntry else _raw(one) for one in outcome.results]
@@ -174,7 +174,7 @@ def run(
     `is_full` gets each result. Once it returns True, no further results are collected. The remaining operations still
     run if they can fail, because their errors take precedence over the size limit.
     """
-    delayed = _delayed(core, operations)
+    delayed = _lock_delay_errors(core, operations)
     if delayed:
         return TxnOutcome(errors=delayed)
     results: list[Sequence[Record]] = []
@@ -200,7 +200,7 @@ def run(
     return TxnOutcome(ChunkedSequence(results) if is_large else tuple(chain.from_iterable(results)))
 
 
-def _delayed(core: Core, operations: Sequence[TxnOperation]) -> tuple[OperationError, ...]:
+def _lock_delay_errors(core: Core, operations: Sequence[TxnOperation]) -> tuple[OperationError, ...]:
     """Return an error for each lock with a lock delay. Nothing else runs then, as in Consul."""
     if not core.sessions.delays:
         return ()
@@ -214,7 +214,7 @@ def _delayed(core: Core, operations: Sequence[TxnOperation]) -> tuple[OperationE
 
 
 def _delay(operand: KVOperand) -> Refused:
-    return _failed(f"failed to lock key {_quoted(operand.key)} due to lock delay")
+    return _conflict(f"failed to lock key {_quoted(operand.key)} due to lock delay")
 
 
 def _apply_operation(core: Core, changes: Changes, operation: TxnOperation) -> Records:
@@ -239,20 +239,20 @@ def _write_key(core: Core, changes: Changes, verb: str, operand: KVOperand) -> R
             kv.set(changes, KVSet(key, operand.value, operand.flags))
         case "cas":
             if not kv.set(changes, KVSet(key, operand.value, operand.flags, operand.index)):
-                raise _failed(f"failed to set key {_quoted(key)}, index is stale")
+                raise _conflict(f"failed to set key {_quoted(key)}, index is stale")
         case "lock":
             _lock(core, changes, operand)
         case "unlock":
             _check_session_given(operand)
             if not kv.unlock(changes, KVUnlock(key, operand.value, operand.flags, operand.session)):
                 why = "lock isn't held, or is held by another session"
-                raise _failed(f"failed to unlock key {_quoted(key)}, {why}")
+                raise _conflict(f"failed to unlock key {_quoted(key)}, {why}")
         case "delete":
             kv.delete(changes, KVDelete(key))
             return ()
         case "delete-cas":
             if not kv.delete(changes, KVDelete(key, operand.index)):
-                raise _failed(f"failed to delete key {_quoted(key)}, index is stale")
+                raise _conflict(f"failed to delete key {_quoted(key)}, index is stale")
             return ()
         case "delete-tree":
             kv.delete_tree(changes, KVDeleteTree(key))
@@ -266,14 +266,14 @@ def _lock(core: Core, changes: Changes, operand: KVOperand) -> None:
     _check_session_given(operand)
     error = locks.lookup_error(operand.session)
     if error is not None:
-        raise _failed(error)
+        raise _conflict(error)
     if not locks.lock(core, changes, KVLock(operand.key, operand.value, operand.flags, operand.session)):
-        raise _failed(f"failed to lock key {_quoted(operand.key)}, lock is already held")
+        raise _conflict(f"failed to lock key {_quoted(operand.key)}, lock is already held")
 
 
 def _check_session_given(operand: KVOperand) -> None:
     if not operand.session:
-        raise _failed("missing session")
+        raise _conflict("missing session")
 
 
 def _read_key(core: Core, verb: str, operand: KVOperand) -> Records:
@@ -282,7 +282,7 @@ def _read_key(core: Core, verb: str, operand: KVOperand) -> Records:
     match verb:
         case "get":
             if entry is None:
-                raise _failed(f"key {_quoted(key)} doesn't exist")
+                raise _conflict(f"key {_quoted(key)} doesn't exist")
             return (entry,)
         case "get-or-empty":
             return (entry or KVEntry(key, b"", 0, 0, None, 0, 0),)
@@ -290,23 +290,23 @@ def _read_key(core: Core, verb: str, operand: KVOperand) -> Records:
             return core.kv.under(key).rows
         case "check-index":
             if entry is None:
-                raise _failed(f"failed to check index, key {_quoted(key)} doesn't exist")
+                raise _conflict(f"failed to check index, key {_quoted(key)} doesn't exist")
             if entry.modify_index != operand.index:
                 at = f"current modify index {entry.modify_index} != {operand.index}"
-                raise _failed(f"failed index check for key {_quoted(key)}, {at}")
+                raise _conflict(f"failed index check for key {_quoted(key)}, {at}")
             return _without_value(entry)
         case "check-session":
             if entry is None:
-                raise _failed(f"failed to check session, key {_quoted(key)} doesn't exist")
+                raise _conflict(f"failed to check session, key {_quoted(key)} doesn't exist")
             if (entry.session or "") != operand.session:
                 what = f"current session {_quoted(entry.session or '')} != {_quoted(operand.session)}"
-                raise _failed(f"failed session check for key {_quoted(key)}, {what}")
+                raise _conflict(f"failed session check for key {_quoted(key)}, {what}")
             return _without_value(entry)
         case "check-not-exists":
             if entry is not None:
-                raise _failed(f"key {_quoted(key)} exists")
+                raise _conflict(f"key {_quoted(key)} exists")
             return ()
-    raise _failed(f"unknown KV verb {_quoted(verb)}")
+    raise _conflict(f"unknown KV verb {_quoted(verb)}")
 
 
 def _node(core: Core, changes: Changes, verb: str, node: Node) -> Records:
@@ -319,7 +319,7 @@ def _node(core: Core, changes: Changes, verb: str, node: Node) -> Records:
             if node.id:
                 named = catalog.hosts.get(catalog.name_of_id.get(node.id, ""))
                 old = None if named is None else named.node
-            return (_existing(old, what),)
+            return (_require_found(old, what),)
         case "set" | "cas":
             _refuse_stale(verb, node, old, f"failed to set {what}")
             registration.refuse_taken_name(catalog, host, node, node.name)
@@ -329,7 +329,7 @@ def _node(core: Core, changes: Changes, verb: str, node: Node) -> Records:
             if host is not None:
                 catalog.drop_node(changes, host)
             return ()
-    raise _failed(f"unknown Node verb {_quoted(verb)}")
+    raise _conflict(f"unknown Node verb {_quoted(verb)}")
 
 
 def _service(core: Core, changes: Changes, verb: str, service: Service) -> Records:
@@ -338,12 +338,12 @@ def _service(core: Core, changes: Changes, verb: str, service: Service) -> Recor
     what = f"service {_quoted(service.id)} on node {_quoted(service.node)}"
     match verb:
         case "get":
-            return (_existing(old, what),)
+            return (_require_found(old, what),)
         case "set" | "cas":
             place = _host(host)
             _refuse_stale(verb, service, old, f"failed to set {what}")
             if not service.id:
-                raise _failed("failed inserting service: object missing primary index")
+                raise _conflict("failed inserting service: object missing primary index")
             registration.put_service(core.catalog, changes, place, service)
             return (place.services[service.id],)
         case "delete" | "delete-cas":
@@ -351,7 +351,7 @@ def _service(core: Core, changes: Changes, verb: str, service: Service) -> Recor
             if host is not None and old is not None:
                 core.catalog.drop_service(changes, host, old)
             return ()
-    raise _failed(f"unknown Service verb {_quoted(verb)}")
+    raise _conflict(f"unknown Service verb {_quoted(verb)}")
 
 
 def _check(core: Core, changes: Changes, verb: str, check: Check) -> Records:
@@ -360,14 +360,14 @@ def _check(core: Core, changes: Changes, verb: str, check: Check) -> Records:
     what = f"check {_quoted(check.id)} on node {_quoted(check.node)}"
     match verb:
         case "get":
-            return (_existing(old, what),)
+            return (_require_found(old, what),)
         case "set" | "cas":
             place = _host(host)
             _refuse_stale(verb, check, old, f"failed to set {what}")
             if check.service_id != NODE_LEVEL and check.service_id not in place.services:
-                raise _failed("Missing service registration")
+                raise _conflict("Missing service registration")
             if not check.id:
-                raise _failed("failed inserting check: object missing primary index")
+                raise _conflict("failed inserting check: object missing primary index")
             registration.put_check(core.catalog, changes, place, check, keep_status=False)
             return (place.checks[check.id],)
         case "delete" | "delete-cas":
@@ -375,26 +375,26 @@ def _check(core: Core, changes: Changes, verb: str, check: Check) -> Records:
             if host is not None and old is not None:
                 core.catalog.drop_check(changes, host, old)
             return ()
-    raise _failed(f"unknown Check verb {_quoted(verb)}")
+    raise _conflict(f"unknown Check verb {_quoted(verb)}")
 
 
-def _existing(found: Row | None, what: str) -> Row:
+def _require_found(found: Row | None, what: str) -> Row:
     if found is None:
-        raise _failed(f"{what} doesn't exist")
+        raise _conflict(f"{what} doesn't exist")
     return found
 
 
 def _refuse_stale(verb: str, given: Row, old: Row | None, failure: str) -> None:
     """Raise Refused if the index of a cas verb does not match. A missing record has index 0."""
     if verb == "delete-cas" and old is None:
-        raise _failed(f"{failure}, index is stale")
+        raise _conflict(f"{failure}, index is stale")
     if verb.endswith("cas") and given.modify_index != (0 if old is None else old.modify_index):
-        raise _failed(f"{failure}, index is stale")
+        raise _conflict(f"{failure}, index is stale")
 
 
 def _host(host: Host | None) -> Host:
     if host is None:
-        raise _failed("Missing node registration")
+        raise _conflict("Missing node registration")
     return host
 
 
@@ -403,7 +403,7 @@ def _without_value(entry: KVEntry | None) -> Records:
     return () if entry is None else (replace(entry, value=b""),)
 
 
-def _failed(what: str) -> Refused:
+def _conflict(what: str) -> Refused:
     return Refused(409, what)
 
 

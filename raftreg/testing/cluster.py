@@ -84,14 +84,14 @@ class ThrowAwayCluster:
 
     def kill(self, node: str) -> str:
         """Kill a node with SIGKILL and return its name."""
-        name = self._named(node)
+        name = self._node_name(node)
         self._running.discard(name)
         self._nodes[name].end()
         return name
 
     def pause(self, node: str) -> str:
         """Suspend a node with SIGSTOP, leaving its connections open, and return its name."""
-        name = self._named(node)
+        name = self._node_name(node)
         self._nodes[name].signal(signal.SIGSTOP)
         return name
 
@@ -119,7 +119,7 @@ class ThrowAwayCluster:
             parts += [f"--- the last lines of {name}", *lines[-_LOG_TAIL_LINES:]]
         return "\n".join(parts) + "\n"
 
-    def _named(self, node: str) -> str:
+    def _node_name(self, node: str) -> str:
         if node == "leader":
             return self.leader
         if node == "follower":

@@ -52,11 +52,11 @@ def _span(span: EndedSpan, offset: float) -> bytes:
     above = "2208" + parent if parent else ""
     identifiers = bytes.fromhex(f"0a10{trace}1208{identifier}{above}")
     times = _TIMES.pack(_START, int((began + offset) * 1e9), _END, int((ended + offset) * 1e9))
-    return identifiers + _described(name, attributes) + times
+    return identifiers + _encode_description(name, attributes) + times
 
 
 @lru_cache(maxsize=1024)
-def _described(name: str, attributes: Attributes) -> bytes:
+def _encode_description(name: str, attributes: Attributes) -> bytes:
     """Encode the name, kind, attributes and status. Cached, because many spans share them."""
     status = _FAILED if any(key == "error.type" for key, _ in attributes) else b""
     return _text(5, name) + (_SERVER if attributes else _INTERNAL) + _attributes(9, attributes) + status

@@ -60,13 +60,13 @@ async def _dumps(
             if reply.answer is None:
                 break
             if reply.answer.status == 200:
-                dump |= _named(json.loads(reply.answer.body))
+                dump |= _rows_by_name(json.loads(reply.answer.body))
         else:
             dumps[node] = dump
     return dumps
 
 
-def _named(document: Any) -> dict[str, str]:
+def _rows_by_name(document: Any) -> dict[str, str]:
     """Return the rows of a response, serialized and keyed by a unique name."""
     if isinstance(document, dict):
         return {"state": f"{document.get('StateIndex')} {document.get('StateDigest')}"}
@@ -377,13 +377,13 @@ class _Driver:
         """Wait until every node serves a write and a consistent read. All faults have been healed by now."""
         self._report(RunProgress("waiting for every node to recover", calls=len(self._record.calls)))
         began = self._clock.now()
-        waiting = [self._recovered(node) for node in self._world.nodes]
+        waiting = [self._await_recovery(node) for node in self._world.nodes]
         with suppress(TimeoutError):
             async with asyncio.timeout(RECOVERY_TIMEOUT_S):
                 await asyncio.gather(*waiting)
                 self._run.recovered_s = self._clock.now() - began
 
-    async def _recovered(self, node: str) -> None:
+    async def _await_recovery(self, node: str) -> None:
         connection = self._world.connect(node, PATIENT_S)
         path = f"/v1/kv/{self._world.prefix}/recovered/{node}"
         try:
@@ -463,11 +463,14 @@ def _monotonic(sightings: list[ObservedRead]) -> Verdict:
     if not faults:
         return passed(MONOTONIC, f"{len(sightings):,} reads; each index has one value on all nodes")
     fault = faults[0]
-    proof = [_seen(0, fault.earlier), _seen(0 if fault.earlier.node == fault.later.node else 1, fault.later)]
+    proof = [
+        _read_operation(0, fault.earlier),
+        _read_operation(0 if fault.earlier.node == fault.later.node else 1, fault.later),
+    ]
     return failed(MONOTONIC, f"{len(faults)} times, first: {fault.later.key}: {fault.why}", proof)
 
 
-def _seen(client: int, sighting: ObservedRead) -> Operation:
+def _read_operation(client: int, sighting: ObservedRead) -> Operation:
     result = f"index {sighting.index}: {sighting.value}"
     return Operation(
         client,

@@ -162,7 +162,7 @@ class Discovery:
         Raises Refused (503) while this node's state is incomplete.
         """
         await registry.check_complete()
-        return await self._renewed(self._view(registry, JSON), registry, JSON)
+        return await self._rebuild(self._view(registry, JSON), registry, JSON)
 
     async def follow(
         self, registry: Registry, form: ResourceEncoding, changed: asyncio.Event, *, is_starting: bool = False
@@ -177,7 +177,7 @@ class Discovery:
             check_connected(registry)
         view = self._view(registry, form)
         if view.resources is None or view.following is None or view.following.done():
-            await self._renewed(view, registry, form)
+            await self._rebuild(view, registry, form)
         assert view.resources is not None
         view.streams[changed] = None
         self._start(view, registry, form)
@@ -188,7 +188,7 @@ class Discovery:
         for view in self._views.values():
             view.streams.pop(changed, None)
 
-    async def _renewed(self, view: _View, registry: Registry, form: ResourceEncoding) -> Resources:
+    async def _rebuild(self, view: _View, registry: Registry, form: ResourceEncoding) -> Resources:
         whole = registry.whole
         async with view.making:
             index, previous = whole.local(TrafficChange()).index, view.resources
@@ -259,7 +259,7 @@ class Discovery:
                 began = clock.now()
                 if view.is_idle and began > view.polled_at + _LINGER_S:
                     break
-                resources = await self._renewed(view, registry, form)
+                resources = await self._rebuild(view, registry, form)
                 took_s, woken = clock.now() - began, 0
                 if previous is None or resources.serial != previous.serial:
                     woken = self._wake_streams(view) + await steps.run(self._wake_outdated(view, resources))

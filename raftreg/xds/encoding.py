@@ -69,15 +69,15 @@ class JsonEncoding(ResourceEncoding):
         return encode_json(some)[1:-1]
 
     def joined(self, parts: Iterable[bytes]) -> object:
-        return msgspec.Raw(b"".join(_listed(b"[", parts, b"]")))
+        return msgspec.Raw(b"".join(_json_array(b"[", parts, b"]")))
 
     def routes(self, virtual_hosts: Iterable[bytes]) -> bytes:
         """Encode the RouteConfiguration, copying the virtual hosts (possibly megabytes) only once."""
         head, _, tail = self.resource("routes", route_configuration([])).partition(b"[]")
-        return b"".join(_listed(head + b"[", virtual_hosts, b"]" + tail))
+        return b"".join(_json_array(head + b"[", virtual_hosts, b"]" + tail))
 
 
-def _listed(head: bytes, parts: Iterable[bytes], tail: bytes) -> list[bytes]:
+def _json_array(head: bytes, parts: Iterable[bytes], tail: bytes) -> list[bytes]:
     return [head, *[text for part in parts if part for text in (b",", part)][1:], tail]
 
 

@@ -79,8 +79,10 @@ SOURCES: Final[Mapping[Source, Json]] = {
 def cluster_name(service: str, subset: str = "") -> str:
     """Return a cluster name that is unique per service and subset, and never equals REGISTRY."""
     if subset:
-        return f"{_escaped(service)}/{_escaped(subset)}"
-    return f"%{ord(service[0]):02X}{service[1:]}" if service in (REGISTRY, WILDCARD) else _escaped(service)
+        return f"{_hashed_name(service)}/{_hashed_name(subset)}"
+    return (
+        f"%{ord(service[0]):02X}{service[1:]}" if service in (REGISTRY, WILDCARD) else _hashed_name(service)
+    )
 
 
 def is_routable(service: str) -> bool:
@@ -88,7 +90,7 @@ def is_routable(service: str) -> bool:
     return len(service) <= NAME_MAX and service.isprintable()
 
 
-def _escaped(name: str) -> str:
+def _hashed_name(name: str) -> str:
     if len(name) <= NAME_MAX:
         is_plain = name.isprintable() and _RESERVED.isdisjoint(name)
         escaped = name if is_plain else quote(name, safe="", errors="surrogatepass")

@@ -26,7 +26,7 @@ class Edit(NamedTuple):
     value: str = ""
 
 
-def _given(owner: Body) -> Iterator[tuple[str, Edit]]:
+def _header_edits(owner: Body) -> Iterator[tuple[str, Edit]]:
     for field, side in _FIELDS.items():
         modifiers = owner.get(field) or {}
         yield from ((field, Edit(side, "Remove", name)) for name in modifiers.get("Remove") or ())
@@ -36,7 +36,7 @@ def _given(owner: Body) -> Iterator[tuple[str, Edit]]:
 
 def error_of(owner: Body) -> str | None:
     """Return why the header changes of a destination or a split cannot be encoded."""
-    for count, (field, edit) in enumerate(_given(owner)):
+    for count, (field, edit) in enumerate(_header_edits(owner)):
         if count == MATCHERS_MAX:
             return f"changes more than {MATCHERS_MAX} headers"
         if not is_token(edit.name) or edit.name.lower() == "host":
@@ -48,7 +48,7 @@ def error_of(owner: Body) -> str | None:
 
 def edits_of(owner: Body) -> tuple[Edit, ...]:
     """Return the header changes of a destination or a split, none if one of them is invalid."""
-    return () if error_of(owner) else tuple(edit for _, edit in _given(owner))
+    return () if error_of(owner) else tuple(edit for _, edit in _header_edits(owner))
 
 
 def fields_of(edits: Iterable[Edit]) -> dict[str, list[object]]:

@@ -345,10 +345,10 @@ def make(traffic: Traffic, former: Resources | None = None) -> Generator[None, N
     """
     before = former or Resources(traffic, {"clusters": {}, "endpoints": {}, "routes": {}})
     services, skipped = yield from services_of(traffic.services)
-    routing = yield from _routing(traffic, services, before.routing)
+    routing = yield from _build_routes(traffic, services, before.routing)
     made = Resources(traffic, {"routes": routing.routes})
     made.routing, made.hosts, made.services = routing, routing.hosts, services
-    made.draining = _draining(traffic.now, routing.rules, before)
+    made.draining = _draining_rules(traffic.now, routing.rules, before)
     made.until = min((end for _, end in made.draining.values()), default=math.inf)
     yield from _make_clusters(traffic, routing.rules, made, before)
     made.problems = [*made.problems, *map(clusters.unroutable, skipped)]
@@ -362,7 +362,7 @@ def make(traffic: Traffic, former: Resources | None = None) -> Generator[None, N
     return made
 
 
-def _draining(now: float, rules: Rules, before: Resources) -> dict[Target, tuple[Rules, float]]:
+def _draining_rules(now: float, rules: Rules, before: Resources) -> dict[Target, tuple[Rules, float]]:
     found = dict(before.draining)
     if before.routing is not None and before.routing.rules is not rules:
         old = before.routing.rules
@@ -423,7 +423,7 @@ def rules_of(
     return Rules(entries, names, choose, datacenter)
 
 
-def _routing(traffic: Traffic, services: Services, previous: _Routing | None) -> Steps[_Routing]:
+def _build_routes(traffic: Traffic, services: Services, previous: _Routing | None) -> Steps[_Routing]:
     """Build the routes of all services, or reuse `previous` if only instances changed."""
     datacenter = "" if traffic.remote is None else traffic.datacenter
     made_from = tuple(services), traffic.entries, traffic.faults, traffic.domains, datacenter

@@ -234,16 +234,16 @@ class Rules:
 
     def instances(self, candidates: Sequence[_Members]) -> Steps[Sequence[Instance]]:
         """Return the instances of the first candidate that has a passing one, or else of the first."""
-        own = yield from self._filtered(candidates[0])
+        own = yield from self._filter_subset(candidates[0])
         if len(candidates) == 1 or (yield from _has_passing(own)):
             return own
         for candidate in candidates[1:]:
-            other = yield from self._filtered(candidate)
+            other = yield from self._filter_subset(candidate)
             if (yield from _has_passing(other)):
                 return other
         return own
 
-    def _filtered(self, members: _Members) -> Steps[Sequence[Instance]]:
+    def _filter_subset(self, members: _Members) -> Steps[Sequence[Instance]]:
         if not members.filter:
             return members.instances
         matches = self._choose(members.filter)
@@ -266,13 +266,13 @@ class Rules:
                 )
             else:
                 if key not in self._splits and len(path) < DEPTH_MAX:
-                    self._splits[key] = yield from self._flattened(service, (*path, key))
+                    self._splits[key] = yield from self._flatten_splitter(service, (*path, key))
                 if key in self._splits and (not path or self._splits[key].depth < DEPTH_MAX):
                     return self._splits[key]
                 self._report(owner, f"more than {DEPTH_MAX} splitters are nested")
         return _Split({(self._target(owner, service, subset), ()): 1.0})
 
-    def _flattened(self, service: str, path: tuple[str, ...]) -> Steps[_Split]:
+    def _flatten_splitter(self, service: str, path: tuple[str, ...]) -> Steps[_Split]:
         """Flatten a splitter and its nested splitters by multiplying their weights."""
         splits = self._body("splitter", service)["Splits"]
         total = sum(split["Weight"] for split in splits[:SPLITS_MAX] if split["Weight"] > 0)
@@ -310,7 +310,7 @@ class Rules:
             _ALL,
             tuple((str(target), share) for (target, _), share in shares.items()),
             self._timeout(service) or (max(timeouts) if all(timeouts) else 0.0),
-            hashed=self._hashed(service),
+            hashed=self._hash_policies(service),
             split_edits=edits if any(edits) else (),
         )
 
@@ -356,7 +356,7 @@ class Rules:
         if error := validation.timeouts_error(resolver, "ConnectTimeout", "RequestTimeout"):
             self._report(service, error)
 
-    def _hashed(self, service: str) -> tuple[Json, ...]:
+    def _hash_policies(self, service: str) -> tuple[Json, ...]:
         """Return a service's hash policies, for consistent-hash load balancing."""
         policies = (self._body("resolver", service).get("LoadBalancer") or {}).get("HashPolicies") or ()
         return tuple(filter(None, map(_hash_policy, policies[: validation.MATCHERS_MAX])))
@@ -433,11 +433,11 @@ def _match(http: Body) -> Json:
         match = _regex(validation.path_regex(http))
     elif http.get("CaseInsensitive"):
         match["case_sensitive"] = False
-    named = [_named(header) for header in http.get("Header") or ()]
+    named = [_named_matcher(header) for header in http.get("Header") or ()]
     if http.get("Methods"):
         pattern = "|".join(re.escape(method.upper()) for method in http["Methods"])
         named.append({"name": ":method", "string_match": _regex(pattern, size=len(pattern))})
-    parameters = [_named(parameter) for parameter in http.get("QueryParam") or ()]
+    parameters = [_named_matcher(parameter) for parameter in http.get("QueryParam") or ()]
     return (
         match
         | ({"headers": named} if named else {})
@@ -452,7 +452,7 @@ def _regex(text: str, size: int = 0) -> Json:
     return {"safe_regex": {"regex": text, **limit}}
 
 
-def _named(given: Body) -> Json:
+def _named_matcher(given: Body) -> Json:
     """Return the matcher for a header or query parameter."""
     found: Json = {"name": given["Name"]}
     for name in ("Exact", "Prefix", "Suffix"):

@@ -123,9 +123,9 @@ _INLINE_BYTES: Final = 512  # Larger entries may have many regular expressions, 
 async def put(context: ApiContext, request: Request) -> Response:
     """PUT /v1/config: store an entry, optionally with `cas`. Without links, `?dc` is ignored, as in Consul."""
     if len(request.body) <= _INLINE_BYTES:
-        entry, warnings = _validated(request.body)
+        entry, warnings = _parse_entry(request.body)
     else:
-        entry, warnings = await asyncio.to_thread(_validated, request.body)
+        entry, warnings = await asyncio.to_thread(_parse_entry, request.body)
     command = ConfigSet(entry, _parse_cas(request))
     await _check_routing(context, command, entry.kind, entry.name, entry.body)
     written = await write_in_body_datacenter(context, request, command)
@@ -137,7 +137,7 @@ async def put(context: ApiContext, request: Request) -> Response:
     return response
 
 
-def _validated(body: bytes) -> tuple[ConfigEntry, list[str]]:
+def _parse_entry(body: bytes) -> tuple[ConfigEntry, list[str]]:
     entry = _entry(body)
     return entry, warnings_of(entry.kind, entry.body)
 

@@ -83,7 +83,7 @@ async def put_key(context: ApiContext, request: Request) -> Response:
     flags = parse_unsigned(query.get("flags")) if "flags" in query else 0
     cas = parse_unsigned(query.get("cas")) if "cas" in query else None
     if "acquire" in query or "release" in query:
-        return written_response(await write(context, request, _locking(context, request, flags)))
+        return written_response(await write(context, request, _lock_command(context, request, flags)))
     return written_response(await write(context, request, KVSet(request.rest, request.body, flags, cas)))
 
 
@@ -130,7 +130,7 @@ def _check_conflicts(request: Request, names: tuple[str, ...]) -> None:
         raise Refused(400, f"Conflicting flags: {request.query.encode(without='token')}")
 
 
-def _locking(context: ApiContext, request: Request, flags: int) -> KVLock | KVUnlock:
+def _lock_command(context: ApiContext, request: Request, flags: int) -> KVLock | KVUnlock:
     """Return the command of an acquire or a release. Raises Refused for a malformed session id."""
     query = request.query
     check_datacenter(context, query.get("dc"))

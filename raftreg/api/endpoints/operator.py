@@ -330,14 +330,14 @@ async def get_usage(context: ApiContext, request: Request) -> Response:
     nodes = len(context.registry.whole.local(Nodes()).value)
 
     usage = {
-        "Usage": {context.datacenter: {"Nodes": nodes, **await _counted(result.value)}},
+        "Usage": {context.datacenter: {"Nodes": nodes, **await _instance_counts(result.value)}},
         "Index": result.index,
         "KnownLeader": result.known_leader,
     }
     return result_response(options, result, lambda: usage, variant=result.known_leader)
 
 
-async def _counted(rows: Sequence[tuple[Node, Service]]) -> Json:
+async def _instance_counts(rows: Sequence[tuple[Node, Service]]) -> Json:
     """Count service instances by kind. Proxies, gateways and raftreg's own service are not billable."""
     kinds: Counter[object] = Counter()
     names = set()

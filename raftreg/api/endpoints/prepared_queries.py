@@ -306,7 +306,7 @@ async def explain(context: ApiContext, request: Request) -> Response:
     options = _non_blocking(parse_options(context, request))
     check_name(request.rest)
     result = await read(context, options, PreparedQueryFor(request.rest))
-    query = _rendered(result.value, request.rest)
+    query = _render_template(result.value, request.rest)
     body = {"Query": prepared_query_json(query), **_freshness(options, result)}
     response = json_response(body, pretty=options.pretty)
     response.headers |= index_headers(options, result)
@@ -317,10 +317,10 @@ async def _resolve(context: ApiContext, options: RequestOptions, id_or_name: str
     check_datacenter(context, options.datacenter)
     check_name(id_or_name)
     result = await context.registry.whole.read(PreparedQueryFor(id_or_name), options.read)
-    return _rendered(result.value, id_or_name)
+    return _render_template(result.value, id_or_name)
 
 
-def _rendered(query: PreparedQuery | None, id_or_name: str) -> PreparedQuery:
+def _render_template(query: PreparedQuery | None, id_or_name: str) -> PreparedQuery:
     """Render a query's template. Raises Refused: 404 if `query` is None, 500 for a template looked up by ID."""
     if query is None:
         raise Refused(404, "Query not found")

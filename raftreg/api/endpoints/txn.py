@@ -146,7 +146,7 @@ async def put(context: ApiContext, request: Request) -> Response:
     try:
         result = await read(context, options, TransactionRead(parsed.operations))
     except Denied as denied:
-        response = _denied(context, denied, pretty=options.pretty)
+        response = _denial_response(context, denied, pretty=options.pretty)
         response.headers.update(contact_headers(context.registry.consensus.has_leader(), 0))
         return response
     return _read_response(context, options, result, parsed)
@@ -159,7 +159,7 @@ async def _write(context: ApiContext, request: Request, parsed: Parsed) -> Respo
     try:
         written = await write(context, request, Transaction(parsed.operations))
     except Denied as denied:
-        return _denied(context, denied, pretty="pretty" in request.query)
+        return _denial_response(context, denied, pretty="pretty" in request.query)
     except InvalidValues as invalid:
         return _response(context, TxnOutcome(errors=invalid.errors), pretty="pretty" in request.query)
     if written.value == b"":
@@ -171,7 +171,7 @@ async def _write(context: ApiContext, request: Request, parsed: Parsed) -> Respo
     return response
 
 
-def _denied(context: ApiContext, denied: Denied, *, pretty: bool) -> Response:
+def _denial_response(context: ApiContext, denied: Denied, *, pretty: bool) -> Response:
     """Return a 409 that lists the denied operations. Re-raises `denied` if it applies to the whole request."""
     if not denied.operations:
         raise denied

@@ -31,7 +31,7 @@ async def get_root(context: ApiContext, request: Request) -> Response:
     """GET / and GET /ui: send browsers to the web UI. `/` returns 200, because load balancers probe it."""
     if request.raw_path == "/":
         return Response(200, {"Content-Type": _TYPES[".html"], "Content-Security-Policy": _POLICY}, _FORWARD)
-    return _moved(HOME)
+    return _redirect(HOME)
 
 
 async def get_page(context: ApiContext, request: Request) -> Response:
@@ -43,7 +43,7 @@ async def get_page(context: ApiContext, request: Request) -> Response:
         return _file(name, request)
     if name.endswith((".js", ".css")) and "/kv/" not in name:
         return Response(404)
-    return _moved(view_of(request.raw_path.removeprefix(HOME)))
+    return _redirect(view_of(request.raw_path.removeprefix(HOME)))
 
 
 def view_of(path: str) -> str:
@@ -70,7 +70,7 @@ def _quoted(name: str) -> str:
     return quote(name, safe="/", errors="surrogateescape")
 
 
-def _moved(address: str) -> Response:
+def _redirect(address: str) -> Response:
     return Response(302, {"Location": address, "Cache-Control": "no-cache"})
 
 

@@ -10,7 +10,7 @@ from raftreg.runtime.lru_cache import bounded_cache
 
 # A compiled regular expression takes about as much memory as a filter of 2,000 characters.
 @bounded_cache(1024, 1024 * 1024, lambda text: len(text) + 2000 * text.count("matches"))
-def _compiled(text: str) -> Filter | None:
+def _compile_filter(text: str) -> Filter | None:
     try:
         return compile_filter(text, selectors.HEALTH, is_stored=True)
     except FilterError:
@@ -19,7 +19,7 @@ def _compiled(text: str) -> Filter | None:
 
 def choose(text: str) -> Callable[[Instance], bool]:
     """Return a predicate for the instances that the filter selects. A malformed filter selects none."""
-    predicate = _compiled(text)
+    predicate = _compile_filter(text)
 
     def matches(instance: Instance) -> bool:
         try:

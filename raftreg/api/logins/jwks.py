@@ -82,7 +82,7 @@ async def _discover(session: ClientSession, base: str) -> tuple[str, URL]:
         case {"issuer": str(issuer), "jwks_uri": str(keys)}:
             if issuer.rstrip("/") != base.rstrip("/"):
                 raise ValueError(f"the discovery document is for another issuer: {issuer[:200]!r}")
-            return issuer, _followed(url, keys)
+            return issuer, _resolve_link(url, keys)
     raise ValueError("the discovery document is not a JSON object with issuer and jwks_uri")
 
 
@@ -90,7 +90,7 @@ async def _get(session: ClientSession, url: URL) -> bytes:
     for _ in range(_REDIRECTS_MAX + 1):
         async with session.get(url, allow_redirects=False) as response:
             if response.status in _REDIRECTS and "Location" in response.headers:
-                url = _followed(url, response.headers["Location"])
+                url = _resolve_link(url, response.headers["Location"])
                 continue
             if response.status != 200:
                 raise ValueError(f"the server responded with status {response.status}")
@@ -103,7 +103,7 @@ async def _get(session: ClientSession, url: URL) -> bytes:
     raise ValueError(f"more than {_REDIRECTS_MAX} redirects")
 
 
-def _followed(base: URL, reference: str) -> URL:
+def _resolve_link(base: URL, reference: str) -> URL:
     """Resolve a link. Raises ValueError for a downgrade from HTTPS to HTTP, or for any other scheme."""
     url = base.join(URL(reference))
     if url.scheme not in ("https", base.scheme):
@@ -166,7 +166,7 @@ class KeyCache:
         if config.source is None:
             return await asyncio.to_thread(verified_claims, config, token, now_s)
         kid = await asyncio.to_thread(key_id, config, token)
-        cached = self._cached(config.source, clock)
+        cached = self._cached_keys(config.source, clock)
         if cached.age_s > USABLE_S or (kid and all(key.id not in (kid, "") for key in cached.keys)):
             await cached.refresh()
         elif cached.age_s > FRESH_S:
@@ -180,7 +180,7 @@ class KeyCache:
                 await cached.refresh()
         return await _verify(cached, config, token, kid, now_s)
 
-    def _cached(self, source: KeySource, clock: Clock) -> _CachedKeys:
+    def _cached_keys(self, source: KeySource, clock: Clock) -> _CachedKeys:
         cached = self._sources.pop(source) if source in self._sources else _CachedKeys(source, clock)
         put_bounded(self._sources, source, cached, _SOURCES_MAX)
         return cached

@@ -145,7 +145,7 @@ def identities_of(body: Body, what: str) -> tuple[AclIdentity, ...]:
         template, name = given.get("TemplateName", ""), given.get("TemplateVariables", {}).get("Name", "")
         check_template(template, name)
         found.append(AclIdentity(template, name, tuple(given.get("Datacenters", ()))))
-    return _merged(found)
+    return _merge_identities(found)
 
 
 def check_template(template: str, name: str) -> None:
@@ -164,7 +164,7 @@ def _check_name(what: str, name: str) -> None:
         raise Refused(500, f'{what} identity "{name}" {text}')
 
 
-def _merged(identities: Sequence[AclIdentity]) -> tuple[AclIdentity, ...]:
+def _merge_identities(identities: Sequence[AclIdentity]) -> tuple[AclIdentity, ...]:
     """Merge duplicate identities and their datacenters. An empty datacenter list means all datacenters."""
     found: dict[tuple[str, str, str], AclIdentity] = {}
     for one in identities:

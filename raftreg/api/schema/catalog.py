@@ -291,7 +291,7 @@ def node_extra(body: Body) -> dict[str, object] | None:
 def _extra(body: Body, names: Mapping[str, None]) -> dict[str, object] | None:
     if body.keys().isdisjoint(names):
         return None
-    return _filled({name: body[name] for name in names if name in body}) or None
+    return _without_empty({name: body[name] for name in names if name in body}) or None
 
 
 def main_port(body: Body) -> int:
@@ -309,10 +309,10 @@ def main_port(body: Body) -> int:
     return main
 
 
-def _filled(fields: Body) -> Body:
+def _without_empty(fields: Body) -> Body:
     """Remove empty fields, recursing into the known nested objects."""
     retained = {
-        name: _filled(value) if name in _OBJECTS and isinstance(value, dict) else value
+        name: _without_empty(value) if name in _OBJECTS and isinstance(value, dict) else value
         for name, value in fields.items()
     }
     return {name: value for name, value in retained.items() if value}

@@ -54,7 +54,7 @@ def merger(context: LookupContext, request: Request) -> Callable[[Service], Serv
     """
     if _PARAMETER not in request.query:
         return lambda service: service
-    return partial(_merged, context.registry.state.config, _Budget())
+    return partial(_merge_defaults, context.registry.state.config, _Budget())
 
 
 class _Budget:
@@ -77,7 +77,7 @@ class _Budget:
         self._total += size
 
 
-def _merged(entries: ConfigEntries, budget: _Budget, service: Service) -> Service:
+def _merge_defaults(entries: ConfigEntries, budget: _Budget, service: Service) -> Service:
     extra = service.extra or {}
     kind = str(extra.get("Kind", ""))
     if kind != "connect-proxy" and not kind.endswith("-gateway"):

@@ -55,7 +55,7 @@ def service_json(service: Service) -> Json:
         "EnableTagOverride": service.enable_tag_override,
         "Proxy": _proxy_json(extra),
         "Connect": _connect_json(extra),
-        **_given(extra, _WHEN_GIVEN),
+        **_pick_fields(extra, _WHEN_GIVEN),
         "CreateIndex": service.create_index,
         "ModifyIndex": service.modify_index,
     }
@@ -87,7 +87,7 @@ def flat_service_json(node: Node, service: Service, datacenter: str) -> Json:
         "ServiceEnableTagOverride": service.enable_tag_override,
         "ServiceProxy": _proxy_json(extra),
         "ServiceConnect": _connect_json(extra),
-        **_given(extra, _WHEN_GIVEN, "Service"),
+        **_pick_fields(extra, _WHEN_GIVEN, "Service"),
         "CreateIndex": service.create_index,
         "ModifyIndex": service.modify_index,
     }
@@ -162,7 +162,7 @@ def agent_service_json(service: Service, datacenter: str) -> Json:
         body["Proxy"] = _proxy_json(extra)
     if connect := _connect_json(extra):
         body["Connect"] = connect
-    return body | {"Datacenter": datacenter, **_given(extra, _WHEN_GIVEN)}
+    return body | {"Datacenter": datacenter, **_pick_fields(extra, _WHEN_GIVEN)}
 
 
 def agent_check_json(check: Check) -> Json:
@@ -232,9 +232,9 @@ def prepared_query_json(query: PreparedQuery) -> Json:
             "Failover": {
                 "NearestN": service.failover_nearest,
                 "Datacenters": _list(service.failover_datacenters),
-                **_given(later, ("Targets",)),
+                **_pick_fields(later, ("Targets",)),
             },
-            **_given(later, ("SamenessGroup",)),
+            **_pick_fields(later, ("SamenessGroup",)),
             "OnlyPassing": service.only_passing,
             "IgnoreCheckIDs": _list(service.ignore_check_ids),
             "Near": service.near,
@@ -249,7 +249,7 @@ def prepared_query_json(query: PreparedQuery) -> Json:
     }
 
 
-def _given(extra: Mapping[str, object], names: Sequence[str], prefix: str = "") -> Json:
+def _pick_fields(extra: Mapping[str, object], names: Sequence[str], prefix: str = "") -> Json:
     """Return those of `names` that are in `extra`, with `prefix` added to each key."""
     return {prefix + name: extra[name] for name in names if name in extra} if extra else {}
 

@@ -114,16 +114,16 @@ _DEFAULTS: Final[Mapping[str, Mapping[str, object]]] = {
 def proxy_json(stored: object) -> dict[str, object]:
     """Encode a stored proxy, which may be None, for a response."""
     body: dict[str, object] = {"MeshGateway": {}, "Expose": {}}
-    return body | (_converted(stored, PROXY) or {}) if stored else body
+    return body | (_coerce(stored, PROXY) or {}) if stored else body
 
 
-def _converted(value: object, shape: Shape) -> Any:
+def _coerce(value: object, shape: Shape) -> Any:
     """Coerce a value to the shape, or return None. A single object and a list of one are interchangeable."""
     if isinstance(shape, Scalar):
         return _converted_scalar(value, shape)
     elements = value if isinstance(value, list | tuple) else (value,)
     if isinstance(shape, ListOf):
-        return [_converted(element, shape.element) for element in elements if isinstance(element, dict)]
+        return [_coerce(element, shape.element) for element in elements if isinstance(element, dict)]
     if len(elements) != 1 or not isinstance(elements[0], dict):
         return None
     if isinstance(shape, MapOf):
@@ -131,7 +131,7 @@ def _converted(value: object, shape: Shape) -> Any:
     fields = dict(_DEFAULTS.get(shape.name, ()))
     for given, inner in elements[0].items():
         name = shape.find(given)
-        if name and (converted := _converted(inner, shape.fields[name])):
+        if name and (converted := _coerce(inner, shape.fields[name])):
             fields[name] = converted
     return fields
 

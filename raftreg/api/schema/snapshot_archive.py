@@ -185,7 +185,7 @@ def unpack_all(archive: list[bytes], quota: int | None = None) -> tuple[Meta, li
         raise _unreadable("state.bin was not written by raftreg: only archives of raftreg can be restored")
     if not is_whole:
         raise _unreadable("failed checking integrity of snapshot: hash check failed for the compressed file")
-    return _described(meta), [begin[len(MAGIC) :], *state.pieces[1:]]
+    return _parse_meta(meta), [begin[len(MAGIC) :], *state.pieces[1:]]
 
 
 def _is_whole(archive: list[bytes]) -> bool:
@@ -291,7 +291,7 @@ def _check_sums(files: Mapping[str, _File]) -> None:
             raise _unreadable(f'{integrity} hash check failed for "{name}"')
 
 
-def _described(meta: Mapping[str, Any]) -> Meta:
+def _parse_meta(meta: Mapping[str, Any]) -> Meta:
     """Convert the content of meta.json to `Meta`."""
     try:
         servers = [(str(server["ID"]), str(server["Address"])) for server in meta["Configuration"]["Servers"]]

@@ -91,7 +91,7 @@ async def registered_worker(
     worker = Worker(service, port)
     try:
         await worker.enter()
-        async with client._registered(InstanceSpec(service, port, **options), worker):
+        async with client._registered_program(InstanceSpec(service, port, **options), worker):
             yield
     finally:
         worker.close()

@@ -43,11 +43,11 @@ class MembersNotice(FrozenStruct, frozen=True):
 
 def notice(told: MembersNotice) -> list[Any]:
     """Encode the notice as a message."""
-    later = () if told.in_use is None else _packed(told.in_use)
-    return [m.MEMBERS, *_packed(told.committed), dict(told.addresses), *later]
+    later = () if told.in_use is None else _pack_entry(told.in_use)
+    return [m.MEMBERS, *_pack_entry(told.committed), dict(told.addresses), *later]
 
 
-def _packed(entry: MembersEntry) -> tuple[int, int, bytes]:
+def _pack_entry(entry: MembersEntry) -> tuple[int, int, bytes]:
     return entry.term, entry.index, entry.members.encode()
 
 
@@ -203,10 +203,10 @@ class ClusterPeers:
 
     def _lost_state_rejection(self, hello: Hello) -> str | None:
         """Return a rejection if a process has lost votes or acknowledgements that its member gave."""
-        stale = self._shortened(hello) or self._data_dir.judge_starts(hello)
+        stale = self._lost_entries_error(hello) or self._data_dir.judge_starts(hello)
         return None if stale is None else FORGETFUL + stale
 
-    def _shortened(self, hello: Hello) -> str | None:
+    def _lost_entries_error(self, hello: Hello) -> str | None:
         """Return a rejection if a restarted process lacks committed entries that it acknowledged to this leader.
 
         A copy taken while the previous process ran has the expected start count, so only this check detects it.

@@ -115,9 +115,9 @@ class Peers:
     def connected(self, hello: Hello) -> None:
         """Register a peer after both sides have accepted each other."""
         self.too_old = ""
-        self._guarded(lambda: self._connected(hello))
+        self._guarded(lambda: self._on_connect(hello))
 
-    def _connected(self, hello: Hello) -> None:
+    def _on_connect(self, hello: Hello) -> None:
         if self.cluster_peers is None:
             self._bootstrap.met(hello)
             self.try_genesis()
@@ -126,9 +126,9 @@ class Peers:
 
     def disconnected(self, member_id: str, refused_by_kernel: bool) -> None:
         """Remove a peer whose connection ended."""
-        self._guarded(lambda: self._disconnected(member_id))
+        self._guarded(lambda: self._on_disconnect(member_id))
 
-    def _disconnected(self, member_id: str) -> None:
+    def _on_disconnect(self, member_id: str) -> None:
         self._bootstrap.lost(member_id)
         if self.cluster_peers is not None:
             self.cluster_peers.lost(member_id)

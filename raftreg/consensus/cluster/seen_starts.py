@@ -101,7 +101,7 @@ class SeenStarts:
         loop = asyncio.get_running_loop()
         rows: dict[str, list[object]] = {member_id: list(seen) for member_id, seen in self._seen.items()}
         self._writing = loop.run_in_executor(None, self._write, rows)
-        self._writing.add_done_callback(self._written)
+        self._writing.add_done_callback(self._on_written)
 
     def _write(self, rows: dict[str, list[object]]) -> None:
         try:
@@ -109,7 +109,7 @@ class SeenStarts:
         except (StartRefused, SyncFailed) as error:
             logger.warning("cannot record the start counts of peers: %s", error)
 
-    def _written(self, _: asyncio.Future[None]) -> None:
+    def _on_written(self, _: asyncio.Future[None]) -> None:
         self._writing = None
         if self._changed:
             self._write_soon()

@@ -201,9 +201,9 @@ class SnapshotTransfer:
         """Verify this member's newest snapshot in the worker thread."""
         if not self._examining:
             self._examining = True
-            self.member.callbacks.jobs(self.store.check_newest, self._examined)
+            self.member.callbacks.jobs(self.store.check_newest, self._on_examined)
 
-    def _examined(self, outcome: object) -> None:
+    def _on_examined(self, outcome: object) -> None:
         self._examining = False
         if isinstance(outcome, Damaged):
             what = f"{outcome.path}: {outcome.what} at offset {outcome.offset}"
@@ -225,7 +225,7 @@ class SnapshotTransfer:
         if term > member.term:
             member.adopt_term(peer, term)
         self.election.heard_leader()
-        if not self._needed(index, index_term):
+        if not self._needs_snapshot(index, index_term):
             self._confirm(peer, index)
             return
         if self.newer.refuses(index, index_term):
@@ -241,7 +241,7 @@ class SnapshotTransfer:
         """Acknowledge all entries up to the snapshot's index."""
         self.member.send_when_durable(leader, [m.ACK, self.member.term, index + 1, False, True, 0])
 
-    def _needed(self, index: int, term: int) -> bool:
+    def _needs_snapshot(self, index: int, term: int) -> bool:
         return index > self.member.applied_index and self.member.log.term_at(index) != term
 
     def _receiving_of(self, index: int, term: int, size: int) -> IncomingSnapshot | None:
@@ -269,7 +269,7 @@ class SnapshotTransfer:
         receiving.have += len(data)
         if receiving.have >= receiving.size:
             receiving.complete = True
-            self.member.callbacks.jobs(self._adopt, self._checked)
+            self.member.callbacks.jobs(self._adopt, self._on_checked)
 
     def _adopt(self) -> ReceivedSnapshot:
         """Verify, sync and decode the received file. Runs in the worker thread."""
@@ -289,7 +289,7 @@ class SnapshotTransfer:
                 yield chunk[begin : begin + DECODED_BYTES]
                 self.member.callbacks.rest()
 
-    def _checked(self, outcome: object) -> None:
+    def _on_checked(self, outcome: object) -> None:
         member, receiving = self.member, self.receiving
         self._discard()
         if isinstance(outcome, NewerFormat):
@@ -301,7 +301,7 @@ class SnapshotTransfer:
             raise outcome
         elif isinstance(outcome, ReceivedSnapshot):
             snapshot = outcome.snapshot
-            if self._needed(snapshot.index, snapshot.newest[2]):
+            if self._needs_snapshot(snapshot.index, snapshot.newest[2]):
                 self.install(snapshot, outcome.decoded, outcome.size)
                 _log.info("installed snapshot %d", snapshot.index)
             if member.leader is not None and not member.leading:

@@ -170,7 +170,7 @@ class Snapshotter:
         def write() -> object:
             return effort, self.store.save(Snapshot(newest, previous, placed, chunks(), level))
 
-        self.member.callbacks.jobs(write, self._written)
+        self.member.callbacks.jobs(write, self._on_written)
 
     def write_now(self) -> None:
         """Take a snapshot now, even if none is due, unless one is being written."""
@@ -180,7 +180,7 @@ class Snapshotter:
             previous, newest = journal.entries[position - 1 : position + 1]
             self.serialize((None, newest, previous, None), previous[1])
 
-    def _written(self, outcome: object) -> None:
+    def _on_written(self, outcome: object) -> None:
         running, self._running = self._running, None
         self.failure = ""
         if isinstance(outcome, (OSError, StartRefused)):

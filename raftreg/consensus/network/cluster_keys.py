@@ -23,7 +23,7 @@ class ClusterKeys:
 
     def __init__(self, keys: Iterable[bytes] = ()) -> None:
         self.plain_served = True
-        self._in_use = _prepared(keys)
+        self._in_use = _prepare_keys(keys)
 
     @property
     def accepted(self) -> tuple[bytes, ...]:
@@ -36,7 +36,7 @@ class ClusterKeys:
         The transport closes connections that use a removed key, one at a time, and redials. Raises ValueError if this
         would turn encryption on or off, which requires a restart of all nodes.
         """
-        new = _prepared(keys)
+        new = _prepare_keys(keys)
         if bool(new.keys) != bool(self.accepted):
             raise ValueError("cannot enable or disable the cluster key on a running node: restart all nodes")
         is_new = new.keys != self.accepted
@@ -51,7 +51,7 @@ class ClusterKeys:
         return context
 
 
-def _prepared(keys: Iterable[bytes]) -> _InUse:
+def _prepare_keys(keys: Iterable[bytes]) -> _InUse:
     chosen = tuple(dict.fromkeys(key for key in keys if key))
     if not chosen:
         return _InUse(())

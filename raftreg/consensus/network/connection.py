@@ -292,7 +292,7 @@ class Connection(asyncio.Protocol):
             if self._is_encryption_probe():
                 self.drop()
             elif handshake.done:
-                self._proved(reply)
+                self._finish_handshake(reply)
             else:
                 self._write_now(reply)
             return
@@ -302,7 +302,7 @@ class Connection(asyncio.Protocol):
             case _:
                 raise ProtocolError("a message before the connection was in use")
 
-    def _proved(self, reply: bytes) -> None:
+    def _finish_handshake(self, reply: bytes) -> None:
         """Finish a successful handshake. The node with the greater name also sends the connection's number."""
         if not self._owner.connection_proved(self):
             self.drop()
@@ -335,7 +335,7 @@ class Connection(asyncio.Protocol):
         self.close()
 
     def _is_encryption_probe(self) -> bool:
-        """Return whether the peer is only probing for encryption support. See `handshake.answers_plain`."""
+        """Return whether the peer is only probing for encryption support. See `handshake.accepts_plaintext`."""
         return (
             self.role == ACCEPTOR
             and self._channel is None

@@ -51,8 +51,8 @@ class HandshakeLimit:
     def take(self, host: str) -> bool:
         """Take a token for the address. Return False if it is rate-limited."""
         now = self._now()
-        mine = _refilled(self._token_buckets.pop(host, (BURST, now)), now, BURST, PER_SECOND)
-        every = _refilled(self._all, now, ALL_BURST, ALL_PER_SECOND)
+        mine = _refill_bucket(self._token_buckets.pop(host, (BURST, now)), now, BURST, PER_SECOND)
+        every = _refill_bucket(self._all, now, ALL_BURST, ALL_PER_SECOND)
         is_allowed = mine >= 1.0 and every >= 1.0
         self._token_buckets[host] = mine - is_allowed, now
         self._all = every - is_allowed, now
@@ -68,7 +68,7 @@ class HandshakeLimit:
         self._all = self._all[0] + 1.0, self._all[1]
 
 
-def _refilled(state: tuple[float, float], now: float, burst: float, per_second: float) -> float:
+def _refill_bucket(state: tuple[float, float], now: float, burst: float, per_second: float) -> float:
     left, when = state
     return min(burst, left + (now - when) * per_second)
 
@@ -271,7 +271,7 @@ class Connections:
         """Replace an older connection to the same member. Reject a second process on a copied data directory."""
         hello = connection.peer
         assert hello is not None
-        if (refusal := self._copied(hello)) is not None:
+        if (refusal := self._duplicate_id_error(hello)) is not None:
             return refusal
         self._pending.pop(connection, None)
         if connection.role != DIALER:
@@ -285,7 +285,7 @@ class Connections:
         self.live[hello.member_id] = connection
         self.notices.forget(hello.name)
         logger.debug("connected with %s (%s)", hello.member_id, connection.remote)
-        self._delegate.connected(_located(hello, connection.remote_host))
+        self._delegate.connected(_with_remote_host(hello, connection.remote_host))
         self._on_change(hello.name)
         return None
 
@@ -368,9 +368,9 @@ class Connections:
         target = connection.target
         if target is not None and target.name and not same_name(hello.name, target.name):
             return f"{Address(*target.address)} was dialed as {target.name}, but {hello.name} responded: check --peers"
-        return self._copied(hello) or self._delegate.judge(hello)
+        return self._duplicate_id_error(hello) or self._delegate.judge(hello)
 
-    def _copied(self, hello: Hello) -> str | None:
+    def _duplicate_id_error(self, hello: Hello) -> str | None:
         """Return a rejection reason if another live process with the same member id is connected.
 
         The first process may have just died. Until that is ruled out, the rejection allows the second one to retry.
@@ -400,7 +400,7 @@ class Connections:
             self.notices.say(subject, text, same=same)
 
 
-def _located(hello: Hello, host: str) -> Hello:
+def _with_remote_host(hello: Hello, host: str) -> Hello:
     """Fill in the connection's remote host if the peer advertised only a port."""
     colon, port = hello.advertise.get(RAFT, "").rpartition(":")[1:]
     if not host or f"{colon}{port}" != hello.advertise.get(RAFT) or not port.isdecimal():

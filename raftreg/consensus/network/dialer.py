@@ -111,12 +111,12 @@ class Dialer:
             self._switchboard.dial_failed(target, f"no response within {CONNECT_TIMEOUT_S:g} s")
             return False
         except UnicodeError as error:  # raised by the resolver for an invalid name
-            self._refused(f"invalid host name: {error}")
+            self._on_refusal(f"invalid host name: {error}")
             return False
         except OSError as error:
             has_errno = error.errno is not None and error.errno > 0  # Resolver errors are negative.
             text = os.strerror(error.errno or 0) if has_errno else error.strerror or str(error)
-            self._refused(text)
+            self._on_refusal(text)
             return False
         try:
             is_live = await asyncio.shield(connection.settled)
@@ -128,6 +128,6 @@ class Dialer:
             self._switchboard.not_answered(target)
         return is_live
 
-    def _refused(self, text: str) -> None:
+    def _on_refusal(self, text: str) -> None:
         if self._delay_s >= LOG_FROM_DELAY_S:
             self._switchboard.dial_failed(self.target, text)

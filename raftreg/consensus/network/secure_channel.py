@@ -44,7 +44,7 @@ class SecureChannel:
         except ssl.SSLWantReadError:
             pass  # The rest of a record is still to come.
         except ssl.SSLError as error:
-            raise self._explained(error) from error
+            raise self._protocol_error(error) from error
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def encrypt(self, data: bytes) -> bytes:
@@ -57,7 +57,7 @@ class SecureChannel:
         """Return pending TLS handshake data or alerts to send to the peer."""
         return self._to_peer.read()
 
-    def _explained(self, error: ssl.SSLError) -> ProtocolError:
+    def _protocol_error(self, error: ssl.SSLError) -> ProtocolError:
         """Restate an OpenSSL error in terms of the cluster key, since the original would mislead operators."""
         reason = error.reason or ""
         if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":

@@ -46,7 +46,7 @@ class Admin:
 
     # -- members --
     async def change_members(self, change: MemberChange) -> int:
-        await self._settled()
+        await self._await_first_commit()
         future: asyncio.Future[None] = self.loop.create_future()
 
         def committed(_: object, is_certain: bool) -> None:
@@ -66,7 +66,7 @@ class Admin:
         await future
         return index
 
-    async def _settled(self) -> None:
+    async def _await_first_commit(self) -> None:
         """Wait until this leader has committed its first entry, which takes no longer than a write."""
         with suppress(TimeoutError):
             async with asyncio.timeout(self._timeout_s):

@@ -47,11 +47,11 @@ class LogCompaction:
         """
         member, wal = self._member, self._wal
         seq = wal.seq
-        await _written(lambda: wal.synced >= seq)
+        await _on_written(lambda: wal.synced >= seq)
         last_segment, index = wal.end_segment(), member.log.last + 2
         while member.applied_index < index:
             await append()
-        await _written(lambda: member.log.durable >= index)
+        await _on_written(lambda: member.log.durable >= index)
         await self._snapshot_at(index)
         if await self.drop_fallback() <= last_segment:
             raise Refused(500, "an old segment of the Raft log was not deleted")
@@ -67,7 +67,7 @@ class LogCompaction:
                 raise Refused(500, f"the snapshot was not written: {snapshotter.failure}")
 
 
-async def _written(is_durable: Callable[[], bool]) -> None:
+async def _on_written(is_durable: Callable[[], bool]) -> None:
     try:
         async with asyncio.timeout(_WRITE_S_MAX):
             await _until(is_durable)

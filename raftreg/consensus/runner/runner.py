@@ -114,14 +114,14 @@ class RaftRunner:
         self._timer_due_s = inf  # on the loop's clock
         self._unknown: set[tuple[str, str]] = set()  # (member, message type) pairs already logged
         self._jobs = DiskJobs(loop, environment.writer("raftreg-snapshot"), guarded)
-        self.wal, self.raft = self._recovered(members, member_id, genesis, machine, environment)
+        self.wal, self.raft = self._recover(members, member_id, genesis, machine, environment)
         wal, log = self.wal, self.raft.member.log
         self.calls = LeaderCalls(loop, self.raft)
         self.operations = Admin(loop, self.raft, on_fatal)
         self.compaction = LogCompaction(self.raft, wal)
         self._handlers = {**self.raft.handlers, **self.calls.handlers}
         wal.measured = partial(settings.measured, "fsync")
-        wal.start(loop, self._synced, log.preamble, on_fatal, self._disk_filled)
+        wal.start(loop, self._on_synced, log.preamble, on_fatal, self._disk_filled)
         wal.kick()
         self.want_tick()
         ends = log.last, self.raft.snapshotter.durable_index
@@ -129,7 +129,7 @@ class RaftRunner:
             "%s in cluster %s: log up to entry %d, snapshot up to %d", member_id, members.cluster_id, *ends
         )
 
-    def _recovered(
+    def _recover(
         self,
         members: Members,
         member_id: str,
@@ -149,7 +149,7 @@ class RaftRunner:
         def raft_on(wal: Wal, records: Iterator[bytes], lost: Damaged | None) -> Raft:
             callbacks = replace(
                 given,
-                on_change=lambda: later(self._changed),
+                on_change=lambda: later(self._notify_change),
                 on_members=lambda: later(given.on_members),
                 jobs=self._jobs.run,
                 rest=self._jobs.rest,
@@ -225,11 +225,11 @@ class RaftRunner:
         self._timer = None
         self.want_tick()
 
-    def _synced(self, seq: int) -> None:
+    def _on_synced(self, seq: int) -> None:
         self._guarded(partial(self.raft.synced, seq))
         self.go_on()
 
-    def _changed(self) -> None:
+    def _notify_change(self) -> None:
         raft = self.raft
         self.operations.moved()
         self.calls.leader_moved(raft.member.leader)

@@ -252,12 +252,12 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
 
     def __getitem__(self, key: Any) -> Any:
         if isinstance(key, slice) and key.stop is None and key.start is not None and key.start >= 0:
-            return self._bounded(key.start, key.start + SLICE_ENTRIES, SLICE_BYTES)
+            return self._bounded_slice(key.start, key.start + SLICE_ENTRIES, SLICE_BYTES)
         if isinstance(key, slice) and key.start is not None and key.stop is not None:
-            return self._bounded(key.start, min(key.stop, key.start + SLICE_ENTRIES), APPLIED_BYTES)
+            return self._bounded_slice(key.start, min(key.stop, key.start + SLICE_ENTRIES), APPLIED_BYTES)
         return self.entries[key]
 
-    def _bounded(self, start: int, stop: int, size_max: int) -> list[Entry]:
+    def _bounded_slice(self, start: int, stop: int, size_max: int) -> list[Entry]:
         """Return a size-limited slice of at least two entries, if available.
 
         pysyncobj assumes that a one-entry slice is the end of the log, and would not truncate.

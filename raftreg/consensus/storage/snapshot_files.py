@@ -91,12 +91,12 @@ def encode(cluster_id: str, snapshot: Snapshot) -> Iterator[bytes]:
     if snapshot.level != 1:
         head.append(snapshot.level)
     yield _MAGIC + _chunk(msgpack.packb(head))
-    for data in _gathered(snapshot.state):
+    for data in _coalesce(snapshot.state):
         yield _chunk(data)
     yield _chunk(b"")
 
 
-def _gathered(chunks: Iterable[bytes]) -> Iterator[bytes]:
+def _coalesce(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Coalesce into chunks of at least _CHUNK_BYTES, except for the last."""
     waiting, size = [], 0
     for chunk in chunks:
@@ -190,7 +190,7 @@ class SnapshotStore:
     def clear(self) -> None:
         """Remove partial snapshots left by a crash. Called at startup."""
         for name in self.disk.listdir(self.directory):
-            if name == self._incoming.name or (name.startswith(_PREFIX) and name.endswith(NEW)):
+            if name == self._incoming_path.name or (name.startswith(_PREFIX) and name.endswith(NEW)):
                 try:
                     self.disk.unlink(self.directory / name)
                 except OSError as error:
@@ -309,11 +309,11 @@ class SnapshotStore:
 
     def open_incoming(self) -> int:
         """Open an empty file for a snapshot that the leader sends."""
-        return self.disk.open(self._incoming, create=True)
+        return self.disk.open(self._incoming_path, create=True)
 
     def adopt(self) -> Snapshot:
         """Verify the received file, sync it and rename it into place. Raises Damaged."""
-        incoming = self._incoming
+        incoming = self._incoming_path
         snapshot = self._decode(incoming, self.disk.fdatasync)
         self.disk.rename(incoming, self.path(snapshot.index))
         self.disk.sync_directory(self.directory)
@@ -321,7 +321,7 @@ class SnapshotStore:
         return snapshot
 
     @property
-    def _incoming(self) -> Path:
+    def _incoming_path(self) -> Path:
         return self.directory / "receiving"
 
     def _prune(self) -> None:

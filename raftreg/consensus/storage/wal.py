@@ -209,7 +209,7 @@ class Wal:
     def _submit(self) -> None:
         self._writer.submit(self._write)
 
-    def _finished(self, error: BaseException | None) -> None:
+    def _on_batch_done(self, error: BaseException | None) -> None:
         """Handle the end of the batch in flight, on the loop."""
         batch = self._in_flight
         assert batch is not None
@@ -291,14 +291,14 @@ class Wal:
             failure: BaseException | None = error
             if isinstance(error, OSError) and error.errno in _WAITED_FOR:
                 failure = segments.cut_back() or error
-            self._loop.call_soon_threadsafe(self._finished, failure)
+            self._loop.call_soon_threadsafe(self._on_batch_done, failure)
             return
         if not self._buffer:
             # Only recovery uses the mark. The next batch will detect a full or failing disk.
             with suppress(OSError):
                 segments.mark()
         # Do this last, so that the loop does not compete with this thread for the GIL when it wakes.
-        self._loop.call_soon_threadsafe(self._finished, None)
+        self._loop.call_soon_threadsafe(self._on_batch_done, None)
 
     def _drop(self) -> None:
         assert self._loop is not None

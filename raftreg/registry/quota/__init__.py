@@ -141,7 +141,7 @@ class Quota:
             or self._make_room(command, growth)
         ):
             if isinstance(command, CheckUpdate):
-                output = _shortened(command.output)
+                output = _truncate_output(command.output)
                 return command if output == command.output else replace(command, output=output)
             if not self._is_of_member(command):
                 raise self._rejection(growth)
@@ -351,6 +351,6 @@ def _stores(command: Command) -> bool:
     return True
 
 
-def _shortened(output: str) -> str:
+def _truncate_output(output: str) -> str:
     """Return the beginning of a check's output, which fits into the space that every check reserves."""
     return output[: HEALTH_BYTES - len("critical")].encode("ascii", "replace").decode()

@@ -150,7 +150,7 @@ def _version(state: State, key: str, value: bytes | None) -> int:
     return history.with_version(version).trimmed(rule.history).size - history.size
 
 
-def _ruled(state: State, command: RuledWrite) -> int:
+def _ruled_write_growth(state: State, command: RuledWrite) -> int:
     stored: list[KVSet | KVLock | KVUnlock | KVOperand] = [command.set] if command.set else []
     if (locking := command.lock or command.unlock) is not None:
         entry = state.kv.get(locking.key)
@@ -179,7 +179,7 @@ _GROWTH: Final[dict[type, Callable[[State, Any], int]]] = {
     RuleSet: lambda state, put: replacement_growth(
         put.rule, state.kv_rules.rules.get(as_name(put.rule.prefix))
     ),
-    RuledWrite: _ruled,
+    RuledWrite: _ruled_write_growth,
     KVRollback: _rollback,
     # A promotion stores each value twice: as the entry, and as a version.
     RolloutStart: lambda state, start: 2 * record_size(start.rollout),

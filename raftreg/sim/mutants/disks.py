@@ -146,7 +146,7 @@ def _one_entry_slices(patches: Patches) -> None:
                 return entries[:position]
         return entries
 
-    patches.put(RaftLog, "_bounded", bounded)
+    patches.put(RaftLog, "_bounded_slice", bounded)
 
 
 @mutant("lost-disk-readmitted", "wipe")
@@ -158,7 +158,7 @@ def _lost_disk_readmitted(patches: Patches) -> None:
         return replace(original(*place), incarnation="0")
 
     patches.put(identity, "_read_or_make", read_or_make)
-    patches.put(ClusterPeers, "_shortened", lambda *_: None)
+    patches.put(ClusterPeers, "_lost_entries_error", lambda *_: None)
     patches.put(identity.DataDir, "judge_starts", lambda *_: None)
 
 

@@ -105,8 +105,8 @@ def _woken_for_nothing(patches: Patches) -> None:
         await original_woken(reader, waiter, deadline)
         return False
 
-    original_woken = Reader._woken
-    patches.put(Reader, "_woken", woken)
+    original_woken = Reader._await_change
+    patches.put(Reader, "_await_change", woken)
     patches.put(Watches, "notify", lambda watch, topics: watch.notify_all())
 
 
@@ -118,7 +118,7 @@ def _waits_without_end(patches: Patches) -> None:
         await waiter.future
         return True
 
-    patches.put(Reader, "_woken", woken)
+    patches.put(Reader, "_await_change", woken)
 
 
 @mutant("snapshot-wakes-nobody", "tails")

@@ -349,7 +349,7 @@ class AclTable:
         self.changed = changes.index
         self._versions.clear()
         changes.touch(ACL)
-        changes.touch(_affected(command))
+        changes.touch(_affected_topic(command))
         return result
 
     def _apply_login(self, changes: Changes, command: LoginCommand) -> object:
@@ -496,7 +496,7 @@ def token_topic(accessor: str) -> Topic:
     return "token", accessor
 
 
-def _affected(command: AclCommand | LoginCommand) -> Topic:
+def _affected_topic(command: AclCommand | LoginCommand) -> Topic:
     match command:
         case TokenPut(token=token) | Login(token=token):
             return token_topic(token.accessor)

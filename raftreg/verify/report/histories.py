@@ -40,7 +40,7 @@ def _plain(value: object) -> str:
 
 def history(operations: Sequence[Operation], began_s: float) -> str:
     """Draw the operations, or the end of a long history. The last operation is highlighted as the violation."""
-    moved = [_moved(each, began_s) for each in operations]
+    moved = [_relative_times(each, began_s) for each in operations]
     culprit = moved[-1]
     ordered = sorted(moved, key=lambda each: (each.ended_s, each.invoked_s))
     completed = [each for each in ordered if each.returned_s is not None]
@@ -73,7 +73,7 @@ def history(operations: Sequence[Operation], began_s: float) -> str:
     return drawing(WIDTH, height + 36.0, parts, "The operations that violate the check")
 
 
-def _moved(operation: Operation, began_s: float) -> Operation:
+def _relative_times(operation: Operation, began_s: float) -> Operation:
     """Return the operation with times relative to the start of the load."""
     end = operation.returned_s
     return replace(

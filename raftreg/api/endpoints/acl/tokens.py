@@ -82,7 +82,9 @@ async def get_one(context: ApiContext, request: Request) -> Response:
     if token is None or access.is_over(token.expires_ns):
         return absent_response(options, result)
     acl = context.registry.state.acl
-    body = token_json(acl, token) | (_expanded(context, acl, token) if "expanded" in request.query else {})
+    body = token_json(acl, token) | (
+        _expanded_json(context, acl, token) if "expanded" in request.query else {}
+    )
     response = json_response(body, pretty=options.pretty)
     response.headers |= index_headers(options, result, effective=False)
     return response
@@ -95,7 +97,7 @@ def _check_accessor(accessor: str) -> None:
         raise Refused(500, _LOOKUP)
 
 
-def _expanded(context: ApiContext, acl: AclTable, token: AclToken) -> Json:
+def _expanded_json(context: ApiContext, acl: AclTable, token: AclToken) -> Json:
     roles = [acl.roles[role] for role in token.roles if role in acl.roles]
     ids = dict.fromkeys((*token.policies, *(policy for role in roles for policy in role.policies)))
     mode = "deny" if context.access is not None and context.access.mode == "deny" else "allow"
@@ -152,7 +154,7 @@ async def put(context: ApiContext, request: Request) -> Response:
     if old is None or (context.access is not None and context.access.is_over(old.expires_ns)):
         raise Refused(500, f'Cannot find token "{accessor}"')
     _refuse_changes(old, body)
-    return await _write(context, request, _filled(acl, old, body), is_new=False)
+    return await _write(context, request, _token_from_body(acl, old, body), is_new=False)
 
 
 def _new(context: ApiContext, acl: AclTable, body: Body, accessor: str) -> AclToken:
@@ -171,10 +173,10 @@ def _new(context: ApiContext, acl: AclTable, body: Body, accessor: str) -> AclTo
         created_ns=now,
         expires_ns=_expiry_ns(body, now),
     )
-    return _filled(acl, token, body)
+    return _token_from_body(acl, token, body)
 
 
-def _filled(acl: AclTable, token: AclToken, body: Body) -> AclToken:
+def _token_from_body(acl: AclTable, token: AclToken, body: Body) -> AclToken:
     """Return the token with the description, policies, roles and identities from a request body."""
     return replace(
         token,

@@ -155,10 +155,10 @@ def _with_given_id(host: Host, service: Service) -> Service:
 
 
 def _current_check(context: ApiContext, check: Check, check_id: str, service_id: str) -> Check:
-    return _renamed(context.check_outputs.newest(check), check_id, service_id)
+    return _with_ids(context.check_outputs.newest(check), check_id, service_id)
 
 
-def _renamed(check: Check, check_id: str, service_id: str) -> Check:
+def _with_ids(check: Check, check_id: str, service_id: str) -> Check:
     if (check.id, check.service_id) == (check_id, service_id):
         return check
     return replace(check, id=check_id, service_id=service_id)
@@ -182,7 +182,7 @@ def with_given_ids(context: ApiContext, instance: Instance) -> Instance:
         return instance
     given = _with_given_id(host, service)
     rows = [
-        _renamed(check, given_check_id(host, service, check), given.id) if check.service_id else check
+        _with_ids(check, given_check_id(host, service, check), given.id) if check.service_id else check
         for check in checks
     ]
     return node, given, tuple(rows)
@@ -253,8 +253,8 @@ def _id_mapper(catalog: Catalog, source: str, given_ids: set[str]) -> Callable[[
             return check
         if not is_own:
             ending = ending_of(host, service)
-            return _renamed(check, check.id.removesuffix(ending) + ending, service.id + ending)
+            return _with_ids(check, check.id.removesuffix(ending) + ending, service.id + ending)
         given = given_service_id(host, service)
-        return _renamed(check, given_check_id(host, service, check), given) if given in given_ids else check
+        return _with_ids(check, given_check_id(host, service, check), given) if given in given_ids else check
 
     return seen

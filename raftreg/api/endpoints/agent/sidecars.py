@@ -48,7 +48,7 @@ def take_sidecar(context: ApiContext, request: Request, body: Body) -> Body | No
         given = decode_parsed(connect[_FIELD], SERVICE_DEFINITION)
     except DecodeError as error:
         raise Refused(400, f"Request decode failed: {error}") from None
-    sidecar = _completed(body, given)
+    sidecar = _with_defaults(body, given)
     context.registry.require("service", "write", str(sidecar["Name"]))
     context.registry.require("service", "write", str(sidecar["Proxy"]["DestinationServiceName"]))
     provisional = {**sidecar, "Port": main_port(sidecar) or PORT_MIN}
@@ -56,7 +56,7 @@ def take_sidecar(context: ApiContext, request: Request, body: Body) -> Body | No
     return sidecar
 
 
-def _completed(parent: Body, given: Body) -> Body:
+def _with_defaults(parent: Body, given: Body) -> Body:
     """Apply the sidecar's defaults, except for its port and checks."""
     name = parent.get("Name", "")
     parent_id = parent.get("ID") or name

@@ -54,7 +54,7 @@ async def put_rule(context: ApiContext, request: Request) -> Response:
     await trim_histories(context.registry, rule.prefix)
     written = await write(context, request, RuleSet(rule), author=parse_author(request))
     await trim_histories(context.registry, rule.prefix)
-    failing = await _failing(context.registry, rule) if rule.format else []
+    failing = await _invalid_values(context.registry, rule) if rule.format else []
     response = json_response({"Failing": failing}, pretty="pretty" in request.query)
     response.headers["X-Consul-Index"] = str(written.index)
     return response
@@ -131,7 +131,7 @@ def _parse_rule(prefix: str, body: dict[str, Any]) -> KeyRule:
     return KeyRule(prefix, history, format_name, text)
 
 
-async def _failing(registry: Registry, rule: KeyRule) -> list[dict[str, str]]:
+async def _invalid_values(registry: Registry, rule: KeyRule) -> list[dict[str, str]]:
     """Validate the values that the rule applies to and the token may read, up to FAILING_MAX failures."""
     entries, rules = (await registry.read(KVList(rule.prefix))).value, registry.state.kv_rules.index
     failing: list[dict[str, str]] = []

@@ -39,7 +39,7 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
     name = required(request, "service name")
     result = await read(context, options, ServiceReasons(name))
     service_id, node = request.query.get("id"), request.query.get("node")
-    rejected = _rejected(context, name, service_id)
+    rejected = _rejections_json(context, name, service_id)
     rows, service_names = [], []
     async for row in paced(result.value, _ROWS_AT_ONCE):
         service_names.append(row[1].id)
@@ -77,7 +77,7 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
     return response
 
 
-def _rejected(context: ApiContext, name: str, service_id: str) -> Json:
+def _rejections_json(context: ApiContext, name: str, service_id: str) -> Json:
     """Return the field `Rejected` if this node recently rejected registrations that the token may see."""
     registry = context.registry
     rows = [

@@ -110,8 +110,8 @@ async def get_cluster(context: ApiContext, request: Request) -> Response:
     addresses = http_addresses(context)
     for member in view["Members"]:
         member["HTTP"], member["HTTPS"] = addresses.get(member["Name"], (None, None))
-    view["Samples"] = [_timed(_SAMPLE, row) for row in view["Samples"][-limit:] if limit]
-    view["Elections"] = [_timed(_ELECTION, row) for row in view["Elections"]]
+    view["Samples"] = [_sample_json(_SAMPLE, row) for row in view["Samples"][-limit:] if limit]
+    view["Elections"] = [_sample_json(_ELECTION, row) for row in view["Elections"]]
     view["CaughtUp"] = context.registry.standing.has_caught_up
     view["ClockSkewSeconds"] = round(context.registry.clock.skew_s(), 3)
     hold = context.removal_hold
@@ -134,7 +134,7 @@ async def _leaders_view(context: ApiContext, samples: int) -> dict[str, Any]:
     return context.cluster_view()
 
 
-def _timed(names: tuple[str, ...], row: list[Any]) -> dict[str, object]:
+def _sample_json(names: tuple[str, ...], row: list[Any]) -> dict[str, object]:
     """Convert a row to a dict. Its first column is a timestamp in milliseconds."""
     return dict(zip(names, (time_text(row[0]), *row[1:]), strict=True))
 
