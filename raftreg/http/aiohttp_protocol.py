@@ -117,6 +117,9 @@ class AiohttpProtocol(RequestHandler):
     def connection_lost(self, exc: BaseException | None) -> None:
         self._head.complete()
         super().connection_lost(exc)
+        # A body refers to this protocol, so its unread data would stay until a full garbage collection.
+        self._body = None
+        self._messages.clear()
 
     def is_idle(self) -> bool:
         """Return whether aiohttp is waiting for the first byte of a request, and is not closing the connection."""

@@ -134,8 +134,15 @@ async def _connections(client: Client, _: bool) -> None:
         await once.close()
 
 
+async def _uploads(client: Client, _: bool) -> None:
+    """A connection's last request has a body that aiohttp reads."""
+    once = Client(client.port)
+    await once.call(400, "PUT", "/v1/operator/autopilot/configuration", bytes(100_000))
+    await once.close()
+
+
 PATHS: tuple[Callable[[Client, bool], Awaitable[None]], ...] = (
-    _keys, _catalog, _agent, _sessions, _errors, _blocking, _connections,
+    _keys, _catalog, _agent, _sessions, _errors, _blocking, _connections, _uploads,
 )  # fmt: skip
 
 
