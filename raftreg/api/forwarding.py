@@ -55,6 +55,9 @@ _SLOW: Final = (
     *("/v1/raftreg/compact", "/v1/raftreg/events", "/v1/raftreg/doctor"),
 )
 _COPY_WAIT_S: Final = 1.0
+# The holder of a lock watches it with a consistent query, which by default waits 5 minutes. A dead connection behind a
+# proxy shows only when the wait is over, and that has to be within the default lock delay of 15 s.
+_LOCK_WAIT: Final = "5s"
 
 
 def destination(context: ApiContext, request: Request, route: Route) -> str:
@@ -183,8 +186,10 @@ def _remote_request(context: ApiContext, request: Request, route: Route, secret:
             headers["Content-Length"] = request.headers["Content-Length"]
     is_eager, query = route.path.startswith(EAGER), request.query
     text = query.encode(without="token") if "token" in query else query.text
+    is_blocking, wait = request.is_read and query.get("index").strip("0") != "", query.get("wait")
+    if is_blocking and not wait and "consistent" in query and route.path.startswith("/v1/kv/"):
+        wait, text = _LOCK_WAIT, f"wait={_LOCK_WAIT}&{text}"
     target = f"{request.raw_path}?{text}" if text else request.raw_path
-    is_blocking = request.is_read and query.get("index").strip("0") != ""
     return RemoteRequest(
         request.method,
         target,
@@ -192,7 +197,7 @@ def _remote_request(context: ApiContext, request: Request, route: Route, secret:
         body,
         is_idempotent=request.is_read or not route.path.startswith(_NOT_IDEMPOTENT),
         streams=request.is_read and (not is_eager or may_stream(context.datacenter, target)),
-        wait_s=parse_wait(query.get("wait")) if is_blocking else 0.0,
+        wait_s=parse_wait(wait) if is_blocking else 0.0,
         is_slow=route.path.startswith(_SLOW),
         is_renewal=route.path.startswith("/v1/session/renew/"),
     )

@@ -54,6 +54,12 @@ class CopySource(Protocol):
     async def wait_index(self, index: int, timeout_s: float) -> bool: ...
 
 
+def is_recent(link: CopySource, bound_s: float | None) -> bool:
+    """Return whether there is a copy within `max_stale`. No bound rejects the usual age on a healthy link."""
+    age_s, usual_s = link.age_s, 1.5 * frames.HEARTBEAT_S if link.is_up else 0.0
+    return age_s is not None and (bound_s is None or age_s <= max(bound_s, usual_s))
+
+
 @contextmanager
 def _shared_wait(options: ReadOptions, freshness: Freshness) -> Iterator[float]:
     """Let identical requests join a blocking query. Yields its deadline in loop time."""
@@ -117,10 +123,9 @@ class CopyReader:
         return ReadResult(found.index, found.value, link.is_up, int(age_s * 1000), encodings, False, repeat)
 
     def _check_age(self, options: ReadOptions) -> float:
-        """Return the age of the copy. On a healthy link it reaches one heartbeat, which no bound rejects."""
-        age_s, bound_s = self._link.age_s, options.max_stale_s
-        usual_s = 1.5 * frames.HEARTBEAT_S if self._link.is_up else 0.0
-        if age_s is None or (bound_s is not None and age_s > max(bound_s, usual_s)):
+        """Return the age of the copy."""
+        age_s = self._link.age_s
+        if age_s is None or not is_recent(self._link, options.max_stale_s):
             raise Refused(500, NO_PATH)
         return age_s
 
@@ -201,7 +206,8 @@ class MergedRegistry:
         others: dict[str, ReadResult[T]] = {}
         versions = []
         for link in self._parts(query):
-            if link.is_up:  # It may have gone down while another part was filtered.
+            # It may have gone down while another part was filtered.
+            if link.is_up and is_recent(link, options.max_stale_s):
                 generation, view = link.copy.generation, self._local.over(link.registry)
                 others[link.name] = await view.read(query, ReadOptions("stale"))
                 versions.append((link.name, generation, others[link.name].index))

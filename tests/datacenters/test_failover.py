@@ -205,6 +205,11 @@ async def test_wan_addresses_are_translated_for_all_protocols(tmp_path):
             assert (await dc1.get(f"/v1/catalog/service/db?dc=dc2{mode}")).json[0][
                 "Address"
             ] == "198.51.100.9"
+        query = {"Name": "web", "Service": {"Service": "web", "Failover": {"NearestN": 1}}}
+        assert (await dc1.request("POST", "/v1/query", query)).json
+        reply = await dc1.get("/v1/query/web/execute")
+        assert reply.json["Nodes"][0]["Service"]["Address"] == "198.51.100.2"
+        assert reply.headers["X-Consul-Translate-Addresses"] == "true"
         assert await dig(dc1, "web.service.dc2") == ["198.51.100.2"]
         assert await dig(dc1, "db.service.dc2") == await dig(dc1, "n2.node.dc2") == ["198.51.100.9"]
         assert await dig(dc1, "own.service.all") == ["10.1.0.1"]

@@ -92,6 +92,48 @@ async def test_the_age_includes_the_backlog(tmp_path, monkeypatch):
         assert "lags behind" in dc1.datacenters.links["dc2"].error
 
 
+async def test_failover_and_merged_lookups_report_and_limit_the_age_of_a_copy(tmp_path, monkeypatch):
+    quick_links(monkeypatch)
+    monkeypatch.setattr("raftreg.datacenters.link.DOWN_S", 30.0)
+    async with Sites(tmp_path) as sites:
+        dc1, dc2, wire = await wired(sites)
+        await dc2.register("web", address="10.2.0.1")
+        await dc1.until_copied(dc2)
+        query = {"Name": "web", "Service": {"Service": "web", "Failover": {"Datacenters": ["dc2"]}}}
+        assert (await dc1.request("POST", "/v1/query", query)).json
+        wire.drop()
+        await until(lambda: dc1.datacenters.links["dc2"].age_s > 0.4)
+        assert (await dc1.get("/v1/query/web/execute")).json["LastContact"] >= 400_000_000
+        for path in ("/v1/query/web/execute?", "/v1/health/service/web?dc=*&"):
+            reply = await dc1.get(f"{path}max_stale=1m")
+            assert ("10.2.0.1" in reply.text, int(reply.headers["X-Consul-LastContact"]) >= 400) == (
+                True,
+                True,
+            )
+            reply = await dc1.get(f"{path}max_stale=300ms")
+            assert (reply.status, "10.2.0.1" in reply.text) == (200, False), path
+
+
+async def test_the_watch_of_a_lock_leaves_a_silent_connection_while_the_link_is_up(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftreg.datacenters.forwarder.RESPONSE_S", 1.5)
+    monkeypatch.setattr("raftreg.api.forwarding._LOCK_WAIT", "200ms")
+    attempts = []
+
+    async def lose_the_first(request, send):
+        attempts.append(request)
+        if len(attempts) == 1:
+            await until(lambda: request.transport is None)
+        return web.Response(text=request.query["wait"])
+
+    async with Sites(tmp_path) as sites:
+        dc1 = await sites.start("dc1", {"dc2": await relay(sites, await sites.start("dc2"), lose_the_first)})
+        await dc1.until_up("dc2")
+        # This is the request with which Go's client monitors a lock that it holds.
+        path = "/v1/kv/job/.lock?consistent=&dc=dc2&index=9"
+        assert (await asyncio.wait_for(dc1.get(path), 20)).status == 200
+        assert (len(attempts), (await dc1.get(f"{path}&wait=1m")).text) == (2, "1m")
+
+
 class Load:
     """Clients of dc1 that use dc2, and the responses that they received."""
 

@@ -42,6 +42,8 @@ from raftreg.api.schema.encode import (
     service_json,
 )
 from raftreg.datacenters.failover import failover_links, live_copy
+from raftreg.datacenters.views import is_recent
+from raftreg.datacenters.wan_addresses import TRANSLATED
 from raftreg.errors import Refused
 from raftreg.formats.durations import parse_duration
 from raftreg.formats.regex import PatternError, check_complexity
@@ -265,11 +267,19 @@ async def execute(context: ApiContext, request: Request) -> Response:
     for link in () if selected else failover_links(context.datacenters, service):
         failovers += 1
         copy = live_copy(context.datacenters, link.name, context.registry)
-        if copy is None:
+        if copy is None or not is_recent(link, options.read.max_stale_s):
             continue
         # `near` is the name of a local node.
         context, near = replace(context, datacenter=link.name), ""
-        selected = await _select(service, (await copy.read(health, ReadOptions("stale"))).value)
+        remote = await copy.read(health, ReadOptions("stale"))
+        age_ms, is_filtered = (
+            max(result.last_contact_ms, remote.last_contact_ms),
+            result.filtered or remote.filtered,
+        )
+        result = ReadResult(result.index, remote.value, result.known_leader, age_ms, filtered=is_filtered)
+        if link.translates:
+            headers[TRANSLATED] = "true"
+        selected = await _select(service, result.value)
         if selected:
             break
     found = instances.nearest_first(
