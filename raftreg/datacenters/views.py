@@ -188,6 +188,10 @@ class MergedRegistry:
 
     async def read(self, query: "StateQuery[T]", options: ReadOptions = _DEFAULT_READ) -> ReadResult[T]:
         """The sum of the indexes falls when a link goes down, so a blocking query returns when it differs."""
+        if options.min_index:
+            raise Refused(
+                400, "Invalid min-index: each datacenter has its own indexes. Omit it, or name one."
+            )
         once, permissions = ReadOptions(options.mode, max_stale_s=options.max_stale_s), self._local.rights
         if options.index:
             with _shared_wait(options, self._local.freshness) as deadline:

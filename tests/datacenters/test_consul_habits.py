@@ -99,6 +99,17 @@ async def test_a_parameter_that_a_copy_cannot_honour_is_rejected(tmp_path, param
         assert (await dc1.get(f"/v1/health/service/web?dc=dc2&consistent&{parameter}")).json == []
 
 
+async def test_a_merged_lookup_rejects_a_minimum_index(tmp_path):
+    async with Sites(tmp_path) as sites:
+        dc1, _ = await pair(sites)
+        path = "/v1/catalog/services?dc=*&stale"
+        for reply in (
+            await dc1.get(f"{path}&min-index=999"),
+            await dc1.get(path, headers={"X-Raftreg-Min-Index": "999"}),
+        ):
+            assert (reply.status, "min-index" in reply.text) == (400, True)
+
+
 async def test_each_client_of_a_linked_node_has_its_own_rate_limit(tmp_path):
     async with Sites(tmp_path) as sites:
         dc2 = await sites.start("dc2", client_rate=5)
