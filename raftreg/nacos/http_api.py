@@ -17,7 +17,7 @@ from raftreg.nacos.http_configs import HttpConfigs
 from raftreg.nacos.http_forms import Form, HttpCall, credential_of
 from raftreg.nacos.http_naming import HttpNaming, get_targets
 from raftreg.nacos.login import LOGIN
-from raftreg.state.commands import OUTDATED
+from raftreg.state.commands import PermissionsChanged
 
 _Handler = Callable[[HttpCall], Awaitable[Response]]
 
@@ -71,7 +71,7 @@ async def _handle(access: AclResolver, handler: _Handler, context: ApiContext, r
     try:
         return await handler(http)
     except Refused as refused:
-        if refused.status not in _CODES or refused.text == OUTDATED:
+        if refused.status not in _CODES or isinstance(refused, PermissionsChanged):
             raise
         response = http.failure(refused.status, _CODES[refused.status], refused.text)
         return context.hints.refused(request, response)
