@@ -286,7 +286,7 @@ _SAFE: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _FAILED: Final = frozenset({502, 503, 504})  # returned by proxies and by servers that are shutting down
 _READ_MAX: Final = 1 << 20  # responses up to this size are read before they count as successful
 _CONNECT_S: Final = 1.0
-_TOTAL_S: Final = 300.0  # aiohttp's default
+_TOTAL_TIMEOUT_S: Final = 300.0  # aiohttp's default
 
 # takes the instances that already failed
 Choose = Callable[[tuple[ServiceInstance, ...]], Awaitable[ServiceInstance]]
@@ -347,7 +347,7 @@ def http_session(lookups: Lookups, service: str, choose: Choose) -> aiohttp.Clie
                 calls.end(instance, began, succeeded=succeeded)
             failed += (instance,)
 
-    timeout = aiohttp.ClientTimeout(total=_TOTAL_S, sock_connect=_CONNECT_S)
+    timeout = aiohttp.ClientTimeout(total=_TOTAL_TIMEOUT_S, sock_connect=_CONNECT_S)
     return aiohttp.ClientSession("http://instance", middlewares=(send,), timeout=timeout)
 
 

@@ -62,7 +62,7 @@ _XML: Final = _Format(
 )
 
 
-class _ListName(NamedTuple):
+class _ListKey(NamedTuple):
     form: _Format
     kind: str
     name: str  # of an application or a VIP
@@ -139,7 +139,7 @@ class EurekaReads:
             if kind in ("instance", "instances"):
                 response.body = self._instance(form, visibility, app, name)
             else:
-                body = await self._list(registry, visibility, _ListName(form, kind, app_name(app) or name))
+                body = await self._list(registry, visibility, _ListKey(form, kind, app_name(app) or name))
                 visibility = body.visibility
                 # One write is cheaper than chunks, but the listener does not compress a very short body.
                 if len(body.whole) >= GZIP_MIN:
@@ -162,44 +162,44 @@ class EurekaReads:
                 )
         raise Refused(404, "no such instance")
 
-    async def _list(self, registry: Registry, visibility: _Visibility, list_name: _ListName) -> _ListBody:
+    async def _list(self, registry: Registry, visibility: _Visibility, list_key: _ListKey) -> _ListBody:
         """Return a list that is at least as new as the mirror is now."""
-        stamp = self._stamp(list_name)
-        if body := self._cached_body(visibility, list_name, stamp):
+        stamp = self._stamp(list_key)
+        if body := self._cached_body(visibility, list_key, stamp):
             return body
-        if self._length(list_name) <= _SMALL_MAX:
-            return self._add(visibility, list_name)
+        if self._length(list_key) <= _SMALL_MAX:
+            return self._add(visibility, list_key)
         async with self._large_queue:
-            if body := self._cached_body(_Visibility(registry), list_name, stamp):
+            if body := self._cached_body(_Visibility(registry), list_key, stamp):
                 return body
             if self._last_large is not None:
                 await self._last_large.is_idle.wait()
             await self._mirror.update()
-            self._last_large = self._add(_Visibility(registry), list_name)
+            self._last_large = self._add(_Visibility(registry), list_key)
             return self._last_large
 
-    def _stamp(self, list_name: _ListName) -> _Stamp:
+    def _stamp(self, list_key: _ListKey) -> _Stamp:
         # Within one version, the delta changes only by losing its oldest entries.
-        return self._mirror.version, -len(self._mirror.changed) if list_name.kind == "delta" else 0
+        return self._mirror.version, -len(self._mirror.changed) if list_key.kind == "delta" else 0
 
-    def _length(self, list_name: _ListName) -> int:
+    def _length(self, list_key: _ListKey) -> int:
         """Return the number of instances that encoding the list must look at."""
-        if list_name.kind == "application":
-            return len(self._mirror.apps.get(list_name.name, ()))
-        return len(self._mirror.changed) if list_name.kind == "delta" else self._mirror.instance_count
+        if list_key.kind == "application":
+            return len(self._mirror.apps.get(list_key.name, ()))
+        return len(self._mirror.changed) if list_key.kind == "delta" else self._mirror.instance_count
 
-    def _cached_body(self, visibility: _Visibility, list_name: _ListName, stamp: _Stamp) -> _ListBody | None:
-        body = self._bodies.get((list_name, visibility.key))
+    def _cached_body(self, visibility: _Visibility, list_key: _ListKey, stamp: _Stamp) -> _ListBody | None:
+        body = self._bodies.get((list_key, visibility.key))
         return body if body is not None and body.stamp >= stamp else None
 
-    def _add(self, visibility: _Visibility, list_name: _ListName) -> _ListBody:
-        bodies, key = self._bodies, (list_name, visibility.key)
+    def _add(self, visibility: _Visibility, list_key: _ListKey) -> _ListBody:
+        bodies, key = self._bodies, (list_key, visibility.key)
         bodies.pop(key, None)
-        rows = self._rows(list_name.form, visibility, list_name.kind, list_name.name)
+        rows = self._rows(list_key.form, visibility, list_key.kind, list_key.name)
         size = sum(body.size for body in bodies.values())
         while len(bodies) >= _CACHED_MAX or size > _CACHED_BYTES_MAX:
             size -= bodies.pop(next(iter(bodies))).size
-        bodies[key] = _ListBody(rows, self._stamp(list_name), visibility)
+        bodies[key] = _ListBody(rows, self._stamp(list_key), visibility)
         return bodies[key]
 
     def _rows(self, form: _Format, visibility: _Visibility, kind: str, name: str) -> Iterator[bytes]:

@@ -125,7 +125,7 @@ class Compaction:
         if self._requested.is_set():
             self._requested.clear()
             index, result = registry.state.index, await self._compact("on request")
-            error = result.error or await asyncio.to_thread(self._leftovers)
+            error = result.error or await asyncio.to_thread(self._old_files_warning)
             await registry.tell_leader(_REPORTS, [index, error, result.bytes_before, result.bytes_after])
         elif reason := self._reason():
             await self._compact(reason)
@@ -182,7 +182,7 @@ class Compaction:
         await quota.measure()
         return None if quota.disk is None else quota.disk.stored
 
-    def _leftovers(self) -> str:
+    def _old_files_warning(self) -> str:
         """Describe the old files that only an operator may delete, or return "". Blocks."""
         if self._data_dir is None:
             return ""

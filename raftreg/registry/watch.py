@@ -126,10 +126,10 @@ class Watches:
             self._fresh.extend(waiters)
             return
         if not self._sibling_waiters:
-            asyncio.get_running_loop().call_later(BESIDE_INTERVAL_S, self._wake_beside)
+            asyncio.get_running_loop().call_later(BESIDE_INTERVAL_S, self._wake_siblings)
         self._sibling_waiters.append(waiters)
 
-    def _wake_beside(self) -> None:
+    def _wake_siblings(self) -> None:
         """Wake one batch of the waiters beside which a key changed, the oldest sets first."""
         while self._sibling_waiters and len(self._fresh) < BESIDE_BATCH:
             waiter = self._sibling_waiters[0].pop()
@@ -138,7 +138,7 @@ class Watches:
             if not waiter.future.done():
                 self._fresh.append(waiter)
         if self._sibling_waiters:
-            asyncio.get_running_loop().call_later(BESIDE_INTERVAL_S, self._wake_beside)
+            asyncio.get_running_loop().call_later(BESIDE_INTERVAL_S, self._wake_siblings)
         self._begin()
 
     def _begin(self) -> None:

@@ -41,7 +41,7 @@ def _service(core: Core, node: str, service_id: str) -> str:
     return "" if service is None else _owner(service)
 
 
-def _service_anywhere(core: Core, node: str, service_id: str) -> str:
+def _owners_on_any_node(core: Core, node: str, service_id: str) -> str:
     catalog = core.catalog
     places = catalog.service_places.of(service_id)
     return " ".join(sorted({_owner(catalog.hosts[place].services[service_id]) for place in places}))
@@ -82,7 +82,7 @@ def _query(core: Core, _: str, query_id: str) -> str:
 # Raft logs contain these kinds and the texts returned for them. Never change one; add another kind.
 OWNERS: Final[Mapping[str, Callable[[Core, str, str], str]]] = {
     "service": _service,
-    "service-id": _service_anywhere,
+    "service-id": _owners_on_any_node,
     "service-place": _service_place,
     "check": _check,
     "check-place": _check_place,

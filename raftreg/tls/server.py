@@ -130,7 +130,7 @@ class ServedCertificate:
         lasting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         lasting.verify_mode, lasting.verify_flags = self.context.verify_mode, self.context.verify_flags
 
-        def take_present(connection: ssl.SSLObject, name: str, context: ssl.SSLContext) -> int | None:
+        def use_current_context(connection: ssl.SSLObject, name: str, context: ssl.SSLContext) -> int | None:
             # `verify_mode` cannot be switched, so fail closed.
             if self.context.verify_mode != lasting.verify_mode:
                 log.warning(
@@ -140,7 +140,7 @@ class ServedCertificate:
             connection.context = self.context
             return None
 
-        lasting.sni_callback = take_present
+        lasting.sni_callback = use_current_context
         return lasting
 
     @property

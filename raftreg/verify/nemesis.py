@@ -377,8 +377,8 @@ class Nemesis:
             is_over = await self._is_over_after(lasts_s)
             await self._undo()
             left_s = began_s + (number + 1) * self._slot_s - self._stage.world.clock.now()
-            is_hurried = first_round and not self._waits_for_recovery
-            if is_over or await self._wait_for_recovery(left_s if is_hurried else CALM_TIMEOUT_S):
+            has_deadline = first_round and not self._waits_for_recovery
+            if is_over or await self._wait_for_recovery(left_s if has_deadline else CALM_TIMEOUT_S):
                 return
 
     def _order(self) -> Iterator[FaultKind]:

@@ -41,7 +41,7 @@ _TYPES: Final = {
     "oidc": "calls an OIDC provider at each login",
     "aws-iam": "calls AWS at each login",
 }
-_ALTERNATIVE: Final = (
+_USE_JWT: Final = (
     "raftreg does not support that: use the type jwt, with the keys of the issuer in JWKSURL, OIDCDiscoveryURL or "
     "JWTValidationPubKeys"
 )
@@ -73,7 +73,7 @@ class JwtConfig(FrozenStruct, frozen=True):
 def check_type(given: str) -> None:
     """Raise Refused for any auth method type other than `jwt`."""
     if given in _TYPES:
-        raise Refused(501, f'Invalid Auth Method: the type "{given}" {_TYPES[given]}, and {_ALTERNATIVE}')
+        raise Refused(501, f'Invalid Auth Method: the type "{given}" {_TYPES[given]}, and {_USE_JWT}')
     if given != "jwt":
         raise Refused(500, "Invalid Auth Method: Type should be one of: [jwt]")
 
@@ -92,7 +92,7 @@ def parse_config(config: Mapping[str, object]) -> JwtConfig:
         raise _invalid(f"error decoding config: {error}") from None
     for name in _BY_BROWSER:
         if fields.get(name):
-            raise Refused(501, f"Invalid Auth Method: {name} is for logins by a browser, and {_ALTERNATIVE}")
+            raise Refused(501, f"Invalid Auth Method: {name} is for logins by a browser, and {_USE_JWT}")
     if sum(bool(fields.get(name)) for name in ("JWTValidationPubKeys", *_REMOTE)) != 1:
         names = "'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL'"
         raise _invalid(f'exactly one of {names} must be set for type "jwt"')

@@ -34,8 +34,8 @@ def _shift(last: int, many: int, phase: float) -> int:
 
     The first member snapshots at multiples of `many`, and the others are spread evenly in between.
     """
-    off = round(phase * many - last) % many
-    return off if 2 * off <= many else off - many
+    offset = round(phase * many - last) % many
+    return offset if 2 * offset <= many else offset - many
 
 
 class Snapshotter:
