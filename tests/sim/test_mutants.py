@@ -1,5 +1,6 @@
 """Mutation tests: the simulation detects every mutant, and every invariant catches one by itself."""
 
+import inspect
 import os
 import subprocess
 import sys
@@ -7,6 +8,7 @@ import sys
 import pytest
 
 from raftreg.sim.mutants import MUTANTS
+from raftreg.sim.patches import Patches
 from raftreg.sim.profiles import of
 from raftreg.sim.run import run
 from raftreg.sim.schedules import SCHEDULES, run_schedule
@@ -54,6 +56,21 @@ RULES = {
     "truncation": ("matching-tail-truncated", "narrow"),
     "validation": ("rules-index-ignored", "configuration"),
 }
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("name", MUTANTS)
+def test_mutant_fits_the_functions_that_it_replaces(name):
+    """After a rename or a new parameter, it would change nothing, or raise instead of removing a safeguard."""
+    patches = Patches()
+    MUTANTS[name].apply(patches)
+    assert patches._replacements
+    for owner, attribute, replacement in patches._replacements:
+        if inspect.isfunction(replacement) and inspect.isfunction(original := getattr(owner, attribute)):
+            parameters = inspect.signature(original).parameters.values()
+            keywords = {one.name: None for one in parameters if one.kind == one.KEYWORD_ONLY}
+            positional = [None for one in parameters if one.kind <= one.POSITIONAL_OR_KEYWORD]
+            inspect.signature(replacement).bind(*positional, **keywords)
 
 
 @pytest.mark.timeout(900)  # a minute or two of computing, on a machine that others may use too

@@ -57,7 +57,7 @@ def _own_machine_stays_healthy(patches: Patches) -> None:
 @mutant("renewed-sessions-end", "losses")
 def _renewed_sessions_end(patches: Patches) -> None:
     """The sessions of a lost member end although they are being renewed."""
-    patches.put(SessionDuty, "release", lambda duty, node, renewed_since: ([], False))
+    patches.put(SessionDuty, "release", lambda duty, node, renewed_since, is_removed: ([], False))
 
 
 @mutant("holder-not-warned", "losses")

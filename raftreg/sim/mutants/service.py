@@ -157,8 +157,8 @@ def _deletions_forgotten(patches: Patches) -> None:
     """Snapshots omit tombstones, so the index of a deleted key goes backwards."""
     original = snapshot.load
 
-    def load(chunks: Iterable[bytes], limits: Any) -> Any:
-        tables = original(chunks, limits)
+    def load(chunks: Iterable[bytes], limits: Any, size_max: int | None = None) -> Any:
+        tables = original(chunks, limits, size_max)
         for name, _ in tables.kv.gone.rows():
             tables.kv.gone.forget(name)
         return tables
