@@ -7,7 +7,7 @@ from raftreg.agent.lookup import find_service, vet_service
 from raftreg.agent.registration import read_barrier, register_check, remove_check
 from raftreg.errors import Refused
 from raftreg.model import Check, Service
-from raftreg.model.instances import SERVICE_MAINTENANCE
+from raftreg.model.instances import SERVICE_MAINTENANCE, ZERO_WEIGHT
 from raftreg.state.changes import fold
 from raftreg.state.instance_lookup import ending_of, given_check_id, given_service_id
 
@@ -29,6 +29,8 @@ async def set_maintenance(caller: Caller, service_id: str, enable: bool, reason:
         await register_check(caller, service_id, partial(_check_of, caller, reason))
     elif not enable and exists is not None:
         await remove_check(caller, exists, check_id)
+    elif not enable and any(one.id.startswith(ZERO_WEIGHT) for one in checks):
+        raise Refused(409, "this instance has the Nacos weight 0: set its weight through the Nacos API")
 
 
 def _check_of(caller: Caller, reason: str, service: Service) -> Check:

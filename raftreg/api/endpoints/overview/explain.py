@@ -15,7 +15,14 @@ from raftreg.formats.durations import format_duration
 from raftreg.http.large_json import Frame
 from raftreg.http.message import Request, Response
 from raftreg.model import FAULTS, MEMBER_ABSENT, SERF_HEALTH, Check
-from raftreg.model.instances import NODE_MAINTENANCE, SERVICE_MAINTENANCE, protocol_of, state_of, weight
+from raftreg.model.instances import (
+    NODE_MAINTENANCE,
+    SERVICE_MAINTENANCE,
+    ZERO_WEIGHT,
+    protocol_of,
+    state_of,
+    weight,
+)
 from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog import Catalog
 from raftreg.state.outages import TTL_EXPIRED, Outage, outages_of, registration_node
@@ -212,6 +219,8 @@ def _cause(check: Check) -> tuple[str, str]:
             "maintenance",
             f"end the maintenance of node {check.node}: raftreg maint --disable, sent to that node",
         )
+    if check.id.startswith(ZERO_WEIGHT):
+        return "maintenance", "set a weight above 0 with PUT /nacos/v1/ns/instance"
     if check.id.startswith(SERVICE_MAINTENANCE):
         command = shlex.join(("raftreg", "maint", "--disable", "--service", check.service_id))
         return "maintenance", f"end the maintenance: {command}"
