@@ -163,6 +163,8 @@ async def set_override(context: ApiContext, request: Request, target: InstancePa
     status = current.status.after_override(_checked_status(target.query.get("value")))
     if status != current.status:
         await _write_status(HttpCaller(context, request), current, status)
+    elif status.override == status.effective:
+        await _drain_twins(context.registry, current.service, status.override)
 
 
 async def end_override(context: ApiContext, request: Request, target: InstancePath) -> None:
