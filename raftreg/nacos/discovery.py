@@ -9,7 +9,7 @@ import msgspec
 from raftreg.model import SERVER_SERVICE
 from raftreg.model.instances import Instance
 from raftreg.nacos.connections import NacosCall, NacosSubscription, NacosSubscriptions
-from raftreg.nacos.instances import host_json, is_listed
+from raftreg.nacos.instances import host_json, listed
 from raftreg.nacos.messages import Json, NacosNamingRequest
 from raftreg.nacos.names import NacosName, checked
 from raftreg.registry import ReadOptions, Registry
@@ -133,8 +133,8 @@ async def _encode_hosts(
     registry: Registry, name: NacosName, instances: Iterable[Instance], clusters: str, healthy_only: bool
 ) -> bytes:
     cluster_names, rows = set(clusters.split(",")), []
-    async for instance in paced(instances, _AT_ONCE):
-        if not is_listed(registry, name, instance):
+    async for instance in paced(listed(registry, name, instances), _AT_ONCE):
+        if instance is None:
             continue
         host = host_json(name, instance)
         is_selected = (not clusters or host["clusterName"] in cluster_names) and (

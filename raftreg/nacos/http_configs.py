@@ -55,7 +55,10 @@ class HttpConfigs:
         return http.result(True)
 
     async def remove(self, http: HttpCall) -> Response:
-        await self._configs.remove(http.call, _request(http))
+        request = _request(http)
+        if request.cas_md5:
+            raise Refused(501, "raftreg does not support casMd5 in a deletion: send the request without it")
+        await self._configs.remove(http.call, request)
         return http.result(True)
 
     async def listen(self, http: HttpCall) -> Response:

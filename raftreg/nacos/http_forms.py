@@ -69,6 +69,11 @@ class Form:
 
 def _encoded_values(request: Request) -> dict[str, str]:
     """Return the first value of each parameter."""
+    # Ignoring such a body could drop the namespace of a write.
+    if request.body.startswith((b"{", b"--")):
+        raise Refused(
+            400, "the body is JSON or multipart: send a URL-encoded form, as curl --data-urlencode does"
+        )
     text = f"{request.query.text}&{request.body.decode(errors='surrogateescape')}"
     pairs = [part.partition("=") for part in text.split("&", PARAMETERS_MAX)]
     if len(pairs) > PARAMETERS_MAX:

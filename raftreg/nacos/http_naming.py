@@ -19,7 +19,7 @@ from raftreg.model import SERVER_SERVICE
 from raftreg.nacos.connections import NacosSubscriptions
 from raftreg.nacos.discovery import NacosDiscovery
 from raftreg.nacos.http_forms import Form, HttpCall
-from raftreg.nacos.instances import beat_interval_ms, cluster_of, host_json, instance_id, is_listed
+from raftreg.nacos.instances import beat_interval_ms, cluster_of, host_json, instance_id, listed
 from raftreg.nacos.messages import NacosBeat, NacosInstance, NacosNamingRequest
 from raftreg.nacos.names import NacosName
 from raftreg.nacos.overrides import InstanceUpdate
@@ -57,6 +57,8 @@ class HttpNaming:
         if form.flag("healthy") is False:
             raise Refused(400, "an update cannot change the health: set enabled=false instead")
         update = InstanceUpdate(_weight(form), form.flag("enabled", "enable"), _metadata(form))
+        if update == InstanceUpdate():
+            raise Refused(400, "the update would change nothing: set enabled, weight or metadata")
         await self._registrations.update(http.call.registry, name, _instance(form), update)
         return http.result("ok")
 
@@ -99,10 +101,10 @@ class HttpNaming:
 
     async def detail(self, http: HttpCall) -> Response:
         name, registry = _readable(http), http.call.registry
-        for instance in await self._registrations.at_address(name, _instance(http.form)):
-            if is_listed(registry, name, instance):
-                host = host_json(name, instance)
-                return http.result(host | {"service": host["serviceName"]})
+        found = await self._registrations.at_address(name, _instance(http.form))
+        for instance in filter(None, listed(registry, name, found)):
+            host = host_json(name, instance)
+            return http.result(host | {"service": host["serviceName"]})
         raise Refused(404, "no matched ip found!")
 
     async def services(self, http: HttpCall) -> Response:
@@ -146,11 +148,11 @@ async def get_targets(context: ApiContext, request: Request) -> Response:
             if in_catalog == SERVER_SERVICE or namespace not in (None, name.namespace):
                 continue
             if service is None or service.lower() == name.name.lower():
-                for instance in ServiceHealth(in_catalog).run(registry.state).value:
-                    node, one, _ = instance
-                    if one.name != in_catalog or not is_listed(registry, name, instance):
+                for instance in listed(registry, name, ServiceHealth(in_catalog).run(registry.state).value):
+                    if instance is None or instance[1].name != in_catalog:
                         yield LEFT_OUT
                         continue
+                    node, one, _ = instance
                     labels = {_NOT_IN_LABEL.sub("_", key): text for key, text in (one.meta or {}).items()}
                     target = str(Address(one.address or node.address, one.port))
                     yield {"targets": [target], "labels": {"__meta_clusterName": cluster_of(one)} | labels}

@@ -1,11 +1,12 @@
 """Converts between Nacos instances and catalog records.
 
-`Service.extra["Nacos"]` has what Consul's fields cannot hold: the exact weight, the cluster, for an ephemeral
-instance the connection that registered it last, and which fields an operator has changed (see `overrides`).
+`Service.extra["Nacos"]` has what Consul's fields cannot hold: the exact weight, the cluster, the brackets of an IPv6
+address, for an ephemeral instance the connection that registered it last, and which fields an operator has changed
+(see `overrides`).
 """
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, cast
 
 from raftreg.errors import Refused
@@ -18,6 +19,7 @@ from raftreg.model.instances import (
     ZERO_WEIGHT,
     Instance,
     fair_weights,
+    fold_address,
     state_of,
 )
 from raftreg.nacos.connections import NacosConnection
@@ -37,7 +39,7 @@ _MAINTENANCE: Final = SERVICE_MAINTENANCE, NODE_MAINTENANCE
 TTL_S: Final = 30.0
 _PYTHON_TTL_S: Final = 60.0
 _DEREGISTER_S: Final = 60.0
-_DEFAULT_CLUSTER: Final = "DEFAULT"
+DEFAULT_CLUSTER: Final = "DEFAULT"
 BY_BEATS: Final = "http"  # stands for the connection of an instance that sends beats
 # Notes of checks
 DISABLED: Final = "The Nacos client registered this instance as not enabled."
@@ -47,11 +49,21 @@ _METADATA_MAX: Final = 64 * 1024  # characters
 _PAIRS_MAX: Final = 1024
 
 
+def bare_address(ip: str) -> str:
+    """Remove the brackets that Spring Cloud Alibaba puts around an IPv6 address. Other protocols have none."""
+    return ip[1:-1] if ip.startswith("[") and ip.endswith("]") else ip
+
+
+def endpoint_of(address: str, port: int) -> tuple[str, int]:
+    """Return what the records of one process have in common."""
+    return fold_address(bare_address(address)), port
+
+
 def instance_id(name: NacosName, instance: NacosInstance) -> str:
     """Return the ID in the catalog. As in Nacos, an instance is an address and a port in a cluster."""
-    address = Address(checked("IP address", instance.ip), instance.port)
-    cluster = checked("cluster", instance.cluster_name or _DEFAULT_CLUSTER, forbidden=",")
-    return f"{name.in_catalog}/{address}" + ("" if cluster == _DEFAULT_CLUSTER else f"/{cluster}")
+    address = Address(checked("IP address", bare_address(instance.ip)), instance.port)
+    cluster = checked("cluster", instance.cluster_name or DEFAULT_CLUSTER, forbidden=",")
+    return f"{name.in_catalog}/{address}" + ("" if cluster == DEFAULT_CLUSTER else f"/{cluster}")
 
 
 def registration_of(
@@ -68,16 +80,18 @@ def registration_of(
     """
     if not 0 <= instance.port <= 65535 or not 0 <= instance.weight < math.inf:
         raise Refused(400, "the port must be between 0 and 65535, and the weight must not be negative")
-    service_id, cluster = instance_id(name, instance), instance.cluster_name or _DEFAULT_CLUSTER
+    service_id, cluster = instance_id(name, instance), instance.cluster_name or DEFAULT_CLUSTER
     owner = connection.id if connection else BY_BEATS if by_beats else ""
     own: Json = {"Weight": instance.weight, "Cluster": cluster, "Connection": owner}
-    meta = checked_meta(instance.metadata or {})
+    meta, address = checked_meta(instance.metadata or {}), bare_address(instance.ip)
+    if address != instance.ip:
+        own["Brackets"] = True
     service = Service(
         node,
         service_id,
         name.in_catalog,
         tags=(),
-        address=instance.ip,
+        address=address,
         port=instance.port,
         meta=meta,
         weights=weights_of(instance.weight),
@@ -165,7 +179,7 @@ def connection_of(service: Service) -> str | None:
 
 
 def cluster_of(service: Service) -> str:
-    return str(stored_fields(service).get("Cluster", _DEFAULT_CLUSTER))
+    return str(stored_fields(service).get("Cluster", DEFAULT_CLUSTER))
 
 
 def exact_weight(service: Service) -> float | None:
@@ -187,20 +201,28 @@ def is_closed(checks: Iterable[Check]) -> bool:
     return any(check.notes == CLOSED for check in checks)
 
 
-def is_listed(registry: Registry, name: NacosName, instance: Instance) -> bool:
-    """Return whether a record of the catalog is an instance of the Nacos service, and the token may read it.
+def listed(registry: Registry, name: NacosName, records: Iterable[Instance]) -> Iterator[Instance | None]:
+    """Yield the records that are instances of the Nacos service, if the token may read them.
 
     Only Nacos distinguishes names by case. A process that has also registered through another protocol counts once.
+    Each other step yields None, so that the caller can yield to the event loop.
     """
-    node, service, checks = instance
-    if connection_of(service) is not None:
-        return service.name == name.in_catalog and not is_closed(checks)
-    # An instance without an address reveals that of its node.
-    if not service.address and not registry.may("node", "read", node.name):
-        return False
-    address = Address(service.address or node.address, service.port)
-    twin, its_checks = find_record(registry.state.catalog, f"{name.in_catalog}/{address}")
-    return twin is None or is_closed(its_checks)
+    endpoints, foreign = set(), []
+    for record in records:
+        node, service, checks = record
+        if connection_of(service) is None:
+            # An instance without an address reveals that of its node.
+            if service.address or registry.may("node", "read", node.name):
+                foreign.append(record)
+            yield None
+        elif service.name == name.in_catalog and not is_closed(checks):
+            endpoints.add(endpoint_of(service.address, service.port))
+            yield record
+        else:
+            yield None
+    for record in foreign:
+        node, service, _ = record
+        yield None if endpoint_of(service.address or node.address, service.port) in endpoints else record
 
 
 def host_json(name: NacosName, instance: Instance) -> Json:
@@ -214,6 +236,8 @@ def host_json(name: NacosName, instance: Instance) -> Json:
     if weight is None:
         weight = float(weights.warning if state == "warning" else weights.passing)
     ip, cluster = service.address or node.address, cluster_of(service)
+    if stored_fields(service).get("Brackets"):
+        ip = f"[{ip}]"
     grouped = f"{name.group}@@{name.name}"
     return {
         "instanceId": f"{ip}#{service.port}#{cluster}#{grouped}",

@@ -14,7 +14,7 @@ from raftreg.api.context import ApiContext
 from raftreg.duties.messages import AGAIN_CALL, TTL_CALL
 from raftreg.errors import Overloaded, RaftregError, Refused
 from raftreg.model import SERVER_SERVICE, Check, Service
-from raftreg.model.instances import Instance, fold_address
+from raftreg.model.instances import Instance
 from raftreg.nacos.connections import (
     ENTRIES_MAX,
     NacosCall,
@@ -25,9 +25,11 @@ from raftreg.nacos.connections import (
 )
 from raftreg.nacos.instances import (
     BY_BEATS,
+    DEFAULT_CLUSTER,
     LEASE,
     NACOS,
     connection_of,
+    endpoint_of,
     find_record,
     instance_id,
     is_own_check,
@@ -50,6 +52,7 @@ _BATCH_MAX: Final = 1000  # instances
 _AT_ONCE: Final = 50  # instances per event loop iteration
 _RENEWED_AT_ONCE: Final = 200  # checks per message to the leader
 _ATTEMPTS: Final = 5
+_ANY_CLUSTER: Final = None, "", DEFAULT_CLUSTER
 
 
 class NacosRegistrations:
@@ -82,13 +85,17 @@ class NacosRegistrations:
         if request.type == _REGISTER:
             await self.register(call.registry, name, replace(instance, ephemeral=False))
         else:
-            await self._deregister(call.registry, instance_id(name, instance), "")
+            for service_id in self._ids_of(name, instance):
+                await self._deregister(call.registry, service_id, "")
         return {"type": request.type}
 
     async def register(self, registry: Registry, name: NacosName, instance: NacosInstance) -> None:
         """Register an instance without a connection. An ephemeral one then has to send beats."""
+        service_id = instance_id(name, instance)
         if instance.ephemeral:
-            self._reject_persistent(instance_id(name, instance))
+            self._reject_persistent(service_id)
+        if self._is_connected(service_id):
+            raise Refused(409, "a connected gRPC client has registered this instance: change it with PUT")
         command = registration_of(self._context.node_name, name, instance, None, by_beats=instance.ephemeral)
         await self._register(registry, command)
 
@@ -98,8 +105,8 @@ class NacosRegistrations:
 
     async def beat(self, registry: Registry, name: NacosName, instance: NacosInstance) -> Service | None:
         """Restart the TTL of an instance and return it, or return None if the client must register it."""
-        service_id = instance_id(name, instance)
-        if not self.takes_beats(service_id):
+        service_id = next(filter(self.takes_beats, self._ids_of(name, instance)), None)
+        if service_id is None:
             return None
         service, checks = self._find(service_id)
         lease = next((check for check in checks if check.id.startswith(LEASE)), None)
@@ -109,11 +116,11 @@ class NacosRegistrations:
 
     async def deregister(self, registry: Registry, name: NacosName, instance: NacosInstance) -> None:
         """Remove an instance that has no connection. Raises Refused (409) for one that its client would restore."""
-        service_id = instance_id(name, instance)
-        service, checks = self._find(service_id)
-        if service is not None and (self.takes_beats(service_id) or not _has_live_lease(checks)):
-            await self._deregister(registry, service_id, connection_of(service) or "")
-        elif await self.at_address(name, instance):
+        removable = [one for one in self._ids_of(name, instance) if not self._is_connected(one)]
+        for service, _ in map(self._find, removable):
+            if service is not None:
+                await self._deregister(registry, service.id, connection_of(service) or "")
+        if not removable and await self.at_address(name, instance):
             text = (
                 "this instance belongs to a gRPC client or to another protocol: update it with enabled=false"
             )
@@ -141,15 +148,40 @@ class NacosRegistrations:
 
     async def at_address(self, name: NacosName, instance: NacosInstance) -> list[Instance]:
         """Return the records of all protocols with the instance's address and port, that of a Nacos client first."""
-        own, _ = self._find(instance_id(name, instance))
-        address, found = fold_address(instance.ip), list[Instance]()
+        ids, found = set(self._ids_of(name, instance)), list[Instance]()
+        # The instances of other protocols are in the default cluster.
+        if not ids and instance.cluster_name not in _ANY_CLUSTER:
+            return []
+        endpoint = endpoint_of(instance.ip, instance.port)
         async for row in paced(self._registry.local(ServiceHealth(name.in_catalog)).value, 10 * _AT_ONCE):
             node, service, _ = row
-            if own is not None and (service.node, service.id) == (own.node, own.id):
-                found.insert(0, row)
-            elif service.port == instance.port and connection_of(service) is None:
-                found += [row] if fold_address(service.address or node.address) == address else []
+            if connection_of(service) is not None:
+                found[:0] = [row] if service.id in ids else []
+            elif endpoint_of(service.address or node.address, service.port) == endpoint:
+                found.append(row)
         return found
+
+    def _ids_of(self, name: NacosName, instance: NacosInstance) -> list[str]:
+        """Return the IDs of the Nacos records that a request means. As in Nacos 2, it need not name their cluster."""
+        exact, _ = self._find(instance_id(name, instance))
+        if exact is not None or instance.cluster_name not in _ANY_CLUSTER:
+            return [] if exact is None else [exact.id]
+        endpoint = endpoint_of(instance.ip, instance.port)
+        return [
+            service.id
+            for host, ids in self._registry.state.catalog.instances(name.in_catalog)
+            for service in map(host.services.__getitem__, ids)
+            if service.port == instance.port
+            and endpoint_of(service.address, service.port) == endpoint
+            and service.name == name.in_catalog
+            and connection_of(service) is not None
+        ]
+
+    def _is_connected(self, service_id: str) -> bool:
+        """Return whether a gRPC client has the instance, and would restore it."""
+        _, checks = self._find(service_id)
+        is_alive = any(check.id.startswith(LEASE) and check.status == "passing" for check in checks)
+        return is_alive and not self.takes_beats(service_id)
 
     def _reject_persistent(self, service_id: str) -> None:
         stored, _ = self._find(service_id)
@@ -294,10 +326,6 @@ def _with_id(command: Register, service_id: str) -> Register:
     suffix = service_id.removeprefix(command.service.id)
     checks = tuple(replace(check, id=check.id + suffix, service_id=service_id) for check in command.checks)
     return replace(command, service=replace(command.service, id=service_id), checks=checks)
-
-
-def _has_live_lease(checks: Iterable[Check]) -> bool:
-    return any(check.id.startswith(LEASE) and check.status == "passing" for check in checks)
 
 
 async def _transact(registry: Registry, steps: Iterable[TxnOperation]) -> bool:

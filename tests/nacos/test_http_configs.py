@@ -69,6 +69,9 @@ async def test_bad_or_unsupported_request_changes_nothing():
         ("POST", "", b"content=" + b"x" * (VALUE_MAX + 1), 413),
         ("POST", "&casMd5=0", b"content=x", 500),
         ("POST", "&tag=canary", b"content=x", 501),
+        ("POST", "&content=x", b'--b\r\nContent-Disposition: form-data; name="tenant"\r\n\r\ndev', 400),
+        ("DELETE", "", b'{"tenant": "dev"}', 400),
+        ("DELETE", "&casMd5=0", None, 501),
         ("DELETE", "&beta=true", None, 501),
         ("GET", "&search=blur", None, 501),
     ]
@@ -152,7 +155,7 @@ async def test_rollout_reaches_the_client_at_the_address_of_a_chosen_instance(ip
 
 async def test_each_route_needs_its_permission_and_is_audited(tmp_path, caplog):
     caplog.set_level("DEBUG", "raftreg")
-    fields = APP | WEB | {"content": "1"}
+    fields = APP | WEB | {"content": "1", "weight": 1}
     requests = [
         *(("POST", path) for path in (V1, V2, "v1/ns/instance", "v2/ns/instance", "v3/client/ns/instance")),
         *(("GET", path) for path in (V1, V2, V3, "v1/ns/instance", "v3/client/ns/instance/list")),

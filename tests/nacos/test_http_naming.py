@@ -109,6 +109,15 @@ async def test_deregistration_is_rejected_if_the_instance_would_stay():
         assert 2 == len(await hosts(node))
 
 
+async def test_registration_does_not_take_an_instance_from_its_connected_client():
+    """The client would undo the first after 15 s, and the second would outlive its process."""
+    async with nacos_node() as node:
+        await (await node.connect()).register("web", 1)
+        for fields in ({"enabled": "false"}, {"ephemeral": "false"}):
+            assert 409 == (await node.form("POST", V1, **WEB, **fields)).status
+        assert {"Nacos connection": "passing"} == await node.checks("web")
+
+
 async def test_prometheus_gets_the_instances_that_the_token_may_read():
     async def targets(path, secret=MANAGEMENT):
         return [
@@ -129,3 +138,40 @@ async def test_prometheus_gets_the_instances_that_the_token_may_read():
         assert ["[::1]:1"] == await targets("/namespaceId/dev/service/web")
         assert [] == await targets("", "")
         assert 501 == (await node.form("GET", "prometheus/other")).status
+
+
+async def test_request_without_a_cluster_finds_the_instance_in_its_own():
+    """nacos-sdk-python 1.0 registers in the cluster "None", and names no cluster in its other requests."""
+    beat = json.dumps({"ip": "10.9.0.11", "port": 1})
+    async with nacos_node() as node:
+        await node.form("POST", V1, **WEB, clusterName="None")
+        assert 10200 == (await node.form("PUT", f"{V1}/beat", serviceName="web", beat=beat)).json()["code"]
+        assert "ok" == (await node.form("PUT", V1, **WEB, weight=2)).text
+        assert 400 == (await node.form("PUT", V1, **WEB, weight=3, clusterName="other")).status
+        await node.form("DELETE", V1, **WEB, clusterName="other")
+        await node.form("DELETE", V1, **WEB | {"serviceName": "Web"})
+        assert [("None", 2)] == [(host["clusterName"], host["weight"]) for host in await hosts(node)]
+        await node.form("POST", V1, **WEB, clusterName="second", ephemeral="false")
+        assert "ok" == (await node.form("DELETE", V1, **WEB)).text
+        assert [] == await hosts(node)
+
+
+async def test_update_that_would_change_nothing_is_rejected():
+    path = "/nacos/v1/ns/instance?serviceName=web&ip=10.9.0.11&port=1"
+    async with nacos_node() as node:
+        await node.form("POST", V1, **WEB)
+        for query, body in (("", None), ("&enbled=false", None), ("&weight=2", {"enabled": False})):
+            assert 400 == (await node.http("PUT", path + query, body)).status, query
+
+
+async def test_brackets_of_an_ipv6_address_reach_only_nacos_clients():
+    """Spring Cloud Alibaba registers them, and its consumers put the address into URLs as it is."""
+    async with nacos_node() as node:
+        await (await node.connect()).register("web", 1, ip="[2001:db8::1]")
+        assert ["[2001:db8::1]"] == [host["ip"] for host in await hosts(node)]
+        [row] = await node.api("GET", "catalog/service/web")
+        assert ("2001:db8::1", "web/[2001:db8::1]:1") == (row["ServiceAddress"], row["ServiceID"])
+        assert ["[2001:db8::1]:1"] == (await node.form("GET", "prometheus")).json()[0]["targets"]
+        for weight, ip in enumerate(("[2001:db8::1]", "2001:db8:0:0:0:0:0:1"), 2):
+            assert "ok" == (await node.form("PUT", V1, **WEB | {"ip": ip}, weight=weight)).text
+            assert [("[2001:db8::1]", weight)] == [(one["ip"], one["weight"]) for one in await hosts(node)]

@@ -132,6 +132,8 @@ async def test_client_with_the_weight_0_gets_no_traffic_and_consul_cannot_preten
         assert [(0, True)] == [(host["weight"], host["healthy"]) for host in await client.hosts("web")]
         body = RECORD | {"Weights": {"Passing": 7, "Warning": 1}}
         assert 409 == (await node.http("PUT", "/v1/agent/service/register", body)).status
+        assert 409 == (await node.http("PUT", f"/v1/agent/service/maintenance/{ID}?enable=false")).status
+        assert "set a weight above 0" in (await node.http("GET", "/v1/raftreg/explain/web")).text
         await client.register("web", 1, weight=2)
         assert (1, 1, 1) == await serving(node)
 
@@ -200,6 +202,27 @@ async def test_process_with_the_same_id_in_eureka_and_nacos_keeps_both_registrat
         await register_in_eureka(node)
         await client.register("web", 1, action="deregisterInstance")
         assert (200, (1, 1, 1)) == ((await node.http("PUT", EUREKA)).status, await serving(node))
+
+
+async def test_process_in_eureka_and_in_a_nacos_cluster_is_listed_once_and_drained_whole():
+    async with nacos_node() as node:
+        await register_in_eureka(node)
+        await (await node.connect()).register("web", 1, clusterName="HZ")
+        assert (1, 2, 2) == await serving(node)
+        assert 1 == len((await node.form("GET", "prometheus")).json())
+        assert "HZ" == (await node.form("GET", "v1/ns/instance", **WEB)).json()["clusterName"]
+        assert 400 == (await node.form("PUT", "v1/ns/instance", **WEB, clusterName="SH", weight=0)).status
+        await update(node, enabled="false")
+        assert (0, 0, 0) == await serving(node)
+
+
+async def test_repeated_override_drains_a_nacos_registration_that_came_later():
+    async with nacos_node() as node:
+        await register_in_eureka(node)
+        await node.http("PUT", f"{EUREKA}/status?value=OUT_OF_SERVICE")
+        await (await node.connect()).register("web", 1)
+        await node.http("PUT", f"{EUREKA}/status?value=OUT_OF_SERVICE")
+        assert (0, 0, 0) == await serving(node)
 
 
 async def test_mixed_case_name_is_found_from_every_protocol():
