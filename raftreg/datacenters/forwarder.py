@@ -124,8 +124,12 @@ class Forwarder:
             usable = [one for one in link.endpoints if one not in responded]
             if not usable or now() > wait_end + 2 * RESPONSE_S:
                 break
-            endpoint = min(usable, key=lambda one: (bool(one.problem), attempts[one]))
-            wait_s = max(0.001, wait_end - now()) if attempts and request.wait_s else None
+            followed, wait_s = None, None
+            if request.wait_s and (attempts or link.error):
+                # Only the node that sends the stream exempts this one from its limit on connections per client.
+                followed = await link.wait_followed(wait_end - now())
+                wait_s = max(0.001, wait_end - now())
+            endpoint = min(usable, key=lambda one: (bool(one.problem), attempts[one] - (one is followed)))
             attempts[endpoint] += 1
             try:
                 response = await self._attempt(link, endpoint, request, wait_s, attempts.total() == 1)

@@ -140,13 +140,21 @@ class Link:
         """Wait until the copy is complete up to an index of the other cluster. Return False on timeout."""
         deadline = self._now() + timeout_s
         while self.index < index and (left_s := deadline - self._now()) > 0:
-            # Not `asyncio.timeout`: the caller may be running outside of a task.
-            waiting = asyncio.ensure_future(self._progress.wait())
-            try:
-                await asyncio.wait((waiting,), timeout=left_s)
-            finally:
-                waiting.cancel()
+            await self._wait_progress(left_s)
         return self.index >= index
+
+    async def wait_followed(self, timeout_s: float) -> Endpoint | None:
+        """Return the address whose stream next proves to work. Give up when the link is due to go down."""
+        left_s = min(timeout_s, self._as_of + DOWN_S - self._now())
+        return self.endpoints[0] if left_s > 0 and await self._wait_progress(left_s) else None
+
+    async def _wait_progress(self, timeout_s: float) -> bool:
+        # Not `asyncio.timeout`: the caller may be running outside of a task.
+        waiting = asyncio.ensure_future(self._progress.wait())
+        try:
+            return bool((await asyncio.wait((waiting,), timeout=timeout_s))[0])
+        finally:
+            waiting.cancel()
 
     async def follow(
         self, addresses: tuple[Address, ...], token: str, tls: ssl.SSLContext | None, translates: bool = False

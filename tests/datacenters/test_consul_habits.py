@@ -7,9 +7,10 @@ import pytest
 
 from tests.asynchronous import until
 from tests.datacenters.sites import ROOT, Sites, quick_links
-from tests.datacenters.test_forwarding import pair
+from tests.datacenters.test_forwarding import outcome, pair
 from tests.datacenters.test_network import wired
 from tests.datacenters.test_tools import run
+from tests.e2e.cluster import Cluster, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -121,3 +122,37 @@ async def test_each_client_of_a_linked_node_has_its_own_rate_limit(tmp_path):
 
         assert {await status(f"10.0.0.{number}") for number in range(50)} == {404}
         assert 429 in await asyncio.gather(*(status("10.0.1.1") for _ in range(50)))
+
+
+async def test_watches_stay_exempt_from_the_connection_limit_when_their_address_fails(tmp_path):
+    async with Sites(tmp_path) as sites:
+        # These stand for two nodes of one cluster.
+        nodes = [await sites.start("dc2", http_max_conns_per_client=5) for _ in range(2)]
+        failed, other = [await sites.wire(node) for node in nodes]
+        dc1 = await sites.start("dc1", {"dc2": failed})
+        await dc1.until_up("dc2")
+        await dc1.relink({"dc2": [failed, other]})
+        await nodes[0].register("web")
+        await dc1.until_copied(nodes[0])
+        watches = asyncio.gather(*(dc1.get("/v1/kv/a?dc=dc2&raw&index=1") for _ in range(30)))
+        await until(lambda: failed.connections > 30)
+        await failed.stop()
+        await until(lambda: other.connections > 30 or watches.done())
+        await nodes[1].put("/v1/kv/a", "new")
+        assert {outcome(reply) for reply in await watches} == {(200, "new")}
+
+
+@pytest.mark.real_time
+async def test_stale_reads_and_diagnostics_reach_a_site_without_a_leader(tmp_path):
+    with Cluster(tmp_path / "dc2", 2, dc="dc2") as dc2:
+        dc2.start()
+        assert dc2["n1"].put("/v1/kv/a", b"x").json()
+        assert dc2["n2"].get("/v1/kv/a?raw&consistent").text == "x"
+        dc2["n1"].kill()
+        wait_until("there is no leader", lambda: dc2["n2"].get("/v1/status/leader").json() == "")
+        async with Sites(tmp_path) as sites:
+            dc1 = await sites.start("dc1", {"dc2": [f"127.0.0.1:{node.http}" for node in dc2.nodes.values()]})
+            assert outcome(await dc1.get("/v1/kv/a?dc=dc2&raw&stale")) == (200, "x")
+            assert (await dc1.get("/v1/status/leader?dc=dc2")).json == ""
+            assert len((await dc1.get("/v1/operator/raft/configuration?dc=dc2&stale")).json["Servers"]) == 2
+            assert not dc1.datacenters.links["dc2"].is_up
