@@ -350,7 +350,9 @@ class Scenario:
         print(
             model.step, "sync", prefix, files, options, "->", result.exit_code, result.stdout, result.stderr
         )
-        if fails or (stages and changes and not self.can_stage(changes)):
+        synced = keys if deletes else files
+        diverges = any(key in synced for one in model.running.values() for key in one.changes)
+        if fails or (stages and (diverges or not self.can_stage(changes))):
             assert 1 == result.exit_code
             return
         report, before = json.loads(result.stdout), dict(model.values)
