@@ -261,7 +261,8 @@ class Scenario:
                 f"{key} was left out"
             )
             assert not (is_prefix and key in model.holders and key in result["Keys"]), f"{key} is locked"
-        changes = {key: old.get(key) for key in result["Keys"]}
+        # A key that was only a lock at that point counts as absent.
+        changes = {key: None if key in held and key not in now else old.get(key) for key in result["Keys"]}
         assert not model.rejects(changes)
         assert set(changes) == {one["Key"] for one in json.loads(preview.body)["Changes"]} <= set(keys)
         aborted = model.abort(lambda key: key.startswith(target) if is_prefix else key in changes)
