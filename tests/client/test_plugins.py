@@ -50,7 +50,9 @@ def test_aiohttp_application_is_registered_while_it_serves(registry, port):
         runner = web.AppRunner(app)
         await runner.setup()
         await web.TCPSite(runner, "127.0.0.1", port).start()
-        await asyncio.to_thread(wait_until, lambda: registry.lookup("aiohttp", tag="v2"))
+        await asyncio.to_thread(
+            wait_until, "the registration", lambda: bool(registry.lookup("aiohttp", tag="v2"))
+        )
         await runner.cleanup()
 
     asyncio.run(run())
@@ -72,7 +74,9 @@ def test_starlette_lifespan_wraps_the_applications_own(registry, port):
         async with lifespan(SimpleNamespace(name="app")) as state:
             server = await asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", port)
             async with server:
-                await asyncio.to_thread(wait_until, lambda: registry.lookup("starlette"))
+                await asyncio.to_thread(
+                    wait_until, "the registration", lambda: bool(registry.lookup("starlette"))
+                )
             return state
 
     assert {"state": 1} == asyncio.run(run())
