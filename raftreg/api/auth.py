@@ -62,7 +62,7 @@ async def call_authorized(context: ApiContext, request: Request, route: Route, h
         if not access.registry.clock.is_confirmed:
             await _wait_for_time(access, secret)
     if secret and secret not in access.acl.accessors:
-        await _find_token(access, secret)
+        await find_token(access, secret)
     generation = access.generation
     try:
         own = _admit(context, access, request, route, secret)
@@ -136,7 +136,7 @@ async def _wait_for_time(access: AclResolver, secret: str) -> None:
             access.registry.clock.confirmed_wall()
 
 
-async def _find_token(access: AclResolver, secret: str) -> None:
+async def find_token(access: AclResolver, secret: str) -> None:
     """Look up an unknown token on the leader. Fails fast with Refused (500) if there is no leader."""
     try:
         await access.find_token(secret)

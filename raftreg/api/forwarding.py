@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 from multidict import CIMultiDict
 
+from raftreg.api.auth import find_token
 from raftreg.api.context import ApiContext
 from raftreg.api.request_options import parse_wait
 from raftreg.api.routes import EAGER, Route
@@ -158,8 +159,8 @@ async def _remote_token(context: ApiContext, request: Request) -> str:
     if not secret or access is None:
         return secret or ANONYMOUS_SECRET
     if access.mode != "off" and access.acl.find(secret) is None:
-        # The token may just have been created through another node.
-        await access.registry.try_catch_up()
+        # It may be a local token that this node has not received yet.
+        await find_token(access, secret)
     token = access.acl.find(secret)
     return ANONYMOUS_SECRET if token is not None and token.local else secret
 

@@ -1,5 +1,6 @@
 """Which tokens apply in another datacenter, which addresses get them, and how mistakes are reported."""
 
+import asyncio
 import json
 import logging
 
@@ -13,6 +14,7 @@ from tests.certificates import Authority
 from tests.datacenters.sites import ROOT, Sites, quick_links
 from tests.datacenters.test_forwarding import NO_PATH, SECRET, outcome, pair, relay
 from tests.datacenters.test_tools import run
+from tests.e2e.cluster import Cluster
 
 pytestmark = pytest.mark.slow
 READ = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
@@ -71,6 +73,29 @@ async def test_a_local_token_is_not_sent(tmp_path):
             await dc1.get("/v1/kv/a?dc=dc2", token=token)
         await dc1.get(f"/v1/kv/a?dc=dc2&token={SECRET}")
         assert tokens == [(one, None) for one in (ANONYMOUS_SECRET, ANONYMOUS_SECRET, ROOT, ANONYMOUS_SECRET)]
+
+
+@pytest.mark.real_time
+async def test_a_node_without_a_leader_does_not_send_a_token_that_may_be_local(tmp_path):
+    async with Sites(tmp_path) as sites:
+        dc2 = await sites.start("dc2")
+        with Cluster(tmp_path / "dc1", 2, acl="deny", datacenters=f"dc2={dc2.address}") as dc1:
+            for node in dc1.nodes.values():
+                node.environ["RAFTREG_ACL_MANAGEMENT_TOKEN"] = ROOT
+
+            def read(token):
+                return dc1["n2"].get(f"/v1/kv/a?dc=dc2&token={token}")
+
+            def check():
+                dc1.start()
+                assert dc1["n2"].get(f"/v1/acl/token/self?token={ROOT}").status == 200
+                assert read(SECRET).status == 404
+                dc1["n1"].kill()
+                assert "does not know the token" in read(SECRET).text
+                assert read(ROOT).status == 404
+
+            # The other site runs on this event loop.
+            await asyncio.to_thread(check)
 
 
 @pytest.mark.parametrize(
