@@ -8,12 +8,17 @@ from typing import Final, NamedTuple
 
 from raftreg.eureka.registration import OVERRIDE_NOTE, STATUS_CHECK, STATUSES
 from raftreg.model import Check, Service
-from raftreg.model.instances import SERVICE_MAINTENANCE
+from raftreg.model.instances import SERVICE_MAINTENANCE, ZERO_WEIGHT
 
 _OVERRIDES: Final = {OVERRIDE_NOTE + status: status for status in STATUSES}
 # A client cannot change one of these to the other. Any other status that it registers takes effect.
 _SERVER_DECIDES: Final = ("UP", "OUT_OF_SERVICE")
 _OUTPUT, _OVERRIDDEN = "The status is ", ", but it was overridden"
+
+
+def is_override(check: Check) -> bool:
+    """Return whether the check is maintenance of the instance. The weight 0 ends only with another weight."""
+    return check.id.startswith(SERVICE_MAINTENANCE) and not check.id.startswith(ZERO_WEIGHT)
 
 
 class EurekaStatus(NamedTuple):
@@ -34,7 +39,7 @@ class EurekaStatus(NamedTuple):
         """Read the checks of an instance whose client has last registered that status."""
         status, maintenance = cls(registered), None
         for check in checks:
-            if check.id.startswith(SERVICE_MAINTENANCE) and check.status == "critical":
+            if is_override(check) and check.status == "critical":
                 maintenance = _OVERRIDES.get(check.notes, "OUT_OF_SERVICE")
             elif check.id.startswith(STATUS_CHECK):
                 base = check.output.removeprefix(_OUTPUT).removesuffix(_OVERRIDDEN)

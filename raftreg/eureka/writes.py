@@ -22,10 +22,10 @@ from raftreg.eureka.registration import (
     dirty_timestamp,
     service_id_of,
 )
-from raftreg.eureka.statuses import EurekaStatus
+from raftreg.eureka.statuses import EurekaStatus, is_override
 from raftreg.http.message import QueryString, Request
 from raftreg.model import Check, Service
-from raftreg.model.instances import SERVICE_MAINTENANCE, ZERO_WEIGHT, fold_address, protocol_of
+from raftreg.model.instances import fold_address, protocol_of
 from raftreg.registry import Registry
 from raftreg.runtime.event_loop import paced
 from raftreg.state.changes import fold
@@ -102,6 +102,8 @@ async def register(context: ApiContext, request: Request, target: InstancePath) 
         if is_alive and 0 < dirty_timestamp(fields) < dirty_timestamp(old.fields):
             return
         keeps_maintenance = previous.override is not None
+        # Eureka has no weights, so they are an operator's.
+        service = replace(service, weights=old.service.weights)
         if fold_address(old.service.address) != place:
             # On the same node, one command replaces the record and keeps its override.
             service = replace(service, node=old.service.node)
@@ -184,7 +186,7 @@ def _checked_status(value: str) -> str:
 
 async def _write_status(caller: HttpCaller, current: _Registered, status: EurekaStatus) -> None:
     """Maintenance ends last, so that a retry after a failure finds the override and completes the change."""
-    service, maintenance = current.service, current.checks_like(SERVICE_MAINTENANCE)
+    service, maintenance = current.service, list(filter(is_override, current.checks))
     check = status.check_for(service)
     checks = [replace(check, id=next((one.id for one in current.checks_like(STATUS_CHECK)), check.id))]
     if status.override and status.override != "UP":
@@ -204,11 +206,7 @@ async def _drain_twins(registry: Registry, service: Service, override: str | Non
     async for _, twin, checks in paced(registry.whole.local(ServiceHealth(service.name)).value, _AT_ONCE):
         if (twin.port, protocol_of(twin)) != (service.port, "Nacos") or fold_address(twin.address) != address:
             continue
-        maintenance = [
-            one
-            for one in checks
-            if one.id.startswith(SERVICE_MAINTENANCE) and not one.id.startswith(ZERO_WEIGHT)
-        ]
+        maintenance = list(filter(is_override, checks))
         if override is None or override == "UP":
             for check in maintenance:
                 await registry.write(Deregister(check.node, check_id=check.id))

@@ -225,6 +225,21 @@ async def test_repeated_override_drains_a_nacos_registration_that_came_later():
         assert (0, 0, 0) == await serving(node)
 
 
+@pytest.mark.parametrize("status", ["OUT_OF_SERVICE", "DOWN"])
+async def test_weight_and_override_of_a_eureka_instance_are_independent(status):
+    async with nacos_node() as node:
+        await register_in_eureka(node)
+        await update(node, weight=0)
+        assert "<status>OUT_OF_SERVICE<" in (await node.http("GET", EUREKA)).text
+        await node.http("PUT", f"{EUREKA}/status?value={status}")
+        await update(node, weight=5)
+        assert f"<status>{status}<" in (await node.http("GET", EUREKA)).text
+        await node.http("DELETE", f"{EUREKA}/status")
+        await register_in_eureka(node)
+        [row] = await node.api("GET", "health/service/web?passing")
+        assert 5 == row["Service"]["Weights"]["Passing"]
+
+
 async def test_mixed_case_name_is_found_from_every_protocol():
     async with nacos_node() as node:
         client = await node.connect()
