@@ -166,6 +166,8 @@ names=("$@")
 if [[ $* == --all ]]; then names=(); else slow=(); fi
 ((${#names[@]})) || names=(py-consul python-consul node consul prometheus haproxy patroni traefik vault terraform envoy images
     helm etcd kubernetes services nats istio axe grpc-go go-api grpc-java)
+# The base image contains the wheels of the dependencies.
+[[ pyproject.toml -nt $root/images/installed ]] && rm -f "$root/images/installed"
 for name in "${names[@]}" "${slow[@]}"; do
     [[ -e $root/$name/installed ]] && continue
     rm -rf "${root:?}/$name"
