@@ -4,6 +4,7 @@ import logging
 from collections.abc import Sequence
 from typing import Final
 
+from raftreg.errors import Refused
 from raftreg.model.acl import MANAGEMENT, AclMode, AclToken, stricter
 from raftreg.registry import Registry
 from raftreg.state import Topic
@@ -45,8 +46,8 @@ class AclDuty:
         lacks_mode = stricter(acl.mode, self._mode) != acl.mode
         if registry.state.level < TOKENS:
             return _SOON_S if lacks_token or lacks_mode else _POLL_S
-        if lacks_token:
-            await self._create_token(str(self.secret))
+        if lacks_token and not await self._create_token(str(self.secret)):
+            return _SOON_S
         if lacks_mode:
             await registry.write(AclModeSet(self._mode, only_raises=True), as_leader=True)
             log.info("access control is %s: required by this node's acl setting", self._mode)
@@ -82,9 +83,9 @@ class AclDuty:
         self._from_future = from_future
         return expired
 
-    async def _create_token(self, secret: str) -> None:
-        """Create the configured management token, even if ACLs are already bootstrapped."""
-        clock, acl = self._registry.clock, self._registry.state.acl
+    async def _create_token(self, secret: str) -> bool:
+        """Create the configured management token. Return False if another bootstrap was applied meanwhile."""
+        clock, reset_index = self._registry.clock, self._registry.state.acl.bootstrapped
         token = AclToken(
             accessor=clock.uuid(),
             secret=secret,
@@ -92,5 +93,11 @@ class AclDuty:
             policies=(MANAGEMENT,),
             created_ns=round(clock.wall() * 1e9),
         )
-        await self._registry.write(AclBootstrap(token, acl.bootstrapped), as_leader=True)
+        try:
+            await self._registry.write(AclBootstrap(token, reset_index), as_leader=True)
+        except Refused:
+            if self._registry.state.acl.bootstrapped == reset_index:
+                raise
+            return False
         log.info("created the management token of the settings: accessor %s", token.accessor)
+        return True

@@ -1,9 +1,9 @@
 """The leader applies the ACL settings and deletes expired tokens."""
 
 from raftreg.duties.acl import AclDuty
-from raftreg.model.acl import AclToken
+from raftreg.model.acl import MANAGEMENT, AclToken
 from raftreg.state.commands import LevelRaise
-from raftreg.state.features.acl import TokenPut
+from raftreg.state.features.acl import AclBootstrap, TokenPut
 from raftreg.versions import LEVEL_MAX
 from tests.duties.in_memory import DutyStage
 
@@ -20,6 +20,23 @@ async def test_leader_raises_the_acl_mode_to_its_setting():
     await stage.at(1)
     token = acl.find(SECRET)
     assert ("deny", True) == (acl.mode, token is not None and acl.is_management(token))
+
+
+async def test_management_token_is_created_after_a_concurrent_bootstrap(monkeypatch):
+    stage = DutyStage(lambda registry, wake: AclDuty(registry, "deny", SECRET))
+    await stage.consensus.start()
+    write = stage.registry.write
+    await write(LevelRaise(LEVEL_MAX))
+
+    async def after_a_bootstrap(command, **options):
+        monkeypatch.undo()
+        await write(AclBootstrap(AclToken("first", "first", policies=(MANAGEMENT,))))
+        return await write(command, **options)
+
+    monkeypatch.setattr(stage.registry, "write", after_a_bootstrap)
+    await stage.at(0)
+    await stage.at(1)
+    assert stage.registry.state.acl.find(SECRET) is not None
 
 
 async def test_follower_does_not_apply_its_acl_setting():
