@@ -14,7 +14,7 @@ from tests.certificates import Authority
 from tests.datacenters.sites import ROOT, Sites, quick_links
 from tests.datacenters.test_forwarding import NO_PATH, SECRET, outcome, pair, relay
 from tests.datacenters.test_tools import run
-from tests.e2e.cluster import Cluster
+from tests.e2e.cluster import Cluster, wait_until
 
 pytestmark = pytest.mark.slow
 READ = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
@@ -91,6 +91,7 @@ async def test_a_node_without_a_leader_does_not_send_a_token_that_may_be_local(t
                 assert dc1["n2"].get(f"/v1/acl/token/self?token={ROOT}").status == 200
                 assert read(SECRET).status == 404
                 dc1["n1"].kill()
+                wait_until("the lease of the leader has expired", lambda: read(SECRET).status != 404)
                 assert "does not know the token" in read(SECRET).text
                 assert read(ROOT).status == 404
 
