@@ -20,7 +20,7 @@ from bench.harness.client import Address, Connection, Request
 from bench.harness.clusters import address_of, pid_of, temporary_cluster
 from bench.harness.machine import cpu_s
 from raftreg.config.client_limits import raise_open_files
-from raftreg.eureka.mirror import DELTA_S
+from raftreg.eureka.mirror import DELTA_RETENTION_S
 from raftreg.eureka.registration import OWN_DATA_CENTER
 
 INTERVAL_S = 30
@@ -107,7 +107,7 @@ async def delta_size(address: Address) -> int:
 
 async def run(address: Address, pid: int, instances: int, clients: int) -> None:
     await asyncio.gather(*(register(address, range(first, instances, 32)) for first in range(32)))
-    settled = time.monotonic() + DELTA_S + 10
+    settled = time.monotonic() + DELTA_RETENTION_S + 10
     load = partial(measure, address=address, pid=pid, clients=clients)
     async with asyncio.TaskGroup() as tasks:
         changing = tasks.create_task(keep_changing(address, instances))

@@ -25,8 +25,8 @@ def rest() -> None:
 
 def with_rests(pieces: Iterable[T]) -> Iterator[T]:
     """Yield the items, calling `rest` after each."""
-    for piece in pieces:
-        yield piece
+    for chunk in pieces:
+        yield chunk
         rest()
 
 

@@ -19,8 +19,8 @@ LATER: Final = "later"  # marks a trailing field that a later release added; its
 
 @cache
 def _fields_of(kind: type[Struct]) -> dict[str, Field[Any]]:
-    twin: Any = make_dataclass(kind.__name__, kind.__struct_fields__)
-    fields: dict[str, Field[Any]] = twin.__dataclass_fields__
+    as_dataclass: Any = make_dataclass(kind.__name__, kind.__struct_fields__)
+    fields: dict[str, Field[Any]] = as_dataclass.__dataclass_fields__
     return fields
 
 

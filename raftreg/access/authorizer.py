@@ -37,29 +37,29 @@ class MissingPermissions:
         self._clock = clock
         self._rows: dict[tuple[str, str, str], MissingPermission] = {}
         # Caches the rows for each combination of arguments to `note`.
-        self._together: dict[tuple[str, str, tuple[str, ...]], list[MissingPermission]] = {}
+        self._rows_by_key: dict[tuple[str, str, tuple[str, ...]], list[MissingPermission]] = {}
 
     def note(self, who: str, accessor: str, needs: tuple[str, ...]) -> None:
         """Count missing permissions. Must be cheap, since every filtered read calls it."""
         now, key = self._clock.wall(), (who, accessor, needs)
-        rows = self._together.get(key)
+        rows = self._rows_by_key.get(key)
         if rows is None:
-            rows = [self._row(who, accessor, need) for need in needs]
-            if len(self._together) >= ROWS_MAX:
-                self._together.clear()
-            self._together[key] = rows
+            rows = [self._get_or_add_row(who, accessor, need) for need in needs]
+            if len(self._rows_by_key) >= ROWS_MAX:
+                self._rows_by_key.clear()
+            self._rows_by_key[key] = rows
         for row in rows:
             row.count += 1
             row.last_s = now
 
-    def _row(self, who: str, accessor: str, need: str) -> MissingPermission:
+    def _get_or_add_row(self, who: str, accessor: str, need: str) -> MissingPermission:
         who, need = redact(who), redact(need)
         row = self._rows.get((who, accessor, need))
         if row is None:
             row = self._rows[who, accessor, need] = MissingPermission(who, accessor, need, 0, 0.0)
             if len(self._rows) > ROWS_MAX:
                 del self._rows[next(iter(self._rows))]
-                self._together.clear()
+                self._rows_by_key.clear()
         return row
 
     def rows(self) -> list[MissingPermission]:
@@ -68,13 +68,16 @@ class MissingPermissions:
 
     def clear(self) -> None:
         self._rows.clear()
-        self._together.clear()
+        self._rows_by_key.clear()
 
 
 HIDDEN: Final = "<hidden>"  # replaces a secret or a name that the token may not read
-_NOTED_MAX: Final = 5  # permissions recorded per request
+_RECORDED_MAX: Final = 5  # permissions recorded per request
 _QUOTED_MAX: Final = 200  # characters of a name
-_KEYRING: Final = {"read": "Reading keyring denied by ACLs", "write": "Modifying keyring denied due to ACLs"}
+_KEYRING_ERRORS: Final = {
+    "read": "Reading keyring denied by ACLs",
+    "write": "Modifying keyring denied due to ACLs",
+}
 
 
 class RequiredPermission(NamedTuple):
@@ -103,9 +106,9 @@ class AccessVerdict:
         self.hides = False
 
     def note(self, needs: Iterable[str], *, hides: bool = False) -> None:
-        """Record permissions, up to _NOTED_MAX."""
+        """Record permissions, up to _RECORDED_MAX."""
         for need in needs:
-            if len(self.needs) < _NOTED_MAX:
+            if len(self.needs) < _RECORDED_MAX:
                 self.needs[need] = None
         self.hides = self.hides or hides
 
@@ -191,7 +194,7 @@ class Authorizer:
             raise refusal(need)
 
     def _note(self, need: RequiredPermission) -> None:
-        if len(self.lacks) < _NOTED_MAX and need not in self.lacks:
+        if len(self.lacks) < _RECORDED_MAX and need not in self.lacks:
             self.lacks.append(need)
 
 
@@ -203,7 +206,7 @@ def _record_verdict(need: RequiredPermission) -> None:
 
 def refusal(need: RequiredPermission, shown: str | None = None) -> Denied:
     if need.resource == "keyring":
-        return Denied(str(need), status=500, text=_KEYRING[need.access])
+        return Denied(str(need), status=500, text=_KEYRING_ERRORS[need.access])
     return Denied(str(need), f"{need.resource}:{need.access} on {need.name if shown is None else shown}")
 
 

@@ -155,9 +155,11 @@ def _put_service(
         _require_service(authorizer, replaced, service.name)
     if not moves and _is_stored(host, service):
         return
-    alike = (at.services[one] for at, one in _colliding_records(catalog, catalog.service_places, service.id))
+    colliding = (
+        at.services[one] for at, one in _colliding_records(catalog, catalog.service_nodes, service.id)
+    )
     if _has_suffix(service.id) or any(
-        one.name != service.name or (one.extra and _names(one) != names) for one in alike
+        one.name != service.name or (one.extra and _names(one) != names) for one in colliding
     ):
         for other in _records_sharing_id(services_called, catalog, service.id, _place(host, node, service)):
             _require_service(authorizer, other, service.name)
@@ -192,8 +194,8 @@ def _put_check(
         replaced is not None and replaced.service_id == owner.id and _is_stored(host, owner)
     ):
         return
-    alike = (at.checks[one] for at, one in _colliding_records(catalog, catalog.check_places, check.id))
-    if _has_suffix(check.id) or any(one.service_name != owner.name for one in alike):
+    colliding = (at.checks[one] for at, one in _colliding_records(catalog, catalog.check_nodes, check.id))
+    if _has_suffix(check.id) or any(one.service_name != owner.name for one in colliding):
         for shared in _records_sharing_id(checks_called, catalog, check.id, _place(host, node, owner)):
             if not _is_misnamed(shared, owner):
                 require_check(authorizer, shared)

@@ -15,7 +15,7 @@ from raftreg.state.features.prepared_queries import PreparedQueryFor
 
 T = TypeVar("T")
 Lookup = Callable[[StateQuery[Any]], QueryResult[Any]]
-_LONG: Final = 500  # rows
+_LARGE_ROWS_MIN: Final = 500  # rows
 _TOKENS_MAX: Final = 64  # cached tokens of prepared queries
 
 
@@ -98,8 +98,8 @@ class _CollectingRegistry(GuardedRegistry):
 
     def local(self, query: "StateQuery[T]") -> QueryResult[T]:
         """Cache the last large result, because DNS requests it again in each step of building an answer."""
-        found = self._whole.local(query)
-        if not isinstance(found.value, Sequence) or len(found.value) < _LONG:
+        found = self._unguarded.local(query)
+        if not isinstance(found.value, Sequence) or len(found.value) < _LARGE_ROWS_MIN:
             return super().local(query)
         cached = self._large_result
         if cached is None or cached[0] is not found or cached[1] is not self.caller:

@@ -43,10 +43,10 @@ from raftreg.versions import PRECONDITIONS
 T = TypeVar("T")
 _LAST_WAIT_S: Final = 1.0  # minimum wait of a blocking query whose token is about to expire
 _ROW_BYTES: Final = 8  # memory per visible row: one pointer, since rows are shared
-_NOTE_BYTES: Final = 640  # memory of the callbacks that count missing permissions on a cache hit
-_WHO_MAX: Final = 256  # characters of a token's description that each version keeps
+_CALLBACK_BYTES: Final = 640  # memory of the callbacks that count missing permissions on a cache hit
+_AUTHOR_MAX: Final = 256  # characters of a token's description that each version keeps
 UNKNOWN: Final = "ACL not found"
-_UNLISTED: Final = "none: it has no rule, so that nobody may do it"
+_NO_ACL_RULE: Final = "none: it has no rule, so that nobody may do it"
 _NODES_ONLY: Final = "none: only nodes ask this"
 
 
@@ -138,7 +138,7 @@ class GuardedRegistry(ConditionalRegistry):
     @property
     def whole(self) -> Registry:
         """The registry without permission checks, for data that a response does not show."""
-        return _Unfiltered(self._whole, self)
+        return _Unfiltered(self._unguarded, self)
 
     @property
     def is_guarded(self) -> bool:
@@ -235,9 +235,9 @@ class GuardedRegistry(ConditionalRegistry):
     async def _permit_write(self, command: Command) -> Precondition:
         rule, authorizer = COMMANDS.get(type(command)), self._authorizer()
         if rule is None:
-            raise Denied(_UNLISTED)
-        looks_up = type(command) in LOOKS_UP
-        if looks_up:  # include writes just made through other nodes
+            raise Denied(_NO_ACL_RULE)
+        needs_lookup = type(command) in LOOKS_UP
+        if needs_lookup:  # include writes just made through other nodes
             await self._reader.read(Nothing(), DEFAULT_READ)
             authorizer = self._authorizer()
         try:
@@ -245,7 +245,7 @@ class GuardedRegistry(ConditionalRegistry):
         finally:
             self._note(authorizer.lacks)
         caller = self.caller
-        if looks_up and not authorizer.writes_all("node", "service", "query"):
+        if needs_lookup and not authorizer.writes_all("node", "service", "query"):
             return Precondition(
                 caller.accessor, caller.version, owners_of(self.state, caller.rights, command)
             )
@@ -264,7 +264,7 @@ class GuardedRegistry(ConditionalRegistry):
         """Authorize and replicate a command, and filter the result of a transaction."""
         caller = self.caller
         if caller.has_token:
-            author = Author(caller.who[:_WHO_MAX], author.why, author.address, caller.accessor)
+            author = Author(caller.who[:_AUTHOR_MAX], author.why, author.address, caller.accessor)
         request_id = request_id and self._scope_request_id(request_id)
         writing = super().write(
             command, request_id=request_id, as_leader=as_leader, timing=timing, author=author
@@ -293,7 +293,7 @@ class GuardedRegistry(ConditionalRegistry):
     def _permit_message(self, kind: str, payload: object) -> Precondition:
         rule, authorizer = MESSAGES.get(kind), self._authorizer()
         if rule is None:
-            raise Denied(_UNLISTED)
+            raise Denied(_NO_ACL_RULE)
         try:
             rule(authorizer, self.state, payload)
         finally:
@@ -302,7 +302,7 @@ class GuardedRegistry(ConditionalRegistry):
             self.caller.accessor, self.caller.version, owners_of_message(self.state, kind, payload)
         )
 
-    def _permit_need(self, need: RequiredPermission) -> Precondition:
+    def _permit_required(self, need: RequiredPermission) -> Precondition:
         self.require(*need)
         return Precondition(self.caller.accessor, self.caller.version)
 
@@ -310,7 +310,7 @@ class GuardedRegistry(ConditionalRegistry):
         """Return the filter for the query's result. Raises Denied if the token may not run the query at all."""
         result_filter, authorizer = QUERIES.get(type(_subject(query))), self._authorizer()
         if result_filter is None or result_filter.form == "inside":
-            raise Denied(_UNLISTED if result_filter is None else _NODES_ONLY)
+            raise Denied(_NO_ACL_RULE if result_filter is None else _NODES_ONLY)
         if result_filter.before is not None:
             try:
                 result_filter.before(authorizer, self.state, query)
@@ -346,10 +346,10 @@ class GuardedRegistry(ConditionalRegistry):
         # Such a response cannot be reused (see below), so identical requests must not wait for it.
         if missing_permissions or not (self.caller.secret or result_filter.resources <= self.caller.open):
             options = replace(options, sharing=None)
-        admitted = self.caller
+        initial_caller = self.caller
         result = await self._reader.read(query, self.permitted(options))
         self.refresh()
-        if self.caller.rights is not admitted.rights:
+        if self.caller.rights is not initial_caller.rights:
             return await self._read(query, replace(options, index=0))
         if missing_permissions:
             result.repeat = None  # missing permissions are counted per request
@@ -368,7 +368,7 @@ class GuardedRegistry(ConditionalRegistry):
             note()
             if repeat is not None:
                 repeat.note = note
-                repeat.held_bytes += _NOTE_BYTES + sum(map(getsizeof, seen.lacks))
+                repeat.held_bytes += _CALLBACK_BYTES + sum(map(getsizeof, seen.lacks))
             _audit_hidden(seen.lacks, hides=bool(result.value) and not seen.answer.value)
         if result_filter.refuses and seen.answer.value is None and result.value is not None:
             raise Denied(seen.lacks[0])
@@ -396,7 +396,7 @@ class GuardedRegistry(ConditionalRegistry):
     def local(self, query: "StateQuery[T]") -> QueryResult[T]:
         """Run a query on the local state and filter its result."""
         result_filter, authorizer = self._authorize_query(query)
-        found = self._whole.local(query)
+        found = self._unguarded.local(query)
         if result_filter.row is None or result_filter.resources <= authorizer.open:
             return found
         value, _ = _filter_rows_now(result_filter, authorizer, found.value)
@@ -436,11 +436,11 @@ class _RemoteGuard(GuardedRegistry):
     """A token's view of the copy of another datacenter. The local ACLs apply, as far as they hold there."""
 
     def __init__(self, copy: RegistryReader, local: GuardedRegistry) -> None:
-        super().__init__(local._whole, local._access, local.caller)
+        super().__init__(local._unguarded, local._access, local.caller)
         self._local = local
         self.state, self.datacenter = copy.state, copy.datacenter
         # `over` returns this as a RegistryReader, whose members use no more of these two than a copy has.
-        self._whole = self._reader = cast("Any", copy)
+        self._unguarded = self._reader = cast("Any", copy)
         self.refresh()
 
     def refresh(self) -> None:
@@ -449,7 +449,7 @@ class _RemoteGuard(GuardedRegistry):
 
     @property
     def whole(self) -> Registry:
-        return self._whole
+        return self._unguarded
 
     def _note(self, missing: Collection[object]) -> None:
         self._local._note(missing)

@@ -144,10 +144,10 @@ class _Attempts:
     def note_failure(self, precondition: Precondition) -> None:
         """Raise Overloaded if the request should not be sent again."""
         previous, self._version = self._version, precondition.version
-        is_edited = previous is not None and previous != precondition.version
-        if not is_edited:
+        acls_changed = previous is not None and previous != precondition.version
+        if not acls_changed:
             self._attempts_left -= 1
-        if not self._attempts_left or (is_edited and self._now() >= self._deadline):
+        if not self._attempts_left or (acls_changed and self._now() >= self._deadline):
             raise Overloaded(_ACLS_CHANGED)
 
 
@@ -166,7 +166,7 @@ class ConditionalRegistry(Registry, ABC):
 
     def __init__(self, whole: Registry, access: AclModeSource) -> None:
         vars(self).update(vars(whole))
-        self._whole, self._access = whole, access
+        self._unguarded, self._access = whole, access
         self.holder: Any = None  # for the HTTP layer, which caches its request context here
 
     @abstractmethod
@@ -178,7 +178,7 @@ class ConditionalRegistry(Registry, ABC):
         """Like `_permit_write`, for a message to the leader."""
 
     @abstractmethod
-    def _permit_need(self, need: RequiredPermission) -> Precondition:
+    def _permit_required(self, need: RequiredPermission) -> Precondition:
         """Like `_permit_write`, for one permission."""
 
     async def write(
@@ -211,7 +211,7 @@ class ConditionalRegistry(Registry, ABC):
                     raise
                 raise first.error() from None
             try:
-                return await self._whole.write(
+                return await self._unguarded.write(
                     command,
                     request_id=request_id,
                     as_leader=as_leader,
@@ -224,13 +224,13 @@ class ConditionalRegistry(Registry, ABC):
 
     async def write_step(self, command: Command, need: RequiredPermission) -> Ok:
         return await self._attempt(
-            lambda: self._permit_need(need),
-            lambda precondition: self._whole.write(command, precondition=precondition),
+            lambda: self._permit_required(need),
+            lambda precondition: self._unguarded.write(command, precondition=precondition),
         )
 
     async def tell_leader(self, kind: str, payload: object) -> object:
         """Send a message to the leader, if the leader's state authorizes it."""
-        whole = self._whole
+        whole = self._unguarded
         return await self._attempt(
             lambda: self._permit_message(kind, payload),
             lambda precondition: (
@@ -311,7 +311,7 @@ class OpenRegistry(ConditionalRegistry):
     def _permit_message(self, kind: str, payload: object) -> Precondition:
         return self._precondition()
 
-    def _permit_need(self, need: RequiredPermission) -> Precondition:
+    def _permit_required(self, need: RequiredPermission) -> Precondition:
         return self._precondition()
 
     @property

@@ -14,15 +14,15 @@ if TYPE_CHECKING:
 MASK: Final = redaction.MASK
 _LENGTH_MAX: Final = 1000  # characters
 # Paths that end in a secret. A session ID counts as one, since it can release the session's locks.
-_ENDS: Final = lazy_pattern(
+_SECRET_PATH: Final = lazy_pattern(
     "/(?:acl/(?:clone|destroy|info|rules/translate|update)|session/(?:destroy|info|renew))/(.+)",
     re.IGNORECASE | re.DOTALL,
 )
-_KIND: Final = lazy_pattern("/agent/token/(.+)", re.IGNORECASE | re.DOTALL)
-_KEYS: Final = "/v1/kv/"
+_AGENT_TOKEN_PATH: Final = lazy_pattern("/agent/token/(.+)", re.IGNORECASE | re.DOTALL)
+_KV_PATH: Final = "/v1/kv/"
 # Below these paths users choose the names, which may be UUIDs.
-_NAMES: Final = (
-    _KEYS,
+_PATHS_WITH_NAMES: Final = (
+    _KV_PATH,
     "/v1/agent/check",
     "/v1/agent/service",
     "/v1/catalog/",
@@ -43,13 +43,13 @@ def is_token_secret(access: "AclResolver", uuid: str) -> bool:
 
 def masked_path(path: str, secret: str, state: State) -> str:
     """Replace actual and possible secrets in a decoded path with `...`. `secret` is the request's token."""
-    if not path.startswith(_KEYS):
-        end, kind = _ENDS.search(path), _KIND.search(path)
+    if not path.startswith(_KV_PATH):
+        end, kind = _SECRET_PATH.search(path), _AGENT_TOKEN_PATH.search(path)
         if end is not None:
             path = path[: end.start(1)] + MASK
         elif kind is not None and kind[1] not in KINDS:
             path = path[: kind.start(1)] + MASK
-    return masked(path, secret, state, may_name=path.startswith(_NAMES))
+    return masked(path, secret, state, may_name=path.startswith(_PATHS_WITH_NAMES))
 
 
 def masked(text: str, secret: str, state: State, *, may_name: bool = True) -> str:
@@ -62,7 +62,7 @@ def masked(text: str, secret: str, state: State, *, may_name: bool = True) -> st
     )
 
 
-def _is_public_id(found: str, state: State, may_name: bool) -> bool:
+def _is_public_id(found: str, state: State, may_be_name: bool) -> bool:
     """Return whether a UUID is an identifier that is safe to log."""
     acl = state.acl
     for one in (found, found.lower()):
@@ -70,4 +70,4 @@ def _is_public_id(found: str, state: State, may_name: bool) -> bool:
             return True
         if one in acl.accessors or state.sessions.get(one) is not None:
             return False
-    return may_name
+    return may_be_name

@@ -146,11 +146,11 @@ def _apply(table: AclTable, index: int, request: bytes) -> None:
 
 _GUARDS_MAX: Final = 4096  # cached callers
 _PERMISSION_SETS_MAX: Final = 1024  # cached rule sets
-_STARTS_S: Final = 2.0  # how long a starting node waits for a leader before it uses its local ACLs
-_ELECTION_S: Final = 1.0  # how long a request with an unknown token waits for a leader
-_FIRST_TOKEN_S: Final = 5.0  # how long to wait for the leader to create the initial management token
+_STARTUP_WAIT_S: Final = 2.0  # how long a starting node waits for a leader before it uses its local ACLs
+_LEADER_WAIT_S: Final = 1.0  # how long a request with an unknown token waits for a leader
+_INITIAL_TOKEN_WAIT_S: Final = 5.0  # how long to wait for the leader to create the initial management token
 # Denies everything. Used in place of rules that cannot be parsed.
-_NOTHING: Final = tuple(AclRule(word, "", word in NAMED, DENY) for word in (*NAMED, *PLAIN))
+_DENY_ALL: Final = tuple(AclRule(word, "", word in NAMED, DENY) for word in (*NAMED, *PLAIN))
 
 
 class AclResolver:
@@ -181,9 +181,9 @@ class AclResolver:
         self._seen = self.acl, self.acl.changed
         self.mode = stricter(self.acl.mode, least)  # the effective mode
         self.is_settled = False  # whether the state has caught up once; until then `mode` may be stale
-        self.is_in_doubt = False  # whether the ACL tables are unknown until the node catches up
-        self._settling: asyncio.Task[None] | None = None
-        self._starts_until = 0.0
+        self.is_acl_unknown = False  # whether the ACL tables are unknown until the node catches up
+        self._catch_up_task: asyncio.Task[None] | None = None
+        self._startup_deadline = 0.0
         self.generation = 0  # incremented whenever an authorization decision may change
         self.open = OpenRegistry(registry, self)  # for clients while the mode is off
         registry.on_topics(self._on_topics)
@@ -221,7 +221,7 @@ class AclResolver:
 
     def _on_caught_up(self) -> None:
         if not self.is_settled:
-            self.is_settled, self.is_in_doubt = True, False
+            self.is_settled, self.is_acl_unknown = True, False
             self._use_table(self.registry.state.acl)
             self.forget()
 
@@ -229,13 +229,13 @@ class AclResolver:
         """Catch up, so that the token is found if it exists. Raises NoLeader quickly if there is no leader."""
         barrier = asyncio.ensure_future(self.catch_up())
         try:
-            while not (await asyncio.wait((barrier,), timeout=_ELECTION_S))[0]:
+            while not (await asyncio.wait((barrier,), timeout=_LEADER_WAIT_S))[0]:
                 if not self.registry.consensus.has_leader():
                     raise NoLeader("no leader")
             barrier.result()
         finally:
             barrier.cancel()
-        deadline = self._clock.now() + _FIRST_TOKEN_S
+        deadline = self._clock.now() + _INITIAL_TOKEN_WAIT_S
         while secret == self.first_token and secret not in self.acl.accessors:
             left_s = deadline - self._clock.now()
             if left_s <= 0 or self.registry.stopping:
@@ -253,11 +253,11 @@ class AclResolver:
         state = self.registry.state
         table = await tables_after(state.acl, state.index, self.registry.consensus.unapplied())
         if table is None:
-            self.is_in_doubt = not self.is_settled
+            self.is_acl_unknown = not self.is_settled
         elif table.changed > state.acl.changed and not self.is_settled:
             self._use_table(table)
-        self._starts_until = self._clock.now() + _STARTS_S
-        self._settling = asyncio.create_task(self._settle())
+        self._startup_deadline = self._clock.now() + _STARTUP_WAIT_S
+        self._catch_up_task = asyncio.create_task(self._settle())
 
     @property
     def is_starting(self) -> bool:
@@ -267,9 +267,9 @@ class AclResolver:
     async def wait_settled(self) -> None:
         """Wait briefly for this node's first catch-up. Without a leader, wait only just after the start."""
         consensus = self.registry.consensus
-        if self._settling is not None and consensus.status().role != "starting":
-            left_s = _STARTS_S if consensus.has_leader() else self._starts_until - self._clock.now()
-            await asyncio.wait((self._settling,), timeout=max(0.0, left_s))
+        if self._catch_up_task is not None and consensus.status().role != "starting":
+            left_s = _STARTUP_WAIT_S if consensus.has_leader() else self._startup_deadline - self._clock.now()
+            await asyncio.wait((self._catch_up_task,), timeout=max(0.0, left_s))
 
     async def _settle(self) -> None:
         while not self.is_settled:
@@ -281,8 +281,8 @@ class AclResolver:
                 continue  # the read timeout has already elapsed
 
     async def stop(self) -> None:
-        if self._settling is not None:
-            self._settling.cancel()
+        if self._catch_up_task is not None:
+            self._catch_up_task.cancel()
 
     def policy(self) -> str:
         """Return the default policy: "allow" or "deny"."""
@@ -433,4 +433,4 @@ def _parse_stored_rules(name: str, rules: str) -> tuple[AclRule, ...]:
         log.error(
             "cannot parse the rules of %s, so tokens that use them are denied everything: %s", name, error
         )
-        return _NOTHING
+        return _DENY_ALL

@@ -146,7 +146,7 @@ def _beat(authorizer: Authorizer, state: State, payload: list[str]) -> None:
         catalog_rules.require_check(authorizer, check)
 
 
-def _beats(authorizer: Authorizer, state: State, payload: list[list[str]]) -> None:
+def _heartbeats(authorizer: Authorizer, state: State, payload: list[list[str]]) -> None:
     for one in payload:
         _beat(authorizer, state, one)
 
@@ -207,7 +207,7 @@ def _targets(body: Mapping[str, Any]) -> Iterator[Mapping[str, Any] | None]:
         yield from failover.get("Targets") or ()
 
 
-def _fire(authorizer: Authorizer, state: State, command: FireEvent) -> None:
+def _fire_event(authorizer: Authorizer, state: State, command: FireEvent) -> None:
     authorizer.require("event", "write", command.event.name)
 
 
@@ -240,7 +240,7 @@ def transact(judge: Authorizer, state: State, command: Any) -> None:
     made: catalog_rules.Registered = {}
     for number, operation in enumerate(command.operations):
         try:
-            _operate(judge, state, operation, made)
+            _authorize_operation(judge, state, operation, made)
         except Denied as denied:
             refused[number] = denied
     if refused:
@@ -248,7 +248,7 @@ def transact(judge: Authorizer, state: State, command: Any) -> None:
         raise Denied(first.missing, first.named, tuple(refused))
 
 
-def _operate(
+def _authorize_operation(
     authorizer: Authorizer, state: State, step: TxnOperation, made: catalog_rules.Registered
 ) -> None:
     """Authorize one operation. Reads are allowed here; their results are filtered later."""
@@ -282,7 +282,7 @@ COMMANDS: Final[Mapping[type, Rule]] = {
     QueryDelete: _delete_query,
     ConfigSet: _config,
     ConfigDelete: _config,
-    FireEvent: _fire,
+    FireEvent: _fire_event,
     CoordinatesUpdate: _update_coordinates,
     AutopilotSet: _needs("operator", "write"),
     RuleSet: _needs("operator", "write"),
@@ -328,7 +328,7 @@ LOOKS_UP: Final = frozenset(
 )
 MESSAGES: Final[Mapping[str, Rule]] = {
     TTL_CALL: _beat,
-    AGAIN_CALL: _beats,
+    AGAIN_CALL: _heartbeats,
     RENEWAL_CALL: _renew,
     TIMES_CALL: _needs("operator", "read"),
     HEALTH_CALL: _needs("operator", "read"),
@@ -442,10 +442,10 @@ def _listing(authorizer: Authorizer, keys: Keys) -> Iterator[str | tuple[str, It
             continue
         folder = as_name(name)
         end = end_of(folder)
-        inside = bounds[
+        folder_bounds = bounds[
             bisect_left(bounds, folder) : len(bounds) if end is None else bisect_left(bounds, end)
         ]
-        yield name, keys.firsts(folder, (folder, *inside))
+        yield name, keys.firsts(folder, (folder, *folder_bounds))
 
 
 def _read_key(authorizer: Authorizer, state: State, query: queries.KVGet) -> None:
@@ -486,8 +486,8 @@ def _event(authorizer: Authorizer, event: Event) -> Event | None:
 
 
 def _sees_config(authorizer: Authorizer, kind: str, name: str) -> bool:
-    is_free = kind not in SERVICE_KINDS and not kind.endswith("-gateway")
-    return is_free or authorizer.may("service", "read", name)
+    is_public = kind not in SERVICE_KINDS and not kind.endswith("-gateway")
+    return is_public or authorizer.may("service", "read", name)
 
 
 def _filter_config(authorizer: Authorizer, entry: ConfigEntry) -> ConfigEntry | None:
@@ -515,10 +515,10 @@ def _query_by_id(authorizer: Authorizer, query: PreparedQuery) -> PreparedQuery 
 
 def _record(authorizer: Authorizer, record: object) -> object:
     """Filter a record in the result of a transaction."""
-    return _RECORDS[type(record)](authorizer, record)
+    return _RECORD_FILTERS[type(record)](authorizer, record)
 
 
-_RECORDS: Final[Mapping[type, Row]] = {KVEntry: _key, Node: _node, Service: _service, Check: _check}
+_RECORD_FILTERS: Final[Mapping[type, Row]] = {KVEntry: _key, Node: _node, Service: _service, Check: _check}
 
 
 def _acl_record(authorizer: Authorizer, record: object) -> object:
@@ -541,7 +541,7 @@ _NODE_AND_SERVICE: Final = frozenset({"node", "service"})
 _NODES: Final = frozenset({"node"})
 _KEYS: Final = frozenset({"key"})
 _SESSIONS: Final = frozenset({"session"})
-_ALL: Final = frozenset({"key", "node", "service"})
+_TXN_RESOURCES: Final = frozenset({"key", "node", "service"})
 _SECRETS: Final = frozenset({"never"})  # no token skips the filter for secrets
 
 QUERIES: Final[Mapping[type, ResultFilter]] = {
@@ -598,7 +598,7 @@ QUERIES: Final[Mapping[type, ResultFilter]] = {
     prepared_queries.PreparedQueries: ResultFilter(_listed_query, _SECRETS),
     prepared_queries.PreparedQueryById: ResultFilter(_query_by_id, _SECRETS, "one", refuses=True),
     prepared_queries.PreparedQueryFor: ResultFilter(_query_by_id, _SECRETS, "one", refuses=True),
-    TransactionRead: ResultFilter(_record, _ALL, "outcome", before=transact),
+    TransactionRead: ResultFilter(_record, _TXN_RESOURCES, "outcome", before=transact),
     AclList: ResultFilter(_acl_record, _SECRETS, before=_read_acl),
     AclGet: ResultFilter(_acl_record, _SECRETS, "one", before=_read_acl),
 }
@@ -610,11 +610,11 @@ QUERIES: Final[Mapping[type, ResultFilter]] = {
 def visible_parts(judge: Authorizer, change: Change) -> Sequence[Change]:
     """Return what the token may see of a change. The fields are listed in `raftreg.state.changes.FIELDS`."""
     if change[0] == "tree":
-        return _tree(judge, change)
+        return _filter_tree_delete(judge, change)
     return (change,) if _RULES[change[0]](judge, change) else ()
 
 
-def _tree(authorizer: Authorizer, change: Change) -> Sequence[Change]:
+def _filter_tree_delete(authorizer: Authorizer, change: Change) -> Sequence[Change]:
     """Reduce a recursive deletion to the prefixes and keys that the token may read, and omit the count."""
     _, _, prefix, *rest = change
     author = [one for one in rest if type(one) is Author]

@@ -49,10 +49,13 @@ def _service_names(
     them.
     """
     target_id = option(alias, "AliasService")
-    likely = {target_id, *(target_id[: word.end()] for word in islice(_WORD.finditer(target_id), _WORDS_MAX))}
+    candidates = {
+        target_id,
+        *(target_id[: word.end()] for word in islice(_WORD.finditer(target_id), _WORDS_MAX)),
+    }
     if own is not None:
-        likely.add(own.name)
-    names = {fold(name) for name in likely if permissions.level("service", name)}
+        candidates.add(own.name)
+    names = {fold(name) for name in candidates if permissions.level("service", name)}
     is_own = own is not None and own.id == target_id and not option(alias, "AliasNode")
     target = None if is_own else target_of(catalog, alias, own)[0]
     if target is not None:

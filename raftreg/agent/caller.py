@@ -46,5 +46,5 @@ class Caller(ABC):
         """Return whether a normalized address belongs to this node's machine."""
 
     @abstractmethod
-    def advise(self, sentence: str) -> None:
+    def advise(self, advice: str) -> None:
         """Append a sentence to the error text if the request fails."""

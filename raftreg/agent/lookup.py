@@ -30,7 +30,7 @@ from raftreg.state.removed_hosts import Kind
 
 Record = TypeVar("Record", Check, Service)
 
-_NAMED_MAX: Final = 3  # addresses listed in an ambiguity error
+_ADDRESSES_MAX: Final = 3  # addresses listed in an ambiguity error
 _PROXY_ADVICE: Final = (
     "If the client is behind a load balancer or NAT, list its addresses in the setting trusted-proxies."
 )
@@ -61,12 +61,17 @@ def find_service(caller: Caller, service_id: str, access: str = "read") -> Servi
     if len(own) == 1 and _may(caller, own[0], access):
         return own[0]
     found = permitted(caller.node, caller.registry.whole.local(ServicesCalled(service_id)).value, access)
-    claimed = _records_of_host(caller, source, "service", service_id, found, access)
-    if claimed is None and access == "read" and caller.node.agent_view == "host" and source != UNKNOWN_HOST:
-        claimed = [row for row in found if row[0] == source or _given_id(caller, row[1]) != service_id]
-    if claimed is not None and not claimed:
+    host_records = _records_of_host(caller, source, "service", service_id, found, access)
+    if (
+        host_records is None
+        and access == "read"
+        and caller.node.agent_view == "host"
+        and source != UNKNOWN_HOST
+    ):
+        host_records = [row for row in found if row[0] == source or _given_id(caller, row[1]) != service_id]
+    if host_records is not None and not host_records:
         _suggest_proxies(caller, found)
-    return _resolve(caller, service_id, found if claimed is None else claimed)
+    return _resolve(caller, service_id, found if host_records is None else host_records)
 
 
 def find_check(caller: Caller, check_id: str, access: str = "read") -> Check | None:
@@ -78,15 +83,17 @@ def find_check(caller: Caller, check_id: str, access: str = "read") -> Check | N
     if len(own) == 1 and _may(caller, own[0], access):
         return own[0]
     found = permitted(caller.node, caller.registry.whole.local(ChecksCalled(check_id)).value, access)
-    claimed = _records_of_host(caller, source, "check", check_id, found, access)
-    if claimed is None:
-        claimed = _of_own_service(caller, source, check_id, found, access)
-    if len({check.service_name for _, check in claimed}) > 1:
+    host_records = _records_of_host(caller, source, "check", check_id, found, access)
+    if host_records is None:
+        host_records = _of_own_service(caller, source, check_id, found, access)
+    if len({check.service_name for _, check in host_records}) > 1:
         # A default check ID such as `service:web` resolves to that service's check, even if another service reuses it.
-        claimed = [row for row in claimed if _is_named_after(caller, row[1], check_id)] or claimed
-    if not claimed:
+        host_records = [
+            row for row in host_records if _is_named_after(caller, row[1], check_id)
+        ] or host_records
+    if not host_records:
         _suggest_proxies(caller, found)
-    return _resolve(caller, check_id, claimed)
+    return _resolve(caller, check_id, host_records)
 
 
 def _suggest_proxies(caller: Caller, others: Iterable[tuple[str, Record]]) -> None:
@@ -111,8 +118,8 @@ def permitted(
     if len(found) < 2 or not context.registry.is_guarded:
         return found
     permissions = [permission_for(record, access) for _, record in found]
-    allowed = {right for right in dict.fromkeys(permissions) if context.registry.may(*right)}
-    return [row for row, right in zip(found, permissions, strict=True) if right in allowed] or found
+    allowed = {permission for permission in dict.fromkeys(permissions) if context.registry.may(*permission)}
+    return [row for row, permission in zip(found, permissions, strict=True) if permission in allowed] or found
 
 
 def _records_of_host(
@@ -155,11 +162,13 @@ def _of_own_service(
         services = permitted(
             caller.node, caller.registry.whole.local(ServicesCalled(service_id)).value, access
         )
-        claimed = _records_of_host(caller, source, "service", service_id, services, access)
+        host_records = _records_of_host(caller, source, "service", service_id, services, access)
         if source == UNKNOWN_HOST and len(services) > 1:
-            claimed = [_newest(caller, services)]
-        if claimed is not None:
-            others = {(one.node, one.id) for _, one in services} - {(one.node, one.id) for _, one in claimed}
+            host_records = [_newest(caller, services)]
+        if host_records is not None:
+            others = {(one.node, one.id) for _, one in services} - {
+                (one.node, one.id) for _, one in host_records
+            }
             found = [
                 (place, check)
                 for place, check in found
@@ -227,30 +236,30 @@ def _resolve(caller: Caller, name: str, found: Iterable[tuple[str, Record]]) -> 
 
     Older releases may have left several records at one address; the newest wins.
     """
-    by_place = dict(found)
-    if len(by_place) > 1:
+    by_address = dict(found)
+    if len(by_address) > 1:
         members = _members(caller)
-        inside = {place: record for place, record in by_place.items() if record.node.lower() in members}
+        on_members = {place: record for place, record in by_address.items() if record.node.lower() in members}
         # Prefer cluster members: records on external nodes belong to whoever registered them through the catalog API.
-        by_place = inside or by_place
-    if len(by_place) < 2:
-        return next(iter(by_place.values()), None)
+        by_address = on_members or by_address
+    if len(by_address) < 2:
+        return next(iter(by_address.values()), None)
     client, source = caller.client_address(), caller.source
     if source == UNKNOWN_HOST:
-        return _newest(caller, by_place.items())[1]
-    if source in by_place and (client is not None or is_loopback_alias(source)):
-        return by_place[source]
+        return _newest(caller, by_address.items())[1]
+    if source in by_address and (client is not None or is_loopback_alias(source)):
+        return by_address[source]
     if client is None or caller.node.register_address == "node":
-        own = _own(caller, by_place, members)
+        own = _local_record(caller, by_address, members)
         if own is not None:
             return own
-    error = _ambiguous(caller, name, by_place)
-    if not caller.is_proxied and any(_sources(caller, one) - {place} for place, one in by_place.items()):
+    error = _ambiguity_error(caller, name, by_address)
+    if not caller.is_proxied and any(_sources(caller, one) - {place} for place, one in by_address.items()):
         caller.advise(_PROXY_ADVICE)
     raise error
 
 
-def _ambiguous(caller: Caller, name: str, by_place: dict[str, Record]) -> Refused:
+def _ambiguity_error(caller: Caller, name: str, by_place: dict[str, Record]) -> Refused:
     """Return the error for an ID at several addresses. It names only those that the token can see in the catalog."""
     registry = caller.registry
     registry.require(*permission_for(next(iter(by_place.values())), "read"))
@@ -260,13 +269,13 @@ def _ambiguous(caller: Caller, name: str, by_place: dict[str, Record]) -> Refuse
     )
     text = f'"{name}" is at several addresses'
     if places:
-        has_more = len(by_place) > min(len(places), _NAMED_MAX)
-        text += f" ({', '.join(places[:_NAMED_MAX])}{' and others' if has_more else ''})"
+        has_more = len(by_place) > min(len(places), _ADDRESSES_MAX)
+        text += f" ({', '.join(places[:_ADDRESSES_MAX])}{' and others' if has_more else ''})"
     example = f"{name}{MARK}{places[0] if places else 'ADDRESS'}"
     return Refused(409, f"{text}: name one, as in {example}, or give each instance an ID of its own")
 
 
-def _own(caller: Caller, by_place: dict[str, Record], members: dict[str, str]) -> Record | None:
+def _local_record(caller: Caller, by_place: dict[str, Record], members: dict[str, str]) -> Record | None:
     """Return the only record on this machine, else the only one registered through a node on it, else None.
 
     If several nodes run on this machine, it does not matter which one received the request.

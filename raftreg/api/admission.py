@@ -22,13 +22,13 @@ from raftreg.http.message import DISCOVERY, NACOS_LISTENER, Request, Response
 _ANONYMOUS_DISCOVERY_MAX: Final = 128 * 1024
 _CHEAP_BYTES: Final = 1024  # a body or target of this size parses in under 1 ms
 _BUDGET_S: Final = 0.002  # time for expensive requests per event loop iteration
-_WITH_PATTERNS: Final = ("/v1/event/", "/v1/query", "/v1/config")
-_CATALOG: Final = ("service", "node")
-_TRANSACTED: Final = ("key", *_CATALOG)
+_REGEX_PATHS: Final = ("/v1/event/", "/v1/query", "/v1/config")
+_CATALOG_RESOURCES: Final = ("service", "node")
+_TXN_RESOURCES: Final = ("key", *_CATALOG_RESOURCES)
 # By path prefix: a write needs permission on at least one of these resources. Other paths accept any resource.
-_WRITTEN: Final = (
-    ("/v1/catalog/", _CATALOG),
-    ("/v1/agent/", _CATALOG),
+_WRITE_RESOURCES: Final = (
+    ("/v1/catalog/", _CATALOG_RESOURCES),
+    ("/v1/agent/", _CATALOG_RESOURCES),
     ("/v1/session/", ("session",)),
     ("/v1/coordinate/", ("node",)),
     ("/v1/raftreg/kv/rules", ("operator",)),
@@ -45,7 +45,7 @@ def is_expensive(request: Request) -> bool:
         len(path) + len(query.text) > _CHEAP_BYTES
         or (len(request.body) > _CHEAP_BYTES and not path.startswith("/v1/kv/"))
         or ("filter" in query and "matches" in query.get("filter"))
-        or (request.path.startswith(_WITH_PATTERNS) and not request.is_read)
+        or (request.path.startswith(_REGEX_PATHS) and not request.is_read)
     )
 
 
@@ -83,7 +83,7 @@ async def admit(context: ApiContext, request: Request, route: Route, size: int) 
     if is_token_unread and size <= UNCOUNTED:
         return
     # After a restart, the node may not know yet that ACLs were enabled.
-    if not access.is_settled and (access.is_in_doubt or not request.is_read):
+    if not access.is_settled and (access.is_acl_unknown or not request.is_read):
         await access.catch_up()
     if access.mode == "off":
         return
@@ -139,10 +139,10 @@ def _check(context: ApiContext, access: AclResolver, request: Request, route: Ro
         if not permissions.reads_any("key"):
             _deny(guard, "key", "read")
     elif path == "/v1/txn":  # A transaction may be read-only.
-        if not any(map(permissions.reads_any, _TRANSACTED)):
+        if not any(map(permissions.reads_any, _TXN_RESOURCES)):
             _deny(guard, "key", "write")
     else:
-        resources = next((needed for prefix, needed in _WRITTEN if path.startswith(prefix)), None)
+        resources = next((needed for prefix, needed in _WRITE_RESOURCES if path.startswith(prefix)), None)
         writable = permissions.writes_some
         if not writable or (resources is not None and writable.isdisjoint(resources)):
             _deny(guard, "query" if resources is None else resources[0], "write")

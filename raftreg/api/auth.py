@@ -26,7 +26,7 @@ from raftreg.state.commands import PermissionsChanged
 _NODE_RESOURCES: Final = frozenset({"agent", "node"})  # resources that are named after the node
 _RELOAD: Final = "/v1/agent/reload"
 _SNAPSHOT: Final = "/v1/snapshot"
-_MISSING: Final = "/v1/raftreg/acl/missing"
+_MISSING_PATH: Final = "/v1/raftreg/acl/missing"
 # Reads about the cluster whose handlers have no read barrier.
 _WITHOUT_BARRIER: Final = ("/v1/acl/templated-", "/v1/coordinate/datacenters")
 # Routes that work without a leader, using the last known ACLs, unless the request has `?consistent`.
@@ -94,19 +94,19 @@ async def _catch_up(access: AclResolver, request: Request, route: Route) -> None
     with the node's configured management token, which cannot have been revoked: the leader would create it again.
     """
     registry = access.registry
-    operates = route.guard == "acl:write" or (
-        not request.is_read and (route.guard not in (REGISTRY, NAMED) or route.path == _MISSING)
+    is_admin_request = route.guard == "acl:write" or (
+        not request.is_read and (route.guard not in (REGISTRY, NAMED) or route.path == _MISSING_PATH)
     )
-    if access.mode == "off" or _is_last_backup(access, request, route):
-        if operates:
+    if access.mode == "off" or _is_recovery_backup(access, request, route):
+        if is_admin_request:
             await registry.try_catch_up()
-    elif operates and route.path != _RELOAD and registry.consensus.status().role != "starting":
+    elif is_admin_request and route.path != _RELOAD and registry.consensus.status().role != "starting":
         await access.catch_up()
-    elif operates or "stale" not in request.query:
+    elif is_admin_request or "stale" not in request.query:
         await (access.catch_up() if route.path.startswith(_WITHOUT_BARRIER) else registry.try_catch_up())
 
 
-def _is_last_backup(access: AclResolver, request: Request, route: Route) -> bool:
+def _is_recovery_backup(access: AclResolver, request: Request, route: Route) -> bool:
     is_stale_snapshot = route.path == _SNAPSHOT and request.is_read and "stale" in request.query
     return is_stale_snapshot and request.secret == access.first_token
 
@@ -117,7 +117,7 @@ async def _settle(access: AclResolver, route: Route, is_read: bool) -> None:
     A node that has no cluster yet still accepts join and leave. If ACLs were last known to be disabled, reads wait only
     briefly, because they may be needed to diagnose why there is no leader.
     """
-    if access.is_in_doubt:
+    if access.is_acl_unknown:
         await access.catch_up()
     elif access.mode == "off" and is_read:
         await access.wait_settled()
@@ -165,11 +165,11 @@ def _admit(
             raise Refused(route.unknown_token, refused.text) from None
         guard = access.stranger(request.peer or "", route.unknown_token)
     if route.guard != REGISTRY and route.guard != NAMED:
-        resource, _, right = route.guard.partition(":")
+        resource, _, access_level = route.guard.partition(":")
         if not resource:
             raise Denied("none: this path has no rule")
-        right = right or ("read" if request.is_read else "write")
-        guard.require(resource, right, context.node_name if resource in _NODE_RESOURCES else "")
+        access_level = access_level or ("read" if request.is_read else "write")
+        guard.require(resource, access_level, context.node_name if resource in _NODE_RESOURCES else "")
     return guard.holder or _with_registry(context, guard)
 
 

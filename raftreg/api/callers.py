@@ -32,8 +32,8 @@ class HttpCaller(Caller):
     def is_local(self, address: str) -> bool:
         return is_own_address(self.node, self._request, address)
 
-    def advise(self, sentence: str) -> None:
-        self._request.advice = sentence
+    def advise(self, advice: str) -> None:
+        self._request.advice = advice
 
 
 def client_address(context: ApiContext, request: Request) -> str | None:
@@ -78,8 +78,8 @@ def is_own_address(context: ApiContext, request: Request, address: str) -> bool:
     """
     if _is_loopback(address):
         return True
-    arrived = None if request.connection is None else request.connection.get_extra_info("sockname")
-    own = fold_address(str(arrived[0])) if isinstance(arrived, tuple) and arrived else None
+    sockname = None if request.connection is None else request.connection.get_extra_info("sockname")
+    own = fold_address(str(sockname[0])) if isinstance(sockname, tuple) and sockname else None
     return address in (own, fold_address(context.advertise_address))
 
 

@@ -66,15 +66,15 @@ class CheckOutputs:
 
     def newest(self, check: Check) -> Check:
         """Return the check with the newest output that this node knows."""
-        noted = self._outputs.get((check.node, check.id))
-        if noted is None:
+        cached = self._outputs.get((check.node, check.id))
+        if cached is None:
             return check
-        if noted[0] != check.modify_index:
+        if cached[0] != check.modify_index:
             # Otherwise the caller is a large response that is still encoding the old check.
-            if noted[0] < check.modify_index:
+            if cached[0] < check.modify_index:
                 del self._outputs[(check.node, check.id)]
             return check
-        return replace(check, output=noted[1])
+        return replace(check, output=cached[1])
 
 
 REMEMBERED_MAX: Final = 1000

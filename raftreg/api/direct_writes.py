@@ -34,7 +34,7 @@ Body = bytes | Sequence[bytes]
 Fail = Callable[[RawRequest], Body | Pending[Body]]  # passes a request to its regular handler
 CounterOf = Callable[[str], Callable[[float], None]]  # by path family; see `Metrics.request_counter`
 
-_KEYS: Final = "/v1/kv/"
+_KV_PATH: Final = "/v1/kv/"
 _REGISTER: Final = "/v1/catalog/register"
 # Headers that do not affect a write, and those that carry the token.
 _HEADERS: Final = frozenset(
@@ -70,8 +70,8 @@ class DirectWrites:
         target = plain.target
         command: Command | None
         precondition = None
-        if target[:7] == _KEYS:
-            if target == _KEYS or "%" in target or "?" in target or "//" in target or "/." in target:
+        if target[:7] == _KV_PATH:
+            if target == _KV_PATH or "%" in target or "?" in target or "//" in target or "/." in target:
                 return None
             family, command = "kv", KVSet(target[7:], plain.body)
             if needs_rules(self._context.registry.state, command):

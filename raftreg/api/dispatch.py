@@ -209,9 +209,9 @@ async def _without_handler(
         return _redirect(request, target)
     found = router.find_id(request.path) if request.method == "GET" else None
     if found is not None:
-        around, request.rest = found
+        fallback_route, request.rest = found
         try:
-            return await auth.call_authorized(context, request, around, around.methods["GET"])
+            return await auth.call_authorized(context, request, fallback_route, fallback_route.methods["GET"])
         except Refused as refused:
             if refused.status != 404:
                 raise

@@ -102,7 +102,7 @@ _EXPECTED_TYPES: Final[Mapping[str, str]] = {
 
 def explain(context: ApiContext, request: Request, response: Response) -> None:
     """Hide unreadable names in an error response, and add a hint if one matches."""
-    _conceal(context, request, response)
+    _redact_name(context, request, response)
     if request.advice and response.status >= 400:
         response.body = b"%b. %b" % (response.body.removesuffix(b"."), request.advice.encode())
     if response.status == 405:
@@ -120,7 +120,7 @@ def explain(context: ApiContext, request: Request, response: Response) -> None:
             return
 
 
-def _conceal(context: ApiContext, request: Request, response: Response) -> None:
+def _redact_name(context: ApiContext, request: Request, response: Response) -> None:
     """Hide the name in a missing permission if the token may not read it and the client did not send it.
 
     A request that addresses a record by its ID must not reveal the record's service, node or name.
@@ -141,21 +141,21 @@ def _conceal(context: ApiContext, request: Request, response: Response) -> None:
         response.body = before + named + HIDDEN.encode()
 
 
-def _field(found: re.Match[str], request: Request) -> str | None:
+def _field_hint(found: re.Match[str], request: Request) -> str | None:
     """Suggest the field that the client meant, allowing for a typo or a prefix such as `Service`."""
     given, shape = found[1].lower(), _BODIES.get(request.path)
     if shape is None:
         return None
     paths = {path.lower(): path for path in _paths(shape)}
-    meant = _FIELD_NAMES.get(request.path, {}).get(given)
+    suggestion = _FIELD_NAMES.get(request.path, {}).get(given)
     for prefix in ("service", "check", "node"):
-        meant = meant or paths.get(given.removeprefix(prefix))
-    if meant is None:
+        suggestion = suggestion or paths.get(given.removeprefix(prefix))
+    if suggestion is None:
         ends = {path.rpartition(".")[2]: path for path in reversed(paths)}
         import difflib  # imported lazily, for a faster start
 
-        meant = next((paths[ends[end]] for end in difflib.get_close_matches(given, ends, 1)), None)
-    return None if meant is None else f'there is no field {quoted(found[1])}: write "{meant}"'
+        suggestion = next((paths[ends[end]] for end in difflib.get_close_matches(given, ends, 1)), None)
+    return None if suggestion is None else f'there is no field {quoted(found[1])}: write "{suggestion}"'
 
 
 def _paths(shape: Shape, prefix: str = "") -> Iterator[str]:
@@ -168,7 +168,7 @@ def _paths(shape: Shape, prefix: str = "") -> Iterator[str]:
             yield from _paths(inner, f"{prefix}{name}.")
 
 
-def _unit(found: re.Match[str], request: Request) -> str:
+def _unit_hint(found: re.Match[str], request: Request) -> str:
     return f'a duration needs a unit: write "{found[1]}s" for seconds'
 
 
@@ -187,8 +187,8 @@ def _fixed_hint(text: str) -> Callable[[re.Match[str], Request], str]:
 
 # By cause: a pattern for the error text, and the function that builds the hint.
 _HINTS: Final[Mapping[str, tuple[re.Pattern[str], Callable[[re.Match[str], Request], str | None]]]] = {
-    "field": (lazy_pattern(r'json: unknown field "([^"]{1,60})"'), _field),
-    "unit": (lazy_pattern(r'missing unit in duration "(-?[0-9.]{1,20})"'), _unit),
+    "field": (lazy_pattern(r'json: unknown field "([^"]{1,60})"'), _field_hint),
+    "unit": (lazy_pattern(r'missing unit in duration "(-?[0-9.]{1,20})"'), _unit_hint),
     "wait": (lazy_pattern("Invalid wait time|Invalid max_stale"), _wait),
     "type": (lazy_pattern(r"cannot unmarshal \w+ into Go struct field (\S+) of type (\S+)"), _type),
     "scripts": (

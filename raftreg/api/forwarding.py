@@ -25,15 +25,15 @@ from raftreg.http.body_limits import UNCOUNTED
 from raftreg.http.message import Request, Response
 from raftreg.model.acl import ANONYMOUS_SECRET
 
-_BY_PARAMETER: Final = (
+_DC_IN_QUERY: Final = (
     *("/v1/kv/", "/v1/txn", "/v1/session/", "/v1/query", "/v1/config", "/v1/event/fire/", "/v1/status/"),
     *("/v1/operator/", "/v1/acl/", "/v1/snapshot", "/v1/raftreg/"),
     *("/v1/coordinate/node", "/v1/coordinate/update"),
 )
-_BY_BODY: Final = ("/v1/catalog/register", "/v1/catalog/deregister")
+_DC_IN_BODY: Final = ("/v1/catalog/register", "/v1/catalog/deregister")
 _DESTINATION: Final = Object("Request", {"Datacenter": STRING}, strict=False)
 _LOOKUPS: Final = ("/v1/catalog/", "/v1/health/")
-_WITH_ADDRESSES: Final = (*_LOOKUPS, "/v1/query/{id...}/execute")
+_ADDRESS_PATHS: Final = (*_LOOKUPS, "/v1/query/{id...}/execute")
 # Writes to these paths ignore Idempotency-Key.
 _NOT_IDEMPOTENT: Final = ("/v1/snapshot", "/v1/operator/raft/", "/v1/raftreg/members/")
 _DATACENTER: Final = re.compile(rb'"datacenter"\s*:\s*"([^"]+)"', re.IGNORECASE)
@@ -51,7 +51,7 @@ _OWN_HEADERS: Final = frozenset(
     | {"x-consul-default-acl-policy", "x-request-id"}
 )
 # These may take minutes.
-_SLOW: Final = (
+_SLOW_PATHS: Final = (
     *("/v1/snapshot", "/v1/operator/raft/peer", "/v1/operator/raft/transfer-leader", "/v1/raftreg/members/"),
     *("/v1/raftreg/compact", "/v1/raftreg/events", "/v1/raftreg/doctor"),
 )
@@ -68,7 +68,7 @@ def destination(context: ApiContext, request: Request, route: Route) -> str:
         return ""
     if not context.has_links and not _is_checked_without_links(request, path):
         return ""
-    if path in _BY_BODY:
+    if path in _DC_IN_BODY:
         # Most registrations are local, so avoid parsing them twice.
         body = request.body
         if set(_DATACENTER.findall(body)) <= {context.datacenter.encode()} and not _ESCAPED_LETTER.search(
@@ -79,7 +79,7 @@ def destination(context: ApiContext, request: Request, route: Route) -> str:
     elif path.startswith(_LOOKUPS):
         if "consistent" not in request.query or named == ALL or path == "/v1/catalog/datacenters":
             return ""
-    elif not path.startswith(_BY_PARAMETER):
+    elif not path.startswith(_DC_IN_QUERY):
         return ""
     return "" if named == context.datacenter else named
 
@@ -105,7 +105,7 @@ def may_be_forwarded(context: ApiContext, request: Request, route: Route, size: 
 
     Such a request takes little memory: a catalog write is small, and any other body is streamed.
     """
-    if route.path in _BY_BODY:
+    if route.path in _DC_IN_BODY:
         return size <= UNCOUNTED
     name = destination(context, request, route)
     if context.datacenters is not None and name in context.datacenters.links:
@@ -120,7 +120,7 @@ async def forward(context: ApiContext, request: Request, route: Route, name: str
         raise Refused(500, NO_PATH)
     request.forwarded_to = name
     outgoing = _remote_request(context, request, route, await _remote_token(context, request))
-    translates = link.translates and request.is_read and route.path.startswith(_WITH_ADDRESSES)
+    translates = link.translates and request.is_read and route.path.startswith(_ADDRESS_PATHS)
     if translates:
         outgoing.streams = False
         outgoing.headers = {
@@ -145,7 +145,7 @@ async def forward(context: ApiContext, request: Request, route: Route, name: str
 
 def _writes_catalog(request: Request, route: Route) -> bool:
     if route.path != "/v1/txn":
-        return route.path in _BY_BODY
+        return route.path in _DC_IN_BODY
     # A streamed body is not inspected.
     return request.upload is not None or bool(_CATALOG_OPERATION.search(request.body))
 
@@ -199,7 +199,7 @@ def _remote_request(context: ApiContext, request: Request, route: Route, secret:
         is_idempotent=request.is_read or not route.path.startswith(_NOT_IDEMPOTENT),
         streams=request.is_read and (not is_eager or may_stream(context.datacenter, target)),
         wait_s=parse_wait(wait) if is_blocking else 0.0,
-        is_slow=route.path.startswith(_SLOW),
+        is_slow=route.path.startswith(_SLOW_PATHS),
         is_renewal=route.path.startswith("/v1/session/renew/"),
     )
 

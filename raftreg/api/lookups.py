@@ -12,7 +12,7 @@ from raftreg.http.message import QueryString, Request, Response
 
 _LOOKUPS: Final = ("/v1/catalog/", "/v1/health/")
 # The same name on nodes of several datacenters is a coincidence, so lookups by node are not merged.
-_BY_NODE: Final = ("/v1/catalog/node/", "/v1/catalog/node-services/", "/v1/health/node/")
+_NODE_PATHS: Final = ("/v1/catalog/node/", "/v1/catalog/node-services/", "/v1/health/node/")
 
 
 def is_remote_lookup(context: ApiContext, request: Request, route_path: str) -> bool:
@@ -27,7 +27,7 @@ def is_remote_lookup(context: ApiContext, request: Request, route_path: str) -> 
 async def look_up(handler: Handler, context: ApiContext, request: Request) -> Response:
     """Call the handler with a view of the datacenter. Without one, the handler rejects the parameter itself."""
     name, query, local = request.query.get("dc"), request.query, context.registry
-    is_served = not request.path.startswith(_BY_NODE) if name == ALL else "consistent" not in query
+    is_served = not request.path.startswith(_NODE_PATHS) if name == ALL else "consistent" not in query
     view = context.datacenters.view(name, local) if is_served and context.datacenters else None
     if view is None:
         return await handler(context, request)

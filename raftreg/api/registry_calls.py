@@ -34,10 +34,10 @@ def read(
     if options.datacenter:
         check_datacenter(context, options.datacenter)
     reading = context.registry.read(query, options.read)
-    return _not_repeated(reading) if options.depends else reading
+    return _uncached(reading) if options.depends else reading
 
 
-async def _not_repeated(reading: Awaitable[ReadResult[T]]) -> ReadResult[T]:
+async def _uncached(reading: Awaitable[ReadResult[T]]) -> ReadResult[T]:
     response = await reading
     response.repeat = None
     return response

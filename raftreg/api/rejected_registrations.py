@@ -14,7 +14,7 @@ from raftreg.structs import FrozenStruct
 REJECTIONS_MAX: Final = 256
 RETENTION_S: Final = 3600.0
 _AGENT: Final = "/v1/agent/service/register"
-_CATALOG: Final = "/v1/catalog/register"
+_CATALOG_PATH: Final = "/v1/catalog/register"
 _BODY_MAX: Final = 16 * 1024  # bytes; larger bodies are not parsed again
 _TEXT_MAX: Final = 300  # characters of a name, ID or reason
 
@@ -37,7 +37,7 @@ class RejectedRegistrations:
 
     def note(self, request: Request, response: Response, now: float) -> None:
         """Record the request if it is a registration that names its service, and the response is an error."""
-        if response.status < 400 or request.method != "PUT" or request.path not in (_AGENT, _CATALOG):
+        if response.status < 400 or request.method != "PUT" or request.path not in (_AGENT, _CATALOG_PATH):
             return
         name, service_id = _name_and_id(request)
         if not name:
@@ -67,9 +67,12 @@ def _name_and_id(request: Request) -> tuple[str, str]:
         body = json.loads(request.body) if len(request.body) <= _BODY_MAX else None
     except (ValueError, RecursionError):
         return "", ""
-    if request.path == _CATALOG:
+    if request.path == _CATALOG_PATH:
         body = _field(body, "service")
-    name, service_id = _field(body, "service" if request.path == _CATALOG else "name"), _field(body, "id")
+    name, service_id = (
+        _field(body, "service" if request.path == _CATALOG_PATH else "name"),
+        _field(body, "id"),
+    )
     return name if isinstance(name, str) else "", service_id if isinstance(service_id, str) else ""
 
 

@@ -180,7 +180,7 @@ def parse_bool(text: str) -> bool | None:
 # Ignoring the parameter would be unsafe: a request meant for one namespace would read, write or delete everyone's data.
 
 _DEFAULT: Final = ("", "default")
-_REFUSED: Final = 'Invalid {}: "{}" - {} are a Consul Enterprise feature'
+_ENTERPRISE_ERROR: Final = 'Invalid {}: "{}" - {} are a Consul Enterprise feature'
 _PARAMETERS: Final = (
     ("ns", "Namespaces"),
     ("namespace", "Namespaces"),
@@ -203,7 +203,7 @@ def check_scope(context: ApiContext, request: Request) -> None:
     headers = request.headers
     for name, feature in _HEADERS:
         if name in headers and headers[name] not in _DEFAULT:
-            raise Refused(400, _REFUSED.format("header", name, feature))
+            raise Refused(400, _ENTERPRISE_ERROR.format("header", name, feature))
 
 
 @bounded_cache(512, 64 * 1024, lambda query: len(query.text))
@@ -211,5 +211,5 @@ def _refusal(query: QueryString) -> str | None:
     """Return the error text for these parameters, or None. Short query strings are interned, so they hit the cache."""
     for name, feature in _PARAMETERS:
         if any(value not in _DEFAULT for value in query.get_all(name)):
-            return _REFUSED.format("query parameter", name, feature)
+            return _ENTERPRISE_ERROR.format("query parameter", name, feature)
     return None

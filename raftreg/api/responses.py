@@ -18,7 +18,7 @@ from raftreg.state.commands import Ok
 FOUND = "X-Raftreg-Found"
 FILTERED = "X-Consul-Results-Filtered-By-ACLs"
 JSON_TYPE = "application/json"
-_EFFECTIVE = {"default": "leader", "consistent": "consistent", "stale": "stale"}
+_EFFECTIVE_MODES = {"default": "leader", "consistent": "consistent", "stale": "stale"}
 
 
 def json_response(value: object, *, pretty: bool = False, status: int = 200) -> Response:
@@ -52,7 +52,7 @@ def index_headers(
         "X-Consul-Query-Backend": "blocking-query",
     }
     if effective:
-        headers["X-Consul-Effective-Consistency"] = _EFFECTIVE[options.read.mode]
+        headers["X-Consul-Effective-Consistency"] = _EFFECTIVE_MODES[options.read.mode]
     if answer.filtered:
         headers[FILTERED] = "true"
     return headers

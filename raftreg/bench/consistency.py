@@ -33,9 +33,9 @@ async def check(options: VerifyOptions, target: VerifyTarget, tell: ProgressCall
     windows = failover_windows(run.record)
     (registers,) = (each for each in run.workloads if isinstance(each, Registers))
     stale = registers.reads["stale"]
-    during = [read for read in stale if any(start <= read.invoked_s <= end for start, end in windows)]
+    failover_reads = [read for read in stale if any(start <= read.invoked_s <= end for start, end in windows)]
     # The other stale reads still help to order the writes.
-    ages = measure(registers.changes, registers.reads | {"other": stale, "stale": during})
+    ages = measure(registers.changes, registers.reads | {"other": stale, "stale": failover_reads})
     return ConsistencyResult(run, run_checks(run, lambda _: None), len(windows), Samples(ages.ages_s))
 
 

@@ -20,7 +20,7 @@ from raftreg.verify.target import CUT, KILL, PAUSE, STOP, UNDONE_BY
 FAULTS = {"kill": KILL, "stop": STOP, "pause": PAUSE, "partition": CUT}
 WRITES_PER_S = 300
 POLL_S = 0.002
-BEFORE_S, AFTER_S = 0.25, 0.15
+BEFORE_FAULT_S, AFTER_RECOVERY_S = 0.25, 0.15
 TIMEOUT_S = 20.0
 
 
@@ -95,7 +95,7 @@ class _Round:
                 self.survivors = {n: _Survivor(view) for n, view in zip(cluster.nodes, views, strict=True)}
                 del self.survivors[leaders[0]]
                 return leaders[0]
-            await asyncio.sleep(BEFORE_S)
+            await asyncio.sleep(BEFORE_FAULT_S)
 
     def elected(self) -> float:
         """Return when a majority named a new leader, or infinity."""
@@ -130,22 +130,22 @@ async def failover(cluster: BenchCluster, fault: str, timeout_s: float = TIMEOUT
     missing = "the nodes did not agree on a leader"
     try:
         async with asyncio.timeout(timeout_s) as limit, running(*writers) as tasks:
-            await asyncio.sleep(BEFORE_S)
+            await asyncio.sleep(BEFORE_FAULT_S)
             leader = await round_.current_leader()
             at = stopwatch()
             async with (
                 running(*map(round_.watch, round_.survivors)),
-                failed(cluster, fault, leader) as acting,
+                failed(cluster, fault, leader) as fault_task,
             ):
                 while math.isinf(round_.recovered()):
                     has_leader = math.isfinite(round_.elected())
                     missing = "writes did not resume" if has_leader else f"no majority replaced {leader}"
                     await asyncio.sleep(0.02)
-                    for task in (acting, *tasks):
+                    for task in (fault_task, *tasks):
                         if task.done():
                             task.result()
                 limit.reschedule(None)
-                await asyncio.sleep(AFTER_S)
+                await asyncio.sleep(AFTER_RECOVERY_S)
                 for task in tasks:
                     task.cancel()
     except TimeoutError:
@@ -171,11 +171,11 @@ async def failed(cluster: BenchCluster, fault: str, node: str) -> AsyncIterator[
     target = cluster.target
     pairs = [pair for other in cluster.nodes if other != node for pair in ((node, other), (other, node))]
     is_cut = FAULTS[fault] == CUT
-    acting = asyncio.create_task(target.cut(pairs, silently=True) if is_cut else target.act(fault, node))
+    fault_task = asyncio.create_task(target.cut(pairs, silently=True) if is_cut else target.act(fault, node))
     try:
-        yield acting
+        yield fault_task
     finally:
         try:
-            await acting
+            await fault_task
         finally:
             await (target.heal() if is_cut else target.act(UNDONE_BY[fault], node))

@@ -27,7 +27,7 @@ POLL_S = 0.05
 # A node stays down for at least DOWN_S, and until the real failures are noticed, but no longer than NOTICE_S.
 DOWN_S, NOTICE_S = 2.0, 10.0
 # Late effects of a fault still count for this long after the cluster has recovered.
-AFTER_S = 1.5
+AFTER_RECOVERY_S = 1.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,7 @@ class ClientFleet:
     @asynccontextmanager
     async def started(self) -> AsyncIterator[None]:
         """Run the clients until the block ends. Raises a RaftregError if they cannot be set up."""
-        await _until("the feature level was not raised", self._is_current)
+        await _wait_until("the feature level was not raised", self._is_current)
         with ExitStack() as stack:
             server = await asyncio.start_server(self._respond, "127.0.0.1", 0)
             stack.callback(server.close)
@@ -128,15 +128,15 @@ class ClientFleet:
             if fault == "none":
                 detection_s = await self._fail_instances(survivor)
             else:
-                async with failed(cluster, "stop" if others else fault, victim) as acting:
-                    await acting
+                async with failed(cluster, "stop" if others else fault, victim) as fault_task:
+                    await fault_task
                     detection_s, _ = await asyncio.gather(
                         self._fail_instances(survivor), asyncio.sleep(DOWN_S)
                     )
             for node in others:
                 await cluster.settle()
-                async with failed(cluster, "stop", node) as acting:
-                    await acting
+                async with failed(cluster, "stop", node) as fault_task:
+                    await fault_task
                     await asyncio.sleep(DOWN_S)
             await self._recover()
             return FaultImpact(fault, detection_s, **self._counts)
@@ -146,10 +146,10 @@ class ClientFleet:
     async def _recover(self) -> None:
         """Wait until every instance passes, return the clients to their nodes, and count and retake lost locks."""
         await self._cluster.settle()
-        await _until("the instances did not pass", self._all_pass)
+        await _wait_until("the instances did not pass", self._all_pass)
         for client in self._clients:
             client.current = client.home
-        await asyncio.sleep(AFTER_S)
+        await asyncio.sleep(AFTER_RECOVERY_S)
         for node, session in self._sessions.items():
             (key,) = await self._call(node, "GET", f"kv/lock/{node}")
             if key.get("Session") != session:
@@ -208,7 +208,7 @@ class ClientFleet:
         options = {"TTL": f"{SESSION_TTL_S}s", "LockDelay": "1ms"}
         session = self._sessions[node] = (await self._call(node, "PUT", "session/create", options))["ID"]
         acquire = partial(self._call, node, "PUT", f"kv/lock/{node}?acquire={session}")
-        await _until(f"the lock of {node} was not free", acquire)
+        await _wait_until(f"the lock of {node} was not free", acquire)
 
     async def _respond(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Respond to a probe. A node that fails may abandon it."""
@@ -241,7 +241,7 @@ class ClientFleet:
             await asyncio.sleep(SESSION_TTL_S / 5)
 
 
-async def _until(problem: str, holds: Callable[[], Awaitable[bool]]) -> None:
+async def _wait_until(problem: str, holds: Callable[[], Awaitable[bool]]) -> None:
     deadline = stopwatch() + SETTLE_S
     while not await holds():
         if stopwatch() > deadline:

@@ -67,7 +67,7 @@ Send = Callable[[NodeConnection, int], Awaitable[object]]
 """Sends request number n on a connection. Raises a RaftregError if the request fails."""
 
 # The resolution of the event loop's timers.
-TIMER_S = 0.001
+TIMER_TICK_S = 0.001
 # Consul accepts 200 connections per client by default.
 CONNECTIONS_MAX = 128
 DRAIN_S = 2.0
@@ -191,5 +191,5 @@ async def _schedule(began: float, rate: float, seconds: float) -> AsyncIterator[
         if due >= began + seconds:
             return
         if (wait_s := due - stopwatch()) > 0:
-            await asyncio.sleep(max(wait_s, TIMER_S))
-        yield number, min(stopwatch(), due + TIMER_S)
+            await asyncio.sleep(max(wait_s, TIMER_TICK_S))
+        yield number, min(stopwatch(), due + TIMER_TICK_S)

@@ -178,8 +178,8 @@ def replication_table(results: BenchResults, *, by_follower: bool = False) -> Re
     """Return the closed-loop cases, optionally with the median of each follower."""
 
     def cells(samples: Samples) -> tuple[str, str]:
-        p50, p99, most = _cells(samples, "p50", "p99", "max")
-        return f"{p50} / {p99 if p99 != '-' or not samples else most + '*'}", f"{len(samples):,}"
+        p50, p99, maximum = _cells(samples, "p50", "p99", "max")
+        return f"{p50} / {p99 if p99 != '-' or not samples else maximum + '*'}", f"{len(samples):,}"
 
     heads, rows = ("Load", "Writes/s", "Commit", "Samples", "On follower", "Samples", "p50 by follower"), []
     for each in results.writes:

@@ -73,7 +73,7 @@ class KeyModel:
     def __init__(self, index_of: dict[object, int] | None = None) -> None:
         """`index_of` maps values to the index at which they were written, where known."""
         self._index_of = index_of or {}
-        self._owned = frozenset(self._index_of.values())
+        self._owned_indexes = frozenset(self._index_of.values())
 
     def informed(self, operations: Sequence[Operation]) -> "KeyModel":
         """Collect the index of each value. A value written only once has one index, which any read reveals."""
@@ -109,7 +109,7 @@ class KeyModel:
         floor = _floor(cell)
         index = self._index_of.get(value) if index is None else index
         if not isinstance(index, int):
-            return Cell(True, value, None, floor, self._owned)
+            return Cell(True, value, None, floor, self._owned_indexes)
         return Cell(True, value, index, floor, frozenset()) if index > floor else None
 
     def _cas(self, cell: Cell, operation: Operation) -> Cell | None:
@@ -127,12 +127,12 @@ class KeyModel:
 
     def unseen(self, operations: Sequence[Operation]) -> list[Operation]:
         """Return reads and failed compare-and-sets, plus unread writes if no call depends on an index."""
-        quiet = [each for each in operations if self.looks(each)]
+        read_only = [each for each in operations if self.looks(each)]
         if any(each.kind == "cas" for each in operations) or not self.writes_differ(operations):
-            return quiet
+            return read_only
         results = [each.result for each in operations if each.kind == "read"]
         read = {result[0] for result in results if isinstance(result, tuple)}
-        return quiet + [each for each in operations if each.kind == "write" and each.argument not in read]
+        return read_only + [each for each in operations if each.kind == "write" and each.argument not in read]
 
     def looks(self, operation: Operation) -> bool:
         """Return True for reads and failed compare-and-sets."""
@@ -264,7 +264,7 @@ class _Frontier:
 
     def __init__(self, operations: Sequence[Operation], model: Model, steps_max: int) -> None:
         self.operations, self.model, self.steps_left = operations, model, steps_max
-        self.earlier = _earlier(operations)
+        self.earlier = _predecessors(operations)
         self.differ = model.writes_differ(operations)
         self.looks = [model.looks(operation) for operation in operations]
         self.unknown = sum(1 << number for number, each in enumerate(operations) if not each.known)
@@ -301,7 +301,7 @@ class _Frontier:
                 done.add((taken ^ 1 << number, state))
                 continue
             for each in self.open:
-                after = self._after(each, taken, state, without)
+                after = self._state_after(each, taken, state, without)
                 if after is not None:
                     place = (taken | 1 << each, after, None if self.operations[each].known else state)
                     if place not in reached:
@@ -316,13 +316,13 @@ class _Frontier:
         """
         for each in self.open:
             if self.looks[each]:
-                after = self._after(each, taken, state, without)
+                after = self._state_after(each, taken, state, without)
                 settles = self.differ and self.operations[each].kind == "read"
                 if after is not None and (after == state or settles):
                     taken, state, without = taken | 1 << each, after, None
         return taken, state, without
 
-    def _after(self, number: int, taken: int, state: Hashable, without: Hashable) -> Hashable | None:
+    def _state_after(self, number: int, taken: int, state: Hashable, without: Hashable) -> Hashable | None:
         """Return the state after an open call, None if it cannot take effect now, or need not."""
         if taken >> number & 1:
             return None
@@ -349,11 +349,11 @@ class _Frontier:
         return {way for group in groups.values() for way in group}
 
     def _covers(self, one: SearchPath, other: SearchPath) -> bool:
-        fewer = one[0] & ~other[0] & self.unknown == 0
-        return fewer and self.model.covers(one[1], other[1])
+        is_subset = one[0] & ~other[0] & self.unknown == 0
+        return is_subset and self.model.covers(one[1], other[1])
 
 
-def _earlier(operations: Sequence[Operation]) -> list[int | None]:
+def _predecessors(operations: Sequence[Operation]) -> list[int | None]:
     """Return each call's completed predecessor from the same client, which a coarse clock may not order."""
     last: dict[int, int] = {}
     earlier: list[int | None] = []
@@ -378,11 +378,11 @@ def _shrink_history(operations: list[Operation], model: Model, steps_max: int) -
     low, high = 0, len(ends) - 1
     while low < high:
         middle = (low + high) // 2 if low else 0
-        if linearizable(_until(operations, ends[middle]), model, steps_max):
+        if linearizable(_history_until(operations, ends[middle]), model, steps_max):
             low = middle + 1
         else:
             high = middle
-    remaining = _until(operations, ends[high])
+    remaining = _history_until(operations, ends[high])
     size = len(remaining)
     while size:
         size = min(size, len(remaining))
@@ -398,7 +398,7 @@ def _shrink_history(operations: list[Operation], model: Model, steps_max: int) -
     return remaining
 
 
-def _until(operations: Sequence[Operation], end_s: float) -> list[Operation]:
+def _history_until(operations: Sequence[Operation], end_s: float) -> list[Operation]:
     """Return the history as of `end_s`. Calls in flight at that time get an unknown outcome."""
     remaining = []
     for each in operations:

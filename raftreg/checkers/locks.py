@@ -113,10 +113,10 @@ def _stolen_locks(holds: list[Hold]) -> list[LockFault]:
 def _fences(holds: list[Hold]) -> list[LockFault]:
     """Compare each token with the greatest one issued before its lock was requested."""
     fenced = [hold for hold in holds if hold.fence is not None]
-    by_question = sorted(fenced, key=lambda hold: hold.acquired.invoked_s)
+    by_invocation = sorted(fenced, key=lambda hold: hold.acquired.invoked_s)
     faults, position = [], 0
     greatest: Hold | None = None
-    for hold in by_question:
+    for hold in by_invocation:
         while position < len(fenced) and fenced[position].since_s < hold.acquired.invoked_s:
             other = fenced[position]
             if greatest is None or (other.fence or 0) > (greatest.fence or 0):
@@ -135,12 +135,12 @@ def _fences(holds: list[Hold]) -> list[LockFault]:
 def _unguarded_writes(holds: list[Hold], writes: list[Guarded]) -> list[LockFault]:
     """Check each write against the earlier holds. Only the two that end last matter."""
     faults, position = [], 0
-    lasting: list[Hold] = []  # the one that ends last, and the last one of another session
+    last_ending: list[Hold] = []  # the one that ends last, and the last one of another session
     for write in sorted(writes, key=lambda each: each.call.invoked_s):
         while position < len(holds) and holds[position].since_s < write.call.invoked_s:
-            lasting = _two_longest([*lasting, holds[position]])
+            last_ending = _two_longest([*last_ending, holds[position]])
             position += 1
-        for hold in lasting:
+        for hold in last_ending:
             if hold.session != write.session and write.call.ended_s < hold.until_s:
                 text = f"a write under {write.lock} was accepted from a session that did not hold it"
                 faults.append(LockFault("unguarded", text, (*hold.calls, write.call)))

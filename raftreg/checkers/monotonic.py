@@ -25,17 +25,15 @@ def check(sightings: Iterable[ObservedRead]) -> list[MonotonicFault]:
     A read must return at least the index of any earlier completed read of that key on the same node. Reads with the
     same index must return the same value, on any node.
     """
-    by_place: defaultdict[tuple[str, str], list[ObservedRead]] = defaultdict(list)
+    by_node_key: defaultdict[tuple[str, str], list[ObservedRead]] = defaultdict(list)
     meaning: dict[tuple[str, int], ObservedRead] = {}
     faults = []
-    for sighting in sorted(sightings, key=lambda each: each.invoked_s):
-        by_place[sighting.node, sighting.key].append(sighting)
-        first = meaning.setdefault((sighting.key, sighting.index), sighting)
-        if first.value != sighting.value:
-            faults.append(
-                MonotonicFault(first, sighting, f"another value at the same index {sighting.index}")
-            )
-    for place in by_place.values():
+    for read in sorted(sightings, key=lambda each: each.invoked_s):
+        by_node_key[read.node, read.key].append(read)
+        first = meaning.setdefault((read.key, read.index), read)
+        if first.value != read.value:
+            faults.append(MonotonicFault(first, read, f"another value at the same index {read.index}"))
+    for place in by_node_key.values():
         faults += _index_steps(place)
     return faults
 
@@ -46,12 +44,12 @@ def _index_steps(sightings: list[ObservedRead]) -> list[MonotonicFault]:
     by_end = sorted(sightings, key=lambda each: each.returned_s)
     highest: ObservedRead | None = None  # among reads that completed before this one was invoked
     position = 0
-    for sighting in sightings:
-        while by_end[position].returned_s < sighting.invoked_s:
+    for read in sightings:
+        while by_end[position].returned_s < read.invoked_s:
             ended = by_end[position]
             highest = ended if highest is None or ended.index > highest.index else highest
             position += 1
-        if highest is not None and highest.index > sighting.index:
-            why = f"index {sighting.index} after {highest.index}"
-            faults.append(MonotonicFault(highest, sighting, why))
+        if highest is not None and highest.index > read.index:
+            why = f"index {read.index} after {highest.index}"
+            faults.append(MonotonicFault(highest, read, why))
     return faults

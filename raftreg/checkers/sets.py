@@ -43,9 +43,9 @@ def check(operations: Iterable[Operation]) -> SetFaults:
     twice: dict[Hashable, None] = {}
     unwritten: dict[Hashable, None] = {}
     for key in dict.fromkeys(each.key for each in history):
-        of_key = [each for each in history if each.key == key]
-        lives = _lives(of_key)
-        reads = sorted((each for each in of_key if each.kind == "read" and each.known), key=_end_time)
+        key_history = [each for each in history if each.key == key]
+        lives = _lifetimes(key_history)
+        reads = sorted((each for each in key_history if each.kind == "read" and each.known), key=_end_time)
         for read in reads:
             found = Counter(_values(read))
             twice.update(dict.fromkeys(value for value, count in found.items() if count > 1))
@@ -54,7 +54,7 @@ def check(operations: Iterable[Operation]) -> SetFaults:
                 if lifetime.must_go_s < read.invoked_s:
                     resurrected[value] = None
                 elif lifetime.may_be_s > read.ended_s:
-                    tried = any(each.kind == "add" and each.argument == value for each in of_key)
+                    tried = any(each.kind == "add" and each.argument == value for each in key_history)
                     (resurrected if tried else unwritten)[value] = None
                 lifetime.must_be_s = min(lifetime.must_be_s, read.ended_s)
             for value, lifetime in lives.items():
@@ -73,7 +73,7 @@ def _values(read: Operation) -> list[Hashable]:
     return list(read.result)
 
 
-def _lives(operations: Iterable[Operation]) -> dict[Hashable, _Lifetime]:
+def _lifetimes(operations: Iterable[Operation]) -> dict[Hashable, _Lifetime]:
     """Return the times of each value, in the order of the history."""
     lives: dict[Hashable, _Lifetime] = {}
     for each in operations:

@@ -25,12 +25,12 @@ def shrink(faulty: Sequence[Operation], known: Iterable[Operation] = ()) -> list
     model = KeyModel()
     if any(each.kind == "delete" for each in remaining) or not model.writes_differ(remaining):
         return remaining
-    leaning = CallDependencies([*known, *remaining])
+    dependencies = CallDependencies([*known, *remaining])
     size = len(remaining) // 2
     while size:
         start = 0
         while start < len(remaining):
-            gone = leaning.closure(remaining[start : start + size], remaining)
+            gone = dependencies.closure(remaining[start : start + size], remaining)
             others = [each for each in remaining if id(each) not in gone]
             if others and _is_faulty(others, model):
                 remaining = others
@@ -54,9 +54,9 @@ def value_of(operation: Operation) -> object:
 
 class CallDependencies:
     def __init__(self, operations: Iterable[Operation]) -> None:
-        every = list(operations)
+        all_operations = list(operations)
         self._index_of: dict[object, int] = {}
-        for each in every:
+        for each in all_operations:
             result = each.result
             if each.kind == "read" and isinstance(result, tuple) and isinstance(result[1], int):
                 self._index_of.setdefault(result[0], result[1])
@@ -66,7 +66,7 @@ class CallDependencies:
                 each.kind == "cas" and each.known and isinstance(result, tuple) and isinstance(result[1], int)
             ):
                 self._index_of[value_of(each)] = result[1]
-        self._written = set(self._index_of.values())
+        self._written_indexes = set(self._index_of.values())
 
     def closure(self, removed: Iterable[Operation], among: Sequence[Operation]) -> set[int]:
         """Return the ids of the removed calls, and of those that depend on them."""
@@ -80,7 +80,7 @@ class CallDependencies:
             elif each.kind == "cas" and isinstance(each.argument, tuple):
                 if _is_refused(each):
                     refused.append(each)
-                elif each.argument[0] and each.argument[0] not in self._written:
+                elif each.argument[0] and each.argument[0] not in self._written_indexes:
                     unowned.append(each)
                 else:
                     expecting[each.argument[0]].append(each)

@@ -95,18 +95,18 @@ def check(
     """Return all faults, at most one for each snapshot. `initial` has the first versions of all accounts."""
     done = [each for each in transfers if each.call.ok is not False]
     chains = _Chains(initial, done)
-    faults = _won_twice(done)
-    sound: list[AccountsRead] = []
+    faults = _lost_updates(done)
+    valid: list[AccountsRead] = []
     for snapshot in sorted(snapshots, key=lambda each: each.call.invoked_s):
         fault = _check_snapshot(snapshot, total, chains)
         if fault is None:
-            sound.append(snapshot)
+            valid.append(snapshot)
         else:
             faults.append(fault)
-    return faults + _forks(sound, chains) + _stale(done, sound, chains)
+    return faults + _forks(valid, chains) + _stale_snapshots(done, valid, chains)
 
 
-def _won_twice(transfers: Sequence[AccountsTransfer]) -> list[SnapshotFault]:
+def _lost_updates(transfers: Sequence[AccountsTransfer]) -> list[SnapshotFault]:
     """Find acknowledged transfers that replaced the same version: one of the two updates is lost."""
     first: dict[Version, AccountsTransfer] = {}
     faults = []
@@ -154,7 +154,7 @@ def _forks(snapshots: Sequence[AccountsRead], chains: _Chains) -> list[SnapshotF
     return faults
 
 
-def _stale(
+def _stale_snapshots(
     transfers: Iterable[AccountsTransfer], snapshots: Iterable[AccountsRead], chains: _Chains
 ) -> list[SnapshotFault]:
     """Find snapshots that lack a transfer that was acknowledged or observed before they were requested."""

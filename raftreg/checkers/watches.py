@@ -45,8 +45,8 @@ def check(
 
 def _first_violation(watch: WatchedRead, changes: list[Change], timeout_s: float) -> WatchFault | None:
     """Return the first violation of one query. `changes` must be sorted by index and time."""
-    next_one = bisect_right(changes, watch.after, key=lambda change: change.index)
-    news = changes[next_one] if next_one < len(changes) else None
+    next_change = bisect_right(changes, watch.after, key=lambda change: change.index)
+    news = changes[next_change] if next_change < len(changes) else None
     if watch.index <= watch.after:
         if news is not None and news.at_s + timeout_s < watch.returned_s:
             return WatchFault("missed", watch, news)

@@ -48,7 +48,7 @@ class HostResolver:
     def __init__(self, lookup: Lookup = lookup) -> None:
         self._lookup = lookup
         self._running: dict[str, asyncio.Future[list[str]]] = {}
-        self._slow: dict[str, None] = {}
+        self._slow_hosts: dict[str, None] = {}
         self._pools = (_Threads(), _Threads())
 
     async def addresses(self, host: str) -> list[str]:
@@ -63,8 +63,8 @@ class HostResolver:
 
     def close(self) -> None:
         """Stop the threads after their current lookups."""
-        for lane in self._pools:
-            lane.close()
+        for pool in self._pools:
+            pool.close()
 
     def _begin(self, host: str) -> asyncio.Future[list[str]]:
         loop = asyncio.get_running_loop()
@@ -73,9 +73,9 @@ class HostResolver:
 
         def tell(found: list[str] | None, error: OSError | None) -> None:
             self._running.pop(host, None)
-            self._slow.pop(host, None)
+            self._slow_hosts.pop(host, None)
             if loop.time() - began > SLOW_S:
-                put_bounded(self._slow, host, None, SLOW_NAMES_MAX)
+                put_bounded(self._slow_hosts, host, None, SLOW_NAMES_MAX)
             if error is None:
                 future.set_result(found or [])
             else:
@@ -93,7 +93,7 @@ class HostResolver:
             if not loop.is_closed():
                 loop.call_soon_threadsafe(tell, found, failure)
 
-        self._pools[host in self._slow].do(work)
+        self._pools[host in self._slow_hosts].do(work)
         return future
 
 
@@ -382,8 +382,8 @@ class Connector:
 def _check_name(name: str) -> None:
     """Raise TLSFailed for an invalid server name, on which `ssl` would fail mid-handshake."""
     try:
-        is_name = b"\0" not in name.encode("idna")
+        is_valid = b"\0" not in name.encode("idna")
     except UnicodeError:
-        is_name = False
-    if not is_name:
+        is_valid = False
+    if not is_valid:
         raise TLSFailed(f"tls: {name!r} cannot be the name of a server: correct TLSServerName")

@@ -31,7 +31,7 @@ from raftreg.structs import FrozenStruct
 HEAD_MAX: Final = 256 * 1024  # bytes
 BODY_MAX: Final = 1024 * 1024  # bytes; the rest is not read
 _LINE_MAX: Final = 16 * 1024
-_BROKEN: Final = "net/http: HTTP/1.x transport connection broken: "
+_BROKEN_ERROR: Final = "net/http: HTTP/1.x transport connection broken: "
 _HEAD_END: Final = re.compile(rb"\r?\n\r?\n")
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[0-9] ([0-9]{3})(?: ([^\r\n]*))?")
 _CHUNK_SIZE: Final = re.compile(rb"([0-9a-fA-F]{1,15})[ \t]*(?:;.*)?")
@@ -71,14 +71,14 @@ class ResponseReader:
         while not self.has_head:
             end = _HEAD_END.search(self._pending)
             if end is None:
-                self._check_beginning()
+                self._check_prefix()
                 return False
             lines = bytes(self._pending[: end.start()]).split(b"\n")
             del self._pending[: end.end()]
             self._read_lines([line.rstrip(b"\r") for line in lines])
         return True
 
-    def _check_beginning(self) -> None:
+    def _check_prefix(self) -> None:
         """Raise ProbeFailed at once for data that does not begin like a response."""
         beginning = bytes(self._pending[:7])
         if not b"HTTP/1.".startswith(beginning) and beginning != b"HTTP/1.":
@@ -86,7 +86,7 @@ class ResponseReader:
 
     def _refuse(self, line: bytes) -> None:
         excerpt = line[:200].rstrip(b"\r").decode("ascii", "backslashreplace")
-        raise ProbeFailed(f'{_BROKEN}malformed HTTP response "{excerpt}"')
+        raise ProbeFailed(f'{_BROKEN_ERROR}malformed HTTP response "{excerpt}"')
 
     def _read_lines(self, lines: list[bytes]) -> None:
         found = _STATUS_LINE.fullmatch(lines[0])
@@ -115,7 +115,7 @@ class ResponseReader:
         elif b"content-length" in headers:
             length = headers[b"content-length"]
             if not length.isdigit() or len(length) > 18:
-                raise ProbeFailed(f'{_BROKEN}bad Content-Length "{length[:50].decode("latin-1")}"')
+                raise ProbeFailed(f'{_BROKEN_ERROR}bad Content-Length "{length[:50].decode("latin-1")}"')
             self._bytes_left = int(length)
 
     def _read_plain(self) -> bool:
@@ -206,9 +206,9 @@ REDIRECTS_MAX: Final = 10
 USER_AGENT: Final = "Consul Health Check"  # applications recognise health checks by it
 ACCEPT: Final = "text/plain, text/*, */*"
 _PORTS: Final = {"http": 80, "https": 443}
-_TOO_LATE: Final = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
+_TIMEOUT_ERROR: Final = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
 _NO_HTTPS: Final = "http: server gave HTTP response to HTTPS client"
-_CONTROL: Final = lazy_pattern(r"[\x00-\x08\x0a-\x1f\x7f]")
+_CONTROL_CHAR: Final = lazy_pattern(r"[\x00-\x08\x0a-\x1f\x7f]")
 _TOKEN: Final = lazy_pattern(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 _BAD_ESCAPE: Final = lazy_pattern(r"%(?![0-9A-Fa-f]{2}).{0,2}")
 _SCHEME: Final = lazy_pattern(r"[A-Za-z][A-Za-z0-9+.-]*:")
@@ -303,7 +303,7 @@ class HTTPProbe:
         self._method = str(options.get("Method", "")) or "GET"
         self._headers = _headers(options.get("Header"))
         self._body = str(options.get("Body", "")).encode("utf-8", "surrogateescape")
-        self._follows = not options.get("DisableRedirects")
+        self._follow_redirects = not options.get("DisableRedirects")
         self._timeout_s = probe.timeout_s or TIMEOUT_S
         self._output_max = output_max(options.get("OutputMaxSize"))
         self._connector = Connector(probe, resolver, contexts)
@@ -330,7 +330,11 @@ class HTTPProbe:
         headers = self._headers
         for _ in range(REDIRECTS_MAX):
             result = await self._exchange(target, method, headers, body)
-            if not self._follows or result.location is None or result.status not in (301, 302, 303, 307, 308):
+            if (
+                not self._follow_redirects
+                or result.location is None
+                or result.status not in (301, 302, 303, 307, 308)
+            ):
                 return result
             before = target
             target = parse_target(urljoin(target.url, result.location))
@@ -359,9 +363,9 @@ class HTTPProbe:
                 await done
         except TimeoutError:
             if not reader.has_head:
-                raise ProbeFailed(_TOO_LATE) from None
+                raise ProbeFailed(_TIMEOUT_ERROR) from None
         except DialTimedOut:
-            raise ProbeFailed(_TOO_LATE) from None
+            raise ProbeFailed(_TIMEOUT_ERROR) from None
         except TLSFailed as error:
             raise ProbeFailed(_NO_HTTPS if str(error) == NOT_TLS else str(error)) from None
         finally:
@@ -403,7 +407,7 @@ def _request(target: HttpTarget, method: str, headers: Mapping[str, list[str]], 
 
 
 def _valid_header(name: str, value: str) -> str:
-    if _CONTROL.search(value):
+    if _CONTROL_CHAR.search(value):
         raise ProbeFailed(f"net/http: invalid header field value {quoted(value)} for key {name}")
     return value.strip()
 

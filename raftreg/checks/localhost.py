@@ -21,10 +21,10 @@ def targets_localhost(check: Check) -> bool:
 
 def aimed_at(check: Check, address: str) -> Check:
     """Return the check with localhost replaced by `address`. Other checks are returned unchanged."""
-    aimed = _options_for_host(check, f"[{address}]" if ":" in address else address)
-    if check.probe is None or not aimed:
+    retargeted = _options_for_host(check, f"[{address}]" if ":" in address else address)
+    if check.probe is None or not retargeted:
         return check
-    return replace(check, probe=replace(check.probe, options={**(check.probe.options or {}), **aimed}))
+    return replace(check, probe=replace(check.probe, options={**(check.probe.options or {}), **retargeted}))
 
 
 def _options_for_host(check: Check, host: str) -> Options:
@@ -44,8 +44,8 @@ def _options_for_host(check: Check, host: str) -> Options:
         if colon and not old_host:  # `:80` means localhost, as in Go
             old_host = "localhost"
         if is_localhost(old_host.strip("[]")):
-            aimed = {name: f"{host}{colon}{port}{slash}{service}"}
-            return aimed | _tls_name(options, old_host) if is_tls else aimed
+            retargeted = {name: f"{host}{colon}{port}{slash}{service}"}
+            return retargeted | _tls_name(options, old_host) if is_tls else retargeted
     return {}
 
 
@@ -63,8 +63,8 @@ def _retargeted_http(options: Options, host: str) -> Options:
     headers = dict(headers) if isinstance(headers, Mapping) else {}
     if not any(name.lower() == "host" for name in headers):
         headers["Host"] = [given]
-    aimed: Options = {"HTTP": parts._replace(netloc=netloc).geturl(), "Header": headers}
-    return {**aimed, **_tls_name(options, old_host)} if parts.scheme == "https" else aimed
+    retargeted: Options = {"HTTP": parts._replace(netloc=netloc).geturl(), "Header": headers}
+    return {**retargeted, **_tls_name(options, old_host)} if parts.scheme == "https" else retargeted
 
 
 def _tls_name(options: Options, old_host: str) -> dict[str, object]:

@@ -30,10 +30,10 @@ INTERVAL_S_MIN: Final = 1.0
 FIRST_PART: Final = 0.1  # a check with no known status is first probed within this fraction of its interval
 # A check that moved here is probed within this time, plus 2 ms for each that moved before it.
 PROMPT_S: Final = 0.5
-_PROMPT_S_EACH: Final = 0.002
+_MOVED_SPACING_S: Final = 0.002
 _TAKEOVER_S: Final = 2.0
 _CHANGES_MAX: Final = 128  # changed checks handled per event loop iteration
-_STARTS_MAX: Final = 16  # probes started per event loop iteration
+_PROBE_STARTS_MAX: Final = 16  # probes started per event loop iteration
 _ITERATION_S_MIN: Final = 0.005
 _READY_PAUSE_S: Final = 0.2
 _SLOTS_MAX: Final = 1024
@@ -86,7 +86,7 @@ class Prober:
         self._registry = registry
         self._clock = registry.clock
         self._kinds = kinds
-        self._reports = Reports(registry, note, self._repeat)
+        self._reports = Reports(registry, note, self._probe_again)
         self._observer = observer
         self._assignment = Assignment(fold(registry.node_name))
         self._watched: dict[str, dict[str, ProbedCheck]] = {}  # by folded node name and check id
@@ -95,7 +95,7 @@ class Prober:
         self._due_checks = Deadlines()
         self._slots: Slots[ProbedCheck] = Slots(_slots_max())
         self._is_first_scan = True
-        self._moved = 0  # checks in the current burst that moved here from another node
+        self._moved_count = 0  # checks in the current burst that moved here from another node
         self._next_scan_at = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._wakes_at = 0.0
@@ -166,7 +166,7 @@ class Prober:
             return
         self._assignment = now
         if now.node in (*before.absent, *now.absent):
-            self._reports.note_cut_off()
+            self._reports.note_contact_lost()
         for node in now.absent:
             if node not in self._changed:
                 self._follow(node)
@@ -217,7 +217,7 @@ class Prober:
                 del self._watched[node], self._changed[node]
         if not self._has_changes:
             self._is_first_scan = False
-            self._moved = 0
+            self._moved_count = 0
 
     def _is_assigned(self, check: Check) -> bool:
         return self._assignment.includes(self._registry.state.catalog, check)
@@ -236,7 +236,7 @@ class Prober:
             probe = probe_from(self._registry.state.catalog, self._assignment.node, check)
             self._watch(check, probe or check.probe, now, changed=watched is not None)
 
-    def _repeat(self, key: Key) -> None:
+    def _probe_again(self, key: Key) -> None:
         """Probe a check again soon, or when its running probe has ended."""
         watched = self._watched.get(key[0], {}).get(key[1])
         if watched is not None:
@@ -271,10 +271,10 @@ class Prober:
         start_s, end_s = 0.0, watched.interval_s
         if moves and not self._is_first_scan:
             # Its last probe may be an interval ago, and the failure of its node took a while to detect.
-            before_s, end_s = self._moved * _PROMPT_S_EACH, max(PROMPT_S, end_s - _TAKEOVER_S)
-            if before_s + PROMPT_S < end_s:
-                start_s, end_s = before_s, before_s + PROMPT_S
-            self._moved += 1
+            offset_s, end_s = self._moved_count * _MOVED_SPACING_S, max(PROMPT_S, end_s - _TAKEOVER_S)
+            if offset_s + PROMPT_S < end_s:
+                start_s, end_s = offset_s, offset_s + PROMPT_S
+            self._moved_count += 1
             watched.spreads = True
         elif check.status == "critical" and not check.output and not self._is_first_scan:
             end_s *= FIRST_PART
@@ -286,8 +286,8 @@ class Prober:
     # Probes.
 
     def _start_due(self, now: float) -> None:
-        """Start up to _STARTS_MAX due probes."""
-        for node, check_id in self._due_checks.take_due(now, _STARTS_MAX):
+        """Start up to _PROBE_STARTS_MAX due probes."""
+        for node, check_id in self._due_checks.take_due(now, _PROBE_STARTS_MAX):
             watched = self._watched[node][check_id]
             if self._slots.enter(watched, slow=watched.is_slow):
                 self._start(watched, slow=watched.is_slow)

@@ -43,10 +43,10 @@ class Reports:
     ) -> None:
         """`note` stores output locally, without writing it to the Raft log."""
         self._registry = registry
-        self._note, self._repeat = note, repeat
+        self._note, self._probe_again = note, repeat
         self._newest: dict[CheckKey, _Result] = {}  # for checks with a write under way
         self._tasks: set[asyncio.Task[None]] = set()
-        self._cut_off_at = -math.inf
+        self._contact_lost_at = -math.inf
 
     def report(
         self,
@@ -66,9 +66,9 @@ class Reports:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
-    def note_cut_off(self) -> None:
+    def note_contact_lost(self) -> None:
         """Distrust the probes that began until now."""
-        self._cut_off_at = self._registry.clock.now()
+        self._contact_lost_at = self._registry.clock.now()
 
     async def stop(self) -> None:
         tasks = list(self._tasks)
@@ -99,24 +99,24 @@ class Reports:
 
     async def _wait_for_contact(self) -> None:
         """Wait until a leader responds. A write cannot be withdrawn, so none may start while this node is cut off."""
-        was_cut_off = False
+        lost_contact = False
         while True:
             try:
                 index = await self._registry.consensus.read_index(confirm=True)
                 break
             except NoLeader as error:
                 log.debug("results of probes wait for a leader: %s", error)
-                was_cut_off = True
+                lost_contact = True
                 await asyncio.sleep(RETRY_S)
-        if was_cut_off:
-            self.note_cut_off()
+        if lost_contact:
+            self.note_contact_lost()
         # The missed entries may show that this node was absent. One that cannot apply them still has to report.
         with suppress(TimeoutError):
             async with asyncio.timeout(RETRY_S):
                 await self._registry.consensus.wait_applied(index)
 
     def _is_trusted(self, result: _Result) -> bool:
-        return result.began > max(self._cut_off_at, self._registry.standing.pauses.resumed_at())
+        return result.began > max(self._contact_lost_at, self._registry.standing.pauses.resumed_at())
 
     async def _write(self, key: CheckKey) -> None:
         """Write the newest result, retrying until the registry reflects it."""
@@ -127,7 +127,7 @@ class Reports:
                 if (update := self._update(key, result)) is None:
                     return
                 if not self._is_trusted(result):
-                    self._repeat(key)
+                    self._probe_again(key)
                     return
                 try:
                     await self._registry.write(update)

@@ -20,7 +20,7 @@ from raftreg.model import Probe, Status
 DISABLED: Final = "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' to true"
 TIMEOUT_S: Final = 30.0
 _READ_MAX: Final = 64 * 1024
-_STATUS_OF: Final[Mapping[int, Status]] = {0: "passing", 1: "warning"}
+_STATUS_BY_EXIT: Final[Mapping[int, Status]] = {0: "passing", 1: "warning"}
 
 
 class ScriptProbe:
@@ -58,11 +58,11 @@ class ScriptProbe:
                 os.killpg(process.pid, signal.SIGKILL)
             await process.wait()
             if isinstance(error, TimeoutError):
-                raise ProbeFailed(self._too_late(output.tail)) from None
+                raise ProbeFailed(self._timeout_text(output.tail)) from None
             raise
         finally:
             output.close()
-        return CheckOutcome(_STATUS_OF.get(code, "critical"), _output_text(output.tail))
+        return CheckOutcome(_STATUS_BY_EXIT.get(code, "critical"), _output_text(output.tail))
 
     async def _start(self, output: int) -> asyncio.subprocess.Process:
         """Start the program with stdout and stderr on descriptor `output`. Raises ProbeFailed if it cannot run."""
@@ -80,7 +80,7 @@ class ScriptProbe:
                 raise NotProbed(system_text(error)) from None
             raise ProbeFailed(_start_error_text(self._arguments[0], error)) from None
 
-    def _too_late(self, tail: Tail) -> str:
+    def _timeout_text(self, tail: Tail) -> str:
         text = f"Timed out ({format_duration(self._timeout_s)}) running check"
         return f"{text}\n\n{_output_text(tail)}" if tail.total else text
 

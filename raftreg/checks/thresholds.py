@@ -15,9 +15,11 @@ class Thresholds:
         """
         self._successes_needed = probe.success_before_passing
         self._failures_needed = probe.failures_before_critical
-        to_warn = (probe.options or {}).get("FailuresBeforeWarning")
+        warn_threshold = (probe.options or {}).get("FailuresBeforeWarning")
         self._failures_to_warn = (
-            to_warn if isinstance(to_warn, int) and to_warn > 0 else self._failures_needed
+            warn_threshold
+            if isinstance(warn_threshold, int) and warn_threshold > 0
+            else self._failures_needed
         )
         self._successes = 0 if settled else self._successes_needed
         self._failures = 0 if settled else self._failures_needed

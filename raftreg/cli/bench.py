@@ -149,8 +149,10 @@ def _options(given: dict[str, Any]) -> "BenchOptions":
         raise ConflictingOptions("--seconds must be a number")
     if given["delay"] and "replication" not in parts:
         raise ConflictingOptions("--delay applies only to the replication part")
-    if given["delay"] > (most := DELAY_MAX_S[given["timing"]]):
-        raise ConflictingOptions(f"--delay can be at most {most * 1000:g}ms with --timing {given['timing']}")
+    if given["delay"] > (maximum := DELAY_MAX_S[given["timing"]]):
+        raise ConflictingOptions(
+            f"--delay can be at most {maximum * 1000:g}ms with --timing {given['timing']}"
+        )
     _check_writable(given["out"])
     named = {name: given[name] for name in ("rounds", "seconds", "seed", "timing", "data")}
     token, tls = credentials(remote.nodes if remote else {})

@@ -39,7 +39,7 @@ def members(as_json: bool, http_addr: str | None) -> None:
     table.show(("Node", "Address", "Port", "State"), rows)
 
 
-_CERTIFICATE = "Certificate until"  # only shown where HTTPS is served
+_CERT_COLUMN = "Certificate until"  # only shown where HTTPS is served
 _COLUMNS = {
     "Node": "Name",
     "HTTP": "HTTP",
@@ -49,7 +49,7 @@ _COLUMNS = {
     "Applied": "AppliedIndex",
     "Lag": "Lag",
     "Health": "State",
-    _CERTIFICATE: "CertificateExpires",
+    _CERT_COLUMN: "CertificateExpires",
 }
 
 
@@ -105,17 +105,17 @@ def status(as_json: bool, http_addr: str | None) -> None:
 
 
 def _print(own: dict[str, Any], nodes: list[dict[str, Any]], notes: list[str]) -> None:
-    columns = {title: name for title, name in _COLUMNS.items() if title != _CERTIFICATE}
-    if any(node[_COLUMNS[_CERTIFICATE]] for node in nodes):
+    columns = {title: name for title, name in _COLUMNS.items() if title != _CERT_COLUMN}
+    if any(node[_COLUMNS[_CERT_COLUMN]] for node in nodes):
         columns = _COLUMNS
     nodes = [node | {"Role": "pending"} if node["Role"] == "stranger" else node for node in nodes]
     table.show(tuple(columns), [tuple(node[name] for name in columns.values()) for node in nodes])
     for note in notes:
         table.say(f"note: {note}")
     level = own.get("FeatureLevel")  # absent in older releases
-    raised = "" if level is None or not own.get("CaughtUp", True) else f"feature level {level}, "
+    level_text = "" if level is None or not own.get("CaughtUp", True) else f"feature level {level}, "
     cluster = own["ClusterID"] or ("none yet" if own.get("Role") == "starting" else "in memory")
-    table.say(f"cluster {cluster}, {raised}leader {own['Leader'] or 'none'}")
+    table.say(f"cluster {cluster}, {level_text}leader {own['Leader'] or 'none'}")
 
 
 def _print_links(links: list[dict[str, Any]]) -> None:
@@ -184,8 +184,8 @@ def _node(row: _Row, committed: int) -> dict[str, Any]:
 
 def _check_quorum(own: dict[str, Any], rows: list[_Row]) -> None:
     """Raise CommandFailed if the cluster cannot accept writes, or one more failure would lose the quorum."""
-    is_outside = any(note["ID"] == "outside" for note in own.get("Notes", ()))
-    if is_outside or (not own["Leader"] and own["Node"] not in {peer["Name"] for peer in own["Peers"]}):
+    is_non_member = any(note["ID"] == "outside" for note in own.get("Notes", ()))
+    if is_non_member or (not own["Leader"] and own["Node"] not in {peer["Name"] for peer in own["Peers"]}):
         raise CommandFailed(f"{own['Node']} is not a cluster member: see its log, or query another node")
     if not own["Leader"] and (absent := [row.name for row in rows if row.state == "not started"]):
         raise CommandFailed(f"the cluster has not formed yet: waiting for {', '.join(absent)}")

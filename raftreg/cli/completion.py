@@ -3,11 +3,11 @@
 import click
 from click.shell_completion import get_completion_class
 
-_WHERE = {"bash": "~/.bashrc", "zsh": "~/.zshrc", "fish": "~/.config/fish/completions/raftreg.fish"}
+_SHELL_FILES = {"bash": "~/.bashrc", "zsh": "~/.zshrc", "fish": "~/.config/fish/completions/raftreg.fish"}
 
 
 @click.command()
-@click.argument("shell", type=click.Choice(list(_WHERE)), metavar="|".join(_WHERE))
+@click.argument("shell", type=click.Choice(list(_SHELL_FILES)), metavar="|".join(_SHELL_FILES))
 @click.pass_context
 def completion(context: click.Context, shell: str) -> None:
     """Print a shell completion script.

@@ -23,7 +23,7 @@ from raftreg.formats.addresses import Address
 # --- Translation of a Consul agent's configuration
 
 # Consul's key, and the setting that takes the same value.
-_RENAMED: Final = {
+_RENAMED_KEYS: Final = {
     "node_name": "node",
     "data_dir": "data-dir",
     "datacenter": "dc",
@@ -74,7 +74,9 @@ _OTHER_KEYS: Final = """
     peering pid_file ports primary_datacenter raft_protocol rejoin_after_leave retry_interval
     skip_leave_on_interrupt verify_server_hostname
 """
-AGENT_KEYS: Final = frozenset(key.partition(".")[0] for key in (*_RENAMED, *_ADVICE, *_OTHER_KEYS.split()))
+AGENT_KEYS: Final = frozenset(
+    key.partition(".")[0] for key in (*_RENAMED_KEYS, *_ADVICE, *_OTHER_KEYS.split())
+)
 
 
 def translate(document: Members) -> tuple[dict[str, Any], dict[str, str]]:
@@ -86,7 +88,7 @@ def translate(document: Members) -> tuple[dict[str, Any], dict[str, str]]:
     ]
     unmatched = dict.fromkeys(templates, "address templates are not supported; write the address")
     given = {key: value for key, value in given.items() if key not in unmatched}
-    settings = {name: given.pop(key) for key, name in _RENAMED.items() if key in given}
+    settings = {name: given.pop(key) for key, name in _RENAMED_KEYS.items() if key in given}
     if "log-level" in settings:
         level = str(settings["log-level"]).lower()
         settings["log-level"] = {"trace": "debug", "warn": "warning", "err": "error"}.get(level, level)

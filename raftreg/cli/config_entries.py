@@ -11,9 +11,13 @@ from raftreg.cli.environment import client_for
 from raftreg.cli.options import always_json, consistency, display_name, http_address, output
 from raftreg.cli.transport import CommandFailed
 
-_MAPS: Final = ("subsets", "failover", "meta")  # fields whose repeated blocks form one object, not a list
+_MAP_FIELDS: Final = (
+    "subsets",
+    "failover",
+    "meta",
+)  # fields whose repeated blocks form one object, not a list
 # Rewrites the Go type names in the API's Consul-compatible decoding errors.
-_GO_WORDS: Final = {
+_ERROR_REWRITES: Final = {
     r"^Bad request: Request decoding failed: (\d+ error\S* \w+:)?|\* ": "",
     r"'?\b(u?int|float)\d*\b'?": "number",
     r"'?(\[\]interface \{\}|\bslice\b)'?": "list",
@@ -63,7 +67,7 @@ def write(file: str, cas: int | None, http_addr: str | None) -> None:
     response = client_for(http_addr).put("/v1/config", entry, {"cas": cas}, accept=(200, 400, 500))
     if response.status != 200:
         reason = " ".join(response.body.decode("utf-8", "replace").split())
-        for pattern, word in _GO_WORDS.items():
+        for pattern, word in _ERROR_REWRITES.items():
             reason = re.sub(pattern, word, reason)
         raise CommandFailed(f"{source} was not written: {reason.strip()}")
     path = f"{fields['kind']}/{fields.get('name', '')}".rstrip("/")
@@ -79,7 +83,7 @@ def _join_maps(document: Members) -> Members:
     others = []
     for key, value in document:
         blocks = as_list(value)
-        if key.lower() in _MAPS and all(isinstance(block, tuple) for block in blocks):
+        if key.lower() in _MAP_FIELDS and all(isinstance(block, tuple) for block in blocks):
             maps[key] = maps.get(key, ()) + tuple(member for block in blocks for member in block)
         else:
             others.append((key, value))

@@ -34,8 +34,8 @@ class DemoNodes:
 
     def __init__(self, folder: Path, base_port: int) -> None:
         self.ports = {name: base_port + number for number, name in enumerate(NODES)}
-        both = {name: (port, port + _RAFT_OFFSET) for name, port in self.ports.items()}
-        self._nodes = local_nodes(folder, both)
+        port_pairs = {name: (port, port + _RAFT_OFFSET) for name, port in self.ports.items()}
+        self._nodes = local_nodes(folder, port_pairs)
 
     def __enter__(self) -> "DemoNodes":
         for name in NODES:
@@ -102,8 +102,8 @@ def _handler(name: str, new_client: Callable[[], Client]) -> type[BaseHTTPReques
         def do_GET(self) -> None:
             """Respond with the instance's name. An `order` instance adds the `user` instance that it called."""
             try:
-                asks = name.startswith("order") and self.path != "/health"
-                status, text = 200, f"{name} asked {ask(new_client(), 'user')}" if asks else name
+                calls_upstream = name.startswith("order") and self.path != "/health"
+                status, text = 200, f"{name} asked {ask(new_client(), 'user')}" if calls_upstream else name
             except CommandFailed as failed:
                 status, text = 503, str(failed)
             self.send_response(status)
@@ -139,7 +139,7 @@ def ask(client: Client, service: str) -> str:
 # Runs the demo until Ctrl-C.
 
 _START_S: Final = 60.0
-_STEP_S: Final = 0.3
+_CALL_PAUSE_S: Final = 0.3
 _POLL_S: Final = 0.05
 _UI_NODE: Final = NODES[0]  # serves the web UI, so it is never killed
 _RESTART_DELAY_S: Final = 5.0  # delay before a killed node is restarted
@@ -204,9 +204,9 @@ class _Demo:
             click.echo(f"three nodes are running; the web UI is at http://127.0.0.1:{self._base_port}/ui/")
             click.echo("8 services are registered; order discovers and calls user, and search-2 flaps")
             while True:
-                self._hand_over()
+                self._move_leadership()
                 self._call_for(kill_every)
-                self._lose_leader()
+                self._kill_leader()
 
     def _client(self) -> Client:
         addresses = (Address("127.0.0.1", port) for port in self._nodes.ports.values())
@@ -226,10 +226,10 @@ class _Demo:
             except CommandFailed as failed:
                 self._nodes.check()
                 warn(f"a sample write failed: {failed}")
-            threading.Event().wait(_STEP_S)
+            threading.Event().wait(_CALL_PAUSE_S)
         self._nodes.check()
 
-    def _hand_over(self) -> None:
+    def _move_leadership(self) -> None:
         """If the node that is never killed is the leader, transfer leadership to another one."""
         if self._leader() == _UI_NODE:
             try:
@@ -237,7 +237,7 @@ class _Demo:
             except CommandFailed as failed:
                 warn(f"{_UI_NODE} stays the leader for now: {failed}")
 
-    def _lose_leader(self) -> None:
+    def _kill_leader(self) -> None:
         leader = self._leader()
         if leader is None or leader == _UI_NODE:
             return

@@ -18,9 +18,9 @@ _SERVICES: Final = {
     "search": (9200, ["api"], ["7.1.0"] * 3),
     "mailer": (2525, ["worker"], ["0.9.3"] * 2),
 }
-_FLAPPING: Final = "search-2"
+_FLAPPING_ID: Final = "search-2"
 _IN_MAINTENANCE: Final = "cart-3"
-_FLAPS: Final = (
+_FLAP_STATES: Final = (
     ("warning", "responses take 1.8 s"),
     ("critical", "timed out after 5 s"),
     ("passing", "ready"),
@@ -50,7 +50,7 @@ _RULES: Final = {
     },
     "config/search/": {"Format": "toml"},
 }
-_PAYMENT: Final = "config/payment/settings.json"
+_PAYMENT_KEY: Final = "config/payment/settings.json"
 _LOCK: Final = "locks/mailer/leader"
 
 
@@ -69,11 +69,11 @@ _WRITES: Final = (
         "first release",
     ),
     ("config/search/index.toml", '[index]\nshards = 3\nrefresh = "1s"\n', "deploy", "first release"),
-    (_PAYMENT, _payment(2000, 2), "deploy", "first release"),
-    (_PAYMENT, _payment(3000, 2), "payments-team", "the card provider is slow at peak times"),
+    (_PAYMENT_KEY, _payment(2000, 2), "deploy", "first release"),
+    (_PAYMENT_KEY, _payment(3000, 2), "payments-team", "the card provider is slow at peak times"),
     ("config/gateway/limits.yaml", "rate: 500\nburst: 800\nexempt:\n  - /health\n", "on-call", "summer sale"),
     ("config/cart/max-items", "100", "cart-team", "allow bulk orders"),
-    (_PAYMENT, _payment(300, 5), "payments-team", "fail faster, retry more often"),
+    (_PAYMENT_KEY, _payment(300, 5), "payments-team", "fail faster, retry more often"),
 )
 
 
@@ -83,7 +83,7 @@ class Shop:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._sessions: list[str] = []  # of the two instances that compete for the lock
-        self._beating: list[str] = []  # the instances with steady heartbeats
+        self._heartbeat_ids: list[str] = []  # the instances with steady heartbeats
         self._rounds: dict[Callable[[int], None], int] = {}
 
     def fill(self) -> None:
@@ -121,8 +121,8 @@ class Shop:
                     "Check": {"Name": "Heartbeat", "TTL": "10m", "Status": "passing"},
                 }
                 self._client.put("/v1/agent/service/register", instance)
-                if name != _FLAPPING:
-                    self._beating.append(name)
+                if name != _FLAPPING_ID:
+                    self._heartbeat_ids.append(name)
         maintenance = {"enable": "true", "reason": "kernel upgrade"}
         self._client.call("PUT", f"/v1/agent/service/maintenance/{_IN_MAINTENANCE}", maintenance)
 
@@ -132,11 +132,11 @@ class Shop:
             self._client.put(f"/v1/raftreg/kv/rules/{prefix}", rule)
         for key, value, who, why in _WRITES:
             self._client.call("PUT", f"/v1/kv/{key}", body=value.encode(), headers=author_headers(who, why))
-        rollback = {"Key": _PAYMENT, "Who": "on-call", "Why": "payments time out"}
+        rollback = {"Key": _PAYMENT_KEY, "Who": "on-call", "Why": "payments time out"}
         self._client.post("/v1/raftreg/kv/rollback", rollback)
         rollout = {
             "Service": "payment",
-            "Changes": [{"Key": _PAYMENT, "Value": _payment(1500, 3)}],
+            "Changes": [{"Key": _PAYMENT_KEY, "Value": _payment(1500, 3)}],
             "Instances": ["payment-4"],
             "Who": "payments-team",
             "Why": "try a shorter timeout on the canary first",
@@ -144,10 +144,10 @@ class Shop:
         self._client.post("/v1/raftreg/kv/rollouts", rollout)
 
     def _heartbeat(self, number: int) -> None:
-        self._report(self._beating[number % len(self._beating)], "passing", "ready")
+        self._report(self._heartbeat_ids[number % len(self._heartbeat_ids)], "passing", "ready")
 
     def _flap(self, number: int) -> None:
-        self._report(_FLAPPING, *_FLAPS[number % len(_FLAPS)])
+        self._report(_FLAPPING_ID, *_FLAP_STATES[number % len(_FLAP_STATES)])
 
     def _report(self, instance: str, status: str, output: str) -> None:
         self._client.put(f"/v1/agent/check/update/service:{instance}", {"Status": status, "Output": output})

@@ -108,14 +108,16 @@ def bootstrap(
             raise click.UsageError("--grpc-client requires --xds HOST:PORT,...")
         if tls_files().get("TLS_SERVER_NAME"):
             raise ConfigError("gRPC clients do not support --tls-server-name: use that name in --xds")
-        output.show_json(bootstraps.grpc_client(host, xds, trust=_trust(xds), token=find_token()()))
+        output.show_json(bootstraps.grpc_client(host, xds, trust=_tls_files(xds), token=find_token()()))
         for warning in _grpc_warnings(xds):
             click.echo(f"warning: {warning}", err=True)
         return
     nodes = xds or _nodes(http_addr)
     name = f"{host}-{listen}"
     output.show_json(
-        bootstraps.sidecar(name, listen, admin, nodes, trust=_trust(nodes), token=_token(), by_grpc=bool(xds))
+        bootstraps.sidecar(
+            name, listen, admin, nodes, trust=_tls_files(nodes), token=_token(), by_grpc=bool(xds)
+        )
     )
 
 
@@ -165,7 +167,7 @@ def _token() -> dict[str, object] | None:
     return {"environment_variable": variable} if variable else None
 
 
-def _trust(nodes: list[Address]) -> ClientTlsFiles | None:
+def _tls_files(nodes: list[Address]) -> ClientTlsFiles | None:
     """Return Envoy's TLS settings for these nodes, or None for plain HTTP."""
     encrypted = [isinstance(node, HttpsAddress) for node in nodes]
     if not any(encrypted):

@@ -33,13 +33,13 @@ FEEDS: Final = "raftreg/feeds/"
 # that was not renewed for _SILENT_S.
 _TTL_S: Final = 10.0
 _RENEWAL_S: Final = 0.5
-_FEED_SILENT_S: Final = 3.0
-_SAVE_S: Final = 1.0  # minimum interval between position saves
-_SAVE_COMMANDS: Final = 10_000  # save a position this far behind even if nothing was sent
+_HOLDER_TIMEOUT_S: Final = 3.0
+_SAVE_INTERVAL_S: Final = 1.0  # minimum interval between position saves
+_SAVE_LAG_MAX: Final = 10_000  # save a position this far behind even if nothing was sent
 _RESPONSE_TIMEOUT_S: Final = 30.0
 _FEED_PAUSE_S: Final = 0.1  # initial retry backoff; doubles each time
 _PAUSE_MAX_S: Final = 5.0
-_QUIET_S: Final = 0.1  # a burst ends after this long without changes
+_DEBOUNCE_S: Final = 0.1  # a burst ends after this long without changes
 _BURST_S: Final = 2.0  # maximum length of a burst
 _TYPES: Final = {"change": "raftreg.change", "reset": "raftreg.reset"}
 
@@ -118,7 +118,7 @@ class Feed:
         self._client, self._clock = client, SystemClock()
         self._path = f"/v1/kv/{FEEDS}{name}/position"
         self._held: SessionLock | None = None
-        self._reached, self._saved, self._saved_at = 0, 0, float("-inf")
+        self._position, self._saved_position, self._saved_at = 0, 0, float("-inf")
         self._has_changes = False
         self.is_waiting = False  # for the lock
 
@@ -140,15 +140,15 @@ class Feed:
             return None, held.token
         if not response.body.isdigit():
             raise ConfigError(f"the key {FEEDS}{self.name}/position is not a number: delete it to start over")
-        self._reached = self._saved = int(response.body)
-        return self._saved, held.token
+        self._position = self._saved_position = int(response.body)
+        return self._saved_position, held.token
 
     def _end_if_silent(self, holder: str) -> None:
         """Destroy the lock holder's session if it has stopped renewing. If it is alive, some events are duplicated."""
         if not holder:
             return
         for session in self._client.get("/v1/raftreg/sessions", {"id": holder}).rows():
-            if session["Left"] is not None and session["Left"] < _TTL_S - _FEED_SILENT_S:
+            if session["Left"] is not None and session["Left"] < _TTL_S - _HOLDER_TIMEOUT_S:
                 self._client.call("PUT", f"/v1/session/destroy/{holder}")
 
     def is_held(self) -> bool:
@@ -157,10 +157,10 @@ class Feed:
 
     def reach(self, index: int, *, is_news: bool) -> None:
         """Record that everything up to `index` was delivered, and save the position periodically."""
-        self._reached = index
+        self._position = index
         self._has_changes |= is_news
-        is_due = self._has_changes or index - self._saved > _SAVE_COMMANDS
-        if is_due and self._clock.now() - self._saved_at >= _SAVE_S:
+        is_due = self._has_changes or index - self._saved_position > _SAVE_LAG_MAX
+        if is_due and self._clock.now() - self._saved_at >= _SAVE_INTERVAL_S:
             self._save()
 
     def give_back(self) -> None:
@@ -175,8 +175,8 @@ class Feed:
         """Save the position. Errors are ignored: at worst, the next sender repeats some events."""
         self._saved_at = self._clock.now()
         with suppress(CommandFailed):
-            self._client.call("PUT", self._path, body=str(self._reached).encode())
-            self._saved, self._has_changes = self._reached, False
+            self._client.call("PUT", self._path, body=str(self._position).encode())
+            self._saved_position, self._has_changes = self._position, False
 
 
 def post(
@@ -267,7 +267,7 @@ def _run_commands(lines: "queue.SimpleQueue[bytes]", command: str) -> None:
         end = clock.now() + _BURST_S
         with suppress(queue.Empty):
             while (left_s := end - clock.now()) > 0:
-                burst.append(lines.get(timeout=min(_QUIET_S, left_s)))
+                burst.append(lines.get(timeout=min(_DEBOUNCE_S, left_s)))
         code = subprocess.run(command, shell=True, input=b"".join(burst), check=False).returncode
         if code:
             output.warn(f"the command exited with code {code}")
@@ -276,8 +276,8 @@ def _run_commands(lines: "queue.SimpleQueue[bytes]", command: str) -> None:
 _SILENT_S: Final = 15.0  # nodes send progress every 5 s
 _PAUSE_S: Final = 0.5  # before reconnecting
 # The first of these fields that is present identifies the record.
-_NAMES: Final = ("Key", "Under", "CheckID", "ID", "Name", "Node", "Prefix")
-_OMITTED: Final = frozenset({"Kind", "Action", "Was", "Tags", *_NAMES})
+_NAME_FIELDS: Final = ("Key", "Under", "CheckID", "ID", "Name", "Node", "Prefix")
+_OMITTED_FIELDS: Final = frozenset({"Kind", "Action", "Was", "Tags", *_NAME_FIELDS})
 
 
 @click.command()
@@ -364,12 +364,12 @@ def _print_all(messages: Iterator[Message], *, is_json: bool) -> None:
 
 def _line(data: dict[str, Any], change: dict[str, Any]) -> str:
     """Format one change as a line: index, time, kind, action, name and remaining fields."""
-    name = next(change[field] for field in _NAMES if field in change)
+    name = next(change[field] for field in _NAME_FIELDS if field in change)
     status = change.get("Status")
     if status is not None and change.get("Was") not in (None, status):
         status = f"{change['Was']} -> {status}"
     fields = {**change, "Status": status}
-    more = [f"{field}={value}" for field, value in fields.items() if field not in _OMITTED and value]
+    more = [f"{field}={value}" for field, value in fields.items() if field not in _OMITTED_FIELDS and value]
     words = [str(data["Index"]), data["Time"] or "", change["Kind"], change["Action"], name, *more]
     return "  ".join(filter(None, words))
 

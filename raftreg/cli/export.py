@@ -17,7 +17,7 @@ from raftreg.cli.transport import CommandFailed
 
 _ENDPOINTS_MAX: Final = 1000  # in one EndpointSlice
 _NAME_MAX: Final = 63
-_MANAGED: Final = {"app.kubernetes.io/managed-by": "raftreg"}
+_MANAGED_LABELS: Final = {"app.kubernetes.io/managed-by": "raftreg"}
 _PORT: Final = {"name": "main", "protocol": "TCP"}
 Manifest = dict[str, Any]
 
@@ -115,7 +115,7 @@ def _service(name: str, families: list[str], port: int) -> Manifest:
     spec: Manifest = {"ipFamilyPolicy": "PreferDualStack"} if len(families) > 1 else {}
     if len(families) == 1:
         spec["ipFamilies"] = families
-    metadata = {"name": name, "labels": {**_MANAGED}}
+    metadata = {"name": name, "labels": {**_MANAGED_LABELS}}
     ports = [{**_PORT, "port": port}]
     return {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {**spec, "ports": ports}}
 
@@ -125,7 +125,7 @@ def _slice(title: str, service: str, kind: str, port: int | None, endpoints: lis
     return {
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
-        "metadata": {"name": title, "labels": {**_MANAGED, **labels}},
+        "metadata": {"name": title, "labels": {**_MANAGED_LABELS, **labels}},
         "addressType": kind,
         "ports": [{**_PORT, "port": port}] if port else [],
         "endpoints": endpoints,

@@ -17,7 +17,7 @@ from raftreg.model import FAULTS
 from raftreg.xds.fault_injection import STATUSES, Fault, parse_fault
 from raftreg.xds.validation import DURATION_S_MAX, DURATION_S_MIN
 
-_FOR_S_MAX: Final = 3600.0
+_DURATION_MAX_S: Final = 3600.0
 _TTL_S_MIN: Final = 10.0  # minimum session TTL
 _SKEW_S: Final = 2.0  # the Date header has 1 s resolution
 
@@ -70,7 +70,7 @@ def set_fault(
         raise click.UsageError("give --delay 200ms, --abort 503, or both")
     if delay and not DURATION_S_MIN <= delay <= DURATION_S_MAX:
         raise click.BadParameter("must be between 1ms and 8760h", param_hint="--delay")
-    if not 0 < for_s <= _FOR_S_MAX:
+    if not 0 < for_s <= _DURATION_MAX_S:
         raise click.BadParameter("must be between 1s and 1h", param_hint="--for")
     client = client_for(http_addr)
     if not client.get(f"/v1/catalog/service/{service}").rows():
@@ -93,8 +93,8 @@ def _time_of(response: CommandResponse) -> float:
     """Return the cluster's time: the local clock, unless the response's Date header differs by more than _SKEW_S."""
     own = SystemClock().wall()
     date = response.headers.get("date")
-    theirs = parsedate_to_datetime(date).timestamp() if date else own
-    return theirs if abs(theirs - own) > _SKEW_S else own
+    server_time = parsedate_to_datetime(date).timestamp() if date else own
+    return server_time if abs(server_time - own) > _SKEW_S else own
 
 
 def _replace(client: Client, service: str, session: str, value: bytes) -> None:

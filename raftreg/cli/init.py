@@ -11,12 +11,12 @@ from raftreg.config import load
 from raftreg.config.settings import BY_NAME
 from raftreg.errors import ConfigError
 
-_NAMES = ("node", "data-dir", "raft", "advertise", "cluster-key-file")
+_SETTING_NAMES = ("node", "data-dir", "raft", "advertise", "cluster-key-file")
 
 
 @click.command()
 @config_option
-@with_settings(tuple(BY_NAME[name] for name in _NAMES))
+@with_settings(tuple(BY_NAME[name] for name in _SETTING_NAMES))
 def init(config: Path | None, **flags: str | None) -> None:
     """Initialize a single-node cluster that other nodes can join.
 
@@ -35,7 +35,9 @@ def init(config: Path | None, **flags: str | None) -> None:
     node, path, address = configuration.node, configuration.data_dir, str(configuration.raft_advertise)
     assert path is not None
     more = "".join(
-        f" --{name} {text}" for name in _NAMES[2:] if (text := flags[name.replace("-", "_")]) is not None
+        f" --{name} {text}"
+        for name in _SETTING_NAMES[2:]
+        if (text := flags[name.replace("-", "_")]) is not None
     )
     cluster_id = found_cluster(path, node, address, SystemClock())
     click.echo(

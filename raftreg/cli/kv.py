@@ -22,7 +22,7 @@ from raftreg.cli.kv_changes import (
     StoredKey,
     batches,
     fail_on,
-    name_keys,
+    format_keys,
     print_applied,
     read_keys,
     revert_obstacle,
@@ -32,7 +32,7 @@ from raftreg.cli.kv_changes import (
     validate_changes,
 )
 from raftreg.cli.kv_files import folder_prefix, is_folder_key, write_directory
-from raftreg.cli.kv_history import count_keys, diff, history, rollback, rule
+from raftreg.cli.kv_history import diff, format_key_count, history, rollback, rule
 from raftreg.cli.kv_rollout import rollout
 from raftreg.cli.kv_sync import sync
 from raftreg.cli.options import (
@@ -112,9 +112,11 @@ def export_keys(
         {"key": entry["Key"], "flags": entry["Flags"], "value": entry["Value"] or ""} for entry in entries
     ]
     click.echo(json.dumps(rows, indent="\t"))
-    odd = sum("\ufffd" in entry["Key"] for entry in entries)
-    if odd:
-        table.warn(f"{odd} of the keys are not valid UTF-8, and were exported with replacement characters")
+    non_utf8_count = sum("\ufffd" in entry["Key"] for entry in entries)
+    if non_utf8_count:
+        table.warn(
+            f"{non_utf8_count} of the keys are not valid UTF-8, and were exported with replacement characters"
+        )
 
 
 def _export_files(directory: Path, prefix: str, stored: dict[str, StoredKey]) -> None:
@@ -130,9 +132,11 @@ def _export_files(directory: Path, prefix: str, stored: dict[str, StoredKey]) ->
         problems = write_directory(directory, files)
     except OSError as error:
         raise CommandFailed(f"cannot write to {directory}: {error.strerror}") from None
-    if flagged := [prefix + name for name in files if stored[prefix + name].flags]:
-        table.warn(f"files cannot store the flags of {name_keys(flagged)}; an export as JSON has them")
-    summary = f"exported {count_keys(len(files) - len(problems))} to {directory}"
+    if keys_with_flags := [prefix + name for name in files if stored[prefix + name].flags]:
+        table.warn(
+            f"files cannot store the flags of {format_keys(keys_with_flags)}; an export as JSON has them"
+        )
+    summary = f"exported {format_key_count(len(files) - len(problems))} to {directory}"
     fail_on([f'"{prefix}{name}" is not exported: {reason}' for name, reason in problems.items()], summary)
     say(summary)
 
@@ -170,10 +174,10 @@ def import_keys(
     warn_about_keys(one.key for one in writes)
     client, changes, obstacle = client_for(http_addr), writes, ""
     # A single transaction is validated and applied as a whole, so it needs no plan.
-    is_planned = bool(dry_run or prune or len(batches(writes)) > 1)
+    needs_plan = bool(dry_run or prune or len(batches(writes)) > 1)
     keys = [one.key for one in writes] + ([prune] if prune else [])
     prefix = os.path.commonprefix(keys)  # noqa: RUF071 (keys match by characters, not by path segments)
-    if is_planned:
+    if needs_plan:
         changes = _plan_import(writes, read_keys(client, prefix) if keys else {}, prune)
         report = validate_changes(client, changes, dry_run=dry_run)
         if report is None:
@@ -184,15 +188,15 @@ def import_keys(
     if dry_run:
         for change in changes:
             say(f"{change.action} {change.key}")
-        say(f"dry run: {count_keys(len(changes))} would change")
+        say(f"dry run: {format_key_count(len(changes))} would change")
         return
-    writer = BatchWriter(client, author(why), check_index=is_planned)
+    writer = BatchWriter(client, author(why), check_index=needs_plan)
     if reason := writer.apply(changes, lambda done: f"imported {done} of {len(changes)} keys"):
         folder = prefix[: prefix.rfind("/") + 1]
         print_applied(writer, writer.revert_commands(folder, target_options(client)), obstacle)
         raise stopped(writer, len(changes), reason)
     deleted = sum(change.value is None for change in changes)
-    say(f"stored {count_keys(len(writes))}{f', deleted {count_keys(deleted)}' if prune else ''}")
+    say(f"stored {format_key_count(len(writes))}{f', deleted {format_key_count(deleted)}' if prune else ''}")
 
 
 def _read_export(file: str, namespace: str | None) -> list[PlannedChange]:
@@ -553,7 +557,7 @@ def delete(
 
 
 def _describe_keys(count: int, prefix: str) -> str:
-    return f'{count_keys(count)} with the prefix "{prefix}"' if prefix else f"all keys ({count})"
+    return f'{format_key_count(count)} with the prefix "{prefix}"' if prefix else f"all keys ({count})"
 
 
 def _confirm(what: str) -> None:

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import click
 
-from raftreg.cli.kv_history import count_keys
+from raftreg.cli.kv_history import format_key_count
 from raftreg.cli.output import progress, say, warn
 from raftreg.cli.transport import Client, CommandFailed, CommandResponse
 from raftreg.model.keys import ROLLBACK_BYTES_MAX, ROLLBACK_KEYS_MAX, SEMAPHORE_FLAG
@@ -160,14 +160,16 @@ def validate_changes(
     return report
 
 
-def name_keys(keys: Sequence[str]) -> str:
+def format_keys(keys: Sequence[str]) -> str:
     return f'"{keys[0]}"' + (f" and {len(keys) - 1} more" if len(keys) > 1 else "")
 
 
 def revert_obstacle(changes: Sequence[PlannedChange], report: ValidationReport) -> str:
     """Return why rollbacks cannot revert all of the changes, or ""."""
     if report.without_history:
-        return f"no rule keeps the history of {name_keys(report.without_history)} (see `raftreg kv rule set`)"
+        return (
+            f"no rule keeps the history of {format_keys(report.without_history)} (see `raftreg kv rule set`)"
+        )
     if sum(change.value is None for change in changes) > _DELETED_HISTORIES_MAX:
         return f"only the last {_DELETED_HISTORIES_MAX} deleted keys keep their history"
     return ""
@@ -177,7 +179,7 @@ def fits_one_rollback(changes: Sequence[PlannedChange]) -> bool:
     return len(changes) <= ROLLBACK_KEYS_MAX and sum(map(_revert_size, changes)) <= ROLLBACK_BYTES_MAX
 
 
-class _Rejected(CommandFailed):
+class _BatchRejected(CommandFailed):
     """The node responded that it did not apply a batch."""
 
 
@@ -205,7 +207,7 @@ class BatchWriter:
         except KeyboardInterrupt:
             return "interrupted"
         except CommandFailed as failed:
-            if isinstance(failed, _Rejected):
+            if isinstance(failed, _BatchRejected):
                 self.uncertain = ()
             return str(failed)
         return ""
@@ -226,9 +228,9 @@ class BatchWriter:
             response = self._client.put("/v1/txn", operations, accept=accept, headers=self._headers)
             stale = [batch[place].key for place in _stale_operations(response)]
         if stale:
-            raise _Rejected(f"another client changed or locked {name_keys(stale)} in the meantime")
+            raise _BatchRejected(f"another client changed or locked {format_keys(stale)} in the meantime")
         if response.status != 200:
-            raise _Rejected(str(self._client.failure(response)))
+            raise _BatchRejected(str(self._client.failure(response)))
         # Early releases send no index.
         return int(response.headers.get("x-consul-index", 0))
 
@@ -299,6 +301,6 @@ def print_applied(writer: BatchWriter, commands: Sequence[str], obstacle: str, s
 
 def stopped(writer: BatchWriter, total: int, reason: str) -> CommandFailed:
     """Return the error for a run that `BatchWriter.apply` did not complete."""
-    done = f"changed {len(writer.applied)} of {count_keys(total)}"
+    done = f"changed {len(writer.applied)} of {format_key_count(total)}"
     unknown = f", and the outcome for {len(writer.uncertain)} more is unknown" if writer.uncertain else ""
     return CommandFailed(f"{done}{unknown}: {reason.removesuffix('.')}. To finish, run the command again.")

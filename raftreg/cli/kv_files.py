@@ -10,7 +10,7 @@ from typing import Final
 from raftreg.cli.kv_changes import VALUE_MAX
 from raftreg.clock import SystemClock
 
-_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY
+_OPEN_DIR_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY
 
 
 def folder_prefix(prefix: str) -> str:
@@ -105,7 +105,7 @@ def write_directory(directory: Path, files: Mapping[str, bytes]) -> dict[str, st
     written: set[int] = set()  # inodes
     safe = {name for name in files if not path_problem(name)}
     folders = {name[:end] for name in safe for end, char in enumerate(name) if char == "/"}
-    root = os.open(directory, _DIRECTORY)
+    root = os.open(directory, _OPEN_DIR_FLAGS)
     try:
         for name, content in files.items():
             if name not in safe or name in folders:
@@ -128,7 +128,7 @@ def _write_file(folder: int, parts: list[bytes], content: bytes, written: set[in
         for part in parts[:-1]:
             with suppress(FileExistsError):
                 os.mkdir(part, dir_fd=folder)
-            folder = os.open(part, _DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
+            folder = os.open(part, _OPEN_DIR_FLAGS | os.O_NOFOLLOW, dir_fd=folder)
             stack.callback(os.close, folder)
         old = None
         with suppress(FileNotFoundError):

@@ -30,7 +30,7 @@ _RULES: Final = "/v1/raftreg/kv/rules"
 _ROLLBACK: Final = "/v1/raftreg/kv/rollback"
 _PREVIEW: Final = f"{_ROLLBACK}/preview"
 _STATUSES: Final = (200, 409, 410)  # of a rollback, which `_result` explains
-_POINT: Final = "INDEX|TIME|AGE"
+_POINT_METAVAR: Final = "INDEX|TIME|AGE"
 _OMISSIONS: Final = {
     "no-history": '"{}": its history does not go back that far',
     "deleted-keys": 'deleted keys under "{}": their histories are no longer kept',
@@ -45,7 +45,7 @@ _LISTED_MAX: Final = 10  # keys in an error message
 Version = dict[str, Any]
 
 
-def count_keys(count: int) -> str:
+def format_key_count(count: int) -> str:
     return "1 key" if count == 1 else f"{count} keys"
 
 
@@ -159,7 +159,9 @@ def delete_rule(prefix: str, why: str | None, http_addr: str | None) -> None:
 @click.option(
     "--purge", is_flag=True, help="Permanently delete the earlier versions, such as a leaked secret."
 )
-@click.option("--since", metavar=_POINT, help="List only versions after this index, time or age, such as 1h.")
+@click.option(
+    "--since", metavar=_POINT_METAVAR, help="List only versions after this index, time or age, such as 1h."
+)
 @click.option("--limit", type=click.IntRange(1, 10_000), metavar="N", help="List at most N versions.  [1000]")
 @output
 @datacenter
@@ -250,9 +252,13 @@ def _preview(version: Version) -> str:
 @click.command()
 @click.argument("key", metavar="KEY|PREFIX/")
 @click.option(
-    "--from", "--since", "old", metavar=_POINT, help="The old side.  [before the last change up to --to]"
+    "--from",
+    "--since",
+    "old",
+    metavar=_POINT_METAVAR,
+    help="The old side.  [before the last change up to --to]",
 )
-@click.option("--to", "new", metavar=_POINT, help="The new side.  [now]")
+@click.option("--to", "new", metavar=_POINT_METAVAR, help="The new side.  [now]")
 @datacenter
 @http_address
 @click.pass_context
@@ -304,7 +310,7 @@ def _differences(before: Version, after: Version) -> Iterator[bytes]:
 @click.argument("target", metavar="KEY|PREFIX/")
 @click.option(
     "--to",
-    metavar=_POINT,
+    metavar=_POINT_METAVAR,
     help="Restore the values at this index, RFC 3339 time or age.  [for a key, its previous version]",
 )
 @click.option(
@@ -373,7 +379,7 @@ def rollback(
     elif not is_prefix:
         table.say(f"rolled back {target} at index {result['Index']}")
     else:
-        table.say(f"rolled back {count_keys(len(result['Keys']))} at index {result['Index']}")
+        table.say(f"rolled back {format_key_count(len(result['Keys']))} at index {result['Index']}")
         for key in result["Keys"]:
             table.say(f"  {key}")
     for rollout_id in () if as_json else result.get("AbortedRollouts", ()):
@@ -428,7 +434,7 @@ def _show_preview(preview: dict[str, Any], as_json: bool) -> None:
         for rollout_id in preview["AbortedRollouts"]:
             table.say(f"would abort rollout {rollout_id}")
         changed, deleted = len(preview["Changes"]), len(_deleted_keys(preview))
-        table.say(f"dry run: {count_keys(changed)} would change, of which {deleted} would be deleted")
+        table.say(f"dry run: {format_key_count(changed)} would change, of which {deleted} would be deleted")
     _warn_omitted(preview, "Skipped", "would not roll back")
 
 
@@ -455,7 +461,7 @@ def _confirm_rollback(client: Client, body: dict[str, Any]) -> dict[str, Any]:
     if deleted := _deleted_keys(preview):
         for key in deleted:
             click.echo(f"  {table.plain(key)}", err=True)
-        _confirm(f"the rollback deletes the {count_keys(len(deleted))} above; continue?")
+        _confirm(f"the rollback deletes the {format_key_count(len(deleted))} above; continue?")
     return {**body, "UnchangedSince": preview["Index"]}
 
 

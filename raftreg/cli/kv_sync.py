@@ -21,7 +21,7 @@ from raftreg.cli.kv_changes import (
     batches,
     fail_on,
     fits_one_rollback,
-    name_keys,
+    format_keys,
     print_applied,
     read_keys,
     revert_obstacle,
@@ -30,7 +30,7 @@ from raftreg.cli.kv_changes import (
     validate_changes,
 )
 from raftreg.cli.kv_files import folder_prefix, is_folder_key, path_problem, read_directory
-from raftreg.cli.kv_history import count_keys
+from raftreg.cli.kv_history import format_key_count
 from raftreg.cli.options import author, datacenter, http_address, output, why_option
 from raftreg.cli.output import say, show_bytes, show_json, warn
 from raftreg.cli.transport import Client, CommandFailed
@@ -139,7 +139,7 @@ def sync(
         warn(line)
     if report.staged:
         effect = "another cannot start" if service else "this change aborts it"
-        warn(f"a running rollout has {name_keys(report.staged)}, so {effect}")
+        warn(f"a running rollout has {format_keys(report.staged)}, so {effect}")
     obstacle = revert_obstacle(changes, report)
     if dry_run or not changes:
         if as_json:
@@ -175,7 +175,7 @@ def _print_dry_run(changes: Sequence[PlannedChange], obstacle: str) -> None:
         say(f"+++ {change.key}{' (absent)' if change.value is None else ''}")
         for line in value_differences(old, change.value):
             show_bytes(line)
-    say(f"dry run: {count_keys(len(changes))} would change ({_summary(changes)})")
+    say(f"dry run: {format_key_count(len(changes))} would change ({_summary(changes)})")
     if obstacle:
         say(f"a rollback could not revert this, because {obstacle}")
     elif not fits_one_rollback(changes):
@@ -196,7 +196,7 @@ def _apply(
     if as_json:
         _print_json(writer.applied, Uncertain=[change.key for change in writer.uncertain], Revert=commands)
     else:
-        summary = "" if reason else f"changed {count_keys(len(changes))} ({_summary(changes)})"
+        summary = "" if reason else f"changed {format_key_count(len(changes))} ({_summary(changes)})"
         print_applied(writer, commands, obstacle, summary)
     if reason:
         raise stopped(writer, len(changes), reason)
@@ -217,7 +217,7 @@ def _diverging_rollouts(
         if rollout["Status"] == "running" and keys and changed.isdisjoint(rollout["Keys"]):
             abort = shlex.join(["raftreg", "kv", "rollout", "abort", rollout["ID"], *target_options(client)])
             lines.append(
-                f"a running rollout will make {name_keys(keys)} differ from the directory. To stop it, run `{abort}`."
+                f"a running rollout will make {format_keys(keys)} differ from the directory. To stop it, run `{abort}`."
             )
     return lines
 
@@ -252,7 +252,7 @@ def _stage(
     # From now on, a write aborts the rollout. Its promotion would overwrite one that came just before the start.
     try:
         stored = read_keys(client, prefix)
-        stale = [one.key for one in changes if _is_overtaken(one, stored.get(one.key))]
+        stale = [one.key for one in changes if _has_conflict(one, stored.get(one.key))]
         if stale:
             client.post(
                 f"{_ROLLOUTS}/{rollout_id}/abort", {}, headers=author("a key was changed during the sync")
@@ -261,20 +261,19 @@ def _stage(
         text = f"started rollout {rollout_id}, but cannot rule out that it overwrites a concurrent write"
         raise CommandFailed(f"{text}: {failed}. To end it, run `{abort}`.") from None
     if stale:
-        raise CommandFailed(
-            f"another client changed or locked {name_keys(stale)} in the meantime, so rollout {rollout_id} was aborted"
-        )
+        text = f"another client changed or locked {format_keys(stale)} in the meantime"
+        raise CommandFailed(f"{text}, so rollout {rollout_id} was aborted")
     if as_json:
         _print_json(changes, Revert=[abort], Rollout=rollout_id)
         return
-    say(f"started rollout {rollout_id} of {count_keys(len(changes))} ({_summary(changes)})")
+    say(f"started rollout {rollout_id} of {format_key_count(len(changes))} ({_summary(changes)})")
     say("to follow it, and get the command that reverts its promotion, run:")
     say(f"  {wait}")
     say("to revert it while it runs, run:")
     say(f"  {abort}")
 
 
-def _is_overtaken(change: PlannedChange, now: StoredKey | None) -> bool:
+def _has_conflict(change: PlannedChange, now: StoredKey | None) -> bool:
     """Return whether a key changed after the plan, other than to its new value, as a quick promotion does."""
     if now is None:
         return change.before is not None and change.value is not None

@@ -22,7 +22,7 @@ from raftreg.client.lock_keys import (
     RENEWALS_PER_TTL,
     RETRY_S,
     SEMAPHORE_FLAG,
-    VALID_PART,
+    VALID_TTL_RATIO,
     WATCH_S,
     WATCH_TIMEOUT_S,
     acquire_error,
@@ -142,11 +142,11 @@ class SessionLock:
     @property
     def is_lost(self) -> bool:
         """Whether another holder may have the lock now."""
-        return self._left_s() <= 0
+        return self._remaining_s() <= 0
 
-    def _left_s(self) -> float:
+    def _remaining_s(self) -> float:
         """Return how many more seconds the lock is guaranteed to be held. Once lost, it stays lost."""
-        left_s = min(self._renewed_at, self._seen_at) + self._ttl_s * VALID_PART - self._clock.now()
+        left_s = min(self._renewed_at, self._seen_at) + self._ttl_s * VALID_TTL_RATIO - self._clock.now()
         if left_s <= 0:
             self._mark_lost("it could not be renewed and verified within its TTL")
         return 0.0 if self._why_lost else left_s
@@ -215,7 +215,7 @@ class SessionLock:
                 f'the lock "{self._key}" was lost before the command started: {self._why_lost}'
             )
         try:
-            code = supervise(command, os.environ | self._environ, self._left_s)
+            code = supervise(command, os.environ | self._environ, self._remaining_s)
         except OSError as error:
             raise CommandFailed(f"{command[0]} cannot be run: {error.strerror}") from None
         if code is None:

@@ -13,9 +13,9 @@ from typing import Final
 from raftreg.cli import lock_watchdog
 from raftreg.cli.process_group import GRACE_S, ProcessGroup, exit_code, move_terminal
 
-_STOPS: Final = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT})
-_FORWARDED: Final = _STOPS | {signal.SIGTSTP, signal.SIGWINCH, signal.SIGUSR1, signal.SIGUSR2}
-_NEEDS_TERMINAL: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
+_STOP_SIGNALS: Final = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT})
+_FORWARD_SIGNALS: Final = _STOP_SIGNALS | {signal.SIGTSTP, signal.SIGWINCH, signal.SIGUSR1, signal.SIGUSR2}
+_TERMINAL_SIGNALS: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
 _POLL_S: Final = 0.1
 _WATCHDOG_DELAY_S: Final = 1.0  # so that this process acts first if it can
 
@@ -34,8 +34,8 @@ def supervise(command: Sequence[str], environ: Mapping[str, str], left_s: Callab
                 if is_paused:
                     group.send(signal.SIGCONT)
                 with suppress(queue.Empty):
-                    if (number := signals.get(timeout=_POLL_S)) in _FORWARDED:
-                        is_stopping |= number in _STOPS
+                    if (number := signals.get(timeout=_POLL_S)) in _FORWARD_SIGNALS:
+                        is_stopping |= number in _STOP_SIGNALS
                         group.send(number)
                 pid, status = os.waitpid(group.pid, os.WNOHANG | os.WUNTRACED)
                 is_paused = bool(pid) and os.WIFSTOPPED(status) and _job_control(group, os.WSTOPSIG(status))
@@ -61,14 +61,14 @@ def _job_control(group: ProcessGroup, number: int) -> bool:
     if number == signal.SIGSTOP:
         return False
     own = os.getpgrp()
-    if number in _NEEDS_TERMINAL and move_terminal(own, group.pid):
+    if number in _TERMINAL_SIGNALS and move_terminal(own, group.pid):
         return True
     # Ctrl-Z, or a background job that reads: stop too, so that the shell notices. `fg` continues from here.
     had_terminal = move_terminal(group.pid, own)
     handler = signal.signal(number, signal.SIG_DFL)
     os.kill(0 if had_terminal else os.getpid(), number)
     signal.signal(number, handler)
-    if number in _NEEDS_TERMINAL:
+    if number in _TERMINAL_SIGNALS:
         # The kernel does not stop an orphaned job, which would otherwise spin here.
         threading.Event().wait(_POLL_S)
     return True
@@ -78,7 +78,7 @@ def _job_control(group: ProcessGroup, number: int) -> bool:
 def _signals() -> Iterator["queue.SimpleQueue[int]"]:
     """Queue the signals to forward, and SIGCHLD. Those that `nohup` ignores stay ignored, also by the command."""
     received: queue.SimpleQueue[int] = queue.SimpleQueue()
-    handled = {number for number in _FORWARDED if signal.getsignal(number) != signal.SIG_IGN}
+    handled = {number for number in _FORWARD_SIGNALS if signal.getsignal(number) != signal.SIG_IGN}
     before = {
         number: signal.signal(number, lambda number, _: received.put(number))
         for number in handled | {signal.SIGTERM, signal.SIGINT, signal.SIGCHLD}

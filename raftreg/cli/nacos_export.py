@@ -9,7 +9,7 @@ import zipfile
 import zlib
 from typing import Final
 
-from raftreg.cli.kv_changes import VALUE_MAX, PlannedChange, name_keys
+from raftreg.cli.kv_changes import VALUE_MAX, PlannedChange, format_keys
 from raftreg.cli.output import warn
 from raftreg.errors import Refused
 from raftreg.formats.documents import DocumentValidator, InvalidDocument
@@ -19,18 +19,18 @@ ENTRIES_MAX: Final = 20_000
 BYTES_MAX: Final = 64 << 20  # of the file, and of its unpacked entries
 _METADATA: Final = ".metadata.yml"
 _METADATA_MAX: Final = 4 << 20  # bytes
-_IGNORED: Final = (".meta.yml", ".DS_Store")
+_IGNORED_FILES: Final = (".meta.yml", ".DS_Store")
 _ENCRYPTED, _UTF8_NAME = 0x1, 0x800  # flags of an entry
-_SPLIT: Final = "export fewer configurations at a time"
+_SPLIT_HINT: Final = "export fewer configurations at a time"
 
 
 def read_nacos_export(content: bytes, namespace: str | None) -> list[PlannedChange]:
     """Return a write for each configuration. Raises ValueError if any entry is invalid."""
     if len(content) > BYTES_MAX:
-        raise ValueError(f"the ZIP file is larger than {BYTES_MAX >> 20} MiB; {_SPLIT}")
+        raise ValueError(f"the ZIP file is larger than {BYTES_MAX >> 20} MiB; {_SPLIT_HINT}")
     # Counting the signatures of the directory's records is much faster than parsing them.
     if content.count(b"PK\x01\x02") > ENTRIES_MAX:
-        raise ValueError(f"the ZIP file has more than {ENTRIES_MAX} entries; {_SPLIT}")
+        raise ValueError(f"the ZIP file has more than {ENTRIES_MAX} entries; {_SPLIT_HINT}")
     try:
         with zipfile.ZipFile(io.BytesIO(content)) as archive:
             files = _unpack(archive)
@@ -45,23 +45,23 @@ def read_nacos_export(content: bytes, namespace: str | None) -> list[PlannedChan
         raise ValueError(f"the ZIP file is damaged ({error}); export it again") from None
     types = _types(files.pop(_METADATA)) if _METADATA in files else {}
     if missing := sorted(types.keys() - files.keys()):
-        raise ValueError(f"{_METADATA} lists {name_keys(missing)}, which the ZIP file lacks")
+        raise ValueError(f"{_METADATA} lists {format_keys(missing)}, which the ZIP file lacks")
     if not files:
         raise ValueError("the ZIP file has no configurations")
     changes = [_change(namespace, name, value, types.get(name, "")) for name, value in files.items()]
     if secret := [name for name in files if name.partition("/")[2].startswith("cipher-")]:
-        warn(f"Nacos exported {name_keys(secret)} decrypted, and raftreg stores values unencrypted")
+        warn(f"Nacos exported {format_keys(secret)} decrypted, and raftreg stores values unencrypted")
     return changes
 
 
 def _unpack(archive: zipfile.ZipFile) -> dict[str, bytes]:
     if sum(entry.file_size for entry in archive.infolist()) > BYTES_MAX:
-        raise ValueError(f"the ZIP file unpacks to more than {BYTES_MAX >> 20} MiB; {_SPLIT}")
+        raise ValueError(f"the ZIP file unpacks to more than {BYTES_MAX >> 20} MiB; {_SPLIT_HINT}")
     files: dict[str, bytes] = {}
     for entry in archive.infolist():
         name = _name(entry)
         # Archivers add such entries when someone edits an export and packs it again.
-        if name.endswith("/") or name.startswith("__MACOSX/") or name.rpartition("/")[2] in _IGNORED:
+        if name.endswith("/") or name.startswith("__MACOSX/") or name.rpartition("/")[2] in _IGNORED_FILES:
             continue
         limit = _METADATA_MAX if name == _METADATA else VALUE_MAX
         if name in files:

@@ -16,12 +16,12 @@ from raftreg.consensus.members import goes_by
 # --- Waiting for a node to become a voter
 
 _POLL_S = 0.5
-_CONNECTING_S = 30.0  # time for a node to start and connect, on a busy machine
-_STILL_PROMOTED = "the leader will promote it when it has caught up; see raftreg operator raft list"
+_CONNECT_WAIT_S = 30.0  # time for a node to start and connect, on a busy machine
+_PROMOTION_HINT = "the leader will promote it when it has caught up; see raftreg operator raft list"
 
 
 def wait_for_voter(
-    client: Client, member: str, timeout_s: float, *, left: str = _STILL_PROMOTED
+    client: Client, member: str, timeout_s: float, *, left: str = _PROMOTION_HINT
 ) -> list[str]:
     """Wait until the member is a voter, and return the cluster's current warnings.
 
@@ -57,7 +57,7 @@ def wait_until_pending(client: Client, name: str, timeout_s: float) -> None:
     A script may start a node and add it before it has connected.
     """
     clock, pause = SystemClock(), threading.Event()
-    end = clock.now() + min(timeout_s, _CONNECTING_S)
+    end = clock.now() + min(timeout_s, _CONNECT_WAIT_S)
     is_reported = False
     while True:
         table = client.get("/v1/raftreg/members").table("Members", "Strangers")
@@ -113,7 +113,7 @@ def _show(state: str) -> None:
 
 MEMBERS = "/v1/raftreg/members"
 _TIMEOUT_S = 600.0
-_COMPACTING = Timeouts(answer_s=_TIMEOUT_S)
+_COMPACT_TIMEOUTS = Timeouts(answer_s=_TIMEOUT_S)
 _SILENT_S = 1.0  # The leader considers a member dead after this time without contact.
 
 _timeout = click.option(
@@ -145,7 +145,7 @@ def compact(as_json: bool, http_addr: str | None) -> None:
     remain on a member, for example because it is down.
     """
     with table.progress(lambda: "compacting"):
-        response = client_for(http_addr, _COMPACTING).post("/v1/raftreg/compact", {}, accept=(200, 409))
+        response = client_for(http_addr, _COMPACT_TIMEOUTS).post("/v1/raftreg/compact", {}, accept=(200, 409))
     if not response.body.startswith(b"{"):
         raise CommandFailed(response.body.decode("utf-8", "replace"))
     nodes = response.table("Nodes")["Nodes"]
@@ -363,11 +363,13 @@ def _connected_voter(rows: list[dict[str, Any]], old: str, new: str) -> dict[str
 
 def _check_others_live(rows: list[dict[str, Any]], connected: dict[str, Any]) -> None:
     """Reject replacing a live voter while another has failed, before adding any node, as the leader later would."""
-    if _is_silent(connected):
+    if _is_unresponsive(connected):
         return
     old = connected["Name"]
     dead = [
-        row["Name"] for row in rows if row["Role"] == "voter" and (not row["Connected"] or _is_silent(row))
+        row["Name"]
+        for row in rows
+        if row["Role"] == "voter" and (not row["Connected"] or _is_unresponsive(row))
     ]
     if dead:
         raise CommandFailed(
@@ -376,7 +378,7 @@ def _check_others_live(rows: list[dict[str, Any]], connected: dict[str, Any]) ->
         )
 
 
-def _is_silent(row: dict[str, Any]) -> bool:
+def _is_unresponsive(row: dict[str, Any]) -> bool:
     heard = row["LastContactSeconds"]
     return not row["Leader"] and (heard is None or heard > _SILENT_S)
 
@@ -411,6 +413,6 @@ def _change(client: Client, kind: str, body: dict[str, object]) -> dict[str, Any
     return client.post(f"{MEMBERS}/{kind}", body).table("Member", "Old", "Changed", "Warnings")
 
 
-def _print_result(changed: dict[str, Any], done: str, already: str) -> None:
-    table.say(done if changed["Changed"] else already)
+def _print_result(changed: dict[str, Any], done: str, unchanged_text: str) -> None:
+    table.say(done if changed["Changed"] else unchanged_text)
     _print_notes(changed["Warnings"])

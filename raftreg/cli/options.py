@@ -128,7 +128,7 @@ def read_value(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-_WHO_MAX: Final = 64
+_AUTHOR_MAX: Final = 64
 _WHY_MAX: Final = 256
 
 
@@ -146,7 +146,7 @@ why_option = click.option(
 def author(why: str | None) -> dict[str, str]:
     """Return the headers that record the user's login name and the reason for a write."""
     try:
-        who = getpass.getuser()[:_WHO_MAX]
+        who = getpass.getuser()[:_AUTHOR_MAX]
     except (KeyError, OSError):
         # The user ID has no name, as in many containers.
         who = None
@@ -175,12 +175,12 @@ def token_file(function: F) -> F:
         "--token-file",
         metavar="FILE",
         expose_value=False,
-        callback=_remember,
+        callback=_remember_token_file,
         help="File with the ACL token.  [RAFTREG_HTTP_TOKEN or CONSUL_HTTP_TOKEN, or their _FILE variants]",
     )(function)
 
 
-def _remember(context: click.Context, parameter: click.Parameter, name: str | None) -> None:
+def _remember_token_file(context: click.Context, parameter: click.Parameter, name: str | None) -> None:
     if name:
         context.meta[TOKEN_FILE] = name
 

@@ -26,9 +26,9 @@ def show(
     On a terminal, unless `wide` is set, the columns in `long` are omitted to fit 80 characters, and `cut` truncates
     lines to the terminal's width.
     """
-    edge = None
+    line_width = None
     if not wide and sys.stdout.isatty():
-        edge = shutil.get_terminal_size().columns if cut else None
+        line_width = shutil.get_terminal_size().columns if cut else None
         columns = [column for column, name in enumerate(header) if name not in long]
         header = [header[column] for column in columns]
         rows = [[row[column] for column in columns] for row in rows]
@@ -36,7 +36,7 @@ def show(
     widths = [max(_width(row[column]) for row in texts) for column in range(len(header))]
     for row in texts:
         cells = (cell + " " * (width - _width(cell)) for cell, width in zip(row, widths, strict=True))
-        click.echo("  ".join(cells).rstrip()[:edge])
+        click.echo("  ".join(cells).rstrip()[:line_width])
 
 
 def show_json(document: object) -> None:

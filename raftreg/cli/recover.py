@@ -18,7 +18,7 @@ _COLUMNS = (
     *("Directory", "Node", "Cluster", "Last entry", "Its term", "Snapshot", "Written", "Members"),
     *("Keys", "Services", "Sessions"),
 )
-_LONG = ("Cluster", "Its term", "Snapshot", "Members", "Services", "Sessions")
+_WIDE_COLUMNS = ("Cluster", "Its term", "Snapshot", "Members", "Services", "Sessions")
 
 
 @click.command(short_help="Rebuild a cluster from one node's data after the quorum is permanently lost.")
@@ -55,24 +55,24 @@ def recover(
     if as_json and from_this_node:
         raise ConfigError("--json only inspects the directories and cannot be used with --from-this-node")
     with ExitStack() as stack:
-        remains = [stack.enter_context(RecoveryDirectory(path, SystemClock())) for path in directories]
-        _show(remains, as_json, wide)
+        data_dirs = [stack.enter_context(RecoveryDirectory(path, SystemClock())) for path in directories]
+        _show(data_dirs, as_json, wide)
         if as_json:
             return
-        first = remains[0]
+        first = data_dirs[0]
         if not from_this_node:
-            click.echo(f"\nNothing was changed. {_next_step(remains)}")
+            click.echo(f"\nNothing was changed. {_next_step(data_dirs)}")
             return
-        _check_first(remains)
+        _check_first_newest(data_dirs)
         _warn(first)
         _confirm(first.survivor.cluster_id, word)
         cluster_id, previous = first.make_cluster()
         _print_next_steps(first, cluster_id, previous)
 
 
-def _show(remains: list[RecoveryDirectory], as_json: bool, wide: bool) -> None:
+def _show(data_dirs: list[RecoveryDirectory], as_json: bool, wide: bool) -> None:
     rows = []
-    for one in remains:
+    for one in data_dirs:
         survivor, contents = one.survivor, one.contents
         written = datetime.fromtimestamp(survivor.written_at, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
         rows.append(
@@ -86,8 +86,8 @@ def _show(remains: list[RecoveryDirectory], as_json: bool, wide: bool) -> None:
         names = [name.title().replace(" ", "") for name in _COLUMNS]
         table.show_json([dict(zip(names, map(_plain, row), strict=True)) for row in rows])
         return
-    table.show(_COLUMNS, rows, long=_LONG, wide=wide)
-    for one in remains:
+    table.show(_COLUMNS, rows, long=_WIDE_COLUMNS, wide=wide)
+    for one in data_dirs:
         if one.survivor.outdated is not None:
             table.say(f"note: {one.survivor.path} is an outdated copy: {one.survivor.outdated}")
 
@@ -96,25 +96,26 @@ def _plain(cell: object) -> object:
     return str(cell) if isinstance(cell, Path) else cell
 
 
-def _newest_directory(remains: list[RecoveryDirectory]) -> RecoveryDirectory:
+def _newest_directory(data_dirs: list[RecoveryDirectory]) -> RecoveryDirectory:
     """Return the directory with the newest Raft log, among those of the same cluster as the first."""
-    cluster_id = remains[0].survivor.cluster_id
+    cluster_id = data_dirs[0].survivor.cluster_id
     return max(
-        (one for one in remains if one.survivor.cluster_id == cluster_id), key=lambda one: one.survivor.place
+        (one for one in data_dirs if one.survivor.cluster_id == cluster_id),
+        key=lambda one: one.survivor.place,
     )
 
 
-def _next_step(remains: list[RecoveryDirectory]) -> str:
-    best = _newest_directory(remains).survivor
+def _next_step(data_dirs: list[RecoveryDirectory]) -> str:
+    best = _newest_directory(data_dirs).survivor
     return (
         f"{best.name} has the newest Raft log; to recover from it, run: raftreg recover "
         f"--from-this-node --data-dir {best.path}"
     )
 
 
-def _check_first(remains: list[RecoveryDirectory]) -> None:
+def _check_first_newest(data_dirs: list[RecoveryDirectory]) -> None:
     """Raise CommandFailed if another directory has a newer Raft log than the first."""
-    first, best = remains[0].survivor, _newest_directory(remains).survivor
+    first, best = data_dirs[0].survivor, _newest_directory(data_dirs).survivor
     if best.place > first.place:
         raise CommandFailed(
             f"{best.path} has a newer Raft log than {first.path}: recover from it, or omit it and "

@@ -35,10 +35,10 @@ from raftreg.model import Probe, Status
 # --- The service instance
 
 TTL_S: Final = 10.0
-_LOST: Final = "1m"  # deregistration delay after the host fails
+_DEREGISTER_AFTER: Final = "1m"  # deregistration delay after the host fails
 # The port check's initial status, by the status of the first report. A failing check is registered with a different
 # failing status, because output is stored only when the status changes.
-_STATUS_BEFORE: Final[Mapping[Status, Status]] = {
+_INITIAL_STATUS: Final[Mapping[Status, Status]] = {
     "passing": "passing",
     "warning": "critical",
     "critical": "warning",
@@ -74,13 +74,13 @@ class Instance:
             "Name": "raftreg run reports",
             "TTL": ttl,
             "Status": "passing",
-            "DeregisterCriticalServiceAfter": _LOST,
+            "DeregisterCriticalServiceAfter": _DEREGISTER_AFTER,
         }
         port = {
             "CheckID": self.port_check,
             "Name": f"port {self.port} answers",
             "TTL": ttl,
-            "Status": _STATUS_BEFORE[status],
+            "Status": _INITIAL_STATUS[status],
         }
         return {
             "Name": self.name,
@@ -155,11 +155,11 @@ def prober(check: str, address: Address) -> Callable[[], LocalProbeResult]:
 STOPS: Final = frozenset({signal.SIGTERM, signal.SIGINT})
 # COMMAND has its own process group, so that Ctrl-C reaches only this process. Ignoring these signals lets that
 # background group use the terminal without being stopped.
-_IGNORED: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
-_FAULTS: Final = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL})
-_NOT_PASSED: Final = _FAULTS | {signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD}
+_IGNORED_SIGNALS: Final = frozenset({signal.SIGTTIN, signal.SIGTTOU})
+_CRASH_SIGNALS: Final = frozenset({signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL})
+_NOT_FORWARDED: Final = _CRASH_SIGNALS | {signal.SIGKILL, signal.SIGSTOP, signal.SIGCHLD}
 # Other signals go only to COMMAND itself: a server reloads on SIGHUP, but its workers would die.
-_TO_GROUP: Final = STOPS | {signal.SIGQUIT, signal.SIGTSTP, signal.SIGCONT}
+_GROUP_SIGNALS: Final = STOPS | {signal.SIGQUIT, signal.SIGTSTP, signal.SIGCONT}
 
 
 class ServiceProcess:
@@ -178,7 +178,7 @@ class ServiceProcess:
         """
         self._before_stop = before_stop
         # SimpleQueue is the only queue that is safe to use in a signal handler.
-        self._stops: queue.SimpleQueue[int] = queue.SimpleQueue()
+        self._stop_signals: queue.SimpleQueue[int] = queue.SimpleQueue()
         self._pid = 0
         self._was_stopped = False
         # Block signals until the child exists. The threads inherit the mask, so only the main thread handles signals.
@@ -208,15 +208,15 @@ class ServiceProcess:
 
     def _handle_signals(self) -> None:
         """Install the forwarding handlers. Signals that `nohup` ignores stay ignored, also by COMMAND."""
-        for number in signal.valid_signals() - _NOT_PASSED:
-            if number in _IGNORED:
+        for number in signal.valid_signals() - _NOT_FORWARDED:
+            if number in _IGNORED_SIGNALS:
                 signal.signal(number, signal.SIG_IGN)
             elif number in STOPS or signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, self._on_signal)
 
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
         if number in STOPS:
-            self._stops.put(number)
+            self._stop_signals.put(number)
             return
         self._send(number)
         if number == signal.SIGTSTP:  # Ctrl-Z: stop this process too, so that the shell notices.
@@ -224,14 +224,14 @@ class ServiceProcess:
 
     def _stop(self) -> None:
         """Forward stop signals in order, calling `before_stop` before the first."""
-        first = self._stops.get()
+        first = self._stop_signals.get()
         self._before_stop()
         self._send(first)
         while True:
-            self._send(self._stops.get())
+            self._send(self._stop_signals.get())
 
     def _send(self, number: int) -> None:
-        if self._pid and number in _TO_GROUP:
+        if self._pid and number in _GROUP_SIGNALS:
             self._was_stopped |= number in STOPS
             self._group.send(number)
         elif self._pid:
@@ -250,7 +250,7 @@ class Registration:
         self._lock = threading.Lock()
         self._is_over = False
         self._is_registered = False  # confirmed by a response
-        self._may_be_there = False  # also true if the outcome of a registration is unknown
+        self._maybe_registered = False  # also true if the outcome of a registration is unknown
         self._last_error: type[CommandFailed] | None = None
 
     def report(self, seen: LocalProbeResult) -> bool:
@@ -271,7 +271,7 @@ class Registration:
         self._is_over = True
         with self._lock:
             was_registered, self._is_registered = self._is_registered, False
-            if not self._may_be_there:
+            if not self._maybe_registered:
                 return False
             path = f"/v1/agent/service/deregister/{self.instance.id}"
             try:
@@ -283,7 +283,7 @@ class Registration:
                         f"{TTL_S:g} s: {failure}"
                     )
                 return was_registered
-            self._may_be_there = False
+            self._maybe_registered = False
             if was_registered:
                 say(f"deregistered {self.instance.id}")
             return was_registered
@@ -296,7 +296,7 @@ class Registration:
         self._is_registered = False
         if not seen.answers:
             return
-        self._may_be_there = True
+        self._maybe_registered = True
         self._client.put("/v1/agent/service/register", instance.definition(seen.status))
         self._is_registered = True
         self._last_error = None  # The "registered" line implies recovery.
@@ -315,10 +315,10 @@ class Registration:
 
     def _log_transition(self, failure: CommandFailed | None) -> None:
         """Log when requests start failing, fail differently, or recover."""
-        trouble = None if failure is None else type(failure)
-        if trouble is self._last_error:
+        error_type = None if failure is None else type(failure)
+        if error_type is self._last_error:
             return
-        self._last_error = trouble
+        self._last_error = error_type
         if failure is not None:
             state = "is not renewed" if self._is_registered else "is not registered yet"
             say(f"{self.instance.id} {state}; retrying: {failure}")
@@ -346,7 +346,7 @@ class InstanceReporter:
 
     def __init__(self, client: Client, instance: Instance, check: str, *, is_guess: bool) -> None:
         """`check` is the --check value. `is_guess` means that no node name resolved, so the address may be wrong."""
-        self._client, self._check, self._is_guess = client, check, is_guess
+        self._client, self._check, self._address_guessed = client, check, is_guess
         self._registration = Registration(client, instance)
         self._clock = SystemClock()
         self._ended = threading.Event()
@@ -357,8 +357,8 @@ class InstanceReporter:
         warn_at: float | None = self._clock.now() + SILENT_S
         while not self._ended.wait(pause_s):
             began = self._clock.now()
-            if self._is_guess and (found := address_towards(self._client.addresses)):
-                self._is_guess = False
+            if self._address_guessed and (found := address_towards(self._client.addresses)):
+                self._address_guessed = False
                 self._registration.instance = replace(self._registration.instance, address=found)
                 probe = self._prober()
             seen = probe()
@@ -394,12 +394,12 @@ class _LoopbackWarning:
 
     def __init__(self, instance: Instance, probe: Callable[[], LocalProbeResult]) -> None:
         self._instance, self._probe = instance, probe
-        self._on_loopback = prober(TCP, Address(LOOPBACK, instance.port))
+        self._loopback_probe = prober(TCP, Address(LOOPBACK, instance.port))
         self._has_warned = instance.address == LOOPBACK
 
     def __call__(self) -> LocalProbeResult:
         seen = self._probe()
-        if not seen.answers and not self._has_warned and self._on_loopback().answers:
+        if not seen.answers and not self._has_warned and self._loopback_probe().answers:
             self._has_warned = True
             one = self._instance
             say(f"{one.id} listens on {LOOPBACK}, but clients connect to {one.address}: bind it to 0.0.0.0")
@@ -411,7 +411,7 @@ class _LoopbackWarning:
 NOT_RUNNABLE: Final = 126  # exit codes as in a shell
 NO_PROGRAM: Final = 127
 _TIMEOUTS: Final = Timeouts(connect_s=1.0, answer_s=3.0, tells=False)
-_NAMES_S: Final = 1.0  # DNS resolution timeout
+_DNS_TIMEOUT_S: Final = 1.0  # DNS resolution timeout
 
 
 @click.command(
@@ -489,7 +489,7 @@ def run(
     if problem := host_problem(address or ""):
         raise ConfigError(f"--address: {problem}")
     client = client_for(http_addr, _TIMEOUTS)
-    own_address = address or call_with_timeout(_NAMES_S, partial(address_towards, client.addresses))
+    own_address = address or call_with_timeout(_DNS_TIMEOUT_S, partial(address_towards, client.addresses))
     instance = Instance(
         name=name,
         id=service_id or f"{name}-{socket.gethostname()}-{port}",

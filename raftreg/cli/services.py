@@ -109,8 +109,8 @@ class _WaitCondition:
         return f"{sum(map(passes, instances))} passing" if self.count else f"{len(instances)} left"
 
     def __str__(self) -> str:
-        features = [*self.tags, *(f"{key}={value}" for key, value in self.meta.items())]
-        return f"{self.name} ({', '.join(features)})" if features else self.name
+        filters = [*self.tags, *(f"{key}={value}" for key, value in self.meta.items())]
+        return f"{self.name} ({', '.join(filters)})" if filters else self.name
 
 
 def _watch_instances(client: Client, name: str, timeout_s: float) -> Iterator[CommandResponse]:

@@ -79,15 +79,15 @@ def delete_older(newest: Path, keep: int) -> tuple[list[Path], list[Path]]:
     they come from another cluster or from before a data loss, and may be the last copies of that data.
     """
     others = sorted(path for path in newest.parent.iterdir() if path != newest and _NAME.fullmatch(path.name))
-    higher = [path for path in others if _index(path) > _index(newest)]
-    candidates = [path for path in others if path not in higher]
+    higher_indexed = [path for path in others if _index(path) > _index(newest)]
+    candidates = [path for path in others if path not in higher_indexed]
     old = candidates[: max(0, len(candidates) - keep + 1)]
     for path in old:
         try:
             path.unlink(missing_ok=True)
         except OSError as error:
             raise CommandFailed(f"{path} cannot be deleted: {error.strerror}") from None
-    return old, higher
+    return old, higher_indexed
 
 
 def _name(index: int, clock: Clock) -> str:
@@ -107,8 +107,8 @@ def _delete_leftovers(folder: Path, clock: Clock) -> None:
 
 
 _PATH: Final = "/v1/snapshot"
-_SAVING: Final = Timeouts(answer_s=300.0)  # the node compresses the whole snapshot first
-_RESTORING: Final = Timeouts(answer_s=3600.0)  # The whole snapshot is replicated through the Raft log.
+_SAVE_TIMEOUTS: Final = Timeouts(answer_s=300.0)  # the node compresses the whole snapshot first
+_RESTORE_TIMEOUTS: Final = Timeouts(answer_s=3600.0)  # The whole snapshot is replicated through the Raft log.
 _RETRY_S: Final = 60.0
 
 
@@ -146,11 +146,11 @@ class _Job:
             _run(self.command, path)
         if self.keep is None:
             return
-        old, higher = delete_older(path, self.keep)
+        old, higher_indexed = delete_older(path, self.keep)
         for one in old:
             table.say(f"deleted {one}")
-        if higher:
-            names = ", ".join(one.name for one in higher)
+        if higher_indexed:
+            names = ", ".join(one.name for one in higher_indexed)
             why = "the cluster is now at a lower index and may lack their data"
             table.warn(f"kept, because {why}: {names}")
 
@@ -207,7 +207,7 @@ def save(
     if keep is not None and not path.is_dir():
         raise ConfigError(f"--keep requires a directory: use {target}/")
     if data_dir is None:
-        job = _Job(partial(_download, client_for(http_addr, _SAVING), stale), path, keep, command)
+        job = _Job(partial(_download, client_for(http_addr, _SAVE_TIMEOUTS), stale), path, keep, command)
     elif DATACENTER in click.get_current_context().meta:
         raise ConfigError("--dc needs a running node: omit --data-dir")
     elif every_s is None:
@@ -220,7 +220,7 @@ def save(
     # PID 1 ignores SIGTERM unless it has a handler.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        _repeat(job, every_s)
+        _save_periodically(job, every_s)
     except KeyboardInterrupt:
         return
 
@@ -259,7 +259,7 @@ def check(file: str, as_json: bool) -> None:
             _read_archive(file, content)
             restored = asyncio.run(dry_run_restore([content]))
     except Refused as error:
-        raise _is_bad(file, error) from None
+        raise _restore_error(file, error) from None
     if as_json:
         table.show_json({name.title().replace("_", ""): count for name, count in asdict(restored).items()})
         return
@@ -286,7 +286,7 @@ def restore(file: str, yes: bool, http_addr: str | None) -> None:
     """
     content = read_bytes(file)
     meta, _ = _read_archive(file, content)
-    client, saved = client_for(http_addr, _RESTORING), _time_of(meta)
+    client, saved = client_for(http_addr, _RESTORE_TIMEOUTS), _time_of(meta)
     question = f"replace all data in the cluster at {client.address} with the snapshot from {saved}?"
     if not yes and sys.stdin.isatty() and not click.confirm(question, err=True):
         raise CommandFailed("nothing was restored")
@@ -317,7 +317,7 @@ def _read_directory(data_dir: Path) -> bytes:
         return b"".join(pack(meta, directory.state.freeze_archive()()))
 
 
-def _repeat(job: _Job, every_s: float) -> None:
+def _save_periodically(job: _Job, every_s: float) -> None:
     """Save periodically until interrupted. Failures are retried sooner, in case the cluster is just starting."""
     clock, pause = SystemClock(), threading.Event()
     while True:
@@ -366,10 +366,10 @@ def _read_archive(file: str, content: bytes) -> tuple[Meta, list[bytes]]:
     try:
         meta, dump = unpack_all([content])
     except Refused as error:
-        raise _is_bad(file, error) from None
+        raise _restore_error(file, error) from None
     _warn_if_stale(file, meta)
     return meta, dump
 
 
-def _is_bad(file: str, error: Refused) -> CommandFailed:
+def _restore_error(file: str, error: Refused) -> CommandFailed:
     return CommandFailed(f"{file} cannot be restored, use another snapshot: {error}")

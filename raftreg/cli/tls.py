@@ -107,10 +107,10 @@ def create_ca(
     """
     from raftreg.tls.files import new_authority
 
-    below = (
+    name_constraints = (
         (domain, "localhost", *additional_name_constraint) if name_constraint else additional_name_constraint
     )
-    made = new_authority(common_name, now=SystemClock().wall(), days=days, only_below=below)
+    made = new_authority(common_name, now=SystemClock().wall(), days=days, only_below=name_constraints)
     _write(made, f"{_prefix(domain)}-agent-ca")
 
 
@@ -187,9 +187,9 @@ def _prefix(domain: str) -> str:
 
 def _default_ca_file(folder: Path, domain: str, suffix: str, like: str = "") -> Path:
     """Return the default file of a CA, which `raftreg tls` or `consul tls` may have created."""
-    ours, consuls = folder / f"{_prefix(domain)}-{suffix}", folder / f"{domain}-{suffix}"
-    is_consuls = like == f"{domain}-agent-ca.pem" or not ours.exists()
-    return consuls if is_consuls and consuls.exists() else ours
+    own_file, consul_file = folder / f"{_prefix(domain)}-{suffix}", folder / f"{domain}-{suffix}"
+    use_consul_file = like == f"{domain}-agent-ca.pem" or not own_file.exists()
+    return consul_file if use_consul_file and consul_file.exists() else own_file
 
 
 def _write(made: "Pair", name: str) -> None:

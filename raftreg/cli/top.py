@@ -11,7 +11,7 @@ from raftreg.cli.environment import client_for
 from raftreg.cli.options import http_address, output
 from raftreg.cli.transport import Client, CommandFailed
 
-_EACH_S: Final = 1.0
+_REFRESH_S: Final = 1.0
 _SERVICES_MAX: Final = 10
 _STATES: Final = ("Critical", "Warning", "Passing")
 
@@ -40,17 +40,17 @@ def top(once: bool, as_json: bool, http_addr: str | None) -> None:
         return
     try:
         while True:
-            _show_again(client)
+            _redraw(client)
             _pause()
     except KeyboardInterrupt:
         return
 
 
 def _pause() -> None:
-    threading.Event().wait(_EACH_S)
+    threading.Event().wait(_REFRESH_S)
 
 
-def _show_again(client: Client) -> None:
+def _redraw(client: Client) -> None:
     """Redraw the screen. Errors are displayed instead of raised, because they may be temporary."""
     click.clear()
     try:

@@ -48,10 +48,10 @@ def advice(status: int, text: str, headers: Mapping[str, str], *, has_token: boo
         return ""
     if text.endswith("ACL not found"):
         return "the token is unknown or has expired"
-    right = headers.get("x-raftreg-missing")
+    permission = headers.get("x-raftreg-missing")
     if has_token:
-        return f"the token lacks {right}" if right else ""
-    problem = f"this requires {right}, but no token was sent" if right else "no token was sent"
+        return f"the token lacks {permission}" if permission else ""
+    problem = f"this requires {permission}, but no token was sent" if permission else "no token was sent"
     return f"{problem}: {_TOKEN_HINT}"
 
 
@@ -149,7 +149,7 @@ class CommandRequests(Sender[CommandAttempt]):
         clock = SystemClock()
         super().__init__(KnownNodes(list(self._by_url), clock, in_given_order=True), clock, token)
         self._attempt_finished = threading.Condition()
-        self._timeouts, self._tls, self._explained = patience, cache(tls), explained
+        self._timeouts, self._tls, self._explain_error = patience, cache(tls), explained
 
     @property
     def addresses(self) -> tuple[Address, ...]:
@@ -190,7 +190,7 @@ class CommandRequests(Sender[CommandAttempt]):
                 reply = received(connection.getresponse(), address)
         except (OSError, http.client.HTTPException) as error:
             return NodeFailure(
-                self._explained(error, address), is_definite=not is_sent or rejects_client(error)
+                self._explain_error(error, address), is_definite=not is_sent or rejects_client(error)
             )
         return find_failure(reply, asked) or reply
 
@@ -243,8 +243,8 @@ def _hedge_s(request: RegistryRequest) -> float:
     renewals.
     """
     is_read = request.method == "GET" and not request.path.startswith(("/v1/agent/", "/v1/snapshot"))
-    is_quick = is_read or request.path.startswith(("/v1/kv/", "/v1/session/renew/"))
-    return HEDGE_S if is_quick and not request.parameters.get("index") else float("inf")
+    can_hedge = is_read or request.path.startswith(("/v1/kv/", "/v1/session/renew/"))
+    return HEDGE_S if can_hedge and not request.parameters.get("index") else float("inf")
 
 
 def explain(error: Exception, address: Address, *, is_default: bool) -> str:
@@ -354,24 +354,24 @@ class CommandResponse:
         """Return the body as a JSON object with at least the keys `names`, or raise CommandFailed."""
         table = self.json()
         if not isinstance(table, dict) or not table.keys() >= set(names):
-            raise self._is_not_ours()
+            raise self._not_raftreg_error()
         return table
 
     def rows(self) -> list[dict[str, Any]]:
         """Return the body as a JSON array of objects, or raise CommandFailed."""
         rows = self.json()
         if not isinstance(rows, list) or not all(isinstance(row, dict) for row in rows):
-            raise self._is_not_ours()
+            raise self._not_raftreg_error()
         return rows
 
     def texts(self) -> list[str]:
         """Return the body as a JSON array of strings, or raise CommandFailed."""
         texts = self.json()
         if not isinstance(texts, list) or not all(isinstance(text, str) for text in texts):
-            raise self._is_not_ours()
+            raise self._not_raftreg_error()
         return texts
 
-    def _is_not_ours(self) -> CommandFailed:
+    def _not_raftreg_error(self) -> CommandFailed:
         return CommandFailed(f"the response is not from a raftreg node: {self._start()}")
 
     def _start(self) -> str:

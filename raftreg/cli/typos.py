@@ -8,11 +8,15 @@ from raftreg.cli.output import warn
 
 def warn_about_keys(keys: Iterable[str]) -> None:
     """Warn once if keys or prefixes have a path that Consul's API would rewrite before it looks them up."""
-    odd = [key for key in keys if re.search(r"(^|/)(/|\.\.?(/|\Z))", key)]
-    if odd:
-        problem = "begins with a slash" if odd[0].startswith("/") else 'has "//", "." or ".." in its path'
-        more = f" ({len(odd)} keys are affected)" if len(odd) > 1 else ""
-        warn(f'"{odd[0]}" {problem}, so Consul clients cannot read it{more}. Use a key such as app/config.')
+    unclean_keys = [key for key in keys if re.search(r"(^|/)(/|\.\.?(/|\Z))", key)]
+    if unclean_keys:
+        problem = (
+            "begins with a slash" if unclean_keys[0].startswith("/") else 'has "//", "." or ".." in its path'
+        )
+        more = f" ({len(unclean_keys)} keys are affected)" if len(unclean_keys) > 1 else ""
+        warn(
+            f'"{unclean_keys[0]}" {problem}, so Consul clients cannot read it{more}. Use a key such as app/config.'
+        )
 
 
 def warn_about_name(name: str) -> None:

@@ -80,9 +80,9 @@ def one_line(error: click.UsageError, context: click.Context) -> str:
     where = error.ctx or context
     name = getattr(error, "command_name", None) or _unknown_command(error)
     if name is not None:
-        return _on_command(where, name)
+        return _command_error(where, name)
     if isinstance(error, click.NoSuchOption):
-        return _on_option(where, error.option_name, context.meta.get(WORDS, ()))
+        return _option_error(where, error.option_name, context.meta.get(WORDS, ()))
     usage = " ".join([where.command_path, *where.command.collect_usage_pieces(where)])
     text = error.format_message().rstrip(".")
     if isinstance(error, click.MissingParameter) and error.param is not None:
@@ -102,21 +102,21 @@ def _unknown_command(error: click.UsageError) -> str | None:
     return error.message.split("'")[1] if error.message.startswith("No such command '") else None
 
 
-def _on_command(where: click.Context, name: str) -> str:
+def _command_error(where: click.Context, name: str) -> str:
     path = " ".join([*where.command_path.split()[1:], name])
     summary = f'unknown command "raftreg {path}"'
     group = where.command
     candidates = group.list_commands(where) if isinstance(group, click.Group) else []
-    meant = _SUGGESTION_FOR.get(path)
-    if meant is None:
+    suggestion = _SUGGESTION_FOR.get(path)
+    if suggestion is None:
         close = difflib.get_close_matches(name, candidates, n=1)
-        meant = " ".join([*where.command_path.split()[1:], *close]) if close else None
-    if meant is None:
+        suggestion = " ".join([*where.command_path.split()[1:], *close]) if close else None
+    if suggestion is None:
         return f"{summary}; the commands are {', '.join(candidates)}"
-    return f"{summary}: did you mean raftreg {meant}?"
+    return f"{summary}: did you mean raftreg {suggestion}?"
 
 
-def _on_option(where: click.Context, name: str, words: Sequence[str]) -> str:
+def _option_error(where: click.Context, name: str, words: Sequence[str]) -> str:
     candidates = [option for parameter in where.command.params for option in parameter.opts]
     # click parses -recurse as -r -e ..., and reports only the first unknown letter.
     given = next((word for word in words if word[:1] == "-" and word[1:2] != "-" and len(word) > 2), "")

@@ -58,7 +58,7 @@ class ProgressLine:
         self._stage, self._printed_at_s = "", 0.0
 
     def show(self, progress: RunProgress) -> None:
-        self.update(progress.stage, self._words(progress))
+        self.update(progress.stage, self._progress_text(progress))
 
     def update(self, stage: str, words: str) -> None:
         """Show a line. Without a terminal, it is printed only for a new stage or after a while."""
@@ -79,7 +79,7 @@ class ProgressLine:
             self._width = 0
 
     @staticmethod
-    def _words(progress: RunProgress) -> str:
+    def _progress_text(progress: RunProgress) -> str:
         if progress.share is None:
             return f"{progress.stage} ..."
         summary = f"{progress.calls:,} operations, {progress.unknown:,} unknown, leader {progress.leader or 'none':4}"

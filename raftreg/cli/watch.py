@@ -66,12 +66,12 @@ def watch(
       raftreg watch key app/colour -- ./reload.sh
       raftreg watch checks web
     """
-    with_name, without = _PATHS[what]
-    if (with_name if name else without) is None:
+    named_path, without = _PATHS[what]
+    if (named_path if name else without) is None:
         raise ConfigError(
             f"watch {what} takes no name" if name else f"NAME is missing: raftreg watch {what} NAME"
         )
-    path = f"{with_name}{name}" if name else str(without)
+    path = f"{named_path}{name}" if name else str(without)
     if instance is not None:
         if what not in ("key", "prefix"):
             raise ConfigError("--instance applies only to watch key and watch prefix")

@@ -66,7 +66,7 @@ class AsyncClient:
         )
         self._disk_cache = DiskCache(cache_dir, clock)
         self._lookups = Lookups(self._requests, self._disk_cache, timeout)
-        self._followed: list[FollowedSettings[Any]] = []
+        self._config_watches: list[FollowedSettings[Any]] = []
         self._sessions: dict[Hashable, aiohttp.ClientSession] = {}
         self.kv = AsyncKeyValues(self._requests, timeout)
 
@@ -83,7 +83,7 @@ class AsyncClient:
         for session in self._sessions.values():
             await session.close()
         self._sessions.clear()
-        for settings in self._followed:
+        for settings in self._config_watches:
             await settings.close()
         await self._lookups.close()
         await self._requests.close()
@@ -138,7 +138,7 @@ class AsyncClient:
         An exception in the body counts as a failure. After five in a row the instance is ejected for 30 s, and for
         longer each time. At most half of the instances are ejected.
         """
-        return Use(self._lookups, service, self._choice(service, tag, by, prefer))
+        return Use(self._lookups, service, self._chooser(service, tag, by, prefer))
 
     def http(
         self,
@@ -156,11 +156,11 @@ class AsyncClient:
         """
         key = service, tag, by, tuple((prefer or {}).items())
         if key not in self._sessions:
-            choice = self._choice(service, tag, by, prefer)
+            choice = self._chooser(service, tag, by, prefer)
             self._sessions[key] = http_session(self._lookups, service, choice)
         return self._sessions[key]
 
-    def _choice(self, service: str, tag: str | None, by: Picker, prefer: Mapping[str, str] | None) -> Choose:
+    def _chooser(self, service: str, tag: str | None, by: Picker, prefer: Mapping[str, str] | None) -> Choose:
         return lambda failed: self._lookups.pick(service, tag, by, prefer or {}, None, failed)
 
     def registered(
@@ -200,7 +200,7 @@ class AsyncClient:
         ID of this program's service instance, the settings also follow the rollouts that choose it.
         """
         settings = FollowedSettings(self._requests, self._disk_cache, prefix, model, instance)
-        self._followed.append(settings)
+        self._config_watches.append(settings)
         await settings.begin(self._timeout_s)
         return settings
 

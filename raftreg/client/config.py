@@ -20,7 +20,7 @@ log = logging.getLogger("raftreg.client")
 
 T = TypeVar("T")
 
-_DISK_S: Final = 0.5  # wait for a node this long before using the disk cache
+_DISK_FALLBACK_S: Final = 0.5  # wait for a node this long before using the disk cache
 _REJECTED_MAX: Final = 500  # characters of keys in a URL
 _ABSENT: Final = object()
 _BOOLEANS: Final = {
@@ -38,16 +38,16 @@ class FollowedSettings(Generic[T]):
         self._requests, self._disk_cache, self._prefix, self._model = requests, kept, prefix, model
         self._instance = instance
         self._last_valid: dict[str, Any] = {}
-        self._unknown: set[str] = set()  # keys without a field, about which there was a warning
+        self._unknown_keys: set[str] = set()  # keys without a field, about which there was a warning
         self._keys: dict[str, str] = {}  # by field
-        self._rejected: list[str] = []  # keys whose current values are not in use
+        self._rejected_keys: list[str] = []  # keys whose current values are not in use
         self.value: T = model()
         self._loaded = asyncio.Event()
         self._task = asyncio.create_task(self._follow(), name=f"raftreg: {prefix}")
 
     async def begin(self, timeout_s: float) -> None:
         """Wait for the first response. Fall back to the disk cache, then to the defaults."""
-        if self._disk_cache.is_used and not await self._wait_until_loaded(_DISK_S):
+        if self._disk_cache.is_used and not await self._wait_until_loaded(_DISK_FALLBACK_S):
             stored = await self._disk_cache.load(self._name)
             if stored is not None and not self._loaded.is_set():
                 self._take(json.loads(stored[0]))
@@ -96,8 +96,8 @@ class FollowedSettings(Generic[T]):
         """Return the parameters that report which values are in use. A rejected value is no evidence for a rollout."""
         if self._instance is None:
             return {}
-        fits = sum(len(key) + 1 for key in self._rejected) <= _REJECTED_MAX
-        return {"confirm": True, "peek": not fits, "rejected": (fits and self._rejected) or None}
+        fits = sum(len(key) + 1 for key in self._rejected_keys) <= _REJECTED_MAX
+        return {"confirm": True, "peek": not fits, "rejected": (fits and self._rejected_keys) or None}
 
     def _on_refusal(self, refusal: RaftregError) -> None:
         log.warning("%s; the settings stay as they are", refusal)
@@ -108,7 +108,7 @@ class FollowedSettings(Generic[T]):
         values: dict[str, Any] = {}
         keys: dict[str, str] = {}
         unknown: set[str] = set()
-        self._rejected = []
+        self._rejected_keys = []
         for entry in map(entry_of, rows):
             name = entry.key.removeprefix(self._prefix).strip("/").replace("-", "_")
             if not name:
@@ -123,9 +123,9 @@ class FollowedSettings(Generic[T]):
                 self._reject(entry.key, _reason(error))
                 if name in self._last_valid:
                     values[name] = self._last_valid[name]
-        for key in sorted(unknown - self._unknown):
+        for key in sorted(unknown - self._unknown_keys):
             self._warn(key, "there is no such field")
-        self._unknown = unknown
+        self._unknown_keys = unknown
         # A deletion can be rejected too, so the keys of earlier responses are needed.
         self._keys = {name: key for name, key in self._keys.items() if name in self._last_valid} | keys
         self._apply(values, self._keys)
@@ -159,7 +159,7 @@ class FollowedSettings(Generic[T]):
         return None
 
     def _reject(self, key: str, reason: str) -> None:
-        self._rejected.append(key)
+        self._rejected_keys.append(key)
         self._warn(key, reason)
 
     def _warn(self, key: str, reason: str) -> None:

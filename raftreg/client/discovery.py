@@ -98,11 +98,11 @@ class DiskCache:
 
 _IDLE_S: Final = 600.0  # stop watching a service that is not looked up for this long
 _HEARTBEAT_S: Final = 1.5  # the age that a current copy of another datacenter may report
-_DISK_S: Final = 0.5  # wait for a node this long before using the disk cache
+_DISK_FALLBACK_S: Final = 0.5  # wait for a node this long before using the disk cache
 
 
 @dataclass(slots=True)
-class _Watched:
+class _WatchedService:
     """The cached instances of one service, and the state of its watch."""
 
     asked: RegistryRequest
@@ -135,7 +135,7 @@ class Lookups:
     def __init__(self, requests: Requests, kept: DiskCache, timeout_s: float, dc: str | None = None) -> None:
         self._requests, self._disk_cache, self._timeout_s = requests, kept, timeout_s
         self._clock = requests.clock
-        self._watched: dict[str, _Watched] = {}
+        self._watched: dict[str, _WatchedService] = {}
         self._dc = dc
         self._remote: dict[str, Lookups] = {}  # by datacenter
 
@@ -181,11 +181,11 @@ class Lookups:
             if self._dc and age > max_age + _HEARTBEAT_S:
                 outdated = Try(f"the copy of datacenter {self._dc}", f"is {age:.1f} s old")
                 raise Unavailable(f"lookup of {name}", self._timeout_s, (outdated,))
-        every = watched.all or ()
+        all_instances = watched.all or ()
         if tag is None:
-            return Instances(name, watched.healthy, every, age)
+            return Instances(name, watched.healthy, all_instances, age)
         return Instances(
-            name, tuple(one for one in watched.healthy if tag in one.tags), _with_tag(every, tag), age
+            name, tuple(one for one in watched.healthy if tag in one.tags), _with_tag(all_instances, tag), age
         )
 
     async def pick(
@@ -200,8 +200,8 @@ class Lookups:
         """Implement `AsyncClient.pick`. Instances in `without` are chosen only as a last resort."""
         found = await self.find(name, tag, max_age)
         if not found.healthy:
-            every = (await self.find(name, None, None)).all
-            raise NoInstance(name, every, f'the tag "{tag}"' if tag is not None else "")
+            all_instances = (await self.find(name, None, None)).all
+            raise NoInstance(name, all_instances, f'the tag "{tag}"' if tag is not None else "")
         calls = self._watched[name].calls
         candidates = calls.usable([one for one in found.healthy if one not in without] or found.healthy)
         near = [one for one in candidates if prefer.items() <= one.meta.items()] if prefer else candidates
@@ -211,14 +211,14 @@ class Lookups:
         """Return the call statistics of a service that has been looked up."""
         return self._watched[name].calls
 
-    def _begin(self, name: str) -> _Watched:
+    def _begin(self, name: str) -> _WatchedService:
         request = RegistryRequest("GET", f"/v1/health/service/{name}", {"dc": self._dc})
-        watched = _Watched(request, Calls(self._clock))
+        watched = _WatchedService(request, Calls(self._clock))
         watched.task = asyncio.create_task(self._follow(name, watched), name=f"raftreg: {name}")
         self._watched[name] = watched
         return watched
 
-    async def _follow(self, name: str, watched: _Watched) -> None:
+    async def _follow(self, name: str, watched: _WatchedService) -> None:
         """Update the cache until the service is idle. During an outage the last result stays indefinitely."""
         last = b""
         watched.used_at = self._clock.now()
@@ -246,14 +246,14 @@ class Lookups:
         age_ms = reply.headers.get("X-Consul-LastContact", "") if self._dc else ""
         return self._clock.now() - (int(age_ms) / 1000 if age_ms.isdigit() else 0.0)
 
-    def _age(self, watched: _Watched) -> float:
+    def _age(self, watched: _WatchedService) -> float:
         return max(0.0, self._clock.now() - watched.confirmed_at)
 
-    async def _first_result(self, name: str, watched: _Watched) -> None:
-        """Wait for the first response, falling back to the disk cache after _DISK_S."""
+    async def _first_result(self, name: str, watched: _WatchedService) -> None:
+        """Wait for the first response, falling back to the disk cache after _DISK_FALLBACK_S."""
         if self._disk_cache.is_used:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(watched.changed.wait(), _DISK_S)
+                await asyncio.wait_for(watched.changed.wait(), _DISK_FALLBACK_S)
             stored = await self._disk_cache.load(self._cache_key(name)) if watched.all is None else None
             if stored is not None and watched.all is None:
                 body, age = stored
@@ -265,7 +265,7 @@ class Lookups:
             tries = tuple(watched.asked.tries.values())
             raise watched.refusal or Unavailable(f"lookup of {name}", self._timeout_s, tries)
 
-    async def _refresh(self, watched: _Watched) -> None:
+    async def _refresh(self, watched: _WatchedService) -> None:
         """Query a node now. Raises Unavailable immediately if the watch has just failed on every node."""
         tries = tuple(watched.asked.tries.values())
         if len(tries) == self._requests.nodes.count:
@@ -282,7 +282,7 @@ def _with_tag(instances: Iterable[ServiceInstance], tag: str) -> tuple[ServiceIn
 # --- Call outcomes, so that a dead instance is avoided before the registry notices
 
 _TRIES_MAX: Final = 4  # instances tried per request
-_SAFE: Final = frozenset({"GET", "HEAD", "OPTIONS"})
+_SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _FAILED: Final = frozenset({502, 503, 504})  # returned by proxies and by servers that are shutting down
 _READ_MAX: Final = 1 << 20  # responses up to this size are read before they count as successful
 _CONNECT_S: Final = 1.0
@@ -320,7 +320,7 @@ def http_session(lookups: Lookups, service: str, choose: Choose) -> aiohttp.Clie
     async def send(request: ClientRequest, handler: ClientHandlerType) -> ClientResponse:
         """Send a request to an instance, and retry on another one if that is safe."""
         failed: tuple[ServiceInstance, ...] = ()
-        is_safe = request.method in _SAFE
+        is_safe = request.method in _SAFE_METHODS
         while True:
             instance = await choose(failed)
             calls = lookups.calls(service)

@@ -19,7 +19,7 @@ THIS_MACHINE: Final = "127.0.0.1"
 DEFAULT_PORT: Final = 8500
 HTTPS_PORT: Final = 8501
 _PORTS: Final = {"": 0, "http": 80, "https": 443}  # by scheme
-_SWITCHES: Final = {"true": True, "1": True, "false": False, "0": False}
+_BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 # In the order in which `client_tls` takes them.
 TLS_VARIABLES: Final = ("CACERT", "CAPATH", "CLIENT_CERT", "CLIENT_KEY", "TLS_SERVER_NAME")
 
@@ -31,22 +31,22 @@ def find_variable(name: str, environ: Mapping[str, str]) -> str | None:
 
 def wants_https(environ: Mapping[str, str]) -> bool:
     """Return whether HTTP_SSL forces HTTPS for all addresses."""
-    return _switch("HTTP_SSL", environ, default=False)
+    return _env_bool("HTTP_SSL", environ, default=False)
 
 
 def tls_from(environ: Mapping[str, str], given: Mapping[str, str] | None = None) -> ClientTls:
     """Build the TLS settings from the environment, overridden by `given`. Raises ConfigError."""
     files = [(given or {}).get(name) or find_variable(name, environ) for name in TLS_VARIABLES]
-    return client_tls(*files, verify=_switch("HTTP_SSL_VERIFY", environ, default=True))
+    return client_tls(*files, verify=_env_bool("HTTP_SSL_VERIFY", environ, default=True))
 
 
-def _switch(name: str, environ: Mapping[str, str], *, default: bool) -> bool:
+def _env_bool(name: str, environ: Mapping[str, str], *, default: bool) -> bool:
     text = find_variable(name, environ)
     if text is None:
         return default
-    if text.lower() not in _SWITCHES:
+    if text.lower() not in _BOOLEANS:
         raise ConfigError(f'{name}: "{text}" is neither true nor false')
-    return _SWITCHES[text.lower()]
+    return _BOOLEANS[text.lower()]
 
 
 def parse_node(text: str, *, is_https: bool = False) -> Address:
@@ -75,7 +75,7 @@ def parse_node(text: str, *, is_https: bool = False) -> Address:
 
 # --- Precedence of arguments and environment variables
 
-_TOKENS: Final = ("RAFTREG_HTTP_TOKEN", "CONSUL_HTTP_TOKEN")
+_TOKEN_VARS: Final = ("RAFTREG_HTTP_TOKEN", "CONSUL_HTTP_TOKEN")
 
 
 def node_urls(
@@ -113,7 +113,7 @@ def token_place(environ: Mapping[str, str], file: str | None = None) -> tuple[st
     """Return (file name, variable name) for the source of the token. At most one is not empty."""
     if file:
         return file, ""
-    for variable in _TOKENS:
+    for variable in _TOKEN_VARS:
         # The file takes precedence, as in the `consul` CLI.
         if name := environ.get(f"{variable}_FILE"):
             return name, ""

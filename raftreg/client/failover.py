@@ -16,8 +16,8 @@ from raftreg.formats.addresses import Address, parse_address
 
 # --- Node order: stay with a node while it works, and back off from those that fail
 
-_SKIPPED_S: Final = 1.0  # backoff after the first failure; doubles with each further one
-_SKIPPED_MAX_S: Final = 30.0
+_BACKOFF_S: Final = 1.0  # backoff after the first failure; doubles with each further one
+_BACKOFF_MAX_S: Final = 30.0
 
 
 @dataclass(slots=True, eq=False)
@@ -63,8 +63,8 @@ class KnownNodes:
     def failed(self, node: KnownNode) -> None:
         """Back off from the node exponentially."""
         node.failures += 1
-        skipped_s = min(_SKIPPED_S * 2 ** min(node.failures - 1, 10), _SKIPPED_MAX_S)
-        node.skipped_until = self._clock.now() + skipped_s * self._clock.uniform(0.8, 1.0)
+        backoff_s = min(_BACKOFF_S * 2 ** min(node.failures - 1, 10), _BACKOFF_MAX_S)
+        node.skipped_until = self._clock.now() + backoff_s * self._clock.uniform(0.8, 1.0)
 
 
 HEDGE_S: Final = 0.25
@@ -76,7 +76,7 @@ _PAUSE_S: Final = 0.05  # initial backoff after all nodes have failed
 _PAUSE_MAX_S: Final = 0.8
 # Error bodies after which another node should be tried.
 _NO_LEADER: Final = b"No cluster leader"
-_UNCERTAIN: Final = b"rpc error: outcome unknown"
+_OUTCOME_UNKNOWN: Final = b"rpc error: outcome unknown"
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,7 +230,7 @@ class Sender(ABC, Generic[A]):
                     self._give_up(asked, timeout_s, running)
                 # Every node has now been tried. Jitter keeps clients from retrying in lockstep.
                 until = min(deadline, self.clock.now() + pause_s * self.clock.uniform(0.5, 1.0))
-                reply = await self._first(running, asked, until, continues=True)
+                reply = await self._first(running, asked, until, ignore_failures=True)
                 if reply is not None:
                     return reply
                 if self.clock.now() >= deadline:
@@ -253,9 +253,14 @@ class Sender(ABC, Generic[A]):
         return None
 
     async def _first(
-        self, running: dict[A, KnownNode], request: RegistryRequest, until: float, *, continues: bool = False
+        self,
+        running: dict[A, KnownNode],
+        request: RegistryRequest,
+        until: float,
+        *,
+        ignore_failures: bool = False,
     ) -> Reply | None:
-        """Return the first response, or None at `until`. Without `continues`, also None once an attempt fails."""
+        """Return the first response, or None at `until`. Without `ignore_failures`, also None once an attempt fails."""
         while (left_s := until - self.clock.now()) > 0:
             if not running:
                 await self._pause(left_s)
@@ -274,7 +279,7 @@ class Sender(ABC, Generic[A]):
                 request.tries[node.url] = Try(node.url, result.why)
                 request.may_have_happened |= not result.is_definite
                 request.last_choice = result.reply or request.last_choice
-            if done and not continues:
+            if done and not ignore_failures:
                 return None
         return None
 
@@ -321,6 +326,6 @@ def find_failure(reply: Reply, asked: RegistryRequest) -> NodeFailure | None:
     text = reply.body[:200].decode("utf-8", "replace").strip().partition("\n")[0]
     if reply.status in (429, 503) or _NO_LEADER in reply.body:
         return NodeFailure(f"returned {reply.status}: {text}", is_definite=True, reply=reply)
-    if reply.status in (502, 504) or reply.body.startswith(_UNCERTAIN):
+    if reply.status in (502, 504) or reply.body.startswith(_OUTCOME_UNKNOWN):
         return NodeFailure(f"returned {reply.status}: {text}", is_definite=False, reply=reply)
     return None

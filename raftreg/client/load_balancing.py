@@ -14,7 +14,7 @@ from raftreg.clock import Clock
 _FAILURES_MAX: Final = 5  # consecutive failures that eject an instance
 _EJECTION_S: Final = 30.0  # first ejection time; doubles on each repeat
 _EJECTION_MAX_S: Final = 600.0
-_RECENT: Final = 0.3  # the weight of the newest call in the average latency
+_EWMA_WEIGHT: Final = 0.3  # the weight of the newest call in the average latency
 
 Place = tuple[str, str, int]
 
@@ -62,7 +62,7 @@ class Calls:
             return
         if succeeded:
             took_s = self.clock.now() - began
-            seen.latency_s += (took_s - seen.latency_s) * (_RECENT if seen.latency_s else 1.0)
+            seen.latency_s += (took_s - seen.latency_s) * (_EWMA_WEIGHT if seen.latency_s else 1.0)
             seen.failures = seen.outs = 0
             return
         seen.failures += 1
@@ -74,11 +74,11 @@ class Calls:
     def usable(self, instances: Sequence[ServiceInstance]) -> Sequence[ServiceInstance]:
         """Return the instances that are not ejected. At most half of them are left out."""
         now = self.clock.now()
-        out = [one for one in instances if self._ejected_until(one) > now]
-        if not out:
+        ejected = [one for one in instances if self._ejected_until(one) > now]
+        if not ejected:
             return instances
         # Readmit first those whose ejection ends soonest.
-        avoided = sorted(out, key=self._ejected_until, reverse=True)[: len(instances) // 2]
+        avoided = sorted(ejected, key=self._ejected_until, reverse=True)[: len(instances) // 2]
         return [one for one in instances if one not in avoided]
 
     def keep_only(self, instances: Sequence[ServiceInstance]) -> None:

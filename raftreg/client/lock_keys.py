@@ -11,7 +11,7 @@ from raftreg.model.keys import LOCK_FLAG as LOCK_FLAG
 from raftreg.model.keys import SEMAPHORE_FLAG as SEMAPHORE_FLAG
 
 RENEWALS_PER_TTL: Final = 4
-VALID_PART: Final = 0.9  # of the TTL; the rest allows for clock drift and for the holder to stop
+VALID_TTL_RATIO: Final = 0.9  # of the TTL; the rest allows for clock drift and for the holder to stop
 RETRY_S: Final = 0.5  # after a failed renewal or read
 WATCH_S: Final = 2.0  # short, so that a hung node is noticed quickly
 WATCH_TIMEOUT_S: Final = 3.0

@@ -19,7 +19,7 @@ from raftreg.client.lock_keys import (
     RENEWALS_PER_TTL,
     RETRY_S,
     SEMAPHORE_FLAG,
-    VALID_PART,
+    VALID_TTL_RATIO,
     WATCH_S,
     WATCH_TIMEOUT_S,
     acquire_error,
@@ -48,8 +48,8 @@ class Lock:
         self._session = ""
         self._token: int | None = None
         self._valid_until = 0.0
-        self._renewing: asyncio.Task[None] | None = None
-        self._watching: asyncio.Task[None] | None = None
+        self._renew_task: asyncio.Task[None] | None = None
+        self._watch_task: asyncio.Task[None] | None = None
         self._body: asyncio.Task[object] | None = None
         self._cancellations = 0
         self._cancelled = False  # whether this lock cancelled the body
@@ -82,7 +82,9 @@ class Lock:
             raise
         self._body, self._cancelled = asyncio.current_task(), False
         self._cancellations = self._body.cancelling() if self._body is not None else 0
-        self._watching = asyncio.create_task(self._watch(self._token or 0), name=f"raftreg: watch {self.key}")
+        self._watch_task = asyncio.create_task(
+            self._watch(self._token or 0), name=f"raftreg: watch {self.key}"
+        )
         return self
 
     async def __aexit__(
@@ -93,11 +95,11 @@ class Lock:
             await self._end()
             return
         self._stop_tasks()
-        is_ours = self._cancelled and isinstance(error, asyncio.CancelledError)
+        is_own_cancel = self._cancelled and isinstance(error, asyncio.CancelledError)
         if self._cancelled and self._body is not None:
             # As in asyncio.timeout: an outside cancellation must still propagate.
-            is_ours = self._body.uncancel() <= self._cancellations and is_ours
-        if error is None or is_ours:
+            is_own_cancel = self._body.uncancel() <= self._cancellations and is_own_cancel
+        if error is None or is_own_cancel:
             raise LockLost(self.key) from error
 
     async def _acquire_within(self, wait_s: float) -> None:
@@ -165,17 +167,17 @@ class Lock:
         request = RegistryRequest("PUT", "/v1/session/create", body=json.dumps(body).encode())
         reply = await self._requests.send(request, self._timeout_s)
         self._session = str(reply.json()["ID"])
-        self._valid_until = sent_at + self._ttl_s * VALID_PART
-        if self._renewing is not None:
-            self._renewing.cancel()
-        self._renewing = asyncio.create_task(self._renew(), name=f"raftreg: lock {self.key}")
+        self._valid_until = sent_at + self._ttl_s * VALID_TTL_RATIO
+        if self._renew_task is not None:
+            self._renew_task.cancel()
+        self._renew_task = asyncio.create_task(self._renew(), name=f"raftreg: lock {self.key}")
 
     async def _renew(self) -> None:
         """Renew the session until it is lost. Then cancel the body."""
         request = RegistryRequest("PUT", f"/v1/session/renew/{self._session}", accept=(200, 404))
         interval_s = self._ttl_s / RENEWALS_PER_TTL
         while (left_s := self._valid_until - self._clock.now()) > 0:
-            due_s = left_s - self._ttl_s * VALID_PART + interval_s
+            due_s = left_s - self._ttl_s * VALID_TTL_RATIO + interval_s
             await asyncio.sleep(min(left_s, max(RETRY_S, due_s)))
             sent_at = self._clock.now()
             if sent_at >= self._valid_until:
@@ -190,13 +192,13 @@ class Lock:
                 continue
             if reply.status == 404:
                 break
-            self._valid_until = sent_at + self._ttl_s * VALID_PART
+            self._valid_until = sent_at + self._ttl_s * VALID_TTL_RATIO
         self._mark_lost()
 
     async def _watch(self, index: int) -> None:
         """Watch the key, and cancel the body if the session loses it or it cannot be read for a TTL."""
         seen_at = self._clock.now()
-        while (began := self._clock.now()) < seen_at + self._ttl_s * VALID_PART:
+        while (began := self._clock.now()) < seen_at + self._ttl_s * VALID_TTL_RATIO:
             request, previous = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404)), index
             try:
                 async with asyncio.timeout(WATCH_TIMEOUT_S):
@@ -220,7 +222,7 @@ class Lock:
             self._body.cancel()
 
     def _stop_tasks(self) -> None:
-        for task in (self._renewing, self._watching):
+        for task in (self._renew_task, self._watch_task):
             if task is not None:
                 task.cancel()
 

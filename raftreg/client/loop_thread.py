@@ -72,16 +72,16 @@ class LoopThread:
 
         The sockets and the selector are shared with the parent, so their descriptors are redirected to /dev/null.
         """
-        nothing = os.open(os.devnull, os.O_RDWR)
+        devnull = os.open(os.devnull, os.O_RDWR)
         own = [self._selector.fileno()] if hasattr(self._selector, "fileno") else []
         for number in [key.fd for key in self._selector.get_map().values()] + own:
-            os.dup2(nothing, number, inheritable=False)
-        os.close(nothing)
+            os.dup2(devnull, number, inheritable=False)
+        os.close(devnull)
         for task in asyncio.all_tasks(self._loop):
             task._log_destroy_pending = False  # type: ignore[attr-defined]  # as asyncio does for tasks that it drops
 
 
-class _Calling(threading.local):
+class _CallerState(threading.local):
     is_here = False  # whether this thread is running a coroutine outside the event loop
 
 
@@ -92,17 +92,17 @@ class _Pause:
         yield
 
 
-_calling = _Calling()
+_caller_state = _CallerState()
 
 
 async def on_loop() -> None:
     """Move a coroutine that `called_here` started to the event loop. Otherwise do nothing."""
-    if _calling.is_here:
+    if _caller_state.is_here:
         await _Pause()
 
 
 _shared_thread: LoopThread | None = None
-_abandoned: list[LoopThread] = []  # prevents finalization of the parent's loop in a child
+_inherited_loops: list[LoopThread] = []  # prevents finalization of the parent's loop in a child
 _lock = threading.Lock()
 
 
@@ -131,7 +131,7 @@ def _after_in_child() -> None:
     global _shared_thread
     if _shared_thread is not None:
         _shared_thread.abandon()
-        _abandoned.append(_shared_thread)
+        _inherited_loops.append(_shared_thread)
         _shared_thread = None
     _lock.release()
 

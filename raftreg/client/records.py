@@ -136,11 +136,11 @@ def _instance(row: dict[str, Any]) -> ServiceInstance:
         meta=dict(service.get("Meta") or {}),
         weight=int(weights.get("Passing", 1)),
         status=status,
-        why=_why(checks),
+        why=_failure_summary(checks),
     )
 
 
-def _why(checks: list[dict[str, Any]]) -> str:
+def _failure_summary(checks: list[dict[str, Any]]) -> str:
     """Summarize the failing checks in one line."""
     parts = []
     for check in checks:

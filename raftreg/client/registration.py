@@ -75,10 +75,10 @@ class GracefulShutdown:
             return
         loop = asyncio._get_running_loop()
         for number in _SIGNALS:
-            handler, of_loop = signal.getsignal(number), _loop_handler(loop, number)
-            if of_loop is not None and loop is not None:
-                if of_loop._callback != self._on_signal:
-                    self._previous_handlers[number] = loop, of_loop
+            handler, loop_handler = signal.getsignal(number), _loop_handler(loop, number)
+            if loop_handler is not None and loop is not None:
+                if loop_handler._callback != self._on_signal:
+                    self._previous_handlers[number] = loop, loop_handler
                     loop.add_signal_handler(number, self._on_signal, number)
             elif handler not in (*_DEFAULT_HANDLERS, self._on_signal) and (
                 _is_replaceable(handler, loop) or (without_handler and _is_unhandled(number))
@@ -156,11 +156,11 @@ os.register_at_fork(after_in_child=stopping.forget)
 
 _BEATS_PER_TTL: Final = 3
 _POLL_S: Final = 0.05  # poll interval while the port is not yet listening
-_STARTS_S: Final = 5.0  # warn if the port is not listening after this long
+_STARTUP_WAIT_S: Final = 5.0  # warn if the port is not listening after this long
 _RETRY_S: Final = 1.0  # after a registration that failed
-_LEAVE_S: Final = 2.0  # timeout for deregistration; after that the TTL expires
-_BEGINS_S: Final = 30.0  # TTL while a replacement worker loads; the server queues connections meanwhile
-_LOST: Final = "1m"  # An instance without heartbeats is removed after this time.
+_DEREGISTER_S: Final = 2.0  # timeout for deregistration; after that the TTL expires
+_STARTUP_TTL_S: Final = 30.0  # TTL while a replacement worker loads; the server queues connections meanwhile
+_DEREGISTER_AFTER: Final = "1m"  # An instance without heartbeats is removed after this time.
 _LOOPBACK: Final = "127.0.0.1"
 
 
@@ -210,28 +210,28 @@ class RegisteredProgram:
         self, requests: Requests, what: InstanceSpec, timeout_s: float, worker: WorkerGroup | None = None
     ) -> None:
         """A `worker` exits after its server has closed the port, unless a signal arrives first."""
-        self._requests, self._what, self._timeout_s, self._worker = requests, what, timeout_s, worker
+        self._requests, self._spec, self._timeout_s, self._worker = requests, what, timeout_s, worker
         self._finished = asyncio.Event()
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[bool] | None = None
         self._address = what.address
-        self._may_be_there = False
+        self._maybe_registered = False
         self.registered = False
 
     @property
     def id(self) -> str | None:
         """The instance ID, which is stable across restarts. None until the address is known."""
-        return None if self._address is None else f"{self._what.service}-{self._address}-{self._what.port}"
+        return None if self._address is None else f"{self._spec.service}-{self._address}-{self._spec.port}"
 
     async def __aenter__(self) -> Self:
-        if self._what.required:
+        if self._spec.required:
             await self._requests.send(RegistryRequest("GET", "/v1/status/leader"), self._timeout_s)
         self.loop = asyncio.get_running_loop()
         stopping.add(self)
         if self._worker is not None:
             stopping.come_first()  # servers install their signal handlers before they run start-up hooks
         self._heartbeat_task = asyncio.create_task(
-            self._keep(), name=f"raftreg: {self._what.service} is registered"
+            self._keep(), name=f"raftreg: {self._spec.service} is registered"
         )
         return self
 
@@ -250,18 +250,18 @@ class RegisteredProgram:
             self._leaving = asyncio.create_task(self._deregister(told), name=f"raftreg: {self.id} ends")
         was_registered = await asyncio.shield(self._leaving)
         if is_first and was_registered and (told or self._worker is None):
-            await asyncio.sleep(self._what.drain)
+            await asyncio.sleep(self._spec.drain)
 
     async def _deregister(self, is_explicit: bool) -> bool:
         """Deregister unless other workers remain. Return whether the instance was registered."""
         self._finished.set()
         if self._heartbeat_task is not None:
             # Let a pending registration finish, or it could arrive after the deregistration.
-            await asyncio.wait({self._heartbeat_task}, timeout=_LEAVE_S)
+            await asyncio.wait({self._heartbeat_task}, timeout=_DEREGISTER_S)
             self._heartbeat_task.cancel()
         was_registered, self.registered = self.registered, False
         try:
-            if self.id is None or not (self._may_be_there or self._worker):
+            if self.id is None or not (self._maybe_registered or self._worker):
                 return False  # Another worker may have registered the instance.
             # A worker that exits before registering was signalled before our handler was installed.
             is_explicit = is_explicit or not was_registered
@@ -270,9 +270,9 @@ class RegisteredProgram:
                 left = await self._worker.leave(told=is_explicit)
             if left is AfterWorkerExit.NOTHING:
                 request = RegistryRequest("PUT", f"/v1/agent/service/deregister/{self.id}", accept=(200, 404))
-                await self._requests.send(request, _LEAVE_S)
+                await self._requests.send(request, _DEREGISTER_S)
             elif left is AfterWorkerExit.A_GAP:
-                await self._register(max(self._what.ttl, _BEGINS_S))
+                await self._register(max(self._spec.ttl, _STARTUP_TTL_S))
         except RaftregError as failure:
             log.warning("cannot deregister %s, so it expires with its TTL: %s", self.id, failure)
         finally:
@@ -291,13 +291,13 @@ class RegisteredProgram:
                     if self._finished.is_set():
                         return
                     stopping.come_first()  # a listening server has installed its signal handlers
-                    await self._register(self._what.ttl)
+                    await self._register(self._spec.ttl)
                 else:
                     await self._beat()
                 if self.registered:
-                    pause_s = self._what.ttl / _BEATS_PER_TTL
+                    pause_s = self._spec.ttl / _BEATS_PER_TTL
             except RaftregError as failure:
-                log.warning("%s: %s", self.id or self._what.service, failure)
+                log.warning("%s: %s", self.id or self._spec.service, failure)
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(
                     self._finished.wait(), pause_s * self._requests.clock.uniform(0.8, 1.0)
@@ -312,22 +312,22 @@ class RegisteredProgram:
 
     async def _until_listening(self) -> None:
         """Return once the port accepts connections, because frameworks run their start-up hooks before they listen."""
-        warn_at = self._requests.clock.now() + _STARTS_S
+        warn_at = self._requests.clock.now() + _STARTUP_WAIT_S
         while not self._finished.is_set():
             if self._requests.clock.now() > warn_at:
                 warn_at = math.inf
-                service, port = self._what.service, self._what.port
+                service, port = self._spec.service, self._spec.port
                 log.warning("%s is not registered yet: nothing listens on its port %d", service, port)
             for host in dict.fromkeys((self._address, _LOOPBACK)):
                 with contextlib.suppress(OSError, TimeoutError):
                     async with asyncio.timeout(1.0):
-                        _, writer = await asyncio.open_connection(host, self._what.port)
+                        _, writer = await asyncio.open_connection(host, self._spec.port)
                     writer.close()
                     return
             await asyncio.sleep(_POLL_S)
 
     async def _register(self, ttl_s: float) -> None:
-        self._may_be_there = True
+        self._maybe_registered = True
         body = json.dumps(self._definition(ttl_s)).encode()
         request = RegistryRequest("PUT", "/v1/agent/service/register", body=body)
         await self._requests.send(request, self._timeout_s)
@@ -337,7 +337,7 @@ class RegisteredProgram:
 
     async def _beat(self) -> None:
         """Renew the TTL. A rejection triggers a new registration; an unreachable node does not."""
-        beat_s = min(self._timeout_s, self._what.ttl / _BEATS_PER_TTL)
+        beat_s = min(self._timeout_s, self._spec.ttl / _BEATS_PER_TTL)
         try:
             reply = await self._requests.send(
                 RegistryRequest("PUT", f"/v1/agent/check/pass/service:{self.id}", accept=(200, 404)), beat_s
@@ -350,13 +350,13 @@ class RegisteredProgram:
             self.registered = False
 
     def _definition(self, ttl_s: float) -> dict[str, Any]:
-        what = self._what
+        what = self._spec
         check = {
             "CheckID": f"service:{self.id}",
             "Name": "heartbeat",
             "TTL": f"{ttl_s:g}s",
             "Status": "passing",
-            "DeregisterCriticalServiceAfter": _LOST,
+            "DeregisterCriticalServiceAfter": _DEREGISTER_AFTER,
         }
         return {
             "Name": what.service,

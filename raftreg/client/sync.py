@@ -12,7 +12,7 @@ from raftreg.client.discovery import HttpSession
 from raftreg.client.failover import Stats
 from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.load_balancing import Picker, round_robin
-from raftreg.client.loop_thread import LoopThread, _calling, shared_loop_thread
+from raftreg.client.loop_thread import LoopThread, _caller_state, shared_loop_thread
 
 T = TypeVar("T")
 
@@ -52,13 +52,13 @@ def called_here(
     @functools.wraps(function)
     def call(self: Blocking, /, *arguments: P.args, **named: P.kwargs) -> T:
         coroutine = function(self._wrapped(), *arguments, **named)
-        _calling.is_here = True
+        _caller_state.is_here = True
         try:
             coroutine.send(None)
         except StopIteration as result:
             return result.value  # type: ignore[no-any-return]
         finally:
-            _calling.is_here = False
+            _caller_state.is_here = False
         return shared_loop_thread().run(coroutine)
 
     return call

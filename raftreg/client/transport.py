@@ -77,7 +77,7 @@ class Requests(Sender[ProgramAttempt]):
         """
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_S, sock_read=silent_s)
         async with self._open_session().get(
-            self._url(node, asked), headers=self._credentials(), timeout=timeout, **self._trust(node)
+            self._url(node, asked), headers=self._credentials(), timeout=timeout, **self._tls_arguments(node)
         ) as response:
             if response.status not in (200, 410):
                 reply = Reply(response.status, response.headers, await response.read(), node.url)
@@ -124,7 +124,7 @@ class Requests(Sender[ProgramAttempt]):
                 data=request.body or None,
                 headers=named,
                 allow_redirects=False,
-                **self._trust(node),
+                **self._tls_arguments(node),
             ) as response:
                 reply = Reply(response.status, response.headers, await response.read(), node.url)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
@@ -140,7 +140,7 @@ class Requests(Sender[ProgramAttempt]):
     def _url(node: KnownNode, request: RegistryRequest) -> URL:
         return URL(node.url + request_target(request.path, request.parameters), encoded=True)
 
-    def _trust(self, node: KnownNode) -> dict[str, Any]:
+    def _tls_arguments(self, node: KnownNode) -> dict[str, Any]:
         """Return aiohttp's TLS arguments for the node."""
         if not node.url.startswith("https:"):
             return {}
@@ -158,7 +158,7 @@ class Requests(Sender[ProgramAttempt]):
 
 
 def _tls_reason(error: ssl.SSLError) -> str:
-    return f"has no TLS connection: {why_refused(error, by_variables=True)}"
+    return f"has no TLS connection: {why_refused(error, use_env_names=True)}"
 
 
 def _reason(error: Exception) -> str:
@@ -178,8 +178,8 @@ def _reason(error: Exception) -> str:
 # --- Watches, which survive failovers and even a replaced cluster
 
 _NEW_CLUSTER_S: Final = 10.0  # grace period for services to re-register in a cluster that lost its data
-_REFUSED_S: Final = 2.0  # before retrying a rejected read
-_AT_ONCE_S: Final = 1.0  # a stopping node returns unchanged results immediately; do not spin
+_REJECT_RETRY_S: Final = 2.0  # before retrying a rejected read
+_POLL_MIN_S: Final = 1.0  # a stopping node returns unchanged results immediately; do not spin
 
 
 async def follow(
@@ -192,24 +192,24 @@ async def follow(
     """
     clock = requests.clock
     index = accepted = 0
-    back_since: float | None = None
+    regressed_at: float | None = None
     while True:
         began = clock.now()
-        wait_s = WAIT_S if back_since is None else max(0.1, back_since + _NEW_CLUSTER_S - began)
+        wait_s = WAIT_S if regressed_at is None else max(0.1, regressed_at + _NEW_CLUSTER_S - began)
         try:
             reply = await requests.watch(asked, index, wait_s)
         except RaftregError as refusal:
             refused(refusal)
-            await asyncio.sleep(_REFUSED_S * clock.uniform(0.5, 1.0))
+            await asyncio.sleep(_REJECT_RETRY_S * clock.uniform(0.5, 1.0))
             continue
         is_same, index = reply.index == index, reply.index
         # The index of all datacenters is a sum, which decreases when a link fails.
         if index < accepted and asked.parameters.get("dc") != "*":
             # Other indexes never decrease, so this is a different cluster.
-            back_since = clock.now() if back_since is None else back_since
-            if clock.now() - back_since < _NEW_CLUSTER_S:
+            regressed_at = clock.now() if regressed_at is None else regressed_at
+            if clock.now() - regressed_at < _NEW_CLUSTER_S:
                 continue
-        back_since, accepted = None, index
+        regressed_at, accepted = None, index
         yield reply
-        if is_same and clock.now() - began < _AT_ONCE_S:
+        if is_same and clock.now() - began < _POLL_MIN_S:
             await asyncio.sleep(clock.uniform(0.1, 0.5))

@@ -195,7 +195,7 @@ def _agent_config(values: SettingValues, warnings: list[str]) -> Config:
         data_dir=data_dir,
         peers=peers,
         cluster_keys=cluster_keys,
-        reached_at=peers.get(node) or _reached_at(values, raft),
+        reached_at=peers.get(node) or _advertise_address(values, raft),
         join=values.optional("join", tuple) or tuple(() if peers else named.values()),
     )
 
@@ -217,7 +217,7 @@ def _peers(values: SettingValues, node: str, peers: dict[str, Address]) -> dict[
     return peers
 
 
-def _reached_at(values: SettingValues, raft: Address) -> Address:
+def _advertise_address(values: SettingValues, raft: Address) -> Address:
     """Return the address by which other nodes reach a node that is not in `peers`."""
     host = values.optional("advertise", str)
     if host is None and raft.is_everywhere:

@@ -93,9 +93,9 @@ def parse_cluster_key(text: str, where: str = "") -> bytes:
 def parse_cluster_keys(text: str) -> tuple[bytes, ...]:
     """Decode one key per line, ignoring blank lines and `#` comments."""
     lines = enumerate((line.partition("#")[0].strip() for line in text.splitlines()), 1)
-    filled = [(number, line) for number, line in lines if line] or [(1, "")]
-    wheres = [f" in line {number}" if len(filled) > 1 else "" for number, _ in filled]
-    keys = [parse_cluster_key(line, where) for (_, line), where in zip(filled, wheres, strict=True)]
+    key_lines = [(number, line) for number, line in lines if line] or [(1, "")]
+    line_hints = [f" in line {number}" if len(key_lines) > 1 else "" for number, _ in key_lines]
+    keys = [parse_cluster_key(line, where) for (_, line), where in zip(key_lines, line_hints, strict=True)]
     return tuple(dict.fromkeys(keys))
 
 

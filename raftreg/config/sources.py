@@ -177,7 +177,7 @@ def read_secret(
     kind: type[T],
     parse: Callable[[str], T],
     warnings: list[str],
-    maker: str,
+    create_command: str,
 ) -> T | None:
     """Return a secret from the environment, or from the file that the setting `NAME-file` names."""
     secret, what = values.optional(name, kind), name.replace("-", " ")
@@ -192,11 +192,11 @@ def read_secret(
         warn_if_readable(what, path, warnings)
     except OSError as error:
         raise ConfigError(
-            f"{source}: {path} cannot be read: {error.strerror} ({maker} {path} makes one)"
+            f"{source}: {path} cannot be read: {error.strerror} ({create_command} {path} makes one)"
         ) from None
     except ValueError as error:
         raise ConfigError(
-            f"{source}: {path} {error}, or make a new {what} with {maker.rstrip(' >')}"
+            f"{source}: {path} {error}, or make a new {what} with {create_command.rstrip(' >')}"
         ) from None
     try:
         return parse(text)

@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 TOLERANCE_S: Final = 5.0
 # Two clocks cannot outvote each other. If they differ by more than this, they confirm nothing.
 DISAGREEMENT_S: Final = 30.0
-_UNCONFIRMED: Final = (
+_NO_TIME_ERROR: Final = (
     "this node cannot tell the time, because no majority of the voters agrees on it: try again, "
     "or compare the clocks with raftreg doctor"
 )
@@ -54,13 +54,13 @@ class ClusterClock:
             return own
         if not self.is_confirmed:
             return self._estimate(own)
-        agreed = self._origin + self.now()
-        return own if -TOLERANCE_S <= own - agreed <= TOLERANCE_S else agreed
+        cluster_time = self._origin + self.now()
+        return own if -TOLERANCE_S <= own - cluster_time <= TOLERANCE_S else cluster_time
 
     def confirmed_wall(self) -> float:
         """Return `wall` for a decision that is stored. Raises Refused (503) while the time is only an estimate."""
         if not self.is_confirmed:
-            raise Refused(503, _UNCONFIRMED)
+            raise Refused(503, _NO_TIME_ERROR)
         return self.wall()
 
     def earliest_wall(self) -> float:

@@ -21,7 +21,7 @@ REGULAR = b"\x00"  # pysyncobj's type byte of an entry that is applied
 NO_OP = b"\x01"  # pysyncobj's type byte of a new leader's no-op entry
 APP = REGULAR + b"\x00"  # prefix of an entry for the state machine
 CONFIG = REGULAR + b"\x01"  # prefix of an entry that holds the member set
-_PLAIN, _WITH_STANDBYS = 1, 2  # format versions; the second is written only if there are standbys
+_BASE_FORMAT, _STANDBYS_FORMAT = 1, 2  # format versions; the second is written only if there are standbys
 _CONFLICT = 409
 
 
@@ -75,9 +75,9 @@ class Members(FrozenStruct, frozen=True):
         """Return the log entry. The encoding is deterministic."""
         sets = [sorted(self.voters), sorted(self.learners), sorted(self.addresses)]
         if self.standbys:
-            body = [_WITH_STANDBYS, self.cluster_id, *sets, sorted(self.standbys)]
+            body = [_STANDBYS_FORMAT, self.cluster_id, *sets, sorted(self.standbys)]
         else:
-            body = [_PLAIN, self.cluster_id, *sets]
+            body = [_BASE_FORMAT, self.cluster_id, *sets]
         return CONFIG + bytes(msgpack.packb(body))
 
     @classmethod
@@ -92,15 +92,15 @@ class Members(FrozenStruct, frozen=True):
             version, *body = msgpack.unpackb(entry[2:])
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise ValueError(f"malformed member set: {error}") from error
-        if type(version) is not int or version < _PLAIN:
+        if type(version) is not int or version < _BASE_FORMAT:
             raise ValueError("malformed member set: no format version")
-        if version > _WITH_STANDBYS:
+        if version > _STANDBYS_FORMAT:
             raise NewerFormat(
-                f"a member set of format {version}; this release knows formats {_PLAIN} and {_WITH_STANDBYS}"
+                f"a member set of format {version}; this release knows formats {_BASE_FORMAT} and {_STANDBYS_FORMAT}"
             )
         try:
             cluster_id, voters, learners, addresses, *more = body
-            (standbys,) = more if version == _WITH_STANDBYS else ([], *more)
+            (standbys,) = more if version == _STANDBYS_FORMAT else ([], *more)
             pairs = tuple((str(member), str(address)) for member, address in addresses)
             return cls(str(cluster_id), frozenset(voters), frozenset(learners), pairs, frozenset(standbys))
         except (ValueError, TypeError) as error:
@@ -130,12 +130,12 @@ class Members(FrozenStruct, frozen=True):
             raise Refused(_CONFLICT, f"{old_id or 'nobody'} is not a member, so it cannot be removed")
         if self.voters == {old_id}:
             raise Refused(_CONFLICT, f"{old_id} is the last voter: add another node and promote it first")
-        gone, came = frozenset({old_id}), frozenset({new_id} - {""})
+        gone, added = frozenset({old_id}), frozenset({new_id} - {""})
         return replace(
             self,
             voters=self.voters - gone,
-            learners=self.learners - gone | came,
-            standbys=self.standbys - gone | (came if change.standby else frozenset()),
+            learners=self.learners - gone | added,
+            standbys=self.standbys - gone | (added if change.standby else frozenset()),
             addresses=tuple(pair for pair in self.addresses if pair[0] != old_id),
         )
 

@@ -9,7 +9,7 @@ from raftreg.errors import Fatal, NoLeader, NotLeader, Refused
 
 _TERM = 1
 _INCARNATION_BYTES = 16
-_ALONE = (
+_NO_PEERS_ERROR = (
     "an in-memory node cannot have peers: start `raftreg agent` with --data-dir for a cluster that can grow"
 )
 
@@ -80,16 +80,16 @@ class LocalConsensus:
         self._handler = handler
 
     async def change_members(self, change: MemberChange) -> int:
-        raise self._alone()
+        raise self._no_peers_error()
 
     async def transfer_leadership(self, to: str | None = None) -> str:
-        raise self._alone()
+        raise self._no_peers_error()
 
     def join(self, address: tuple[str, int]) -> None:
-        raise self._alone()
+        raise self._no_peers_error()
 
-    def _alone(self) -> Refused | NotLeader:
-        return Refused(409, _ALONE) if self._running else NotLeader("not started")
+    def _no_peers_error(self) -> Refused | NotLeader:
+        return Refused(409, _NO_PEERS_ERROR) if self._running else NotLeader("not started")
 
     def unapplied(self) -> Iterator[bytes]:
         return iter(())

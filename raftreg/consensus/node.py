@@ -71,7 +71,7 @@ class RaftNode:
         settings = self.settings
         self._loop = asyncio.get_running_loop()
         if self._has_no_peers() and is_unused(settings.data_dir, self._environment.disk):
-            raise StartRefused(self._no_cluster())
+            raise StartRefused(self._no_cluster_text())
         data_dir = self._data_dir = open_data_dir(
             settings.data_dir,
             settings.name,
@@ -88,14 +88,14 @@ class RaftNode:
             self.on_fatal,
             self._clocks,
         )
-        self.cluster_keys.plain_served = not data_dir.identity.encrypted
+        self.cluster_keys.allows_plaintext = not data_dir.identity.encrypted
         transport = self._environment.wires(
             self._peers, self.clock, settings.name, settings.listen, self.cluster_keys
         )
         if data_dir.identity.genesis is not None:
             self._begin(data_dir.identity.genesis)
         elif self._has_no_peers():
-            raise StartRefused(self._no_cluster())
+            raise StartRefused(self._no_cluster_text())
         self._transport = transport
         self._peers.take_aim()
         await self._transport.start()
@@ -105,7 +105,7 @@ class RaftNode:
     def _has_no_peers(self) -> bool:
         return not self.settings.peers and not self.settings.join
 
-    def _no_cluster(self) -> str:
+    def _no_cluster_text(self) -> str:
         return NO_CLUSTER.format(path=self.settings.data_dir, name=self.settings.name)
 
     async def stop(self) -> None:
@@ -151,14 +151,14 @@ class RaftNode:
         self.runner.calls.handler = self._handler
         self._data_dir.log_begins()
         self._peers.begun(self.runner)
-        self._end_plain()
+        self._disable_plaintext()
         self._measure_clocks()
 
     def _measure_clocks(self) -> None:
         self._clocks.measure()
         self._work_later(INTERVAL_S, self._measure_clocks)
 
-    def _adopt(self, genesis: bytes, made_here: bool) -> None:
+    def _adopt(self, genesis: bytes, created_locally: bool) -> None:
         """On first start, persist and forward the genesis entry, then reconnect with the new cluster id.
 
         The node that created the entry keeps its connections open, so that the entry is delivered.
@@ -179,7 +179,7 @@ class RaftNode:
         for member in connected:
             self._send(member, [m.GENESIS, genesis])
         self._begin(genesis)
-        if not made_here:
+        if not created_locally:
             for member in connected:
                 self._transport.reset(member)
 
@@ -209,16 +209,16 @@ class RaftNode:
         self._loop.call_later(seconds, lambda: None if self._stopping else self._run_or_exit(work))
 
     def _members_changed(self) -> None:
-        self._end_plain()
+        self._disable_plaintext()
         if self._peers is not None and self._peers.cluster_peers is not None and not self._stopping:
             self._peers.cluster_peers.changed()
 
-    def _end_plain(self) -> None:
+    def _disable_plaintext(self) -> None:
         """With a cluster key, permanently reject plaintext peers once all members support TLS."""
         keys, level = self.cluster_keys, self.machine.level()
-        if keys.accepted and keys.plain_served and not self._stopping and level >= ENCRYPTION:
+        if keys.accepted and keys.allows_plaintext and not self._stopping and level >= ENCRYPTION:
             assert self._data_dir is not None
-            keys.plain_served = False
+            keys.allows_plaintext = False
             self._data_dir.note_encrypted()
 
     def _addresses(self) -> dict[str, str]:
@@ -337,15 +337,15 @@ class RaftNode:
     def _member(self) -> RaftRunner:
         """Return the runner, for requests that only a leader serves."""
         if self.runner is None or self._stopping:
-            raise NotLeader(self._not_joined())
+            raise NotLeader(self._not_joined_text())
         return self.runner
 
     def _require_runner(self) -> RaftRunner:
         if self.runner is None or self._stopping:
-            raise NoLeader(self._not_joined())
+            raise NoLeader(self._not_joined_text())
         return self.runner
 
-    def _not_joined(self) -> str:
+    def _not_joined_text(self) -> str:
         if self._stopping or self._peers is None:
             return "this node is stopping" if self._stopping else "this node is starting"
         return f"this node has not joined its cluster yet: {self._peers.waiting}"

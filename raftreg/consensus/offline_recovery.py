@@ -135,7 +135,7 @@ class LockedDataDir:
         identity = self.identity
         assert identity.genesis is not None
         assert identity.cluster_id is not None
-        wal, raft = _raft_on(self.path, identity, machine, clock)
+        wal, raft = _open_raft(self.path, identity, machine, clock)
         try:
             journal = raft.member.log
             for data, index, _ in list(journal.entries):
@@ -195,7 +195,7 @@ class LockedDataDir:
         return members, self.path / previous
 
 
-def _raft_on(path: Path, identity: Identity, machine: StateMachine, clock: Clock) -> tuple[Wal, Raft]:
+def _open_raft(path: Path, identity: Identity, machine: StateMachine, clock: Clock) -> tuple[Wal, Raft]:
     """Recover a read-only `Raft` that has no connections."""
     disk = _ReadOnlyDisk()
     cluster_id, genesis = str(identity.cluster_id), identity.genesis or b""
@@ -205,10 +205,10 @@ def _raft_on(path: Path, identity: Identity, machine: StateMachine, clock: Clock
     def open_wal() -> Wal:
         return Wal(path / LOG_DIRECTORY, cluster_id, identity.member_id, disk=disk)
 
-    def raft_on(wal: Wal, records: Iterator[bytes], lost: Damaged | None) -> Raft:
+    def make_raft(wal: Wal, records: Iterator[bytes], lost: Damaged | None) -> Raft:
         return Raft(identity.member_id, genesis, wal, records, store, machine, callbacks, lost=lost)
 
-    return recover(open_wal, raft_on)
+    return recover(open_wal, make_raft)
 
 
 def _nothing() -> None:

@@ -77,7 +77,7 @@ class CatalogCopy:
             self.incoming, self._begin = State(), frame
             self.incoming.index = frame.index
             catalog = self.incoming.catalog
-            catalog.service_places = catalog.check_places = _UnusedIdIndex()
+            catalog.service_nodes = catalog.check_nodes = _UnusedIdIndex()
             catalog.nodes_gone.floor, catalog.services_gone.floor = frame.floors
             self._load(catalog, ())
         elif self.incoming is None and (frame.kind == "rows" or self.epoch is None):

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from raftreg.config.datacenters import LinkOptions
-from raftreg.datacenters.link import EQUALLY_NEAR_S, Link
+from raftreg.datacenters.link import RTT_TOLERANCE_S, Link
 from raftreg.datacenters.views import ALL, MergedRegistry
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import HttpsAddress
@@ -84,7 +84,7 @@ class Datacenters:
         """Return the links that are up, nearest first, and then the others by name."""
 
         def rank(link: Link) -> tuple[bool, float, str]:
-            distance = (link.round_trip_s or 0.0) // EQUALLY_NEAR_S if link.is_up else 0.0
+            distance = (link.round_trip_s or 0.0) // RTT_TOLERANCE_S if link.is_up else 0.0
             return not link.is_up, distance, link.name
 
         return sorted(self.links.values(), key=rank)

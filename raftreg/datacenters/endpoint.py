@@ -70,8 +70,8 @@ class Endpoint:
         self.is_legacy = False  # whether it runs a release whose probes return no index
         self._verified_at = -math.inf
         self._pool: ConnectionPool | None = None
-        self._in_use: set[ConnectionPool] = set()
-        self._probing: asyncio.Task[ProbeResult | None] | None = None
+        self._active_pools: set[ConnectionPool] = set()
+        self._probe_task: asyncio.Task[ProbeResult | None] | None = None
         self._is_closed = False
 
     @property
@@ -88,29 +88,29 @@ class Endpoint:
         """Yield the current pool, which stays open until the end of the block."""
         pool = self._pool = self._pool or ConnectionPool(self._now)
         pool.users += 1
-        self._in_use.add(pool)
+        self._active_pools.add(pool)
         try:
             yield pool
         finally:
             pool.users -= 1
             if not pool.users:
-                self._in_use.discard(pool)
+                self._active_pools.discard(pool)
                 if pool is not self._pool:
                     await pool.session.close()
 
     async def reset(self, *, is_broken: bool) -> None:
         """Require a new proof and new connections. With `is_broken`, the requests in flight give up theirs too."""
         pool, self._pool, self._verified_at = self._pool, None, -math.inf
-        for used in self._in_use if is_broken else ():
+        for used in self._active_pools if is_broken else ():
             used.is_broken = True
         if pool is not None and not pool.users:
             await pool.session.close()
 
     async def close(self) -> None:
         self._is_closed = True
-        if self._probing is not None:
-            self._probing.cancel()
-            await asyncio.wait((self._probing,))
+        if self._probe_task is not None:
+            self._probe_task.cancel()
+            await asyncio.wait((self._probe_task,))
         self.problem = "the address was removed from the link"
         await self.reset(is_broken=True)
 
@@ -118,9 +118,9 @@ class Endpoint:
         """Verify the address without a token, or set `problem` and return None. Concurrent calls share a request."""
         if self._is_closed:
             return None
-        if self._probing is None or self._probing.done():
-            self._probing = asyncio.create_task(self._probe())
-        probing = self._probing
+        if self._probe_task is None or self._probe_task.done():
+            self._probe_task = asyncio.create_task(self._probe())
+        probing = self._probe_task
         await asyncio.wait((probing,))
         return None if probing.cancelled() else probing.result()
 

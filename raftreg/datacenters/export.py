@@ -22,8 +22,8 @@ from raftreg.state.changes import FIELDS, Change, fold
 from raftreg.state.sizes import check_size
 
 _KINDS: Final = ("node", "service", "check")  # in the order of `CatalogFrame.counters`
-_CHANGES_AT_ONCE: Final = 512
-_BYTES_AT_ONCE: Final = 256 * 1024  # estimated size of the records after which a frame is full
+_CHANGES_BATCH: Final = 512
+_FRAME_BYTES: Final = 256 * 1024  # estimated size of the records after which a frame is full
 Subject = tuple[str, str, str]  # node name, service ID, service name
 # The index of a command, the position of the change's kind in _KINDS, its subject, and the ID of its check or None.
 _Entry = tuple[int, int, Subject, str | None]
@@ -53,9 +53,9 @@ class CatalogExport:
         is_same = origin == self._epoch and self._is_in_history(mark)
         self.position, self._mark = (since, mark) if is_same else (0, "")
         # Other rules change results without a change of the records, so clients of the old copy need higher indexes.
-        self._lifts = not is_same and bool(epoch) and since <= state.index
+        self._raise_indexes = not is_same and bool(epoch) and since <= state.index
         # A name that is left only on hidden nodes has no tombstone, so its absence needs a higher index too.
-        self._lifts_absent = self._lifts or (bool(epoch) and permissions is not None)
+        self._raise_absent_index = self._raise_indexes or (bool(epoch) and permissions is not None)
 
     @property
     def is_behind(self) -> bool:
@@ -98,11 +98,11 @@ class CatalogExport:
 
     def _full_copy(self) -> Iterator[bytes]:
         catalog, start, self._mark = self._state.catalog, self._state.index, ""
-        lowest = start if self._lifts else 0
+        min_index = start if self._raise_indexes else 0
         tables = catalog.counters
-        counters = tuple(max(lowest, one) for one in (tables.nodes, tables.services, tables.checks))
+        counters = tuple(max(min_index, one) for one in (tables.nodes, tables.services, tables.checks))
         nodes, services = (
-            start if self._lifts_absent else max(gone.floor, gone.newest_since(b"", 0))
+            start if self._raise_absent_index else max(gone.floor, gone.newest_since(b"", 0))
             for gone in (catalog.nodes_gone, catalog.services_gone)
         )
         yield encode_frame(CatalogFrame("begin", start, (), counters, (nodes, services)))
@@ -112,7 +112,7 @@ class CatalogExport:
             for node, service_id, service in some:
                 if self._may_read(node, service_id, service):
                     index = catalog.service_index(service) if service_id else catalog.node_index(node)
-                    units += self._split(self._unit(max(lowest, index), node, service_id, service))
+                    units += self._split(self._unit(max(min_index, index), node, service_id, service))
             yield from (encode_frame(CatalogFrame("rows", 0, chunk)) for chunk in _chunks(units) if chunk)
             yield b""
         self.position = start
@@ -131,10 +131,10 @@ class CatalogExport:
         units: list[CatalogUnit] = []
         sent: dict[str, dict[Subject, set[str | None]]] = {}
         sent_at: dict[Subject, int] = {}
-        counters, batch_end = [0, 0, 0], _CHANGES_AT_ONCE
+        counters, batch_end = [0, 0, 0], _CHANGES_BATCH
         for count, (index, kind, subject, check_id) in enumerate(entries, 1):
             counters[kind] = index
-            new = self._unsent(index, subject, check_id, sent)
+            new = self._unsent_units(index, subject, check_id, sent)
             if not new and last_changes[subject] == index != sent_at.get(subject):
                 new = [
                     CatalogUnit(index, *subject, check_ids=())
@@ -148,7 +148,7 @@ class CatalogExport:
             if is_last or (entries[count][0] != index and (len(units) >= UNITS_MAX or count >= batch_end)):
                 *first, last = _chunks(units)
                 yield from (encode_frame(CatalogFrame("changes", 0, chunk)) for chunk in first)
-                self.position, units, batch_end = index, [], count + _CHANGES_AT_ONCE
+                self.position, units, batch_end = index, [], count + _CHANGES_BATCH
                 yield encode_frame(CatalogFrame("changes", index, last, tuple(counters))) if last else b""
                 if not self._can_resume():
                     return
@@ -167,11 +167,11 @@ class CatalogExport:
                         entries.append((index, _KINDS.index(change[0]), subject, check_id))
                         last_changes[subject] = index
             count += len(changes)
-            if count >= _CHANGES_AT_ONCE:
+            if count >= _CHANGES_BATCH:
                 return index
         return end
 
-    def _unsent(
+    def _unsent_units(
         self,
         index: int,
         subject: Subject,
@@ -204,13 +204,13 @@ class CatalogExport:
         if host is None or (service_id and not (service and self._may_read(node, service_id, service.name))):
             return CatalogUnit(index, *subject)
         check = host.checks.get(check_id)
-        checks = _public((check,)) if check is not None and check.service_id == service_id else ()
+        checks = _redact_checks((check,)) if check is not None and check.service_id == service_id else ()
         return CatalogUnit(index, *subject, checks=checks, check_ids=(check_id,))
 
     def _split(self, unit: CatalogUnit) -> list[CatalogUnit]:
         """Give each check its own unit if together they would overfill a frame."""
         checks = unit.checks
-        if not self._partial or len(checks) < 2 or sum(map(check_size, checks)) <= _BYTES_AT_ONCE:
+        if not self._partial or len(checks) < 2 or sum(map(check_size, checks)) <= _FRAME_BYTES:
             return [unit]
         bare = replace(unit, node=None, service=None)
         parts = (replace(bare, checks=(check,), check_ids=(check.id,)) for check in checks)
@@ -221,13 +221,15 @@ class CatalogExport:
         host = self._state.catalog.host(node)
         service = None if host is None else host.services.get(service_id)
         if host is not None and not service_id:
-            return CatalogUnit(index, node, node=host.node, checks=_public(host.node_checks))
+            return CatalogUnit(index, node, node=host.node, checks=_redact_checks(host.node_checks))
         if host is None or service is None or not self._may_read(node, service_id, service.name):
             return CatalogUnit(index, node, service_id, name)
         extra = service.extra
         if extra and REGISTERED_AT in extra and not self._may_read(str(extra[REGISTERED_AT]), "", ""):
             service = replace(service, extra={key: extra[key] for key in extra if key != REGISTERED_AT})
-        return CatalogUnit(index, node, service_id, name, None, service, _public(host.checks_of(service_id)))
+        return CatalogUnit(
+            index, node, service_id, name, None, service, _redact_checks(host.checks_of(service_id))
+        )
 
 
 def _subjects_in(catalog: Catalog) -> Iterator[Subject]:
@@ -257,7 +259,7 @@ def _subjects_of(catalog: Catalog, change: Change) -> Iterator[Subject]:
             yield fields["Node"], service_id, name if owner is None else owner.name
 
 
-def _public(checks: tuple[Check, ...]) -> tuple[Check, ...]:
+def _redact_checks(checks: tuple[Check, ...]) -> tuple[Check, ...]:
     """Remove the options of probes, whose headers and arguments may hold secrets."""
     return tuple(
         replace(check, probe=replace(check.probe, options=None)) if check.probe else check for check in checks
@@ -268,7 +270,7 @@ def _chunks(units: list[CatalogUnit]) -> list[tuple[CatalogUnit, ...]]:
     """Divide units among frames. There is at least one chunk."""
     chunks, begin, size = [], 0, 0
     for at, unit in enumerate(units):
-        if at - begin == UNITS_MAX or size > _BYTES_AT_ONCE:
+        if at - begin == UNITS_MAX or size > _FRAME_BYTES:
             chunks.append(tuple(units[begin:at]))
             begin, size = at, 0
         size += unit.size()

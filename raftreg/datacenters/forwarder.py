@@ -31,10 +31,10 @@ _UPLOAD_RATE_MIN: Final = 16 * 1024  # bytes per second
 _CONNECT_S: Final = 2.5
 _POLL_S: Final = 0.25  # how often a waiting request checks whether its connection is presumed dead
 _REPLAY_MAX: Final = 1024 * 1024  # bytes of a streamed body that are retained for a retry
-_LARGE: Final = 64 * 1024  # bytes of a response that is worth streaming
+_STREAM_MIN_BYTES: Final = 64 * 1024  # bytes of a response that is worth streaming
 _NO_LEADER: Final = b"No cluster leader"
-_UNCERTAIN: Final = b"rpc error"
-_FROM_NODE: Final = "X-Consul-Default-ACL-Policy"  # a header that the errors of a proxy lack
+_OUTCOME_UNKNOWN: Final = b"rpc error"
+_NODE_HEADER: Final = "X-Consul-Default-ACL-Policy"  # a header that the errors of a proxy lack
 
 
 class Upload:
@@ -124,12 +124,14 @@ class Forwarder:
             usable = [one for one in link.endpoints if one not in responded]
             if not usable or now() > wait_end + 2 * RESPONSE_S:
                 break
-            followed, wait_s = None, None
+            stream_endpoint, wait_s = None, None
             if request.wait_s and (attempts or link.error):
                 # Only the node that sends the stream exempts this one from its limit on connections per client.
-                followed = await link.wait_followed(wait_end - now())
+                stream_endpoint = await link.wait_live_endpoint(wait_end - now())
                 wait_s = max(0.001, wait_end - now())
-            endpoint = min(usable, key=lambda one: (bool(one.problem), attempts[one] - (one is followed)))
+            endpoint = min(
+                usable, key=lambda one: (bool(one.problem), attempts[one] - (one is stream_endpoint))
+            )
             attempts[endpoint] += 1
             try:
                 response = await self._attempt(link, endpoint, request, wait_s, attempts.total() == 1)
@@ -141,7 +143,7 @@ class Forwarder:
             else:
                 link.note_forwarding("")
                 text = b"".join(response.chunks[:1]) if response.status == 500 else b""
-                if response.status != 503 and not text.startswith((_NO_LEADER, _UNCERTAIN)):
+                if response.status != 503 and not text.startswith((_NO_LEADER, _OUTCOME_UNKNOWN)):
                     if (
                         not uncertain
                         or response.status == 200
@@ -149,7 +151,7 @@ class Forwarder:
                     ):
                         return response
                     raise OutcomeUnknown(f"{uncertain}; a retry got status {response.status}")
-                if text.startswith(_UNCERTAIN) and is_write:
+                if text.startswith(_OUTCOME_UNKNOWN) and is_write:
                     uncertain = f"datacenter {link.name} did not confirm the write"
                 last = response
                 responded.add(endpoint)
@@ -170,8 +172,8 @@ class Forwarder:
         if not endpoint.is_verified and await endpoint.probe() is None:
             raise AttemptFailed(endpoint.problem, may_have_arrived=False)
         # A repeated read is harmless, so a site that has a leader gets less time for the first attempt.
-        is_hasty = is_first and link.is_up and (request.method == "GET" or request.is_renewal)
-        silence_s = _SLOW_RESPONSE_S if request.is_slow else RESPONSE_S / 3 if is_hasty else RESPONSE_S
+        fails_fast = is_first and link.is_up and (request.method == "GET" or request.is_renewal)
+        silence_s = _SLOW_RESPONSE_S if request.is_slow else RESPONSE_S / 3 if fails_fast else RESPONSE_S
         # The other node adds up to a sixteenth to the wait.
         silence_s += (wait_s or request.wait_s) * 17 / 16 + _upload_s(request)
         # The first of two equal parameters applies.
@@ -185,9 +187,9 @@ class Forwarder:
             try:
                 sending = _request(pool, endpoint, request, target, silence_s)
                 response = await stack.enter_async_context(await self._watch(sending, is_dead))
-                if response.status in (502, 503, 504) and _FROM_NODE not in response.headers:
+                if response.status in (502, 503, 504) and _NODE_HEADER not in response.headers:
                     raise AttemptFailed(f"status {response.status} from a proxy")
-                is_large = response.content_length is None or response.content_length > _LARGE
+                is_large = response.content_length is None or response.content_length > _STREAM_MIN_BYTES
                 if request.streams and response.status == 200 and is_large:
                     stream = self._stream(response, is_dead, stack.pop_all())
                     # Start the generator, so that it releases the connection even if nobody reads it.

@@ -30,9 +30,9 @@ log = logging.getLogger(__name__)
 
 DOWN_S = 5.0  # the age of the copy at which the link is down
 RETRY_S = 0.5  # pause after a failure; a fifth of it while the link is still up
-_COPYING_S: Final = 120.0  # replaces DOWN_S while a new full copy is arriving
+_COPY_TIMEOUT_S: Final = 120.0  # replaces DOWN_S while a new full copy is arriving
 _WARNING_S: Final = 600.0  # how long a failure of forwarding is reported, unless a later request succeeds
-EQUALLY_NEAR_S: Final = 0.01  # smaller differences between round-trip times are noise
+RTT_TOLERANCE_S: Final = 0.01  # smaller differences between round-trip times are noise
 # Limits for measuring the round-trip time. A node that has just started may be slow for the first samples.
 _SAMPLES_MIN, _SAMPLES_MAX, _SAMPLING_S = 3, 16, 0.4
 _PROOFS_MAX: Final = 1024
@@ -143,7 +143,7 @@ class Link:
             await self._wait_progress(left_s)
         return self.index >= index
 
-    async def wait_followed(self, timeout_s: float) -> Endpoint | None:
+    async def wait_live_endpoint(self, timeout_s: float) -> Endpoint | None:
         """Return the address whose stream next proves to work. Give up when the link is due to go down."""
         left_s = min(timeout_s, self._as_of + DOWN_S - self._now())
         return self.endpoints[0] if left_s > 0 and await self._wait_progress(left_s) else None
@@ -298,7 +298,7 @@ class Link:
             if result is None:
                 return None
             samples.append(result.round_trip_s)
-            if samples[-1] // EQUALLY_NEAR_S <= (self.round_trip_s or 0.0) // EQUALLY_NEAR_S:
+            if samples[-1] // RTT_TOLERANCE_S <= (self.round_trip_s or 0.0) // RTT_TOLERANCE_S:
                 break
         return min(samples)
 
@@ -341,9 +341,9 @@ class Link:
         while not stream.endpoint.is_legacy:
             await asyncio.sleep(frames.HEARTBEAT_S / 2)
             # A lower index comes from a cluster that has replaced the one behind the stream.
-            lowest = self.index if stream.is_complete else 0
+            min_index = self.index if stream.is_complete else 0
             result = await stream.endpoint.probe()
-            if result is not None and result.index is not None and result.index >= lowest:
+            if result is not None and result.index is not None and result.index >= min_index:
                 stream.probed_at = self._now()
                 stream.proofs.append((result.index, result.sent_at))
                 self._apply_proofs(stream)
@@ -397,7 +397,7 @@ class Link:
                 raise EOFError
             data += chunk
             if self.is_up and self.copy.incoming is not None:
-                self._stay_up(min(self._now() + DOWN_S, self._as_of + _COPYING_S))
+                self._stay_up(min(self._now() + DOWN_S, self._as_of + _COPY_TIMEOUT_S))
         return bytes(data)
 
     def _take(self, stream: _Stream, frame: frames.CatalogFrame) -> None:

@@ -27,7 +27,7 @@ T = TypeVar("T")
 ALL: Final = "*"
 NO_PATH: Final = "No path to datacenter"
 _DEFAULT_READ: Final = ReadOptions()
-_MERGED: Final = (
+_MERGED_QUERIES: Final = (
     queries.AllInstances,
     queries.ConnectHealth,
     queries.ConnectNodes,
@@ -56,8 +56,8 @@ class CopySource(Protocol):
 
 def is_recent(link: CopySource, bound_s: float | None) -> bool:
     """Return whether there is a copy within `max_stale`. No bound rejects the usual age on a healthy link."""
-    age_s, usual_s = link.age_s, 1.5 * frames.HEARTBEAT_S if link.is_up else 0.0
-    return age_s is not None and (bound_s is None or age_s <= max(bound_s, usual_s))
+    age_s, normal_age_s = link.age_s, 1.5 * frames.HEARTBEAT_S if link.is_up else 0.0
+    return age_s is not None and (bound_s is None or age_s <= max(bound_s, normal_age_s))
 
 
 @contextmanager
@@ -162,7 +162,7 @@ class CopyRegistry:
 
 
 class MergedRegistry:
-    """The `RegistryReader` of this datacenter and all whose link is up. Queries that are not in _MERGED are local.
+    """The `RegistryReader` of this datacenter and all whose link is up. Only _MERGED_QUERIES span them.
 
     Each part is filtered by ACLs before its nodes are renamed, so that rules apply to the real names.
     """
@@ -178,7 +178,7 @@ class MergedRegistry:
 
     def _parts(self, query: object) -> Sequence[CopySource]:
         subject = query.query if isinstance(query, queries.WithConfig) else query
-        return self._links() if isinstance(subject, _MERGED) else []
+        return self._links() if isinstance(subject, _MERGED_QUERIES) else []
 
     def local(self, query: "StateQuery[T]") -> QueryResult[T]:
         own = self._local.local(query)

@@ -18,7 +18,7 @@ TRANSLATED: Final = "X-Consul-Translate-Addresses"  # a response header
 _ROWS_AT_ONCE: Final = 128
 # The fields of a JSON object that hold a node or an instance, and those that hold a collection of them.
 _RECORDS: Final = ("Node", "Service")
-_COLLECTIONS: Final = ("Nodes", "Services")
+_COLLECTION_FIELDS: Final = ("Nodes", "Services")
 # The tagged addresses, and the address and port that they replace. The second set is that of `catalog/service`.
 _FIELDS: Final = (
     ("TaggedAddresses", "Address", "Port"),
@@ -69,7 +69,7 @@ async def translate_json(body: bytes | msgspec.Raw) -> bytes:
         return b"null"
     members = []
     for count, (name, value) in enumerate(fields.items(), 1):
-        if name in _COLLECTIONS and bytes(memoryview(value)[:1]) in (b"[", b"{"):
+        if name in _COLLECTION_FIELDS and bytes(memoryview(value)[:1]) in (b"[", b"{"):
             encoded = await translate_json(value)
         else:
             encoded = json_bytes(_translate_row(msgspec.json.decode(value)))

@@ -76,7 +76,10 @@ class ReverseNames:
         names = [f"{node.name}.node" for node, _ in hosts if packed(node.address) == address]
         if not names:
             names = [
-                f"{one.name}.service" for _, all_ in hosts for one in all_ if packed(one.address) == address
+                f"{one.name}.service"
+                for _, services in hosts
+                for one in services
+                if packed(one.address) == address
             ]
         return encode_name(f"{names[0]}.{self._datacenter}.{DOMAIN}") if names else None
 
@@ -113,10 +116,10 @@ class NameIndexes:
 
     def __init__(self, lookup: Lookup, datacenter: str) -> None:
         self.reverse = ReverseNames(lookup, datacenter)
-        self.nodes = node_endings(lookup)
+        self.nodes = node_suffixes(lookup)
         self.queries = CachedValue(
             PreparedQueries().topics(),
-            lambda: _endings(query.name for query in lookup(PreparedQueries()).value),
+            lambda: _suffixes(query.name for query in lookup(PreparedQueries()).value),
         )
 
     @property
@@ -131,11 +134,11 @@ class NameIndexes:
                 table.forget()
 
 
-def node_endings(lookup: Lookup) -> CachedValue[frozenset[str]]:
-    return CachedValue(Nodes().topics(), lambda: _endings(node.name for node in lookup(Nodes()).value))
+def node_suffixes(lookup: Lookup) -> CachedValue[frozenset[str]]:
+    return CachedValue(Nodes().topics(), lambda: _suffixes(node.name for node in lookup(Nodes()).value))
 
 
-def _endings(names: Iterable[str]) -> frozenset[str]:
+def _suffixes(names: Iterable[str]) -> frozenset[str]:
     """Return every suffix after a dot, in lower case. These are the empty non-terminals."""
     found = set()
     for name in names:

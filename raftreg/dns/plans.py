@@ -12,7 +12,7 @@ Token = Callable[[int], bytes]
 
 _TARGET_AT: Final = 18  # offset of the target in an SRV record whose owner is a pointer
 _ANSWER_SIZE_MIN: Final = 16  # bytes of an A record whose owner is a pointer
-_SOA_PARTS: Final = b"".join(number.to_bytes(4) for number in (3600, 600, 86400, 0))
+_SOA_TIMERS: Final = b"".join(number.to_bytes(4) for number in (3600, 600, 86400, 0))
 
 
 class AdditionalRecord(FrozenStruct, frozen=True):
@@ -63,16 +63,16 @@ class AnswerPlan(FrozenStruct, frozen=True):
     def groups(self, token: Token, limit: int) -> list[RecordGroup]:
         """Return up to `limit` record groups (0 for all), in response order."""
         limit = min(limit or self.groups_max, self.groups_max or limit)
-        drawn: list[RecordGroup] = []
+        selected: list[RecordGroup] = []
         for tier in self.tiers:
-            room = limit - len(drawn) if limit else len(tier)
+            room = limit - len(selected) if limit else len(tier)
             if self.by_chance and len(tier) > 1:
-                drawn += shuffled(tier, token, min(room, len(tier)))
+                selected += shuffled(tier, token, min(room, len(tier)))
             else:
-                drawn += tier[:room]
-            if limit and len(drawn) >= limit:
+                selected += tier[:room]
+            if limit and len(selected) >= limit:
                 break
-        return drawn
+        return selected
 
 
 class ResponseLimits(MutableStruct):
@@ -88,7 +88,7 @@ class ResponseLimits(MutableStruct):
 
 def soa_data(domain: bytes, serial: int) -> bytes:
     """Return the data of the SOA record of a domain. The serial number is the time."""
-    return b"\x02ns" + domain + b"\x0ahostmaster" + domain + (serial & 0xFFFFFFFF).to_bytes(4) + _SOA_PARTS
+    return b"\x02ns" + domain + b"\x0ahostmaster" + domain + (serial & 0xFFFFFFFF).to_bytes(4) + _SOA_TIMERS
 
 
 def assemble(
@@ -146,12 +146,12 @@ def _soa(domain: bytes, question: Question, serial: int) -> bytes:
 class _Sections:
     """Builds the sections of a message and tracks the remaining space."""
 
-    __slots__ = ("_additional", "_answers", "_authorities", "_counts", "_room", "_start")
+    __slots__ = ("_additional", "_answers", "_authorities", "_bytes_left", "_counts", "_start")
 
     def __init__(self, start: int, size: int) -> None:
         """`start` is the offset of the first answer, `size` the maximum length of the message."""
         self._start = start
-        self._room = size - start
+        self._bytes_left = size - start
         self._counts = [0, 0]  # of answers and authorities
         self._answers: list[bytes] = []
         self._authorities: list[bytes] = []
@@ -163,7 +163,7 @@ class _Sections:
         With `trims`, only the first answer may drop its additional records to fit; otherwise any may. Without `texts`,
         an answer keeps its address record but not its TXT records.
         """
-        room, start, count = self._room, self._start, self._counts[0]
+        room, start, count = self._bytes_left, self._start, self._counts[0]
         answers, additional = self._answers, self._additional
         fits = True
         for group in groups:
@@ -185,17 +185,17 @@ class _Sections:
             count += group.count
             start += size
             room -= needed
-        self._room, self._start, self._counts[0] = room, start, count
+        self._bytes_left, self._start, self._counts[0] = room, start, count
         return fits
 
     def authority(self, records: bytes, extras: Sequence[AdditionalRecord]) -> None:
         """Add an authority if it fits."""
         glue = _with_owners(extras, b"", 0)
         needed = len(records) + sum(map(len, glue))
-        if needed <= self._room:
+        if needed <= self._bytes_left:
             self._authorities.append(records)
             self._counts[1] += 1
-            self._room -= needed
+            self._bytes_left -= needed
             self._additional += glue
 
     def message(self, question: Question, flags: int, rcode: int) -> bytes:

@@ -30,7 +30,7 @@ AT_ONCE: Final = 200  # a service with more instances than this is "large"
 _EFFORT_MAX: Final = 4000  # work units per event loop iteration: a few milliseconds
 _EFFORT_OF_NEW: Final = 2 * _EFFORT_MAX // AT_ONCE  # cost of a new or changed instance; a cached one costs 1
 _QUESTIONS_MAX: Final = 16  # cached queries about large services
-_ABANDONED_S: Final = 1.0
+_BUILD_TIMEOUT_S: Final = 1.0
 
 
 class Unfinished(Exception):
@@ -60,7 +60,7 @@ class InstanceRecords(NamedTuple):
 
 
 Make = Callable[[Instance], InstanceRecords | None]  # None for an instance that the question excludes
-_Made = tuple[Instance, InstanceRecords | None]
+_BuiltEntry = tuple[Instance, InstanceRecords | None]
 
 
 class CollectedRecords(MutableStruct):
@@ -73,10 +73,10 @@ class CollectedRecords(MutableStruct):
         default_factory=lambda: ({}, {})
     )
     hosts: tuple[list[str], list[str]] = field(default_factory=lambda: ([], []))
-    made: list[_Made] = field(default_factory=list)
+    made: list[_BuiltEntry] = field(default_factory=list)
     rest: Iterator[Instance] | None = None  # unprocessed instances, once the work has started
     # Results of the previous build, keyed by `id()` of the service record.
-    known: dict[int, _Made] = field(default_factory=dict)
+    known: dict[int, _BuiltEntry] = field(default_factory=dict)
 
     def add(self, part: InstanceRecords | None) -> None:
         if part is None:
@@ -128,7 +128,7 @@ class RecordCollector:
         return work
 
     def _is_abandoned(self, work: CollectedRecords) -> bool:
-        return self._now() - work.begun > _ABANDONED_S
+        return self._now() - work.begun > _BUILD_TIMEOUT_S
 
     def _begin(
         self, question: Hashable, instances: Sequence[Instance], previous: CollectedRecords | None
@@ -141,8 +141,8 @@ class RecordCollector:
 
 # --- Address selection
 
-_LAN = {4: "lan_ipv4", 6: "lan_ipv6"}
-_RECORD = {4: wire.A, 6: wire.AAAA}
+_LAN_TAGS = {4: "lan_ipv4", 6: "lan_ipv6"}
+_RECORD_TYPES = {4: wire.A, 6: wire.AAAA}
 _FAMILIES = {wire.A: (4,), wire.AAAA: (6,)}
 
 
@@ -154,7 +154,7 @@ class HostAddress(FrozenStruct, frozen=True):
 
     @property
     def record_type(self) -> int:
-        return _RECORD[4 if len(self.address) == 4 else 6]
+        return _RECORD_TYPES[4 if len(self.address) == 4 else 6]
 
     def serves(self, question_type: int) -> bool:
         """Return whether the address answers a question of this type. It answers TXT questions too, as in Consul."""
@@ -175,39 +175,40 @@ def packed(text: str) -> bytes | None:
 
 def node_place(node: Node, question_type: int) -> HostAddress | None:
     """Return a node's address for this query type, or None if it has none."""
-    return _address_place(node.address, _reachable(node.tagged_addresses), question_type)
+    return _select_address(node.address, _effective_tagged(node.tagged_addresses), question_type)
 
 
 def instance_place(node: Node, service: Service, question_type: int) -> HostAddress | None:
     """Return an instance's own address, or else its node's."""
     tagged = {
-        name: str(given.get("Address", "")) for name, given in _reachable(service.tagged_addresses).items()
+        name: str(given.get("Address", ""))
+        for name, given in _effective_tagged(service.tagged_addresses).items()
     }
-    if service.address or tagged.get(_LAN[4]) or tagged.get(_LAN[6]):
-        return _address_place(service.address, tagged, question_type)
+    if service.address or tagged.get(_LAN_TAGS[4]) or tagged.get(_LAN_TAGS[6]):
+        return _select_address(service.address, tagged, question_type)
     return node_place(node, question_type)
 
 
-def _reachable(tagged: Mapping[str, Any] | None) -> Mapping[str, Any]:
+def _effective_tagged(tagged: Mapping[str, Any] | None) -> Mapping[str, Any]:
     """Return tagged addresses. For a translated record, the WAN address of each family takes the place of the LAN's."""
     if not isinstance(tagged, WanAddresses):
         return tagged or {}
-    pairs = ((lan, tagged.get(f"wan_ipv{family}")) for family, lan in _LAN.items())
+    pairs = ((lan, tagged.get(f"wan_ipv{family}")) for family, lan in _LAN_TAGS.items())
     # An agent registration copies its own address to both by default.
     return {lan: wan for lan, wan in pairs if wan and wan != tagged.get(lan)}
 
 
-def _address_place(address: str, tagged: Mapping[str, str], question_type: int) -> HostAddress | None:
+def _select_address(address: str, tagged: Mapping[str, str], question_type: int) -> HostAddress | None:
     """Prefer a tagged address of a family that the query accepts, IPv6 first; else use `address` if it matches."""
     families = _FAMILIES.get(question_type, (6, 4))
     for family in families:
-        named = tagged.get(_LAN[family])
+        named = tagged.get(_LAN_TAGS[family])
         if named:
             return _parse_address(named)
     place = _parse_address(address)
     if place is None or place.host or len(families) > 1:
         return place
-    return place if _RECORD[families[0]] == place.record_type else None
+    return place if _RECORD_TYPES[families[0]] == place.record_type else None
 
 
 def _parse_address(text: str) -> HostAddress | None:
@@ -324,8 +325,8 @@ def _srv(tier: int, instance: Instance, within: ZoneQuery, ttl: int, follow: Fol
     address, extras = b"", ()
     if place.host:
         target = encode_name(place.host)
-        farther = replace(within, level=within.level + 1)  # the SRV record itself does not count
-        extras = () if target is None else follow(target, farther).records
+        target_query = replace(within, level=within.level + 1)  # the SRV record itself does not count
+        extras = () if target is None else follow(target, target_query).records
     else:
         at_its_node = node_name is not None and place.address == packed(node.address)
         target = node_name if at_its_node else within.of_address(place.address)

@@ -17,8 +17,8 @@ from raftreg.formats.addresses import Address
 
 # --- Parsing of responses. Compressed names are expanded, so that records can be copied into any message.
 
-_JUMPS_MAX = 32
-_FIXED_SIZE = 10
+_POINTERS_MAX = 32
+_RR_HEADER_SIZE = 10
 
 
 def answer_records(message: bytes, question_end: int) -> list[bytes]:
@@ -38,7 +38,7 @@ def _records(message: bytes, at: int) -> list[bytes]:
         owner, at = _read_name(message, at)
         kind = int.from_bytes(message[at : at + 2])
         ttl = int.from_bytes(message[at + 4 : at + 8])
-        start = at + _FIXED_SIZE
+        start = at + _RR_HEADER_SIZE
         at = start + int.from_bytes(message[at + 8 : start])
         if at > len(message):
             raise ValueError("the data of a record are cut off")
@@ -55,7 +55,7 @@ def _read_name(message: bytes, at: int) -> tuple[bytes, int]:
     Raises ValueError for a malformed name.
     """
     name, end = b"", 0
-    for _ in range(wire.NAME_SIZE_MAX + _JUMPS_MAX):
+    for _ in range(wire.NAME_SIZE_MAX + _POINTERS_MAX):
         length = message[at]
         if length >= 0xC0:
             end = end or at + 2
@@ -75,7 +75,7 @@ def _read_name(message: bytes, at: int) -> tuple[bytes, int]:
 TIMEOUT_S: Final = 2.0  # for each server
 RECORDS_MAX: Final = 4096  # records to take from an answer: as many as a message over TCP can hold
 _MESSAGE_MAX: Final = 65_535
-_WRONG_MAX: Final = 16  # mismatched datagrams to ignore before trying the next server
+_MISMATCHES_MAX: Final = 16  # mismatched datagrams to ignore before trying the next server
 
 
 class Recursors:
@@ -150,7 +150,7 @@ async def _query_udp(address: Address, query: bytes) -> bytes:
         sock.setblocking(False)
         await loop.sock_connect(sock, info[0][4])
         await loop.sock_sendall(sock, query)
-        for _ in range(_WRONG_MAX):
+        for _ in range(_MISMATCHES_MAX):
             response = await loop.sock_recv(sock, _MESSAGE_MAX)
             if _is_response_to(response, query):
                 return response

@@ -6,7 +6,7 @@ from typing import Any, Final, TypeVar
 
 from raftreg.datacenters import ALL, Datacenters
 from raftreg.datacenters.failover import failover_links
-from raftreg.dns.indexes import CachedValue, node_endings
+from raftreg.dns.indexes import CachedValue, node_suffixes
 from raftreg.dns.records import AT_ONCE, Lookup
 from raftreg.model import PreparedQuery
 from raftreg.registry import Registry
@@ -16,7 +16,7 @@ from raftreg.state import QueryResult, StateQuery, Topic
 T = TypeVar("T")
 
 ALL_LABEL: Final = "all"
-_LARGE_MAX: Final = 16  # cached results of large services
+_LARGE_RESULTS_MAX: Final = 16  # cached results of large services
 
 
 def remote_topic(datacenter: str, topic: Topic) -> Topic:
@@ -30,14 +30,14 @@ class RemoteLookups:
     def __init__(self, datacenters: Datacenters, registry_of: Callable[[str], Registry]) -> None:
         """`registry_of` returns the local registry for the token of a prepared query, or the node's for ""."""
         self._datacenters, self._registry_of = datacenters, registry_of
-        self._endings: dict[str, CachedValue[frozenset[str]]] = {}
+        self._suffixes: dict[str, CachedValue[frozenset[str]]] = {}
         # A large answer is built in several steps, and each repeats the lookup. Values start with their index.
-        self._large: dict[tuple[str, str, StateQuery[Any]], tuple[int, QueryResult[Any]]] = {}
+        self._large_results: dict[tuple[str, str, StateQuery[Any]], tuple[int, QueryResult[Any]]] = {}
 
     @property
     def is_used(self) -> bool:
         """Whether anything is cached that an ACL change invalidates."""
-        return bool(self._endings or self._large)
+        return bool(self._suffixes or self._large_results)
 
     def is_linked(self, name: str) -> bool:
         return name in self._datacenters.links
@@ -64,24 +64,24 @@ class RemoteLookups:
         assert view is not None
         assert whole is not None
         key = name, secret, query
-        if key in self._large and self._large[key][0] == whole.local(query).index:
-            return self._large[key][1]
+        if key in self._large_results and self._large_results[key][0] == whole.local(query).index:
+            return self._large_results[key][1]
         found = view.local(query)
         if isinstance(found.value, Sequence) and len(found.value) > AT_ONCE:
-            put_bounded(self._large, key, (found.index, found), _LARGE_MAX)
+            put_bounded(self._large_results, key, (found.index, found), _LARGE_RESULTS_MAX)
         return found
 
     def endings(self, name: str) -> CachedValue[frozenset[str]]:
         """Return the suffixes of a datacenter's node names."""
-        if name not in self._endings:
-            self._endings[name] = node_endings(self.lookup(name))
-        return self._endings[name]
+        if name not in self._suffixes:
+            self._suffixes[name] = node_suffixes(self.lookup(name))
+        return self._suffixes[name]
 
     def on_topics(self, name: str, topics: Sequence[Topic]) -> None:
-        if name in self._endings and not self._endings[name].topics.isdisjoint(topics):
-            del self._endings[name]
+        if name in self._suffixes and not self._suffixes[name].topics.isdisjoint(topics):
+            del self._suffixes[name]
 
     def forget(self) -> None:
         """Drop everything cached, because permissions, a link or a whole copy changed."""
-        self._endings.clear()
-        self._large.clear()
+        self._suffixes.clear()
+        self._large_results.clear()

@@ -54,13 +54,13 @@ T = TypeVar("T")
 LEVELS_MAX = 3  # maximum depth when following names
 SERVERS_MAX = 3
 _FAILED = AnswerPlan(wire.SERVFAIL)
-_TOP = 2  # labels of in-addr.arpa and ip6.arpa, which every name server has
+_ARPA_LABELS = 2  # labels of in-addr.arpa and ip6.arpa, which every name server has
 
 
 class Resolver:
     """Builds one answer plan, which depends on `topics`.
 
-    `is_large` is set if it covers a large service, and `is_late` if the instances changed while it was built.
+    `is_large` is set if it covers a large service, and `is_stale` if the instances changed while it was built.
     """
 
     def __init__(
@@ -75,11 +75,11 @@ class Resolver:
         """`find_query` resolves prepared queries, which may run with their own ACL token."""
         self._lookup, self._find_query = lookup, find_query
         self._settings, self._remote = settings, remote
-        self._overview = overview
+        self._name_indexes = overview
         self._collector = making
         self.topics: set[Topic] = set()
         self.is_large = False
-        self.is_late = False
+        self.is_stale = False
         self.is_by_distance = False  # it depends on round-trip times, whose changes have no topic
 
     def plan(self, name: bytes, kind: int) -> AnswerPlan:
@@ -92,7 +92,7 @@ class Resolver:
             return AnswerPlan(wire.REFUSED, flags=0, forward=True)
         if kind in (wire.AXFR, wire.IXFR):
             return AnswerPlan(wire.NOTIMP)
-        return self._zone(labels, self._within(kind, name, domain, LEVELS_MAX))
+        return self._plan_zone(labels, self._zone_query(kind, name, domain, LEVELS_MAX))
 
     def _collect(self, within: ZoneQuery, version: int = 0) -> Collect:
         """Return the record collector for a query. `version` must change when the instance filter does."""
@@ -102,7 +102,7 @@ class Resolver:
                 (within.name, within.type, within.datacenter, version), instances, make
             )
             self.is_large |= len(instances) > AT_ONCE
-            self.is_late |= found.instances is not instances
+            self.is_stale |= found.instances is not instances
             return found
 
         return collect
@@ -128,10 +128,10 @@ class Resolver:
                     return domain
         return None
 
-    def _within(self, kind: int, name: bytes, domain: str, level: int) -> ZoneQuery:
+    def _zone_query(self, kind: int, name: bytes, domain: str, level: int) -> ZoneQuery:
         return ZoneQuery(kind, name, domain, self._settings.datacenter, level)
 
-    def _zone(self, labels: list[bytes], within: ZoneQuery) -> AnswerPlan:
+    def _plan_zone(self, labels: list[bytes], within: ZoneQuery) -> AnswerPlan:
         before = labels[: -1 - within.domain.count(".")]
         if not before:
             return self._apex(within)
@@ -219,7 +219,7 @@ class Resolver:
             self.topics.update(PreparedQueryFor(parsed_name.name).topics())
             query, lookup = self._find_query(parsed_name.name)
         if query is None:
-            return self._unknown(parsed_name.name, self._overview.queries, within)
+            return self._negative_plan(parsed_name.name, self._name_indexes.queries, within)
         if query.template.type and query.id == parsed_name.name:
             return _FAILED
         try:
@@ -267,7 +267,7 @@ class Resolver:
             return Followed(outside=name)
         if within.level <= 1:
             return Followed()
-        plan = self._zone(labels, self._within(wire.ANY, folded, domain, within.level - 1))
+        plan = self._plan_zone(labels, self._zone_query(wire.ANY, folded, domain, within.level - 1))
         records: list[AdditionalRecord] = []
         for tier in plan.tiers:
             for group in tier:
@@ -284,7 +284,7 @@ class Resolver:
             self.topics.update(remote_topic(datacenter, topic) for topic in endings.topics)
             return within.empty() if parsed_name.name in endings.value else within.absent()
         if found is None:
-            return self._unknown(parsed_name.name, self._overview.nodes, within)
+            return self._negative_plan(parsed_name.name, self._name_indexes.nodes, within)
         plan = within.empty()
         if within.type not in (wire.A, wire.AAAA, wire.ANY, wire.TXT):
             return plan
@@ -306,7 +306,9 @@ class Resolver:
             plan = replace(plan, soa="")
         return replace(plan, tiers=(*plan.tiers, more), by_chance=False, trims=False)
 
-    def _unknown(self, name: str, endings: CachedValue[frozenset[str]], within: ZoneQuery) -> AnswerPlan:
+    def _negative_plan(
+        self, name: str, endings: CachedValue[frozenset[str]], within: ZoneQuery
+    ) -> AnswerPlan:
         """Return NXDOMAIN for an unknown name, or NODATA if it is the suffix of an existing one."""
         self.topics.update(endings.topics)
         return within.empty() if name in endings.value else within.absent()
@@ -333,12 +335,12 @@ class Resolver:
 
         An unknown address is NXDOMAIN, unless a recursor knows it. We are not authoritative for other names under arpa.
         """
-        queried, names = reverse_digits(labels), self._overview.reverse
+        reverse_address, names = reverse_digits(labels), self._name_indexes.reverse
         self.topics.update(names.topics)
-        if queried is not None:
-            size, digits = queried
+        if reverse_address is not None:
+            size, digits = reverse_address
             if len(digits) < 2 * size and names.has_below(size, digits):
-                return AnswerPlan(soa="authority", domain=query_name, forward=len(labels) == _TOP)
+                return AnswerPlan(soa="authority", domain=query_name, forward=len(labels) == _ARPA_LABELS)
             name = names.find(bytes.fromhex(digits)) if len(digits) == 2 * size else None
             if name is not None:
                 soa = "authority" if kind == wire.SOA else ""
@@ -346,7 +348,7 @@ class Resolver:
                 return AnswerPlan(
                     tiers=((RecordGroup(record(QUESTION_NAME, wire.PTR, 0, name)),),), soa=soa, domain=domain
                 )
-        if len(labels) > _TOP and labels[-_TOP] in (b"in-addr", b"ip6"):
+        if len(labels) > _ARPA_LABELS and labels[-_ARPA_LABELS] in (b"in-addr", b"ip6"):
             # The parent is within any zone that a resolver may have delegated to this node.
             parent = query_name[1 + query_name[0] :]
             return AnswerPlan(wire.NXDOMAIN, soa="authority", domain=parent, forward=True)

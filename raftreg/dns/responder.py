@@ -30,7 +30,7 @@ UDP_SIZE_MAX = 65_000  # slightly below the IPv4 datagram limit
 TCP_SIZE_MAX = 65_535
 LATE_MAX = 16  # maximum number of stale plans
 LATE_S_MAX = 0.1  # how long a stale plan for a large service may still be served
-_DISTANCE_S = 1.0  # how long a plan may use the same order of datacenters
+_RTT_ORDER_TTL_S = 1.0  # how long a plan may use the same order of datacenters
 NOTHING_YET = 1  # the index of a state before the first command
 
 # Query types with their own cache entry. All others get the same answer.
@@ -74,12 +74,12 @@ class Responder:
         self._clock = clock
         self._index = index
         self._missing_permissions, self._find_query, self._remote = lacked, find_query, remote
-        self._overview = NameIndexes(lookup, settings.datacenter)
+        self._name_indexes = NameIndexes(lookup, settings.datacenter)
         self._collector = RecordCollector(clock.now)
-        self._large: set[_Key] = set()  # queries about large services
-        self._late: dict[_Key, tuple[AnswerPlan, float]] = {}
-        self._by_distance: dict[_Key, float] = {}  # when plans that depend on round-trip times expire
-        self._unfinished: set[_Key] = set()
+        self._large_queries: set[_Key] = set()  # queries about large services
+        self._stale_plans: dict[_Key, tuple[AnswerPlan, float]] = {}
+        self._rtt_expiries: dict[_Key, float] = {}  # when plans that depend on round-trip times expire
+        self._unfinished_keys: set[_Key] = set()
         self._plans: dict[_Key, AnswerPlan] = {}
         self._dependents: dict[Topic, set[_Key]] = {}
         self._plan_count = 0  # plans since the last `_forget_all`
@@ -109,12 +109,12 @@ class Responder:
         except Unfinished:
             return DnsReply(b"", wire.SERVFAIL, is_unfinished=True)
 
-    def _reply(self, question: Question, udp: bool, continues: bool) -> DnsReply:
+    def _reply(self, question: Question, udp: bool, is_resumed: bool) -> DnsReply:
         if question.edns_version > 0:
             return DnsReply(error_message(question, wire.BADVERS), wire.BADVERS)
         if question.klass not in (wire.IN, wire.CLASS_ANY):
             return DnsReply(error_message(question, wire.REFUSED), wire.REFUSED)
-        plan = self._plan(question, continues)
+        plan = self._plan(question, is_resumed)
         return DnsReply(self.assemble(plan, question, udp), plan.rcode, question, plan)
 
     def assemble(self, plan: AnswerPlan, question: Question, udp: bool) -> bytes:
@@ -138,53 +138,53 @@ class Responder:
             min(size, settings.udp_size_max, UDP_SIZE_MAX), answers_max, settings.enable_truncate
         )
 
-    def _plan(self, question: Question, continues: bool) -> AnswerPlan:
+    def _plan(self, question: Question, is_resumed: bool) -> AnswerPlan:
         kind = question.type if question.type in _DISTINCT_TYPES else 0
         key = question.name, kind
-        if self._by_distance and self._by_distance.get(key, math.inf) < self._clock.now():
-            del self._by_distance[key]
+        if self._rtt_expiries and self._rtt_expiries.get(key, math.inf) < self._clock.now():
+            del self._rtt_expiries[key]
             self._plans.pop(key, None)
-        plan = self._plans.get(key) or self._late_plan(key)
+        plan = self._plans.get(key) or self._stale_plan(key)
         if plan is None:
-            if key in self._unfinished and not continues:
+            if key in self._unfinished_keys and not is_resumed:
                 raise Unfinished
             plan = self._make_plan(key)
         return plan
 
     def _make_plan(self, key: _Key) -> AnswerPlan:
         resolver = Resolver(
-            self._lookup, self._settings, self._overview, self._collector, self._find_query, self._remote
+            self._lookup, self._settings, self._name_indexes, self._collector, self._find_query, self._remote
         )
         try:
             plan = resolver.plan(*key)
         except Unfinished:
-            self._unfinished.add(key)
+            self._unfinished_keys.add(key)
             raise
         except Refused:  # the node's DNS token is unknown
             return AnswerPlan(wire.SERVFAIL, flags=0, lacks=(VALID_TOKEN,))
-        self._unfinished.discard(key)
+        self._unfinished_keys.discard(key)
         if plan.flags & wire.AA and self._index() <= NOTHING_YET:
             return AnswerPlan(wire.SERVFAIL, flags=0, forward=plan.forward)
         missing_permissions = self._missing_permissions()
         if missing_permissions:
             plan = replace(plan, lacks=missing_permissions)
-        if resolver.is_late:
-            self._keep_late(key, plan)
+        if resolver.is_stale:
+            self._store_stale(key, plan)
         else:
             self._keep(key, plan, resolver)
         return plan
 
-    def _keep_late(self, key: _Key, plan: AnswerPlan) -> None:
-        if len(self._late) >= LATE_MAX:
-            self._late.clear()
-        self._late[key] = plan, self._clock.now()
+    def _store_stale(self, key: _Key, plan: AnswerPlan) -> None:
+        if len(self._stale_plans) >= LATE_MAX:
+            self._stale_plans.clear()
+        self._stale_plans[key] = plan, self._clock.now()
 
-    def _late_plan(self, key: _Key) -> AnswerPlan | None:
+    def _stale_plan(self, key: _Key) -> AnswerPlan | None:
         """Return a recently invalidated plan for a large service. Rebuilding on every change would saturate the CPU."""
-        plan, since = self._late.get(key, (None, 0.0))
+        plan, since = self._stale_plans.get(key, (None, 0.0))
         if plan is None or self._clock.now() - since < LATE_S_MAX:
             return plan
-        del self._late[key]
+        del self._stale_plans[key]
         return None
 
     def _keep(self, key: _Key, plan: AnswerPlan, resolver: Resolver) -> None:
@@ -193,21 +193,21 @@ class Responder:
             self._forget_all()
         self._plans[key] = plan
         if resolver.is_by_distance:
-            self._by_distance[key] = self._clock.now() + _DISTANCE_S
+            self._rtt_expiries[key] = self._clock.now() + _RTT_ORDER_TTL_S
         if resolver.is_large:
-            self._large.add(key)
+            self._large_queries.add(key)
         for topic in resolver.topics:
             self._dependents.setdefault(topic, set()).add(key)
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         """Invalidate the plans that depend on these topics."""
-        if not (self._dependents or self._overview.is_built or (self._remote and self._remote.is_used)):
+        if not (self._dependents or self._name_indexes.is_built or (self._remote and self._remote.is_used)):
             return  # Without DNS clients, writes cost nothing here.
         if EVERYTHING in topics or ACL in topics:
             self.forget()
             return
         self._invalidate(topics)
-        self._overview.forget(topics)
+        self._name_indexes.forget(topics)
 
     def on_remote_topics(self, datacenter: str, topics: Sequence[Topic]) -> None:
         """Invalidate the plans that depend on these topics of another datacenter, or on the state of its link."""
@@ -223,21 +223,21 @@ class Responder:
         for topic in topics:
             for key in self._dependents.pop(topic, ()):
                 plan = self._plans.pop(key, None)
-                if plan is not None and key in self._large:
-                    self._keep_late(key, plan)
+                if plan is not None and key in self._large_queries:
+                    self._store_stale(key, plan)
 
     def forget(self) -> None:
         """Invalidate all plans, for example after a restore or an ACL change."""
         self._forget_all()
-        self._overview.forget()
+        self._name_indexes.forget()
 
     def _forget_all(self) -> None:
         self._plans.clear()
         self._dependents.clear()
-        self._unfinished.clear()
-        self._large.clear()
-        self._by_distance.clear()
-        self._late.clear()
+        self._unfinished_keys.clear()
+        self._large_queries.clear()
+        self._rtt_expiries.clear()
+        self._stale_plans.clear()
         self._plan_count = 0
         if self._remote is not None:
             self._remote.forget()

@@ -134,7 +134,7 @@ class DnsListener:
         self._tcp: asyncio.Server | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._connections = 0
-        self._working = asyncio.Lock()
+        self._build_lock = asyncio.Lock()
 
     async def start(self) -> None:
         """Listen. Raises OSError if the address cannot be bound."""
@@ -276,9 +276,9 @@ class DnsListener:
         if self._note is not None and reply.plan is not None and reply.plan.lacks:
             self._note(str(client[0]) if isinstance(client, tuple) else "DNS", reply)
 
-    def _reply(self, query: bytes, *, udp: bool, continues: bool = False) -> DnsReply | None:
+    def _reply(self, query: bytes, *, udp: bool, is_resumed: bool = False) -> DnsReply | None:
         try:
-            return self._responder.reply(query[:_QUERY_MAX], udp=udp, goes_on=continues)
+            return self._responder.reply(query[:_QUERY_MAX], udp=udp, goes_on=is_resumed)
         except Exception:  # A bug fails only this query.
             log.exception("DNS: a query failed unexpectedly: %r", query[:300])
             return DnsReply(wire.bare_reply(query, wire.SERVFAIL), wire.SERVFAIL)
@@ -286,10 +286,10 @@ class DnsListener:
     async def _complete(self, query: bytes, reply: DnsReply, *, udp: bool) -> bytes:
         """Finish a response that needs a recursor or several event loop iterations."""
         if reply.is_unfinished:
-            async with self._working:  # one at a time, so that each iteration builds one batch
+            async with self._build_lock:  # one at a time, so that each iteration builds one batch
                 while reply.is_unfinished:
                     await asyncio.sleep(0)
-                    reply = self._reply(query, udp=udp, continues=True) or reply
+                    reply = self._reply(query, udp=udp, is_resumed=True) or reply
         if self._may_recurse(reply):
             assert self._recursors is not None
             if not self._budget.may_borrow():

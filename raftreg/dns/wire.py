@@ -48,7 +48,7 @@ _OPCODE: Final = 0x7800
 _COPIED_FLAGS: Final = _OPCODE | RD | CD  # flags copied from the query to the response
 
 HEADER: Final = struct.Struct(">HHHHHH")
-_FIXED: Final = struct.Struct(">HHIH")  # type, class, TTL, length
+_RR_HEADER: Final = struct.Struct(">HHIH")  # type, class, TTL, length
 HEADER_SIZE: Final = 12
 NAME_SIZE_MAX: Final = 255
 LABEL_SIZE_MAX: Final = 63
@@ -134,7 +134,7 @@ def _find_edns(question: Question, data: bytes, at: int, others: int, additional
         at = _skip_name(data, at)
         if len(data) < at + 10:
             raise Malformed("a record is cut off")
-        kind, klass, ttl, length = _FIXED.unpack_from(data, at)
+        kind, klass, ttl, length = _RR_HEADER.unpack_from(data, at)
         at += 10 + length
         if len(data) < at:
             raise Malformed("the data of a record are cut off")
@@ -195,7 +195,7 @@ def encode_name(text: str) -> bytes | None:
 
 def record(owner: bytes, kind: int, ttl: int, data: bytes) -> bytes:
     """Return a resource record of class IN. `owner` is a name in wire form, a pointer, or empty to add it later."""
-    return owner + _FIXED.pack(kind, IN, ttl, len(data)) + data
+    return owner + _RR_HEADER.pack(kind, IN, ttl, len(data)) + data
 
 
 def split_records(data: bytes) -> list[tuple[bytes, bytes]]:

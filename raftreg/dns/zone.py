@@ -73,7 +73,7 @@ class Followed(FrozenStruct, frozen=True):
     outside: bytes | None = None
 
 
-_WORDS = frozenset({b"service", b"connect", b"node", b"query", b"addr"})
+_LOOKUP_LABELS = frozenset({b"service", b"connect", b"node", b"query", b"addr"})
 _DIGITS = frozenset(b"%x" % digit for digit in range(16))
 _DATACENTER = b"dc"  # follows the name of a datacenter
 _ANY_TAG = b"tcp"  # stands for any tag, because RFC 2782 requires a protocol there
@@ -116,7 +116,7 @@ def parse_name(labels: list[bytes], datacenter: str) -> ParsedName | None:
     word, before = labels[-1], labels[:-1]
     if word.startswith(b"_"):  # the name omits `service`
         return _service(labels)
-    if word not in _WORDS:
+    if word not in _LOOKUP_LABELS:
         return None
     if not before:
         return NonTerminal()
@@ -137,14 +137,14 @@ def find_datacenter(labels: list[bytes], exists: Callable[[str], bool]) -> str |
     """Return the known datacenter that the labels before the domain end in, or None."""
     if labels[-1] == _DATACENTER and len(labels) > 1 and exists(_text(labels[-2])):
         return _text(labels[-2])
-    return _text(labels[-1]) if labels[-1] not in _WORDS and exists(_text(labels[-1])) else None
+    return _text(labels[-1]) if labels[-1] not in _LOOKUP_LABELS and exists(_text(labels[-1])) else None
 
 
 def _without_datacenter(labels: list[bytes], datacenter: str) -> list[bytes]:
     """Return the labels before the name of this datacenter, or all labels if they do not end in it."""
     if labels[-1] == _DATACENTER and (len(labels) == 1 or _text(labels[-2]) == datacenter):
         return labels[:-2]
-    return labels[:-1] if labels[-1] not in _WORDS and _text(labels[-1]) == datacenter else labels
+    return labels[:-1] if labels[-1] not in _LOOKUP_LABELS and _text(labels[-1]) == datacenter else labels
 
 
 def _service(before: list[bytes]) -> ServiceDnsName | None:

@@ -23,7 +23,7 @@ class RestoreDuty:
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self._seen: tuple[str, int] | None = None
-        self._since = 0.0
+        self._last_progress_at = 0.0
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         pass
@@ -32,8 +32,8 @@ class RestoreDuty:
         now = self._registry.clock.now()
         progress = self._registry.local(RestoreProgress()).value
         if progress != self._seen or not self._registry.is_leader():
-            self._seen, self._since = progress, now
-        elif progress is not None and now - self._since >= ABANDONED_AFTER_S:
+            self._seen, self._last_progress_at = progress, now
+        elif progress is not None and now - self._last_progress_at >= ABANDONED_AFTER_S:
             log.warning("a restore was never finished: dropping its %d parts", progress[1])
             await self._registry.write(RestoreAbandon(progress[0]), as_leader=True)
         return _POLL_S

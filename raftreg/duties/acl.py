@@ -13,13 +13,13 @@ from raftreg.versions import TOKENS
 
 log = logging.getLogger(__name__)
 _POLL_S: Final = 5.0
-_SOON_S: Final = 0.2  # while a setting is waiting to be applied
-_FOLLOWS_S: Final = 3600.0  # on a follower; a leader change wakes all duties anyway
+_PENDING_POLL_S: Final = 0.2  # while a setting is waiting to be applied
+_FOLLOWER_POLL_S: Final = 3600.0  # on a follower; a leader change wakes all duties anyway
 _REMOVED_MAX: Final = 100  # tokens per step
 # A single node has no peers to verify its clock, so the clock must run this long without a jump before it is trusted to
 # delete tokens.
-_STEADY_S: Final = 600.0
-_JUMP_S: Final = 30.0
+_CLOCK_STABLE_S: Final = 600.0
+_CLOCK_JUMP_S: Final = 30.0
 
 
 class AclDuty:
@@ -31,7 +31,7 @@ class AclDuty:
         self._registry = registry
         self._mode, self.secret = mode, secret
         self._origin: float | None = None  # wall clock minus monotonic clock at the last step
-        self._steady_since = 0.0
+        self._clock_stable_since = 0.0
         self._from_future: dict[str, float] = {}  # when each token with a future creation time was first seen
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
@@ -41,13 +41,13 @@ class AclDuty:
         """Create the management token, raise the ACL mode, and delete expired tokens."""
         registry, acl = self._registry, self._registry.state.acl
         if not registry.is_leader():
-            return _FOLLOWS_S
+            return _FOLLOWER_POLL_S
         lacks_token = self.secret is not None and self.secret not in acl.accessors
         lacks_mode = stricter(acl.mode, self._mode) != acl.mode
         if registry.state.level < TOKENS:
-            return _SOON_S if lacks_token or lacks_mode else _POLL_S
+            return _PENDING_POLL_S if lacks_token or lacks_mode else _POLL_S
         if lacks_token and not await self._create_token(str(self.secret)):
-            return _SOON_S
+            return _PENDING_POLL_S
         if lacks_mode:
             await registry.write(AclModeSet(self._mode, only_raises=True), as_leader=True)
             log.info("access control is %s: required by this node's acl setting", self._mode)
@@ -64,12 +64,16 @@ class AclDuty:
         if not clock.is_confirmed:
             return []
         now, wall = clock.now(), clock.wall()
-        if self._origin is None or abs(wall - now - self._origin) > _JUMP_S:
-            self._steady_since = now
-        self._origin, steady_s = wall - now, now - self._steady_since
+        if self._origin is None or abs(wall - now - self._origin) > _CLOCK_JUMP_S:
+            self._clock_stable_since = now
+        self._origin, clock_stable_s = wall - now, now - self._clock_stable_since
         # Expired tokens are rejected and hidden anyway, so their deletion can wait.
-        after_ns = (wall - steady_s - _JUMP_S) * 1e9 if clock.is_alone and steady_s < _STEADY_S else 0
-        now_ns, future_ns = wall * 1e9, (wall + _JUMP_S) * 1e9
+        after_ns = (
+            (wall - clock_stable_s - _CLOCK_JUMP_S) * 1e9
+            if clock.is_alone and clock_stable_s < _CLOCK_STABLE_S
+            else 0
+        )
+        now_ns, future_ns = wall * 1e9, (wall + _CLOCK_JUMP_S) * 1e9
         expired, from_future = [], {}
         for token in self._registry.state.acl.tokens.values():
             if not token.expires_ns:

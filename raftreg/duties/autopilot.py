@@ -61,7 +61,7 @@ class ServerHealthDuty:
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self._seen: dict[str, _ServerHealth] = {}
-        self._leads = False
+        self._is_leader = False
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         pass
@@ -119,7 +119,7 @@ STAYS_S: Final = 5.0  # a pending node must stay connected this long before it i
 VOTERS_MIN: Final = 3  # cleanup leaves at least this many
 _POLL_S: Final = 0.5
 
-_REFUSED_S: Final = 5.0  # retry interval for a rejected change
+_REJECT_RETRY_S: Final = 5.0  # retry interval for a rejected change
 
 
 class MemberWatch:
@@ -151,10 +151,10 @@ class MemberWatch:
 
         Connected members send nothing to a follower, so for them only the time since this node's election counts.
         """
-        led_s = now - self._began
+        leader_for_s = now - self._began
         if peer.last_contact_s is None:
-            return led_s
-        return min(peer.last_contact_s, led_s) if peer.connected else peer.last_contact_s
+            return leader_for_s
+        return min(peer.last_contact_s, leader_for_s) if peer.connected else peer.last_contact_s
 
     def kept_up_s(self, peer: PeerStatus, now: float) -> float:
         """Return the seconds for which a learner has been caught up, or 0."""
@@ -232,13 +232,16 @@ def _promotion(
     status: Status, settings: Autopilot, watch: MemberWatch, now: float, options: AutopilotOptions
 ) -> MemberChange | None:
     is_odd = sum(peer.voter for peer in status.peers) % 2 == 1
-    needed_s = settings.server_stabilization_ns / 1e9
+    stabilization_s = settings.server_stabilization_ns / 1e9
     if not is_odd:
-        needed_s = min(needed_s, URGENT_S)
+        stabilization_s = min(stabilization_s, URGENT_S)
     ready = [
         peer.id
         for peer in status.peers
-        if not peer.voter and not peer.standby and peer.caught_up and watch.kept_up_s(peer, now) >= needed_s
+        if not peer.voter
+        and not peer.standby
+        and peer.caught_up
+        and watch.kept_up_s(peer, now) >= stabilization_s
     ]
     if options.admit and is_odd and len(ready) == 1:
         ready = [member for member in ready if member in options.called]
@@ -269,7 +272,7 @@ class AutopilotDuty:
         self._options = AutopilotOptions(rejoin, admit, registry.membership.called)
         self._watch: MemberWatch | None = None
         self._epoch: Epoch | None = None
-        self._refused = ""
+        self._last_rejection = ""
         self._logged: set[str] = set()
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
@@ -300,11 +303,11 @@ class AutopilotDuty:
         try:
             await self._registry.consensus.change_members(step)
         except Refused as refused:
-            if refused.text != self._refused:
+            if refused.text != self._last_rejection:
                 log.warning("autopilot: %s was refused: %s", what, refused.text)
-            self._refused = refused.text
-            return _REFUSED_S
-        self._refused = ""
+            self._last_rejection = refused.text
+            return _REJECT_RETRY_S
+        self._last_rejection = ""
         log.info("autopilot: %s", what)
         return 0.0
 

@@ -39,7 +39,7 @@ class ChangedChecks:
     def __init__(self, registry: Registry, known: Collection[str], node: str | None = None) -> None:
         """`known` is a live view of the check IDs that the caller tracks. `node` defaults to this node."""
         self._registry, self._tracked, self._node = registry, known, fold(node or registry.node_name)
-        self._since: int | None = None
+        self._scan_index: int | None = None
         self._changes: Iterator[_Change] | None = None
         self._is_behind = True
 
@@ -55,14 +55,14 @@ class ChangedChecks:
             self._is_behind = ("node", self._node) in topics
 
     def list_again(self) -> None:
-        self._since, self._changes, self._is_behind = None, None, True
+        self._scan_index, self._changes, self._is_behind = None, None, True
 
     def take(self, count: int) -> list[_Change]:
         """Return up to `count` IDs, each with its current check."""
-        taken, is_listing = list(islice(self._changes or (), count)), self._since is None
+        taken, is_listing = list(islice(self._changes or (), count)), self._scan_index is None
         if not taken and self._is_behind:
-            self._changes = _changes(self._registry, self._node, self._since, self._tracked)
-            self._since, self._is_behind = self._registry.state.index, False
+            self._changes = _changes(self._registry, self._node, self._scan_index, self._tracked)
+            self._scan_index, self._is_behind = self._registry.state.index, False
             taken = list(islice(self._changes, count))
         # A new listing stays pending until a call finds nothing more.
         if len(taken) < (1 if is_listing else count):
@@ -86,7 +86,7 @@ class CheckChangeTracker:
     def __init__(self, registry: Registry) -> None:
         self._registry = registry
         self._seen: dict[str, dict[str, Check]] = {}
-        self._since: dict[str, int] = {}  # state index at each node's last scan
+        self._scan_index: dict[str, int] = {}  # state index at each node's last scan
         self._dirty: set[str] = set()
         self._all_dirty = True
 
@@ -112,7 +112,7 @@ class CheckChangeTracker:
     def forget(self) -> None:
         """Treat all checks as new in the next scan."""
         self._seen.clear()
-        self._since.clear()
+        self._scan_index.clear()
         self._dirty.clear()
         self._all_dirty = True
 
@@ -123,7 +123,7 @@ class CheckChangeTracker:
         """
         nodes = set(self._seen) if self._all_dirty else self._dirty
         if self._all_dirty:
-            self._since.clear()  # After a restore any check may have changed.
+            self._scan_index.clear()  # After a restore any check may have changed.
             nodes.update(fold(node.name) for node in self._registry.local(Nodes()).value)
         self._dirty = set()
         self._all_dirty = False
@@ -136,7 +136,7 @@ class CheckChangeTracker:
         if node not in self._seen and (host is None or not host.checks):
             yield Differences(node)
             return
-        since, now = self._since.get(node), self._registry.state.index
+        since, now = self._scan_index.get(node), self._registry.state.index
         checks = _changes(self._registry, node, since, self._seen.get(node, ()))
         while True:
             found = self._take(node, islice(checks, CHANGED_MAX))
@@ -144,9 +144,9 @@ class CheckChangeTracker:
             if found.looked_at < CHANGED_MAX:
                 break
         if node in self._seen:
-            self._since[node] = now
+            self._scan_index[node] = now
         else:
-            self._since.pop(node, None)
+            self._scan_index.pop(node, None)
 
     def _take(self, node: str, checks: Iterable[_Change]) -> Differences:
         found, seen = Differences(node), self._seen.setdefault(node, {})

@@ -117,7 +117,7 @@ class CheckDuty:
         self._wake = wake
         self._ttl = TTLChecks()
         self.holds = RemovalHolds(registry, hold_removals_above)
-        self._reaping = DeregistrationDeadlines(self.holds.last_held)
+        self._deregistrations = DeregistrationDeadlines(self.holds.last_held)
         self._aliases = Aliases()
         self._seen = CheckChangeTracker(registry)
         self._leading = False
@@ -126,9 +126,9 @@ class CheckDuty:
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         """Wake the duty after a change of nodes or checks."""
-        waits_already = self._seen.pending
+        was_pending = self._seen.pending
         self._seen.on_topics(topics)
-        if self._leading and self._seen.pending and not waits_already:
+        if self._leading and self._seen.pending and not was_pending:
             self._wake()
 
     async def on_heartbeat(self, caller: str, payload: object) -> object:
@@ -150,7 +150,7 @@ class CheckDuty:
             update = CheckUpdate(heartbeat.node, heartbeat.check_id, heartbeat.status, heartbeat.output)
         else:
             update = self._ttl.refresh(check, heartbeat.output, self._clock.now())
-            if update is None and self._changes_marks(check, heartbeat):
+            if update is None and self._affects_holds(check, heartbeat):
                 # A new output would wake the watchers of an instance that has not changed.
                 output = heartbeat.output if check.status == "critical" else check.output
                 update = CheckUpdate(check.node, check.id, check.status, output, check.modify_index)
@@ -166,7 +166,7 @@ class CheckDuty:
             await self._registry.read(Nothing())
         return CheckById(node, check_id).run(self._registry.state).value
 
-    def _changes_marks(self, check: Check, heartbeat: Heartbeat) -> bool:
+    def _affects_holds(self, check: Check, heartbeat: Heartbeat) -> bool:
         state = self._registry.state
         if state.level < REMOVAL_HOLDS:
             return False
@@ -181,8 +181,8 @@ class CheckDuty:
             check = await self._read(node, check_id)
             if check is not None and self._leading:
                 self._ttl.see(check, now)
-                self._reaping.forget(key_of(check))
-                self._reaping.see(check, now)
+                self._deregistrations.forget(key_of(check))
+                self._deregistrations.see(check, now)
         self._wake()
         return True
 
@@ -212,7 +212,7 @@ class CheckDuty:
         if self._leading:
             self._leading = False
             self._ttl.clear()
-            self._reaping.clear()
+            self._deregistrations.clear()
             self.holds.clear()
             self._aliases.clear()
             self._seen.forget()
@@ -224,11 +224,11 @@ class CheckDuty:
         for found in self._seen.differences():
             targets.add(found.node)
             for key in found.gone:
-                for part in (self._ttl, self._reaping, self._aliases):
+                for part in (self._ttl, self._deregistrations, self._aliases):
                     part.forget(key)
             for check in found.changed:
                 self._ttl.see(check, now)
-                self._reaping.see(check, now)
+                self._deregistrations.see(check, now)
                 target = self._aliases.see(check)
                 if target is not None:
                     targets.add(target)
@@ -258,8 +258,8 @@ class CheckDuty:
         for key, update in self._ttl.take_due(now):
             actions.append((update, partial(self._ttl.retry, key, now)))
         self.holds.observe(self._clock.now())
-        for key, deregister in self._reaping.take_due(now):
-            actions.append((deregister, partial(self._reaping.retry, key, now)))
+        for key, deregister in self._deregistrations.take_due(now):
+            actions.append((deregister, partial(self._deregistrations.retry, key, now)))
         return actions
 
     async def _write_action(self, command: Command, again: Callable[[], None]) -> None:
@@ -284,7 +284,9 @@ class CheckDuty:
         """Return the seconds until the next deadline or the next scan for changed checks."""
         now = self._clock.now()
         times = [now + _IDLE_S]
-        times.extend(time for time in (self._ttl.next_due(), self._reaping.next_due()) if time is not None)
+        times.extend(
+            time for time in (self._ttl.next_due(), self._deregistrations.next_due()) if time is not None
+        )
         if self._seen.pending:
             times.append(self._next_scan_at)
         return max(min(times) - now, 0.0)

@@ -20,12 +20,12 @@ STATS_CALL: Final = "node-figures"
 SAMPLES_MAX: Final = 900  # one per second for 15 minutes
 ELECTIONS_MAX: Final = 100
 _SILENT_S: Final = 1.0  # a member with no contact for this long is not shown as alive
-_STATS_S: Final = 5.0
-_SHARED_SAMPLES: Final = 8  # more than are taken in _STATS_S
-_NEARBY_MS: Final = 1000
-_QUOTA_S: Final = 1.0
+_STATS_INTERVAL_S: Final = 5.0
+_SHARED_SAMPLES: Final = 8  # more than are taken in _STATS_INTERVAL_S
+_SAMPLE_MATCH_MS: Final = 1000
+_QUOTA_INTERVAL_S: Final = 1.0
 _QUOTA_RETRY_S: Final = 0.1
-_JUMP: Final = 500_000  # a larger jump of the index is a restore, not writes
+_INDEX_JUMP: Final = 500_000  # a larger jump of the index is a restore, not writes
 
 NodeStats = list[object]  # version, last snapshot index, free disk bytes
 
@@ -69,7 +69,7 @@ class ClusterDuty:
             # Replaying the log after a restart would look like a burst of writes.
             self._was_caught_up = registry.standing.has_caught_up
             return 1.0
-        writes = 0 if index - before > _JUMP else (index - before) / (now - since)
+        writes = 0 if index - before > _INDEX_JUMP else (index - before) / (now - since)
         commits = sorted(registry.commit_times())
         # A new leader starts with a match index of 0 for each member. Its lag is unknown until it responds.
         lags = {
@@ -88,19 +88,21 @@ class ClusterDuty:
     def _track_leader(self) -> None:
         """Record a new election, even of the same leader, with the time spent without a leader."""
         status, now = self._registry.consensus.status(), self._registry.clock.now()
-        led, leader = self._last_leader, status.leader_name
-        if leader != led.name and not led.is_lost:
+        last_leader, leader = self._last_leader, status.leader_name
+        if leader != last_leader.name and not last_leader.is_lost:
             # The last sample is up to a second old, and the leader may have been in contact since.
             for peer in status.peers:
-                if peer.name == led.name and peer.last_contact_s is not None:
-                    led.heard_at = max(led.heard_at, min(now - peer.last_contact_s, led.heard_at + 1.0))
-        led.is_lost = leader != led.name
-        if leader is not None and (leader, status.term) != (led.name, led.term):
-            gap_ms = None if led.name is None else max(0, round((now - led.heard_at) * 1000))
-            self._elections.append([self._wall_ms(), status.term, leader, led.name, gap_ms])
+                if peer.name == last_leader.name and peer.last_contact_s is not None:
+                    last_leader.heard_at = max(
+                        last_leader.heard_at, min(now - peer.last_contact_s, last_leader.heard_at + 1.0)
+                    )
+        last_leader.is_lost = leader != last_leader.name
+        if leader is not None and (leader, status.term) != (last_leader.name, last_leader.term):
+            gap_ms = None if last_leader.name is None else max(0, round((now - last_leader.heard_at) * 1000))
+            self._elections.append([self._wall_ms(), status.term, leader, last_leader.name, gap_ms])
             self._last_leader = _LeaderTerm(leader, status.term, now)
         elif leader is not None:
-            led.heard_at = now - min(status.leader_contact_s, now - led.heard_at)
+            last_leader.heard_at = now - min(status.leader_contact_s, now - last_leader.heard_at)
 
     async def on_figures(self, caller: str, payload: object) -> object:
         """Store a node's statistics (a list) and return the latest samples, or exchange quota reports (a dict).
@@ -135,8 +137,8 @@ class ClusterDuty:
         if not isinstance(samples, list):
             return
         for row in islice(reversed(self._samples), 2 * _SHARED_SAMPLES):
-            taken_ms = cast(int, row[0])
-            nearby = [other for other in samples if abs(other[0] - taken_ms) < _NEARBY_MS]
+            sampled_ms = cast(int, row[0])
+            nearby = [other for other in samples if abs(other[0] - sampled_ms) < _SAMPLE_MATCH_MS]
             if nearby and row[4] is None:
                 # Earlier releases send no lags per member.
                 row[2 : len(nearby[-1])] = nearby[-1][2:]
@@ -199,7 +201,7 @@ class NodeStatsDuty:
             if self._take_over is not None:
                 self._take_over(await self._registry.tell_leader(VIEW_CALL, None))
                 self._take_over = None
-        return _STATS_S
+        return _STATS_INTERVAL_S
 
 
 class QuotaDuty:
@@ -226,7 +228,7 @@ class QuotaDuty:
         if self._retries and not quota.has_heard_from_all():
             self._retries -= 1
             return _QUOTA_RETRY_S
-        return _QUOTA_S
+        return _QUOTA_INTERVAL_S
 
 
 def _measurements_json(measurements: NodeStats | None) -> dict[str, object]:

@@ -7,7 +7,7 @@ from typing import Final
 Key = tuple[str, str]  # for example, a case-folded node name and a check id
 # Maximum number of expirations proposed at once. More would block the event loop for too long.
 AT_ONCE_MAX: Final = 128
-_SLACK: Final = 64
+_HEAP_SLACK: Final = 64
 
 
 class Deadlines:
@@ -29,8 +29,8 @@ class Deadlines:
 
     def set(self, key: Key, due: float) -> None:
         self._due[key] = due
-        pushed = self._earliest.get(key)
-        if pushed is None or due < pushed:
+        heap_due = self._earliest.get(key)
+        if heap_due is None or due < heap_due:
             self._push(key, due)
 
     def drop(self, key: Key) -> None:
@@ -76,7 +76,7 @@ class Deadlines:
     def _push(self, key: Key, due: float) -> None:
         self._earliest[key] = due
         heapq.heappush(self._heap, (due, key))
-        if len(self._heap) > 2 * len(self._due) + _SLACK:
+        if len(self._heap) > 2 * len(self._due) + _HEAP_SLACK:
             self._heap = [
                 (at, key) for at, key in self._heap if key in self._due and self._earliest.get(key) == at
             ]

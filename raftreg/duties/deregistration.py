@@ -39,11 +39,11 @@ class RemovalHolds:
         self.percent = percent
         self._is_held = False
         self._held_until = -math.inf
-        self._down: dict[str, Outage] = {}
+        self._outages: dict[str, Outage] = {}
         self._outages_until: deque[tuple[str, Outage, float]] = deque(maxlen=_OUTAGES_MAX)
 
     def clear(self) -> None:
-        self._is_held, self._held_until, self._down = False, -math.inf, {}
+        self._is_held, self._held_until, self._outages = False, -math.inf, {}
         self._outages_until.clear()
 
     def current(self) -> RemovalHold | None:
@@ -62,9 +62,9 @@ class RemovalHolds:
             self._held_until = now
         self._is_held = hold is not None
         members = (peer.name for peer in self._registry.consensus.status().peers)
-        before, self._down = self._down, outages_of(self._registry.state.catalog, members)
+        before, self._outages = self._outages, outages_of(self._registry.state.catalog, members)
         for node, outage in before.items():
-            if self._down.get(node) != outage:
+            if self._outages.get(node) != outage:
                 self._outages_until.append((node, outage, now))
 
     def last_held(self, check: Check, now: float) -> float:
@@ -73,7 +73,7 @@ class RemovalHolds:
         if host is None:
             return self._held_until
         node, since_ms = registration_node(host, check.service_id), host.since.get(check.id, 0)
-        if self._is_held or (node in self._down and self._down[node].explains(check, since_ms)):
+        if self._is_held or (node in self._outages and self._outages[node].explains(check, since_ms)):
             return now
         ends = [
             end

@@ -12,11 +12,11 @@ from raftreg.state.commands import LevelRaise
 
 log = logging.getLogger(__name__)
 LEVEL_CALL: Final = "max-feature-level"
-_REPORT_S: Final = 1.0
+_REPORT_INTERVAL_S: Final = 1.0
 _REPORT_VALID_S: Final = 3.0
 _POLL_S: Final = 0.2  # while the level can still rise
-_DONE_S: Final = 3600.0
-_FOLLOWS_S: Final = 3600.0  # on a follower; a leader change wakes all duties anyway
+_MAX_LEVEL_POLL_S: Final = 3600.0
+_FOLLOWER_POLL_S: Final = 3600.0  # on a follower; a leader change wakes all duties anyway
 
 
 class LevelHold:
@@ -26,8 +26,8 @@ class LevelHold:
         self._registry, self.limit = registry, limit
         self.wake: Callable[[], None] = lambda: None  # runs the duty's next step
         # By member: its limit, and when it was reported.
-        self._reports: dict[str, tuple[int | None, float]] = {}
-        self._holders: dict[str, int] = {}  # as the leader last replied
+        self._reports_limit: dict[str, tuple[int | None, float]] = {}
+        self._member_limits: dict[str, int] = {}  # as the leader last replied
         registry.on_leader_call(LEVEL_CALL, self._on_report)
 
     def use(self, limit: int | None) -> bool:
@@ -38,22 +38,24 @@ class LevelHold:
 
     async def report(self, status: Status) -> None:
         """Send this node's limit to the leader, unless that runs a release without the setting."""
-        if any(peer.id == status.leader_id and _reports(peer.levels) for peer in status.peers):
+        if any(peer.id == status.leader_id and _reports_limit(peer.levels) for peer in status.peers):
             holders = await self._registry.tell_leader(LEVEL_CALL, self.limit)
-            self._holders = holders if isinstance(holders, dict) else {}
+            self._member_limits = holders if isinstance(holders, dict) else {}
 
     async def _on_report(self, caller: str, limit: object) -> object:
-        self._reports[caller] = limit if isinstance(limit, int) else None, self._registry.clock.now()
+        self._reports_limit[caller] = limit if isinstance(limit, int) else None, self._registry.clock.now()
         self.wake()
         return self.holders()
 
     def holders(self) -> dict[str, int]:
         """Return the limits of the members that have one below this release's highest level, by name."""
         status = self._registry.consensus.status()
-        limits: dict[str, int | None] = dict(self._holders)
+        limits: dict[str, int | None] = dict(self._member_limits)
         if status.role == "leader":
             limits = {
-                peer.name: self._reports[peer.name][0] for peer in status.peers if peer.name in self._reports
+                peer.name: self._reports_limit[peer.name][0]
+                for peer in status.peers
+                if peer.name in self._reports_limit
             }
         limits[status.name] = self.limit
         return {
@@ -63,8 +65,8 @@ class LevelHold:
     def allowed(self, status: Status) -> int:
         """On the leader, return the highest level that all members allow. One that has not reported allows none."""
         since = self._registry.clock.now() - _REPORT_VALID_S
-        reported = {status.name, *(name for name, (_, at) in self._reports.items() if at > since)}
-        if any(_reports(peer.levels) and peer.name not in reported for peer in status.peers):
+        reported = {status.name, *(name for name, (_, at) in self._reports_limit.items() if at > since)}
+        if any(_reports_limit(peer.levels) and peer.name not in reported for peer in status.peers):
             return 0
         return min(self.holders().values(), default=versions.LEVEL_MAX)
 
@@ -82,7 +84,7 @@ class LevelHold:
         )
 
 
-def _reports(levels: versions.Range | None) -> bool:
+def _reports_limit(levels: versions.Range | None) -> bool:
     return levels is not None and levels[1] >= versions.LEVEL_HOLDS
 
 
@@ -97,7 +99,7 @@ class LevelDuty:
     def __init__(
         self, registry: Registry, hold: LevelHold | None = None, wake: Callable[[], None] = lambda: None
     ) -> None:
-        self._registry, self._hold = registry, hold
+        self._registry, self._level_hold = registry, hold
         if hold is not None:
             hold.wake = wake
 
@@ -107,16 +109,16 @@ class LevelDuty:
     async def step(self) -> float:
         level = self._registry.state.level
         if level >= versions.LEVEL_MAX:
-            return _DONE_S
+            return _MAX_LEVEL_POLL_S
         status = self._registry.consensus.status()
         if status.role != "leader":
-            if self._hold is None:
-                return _FOLLOWS_S
-            await self._hold.report(status)
-            return _REPORT_S
+            if self._level_hold is None:
+                return _FOLLOWER_POLL_S
+            await self._level_hold.report(status)
+            return _REPORT_INTERVAL_S
         common, _ = levels_of(status)
-        if self._hold is not None:
-            common = min(common, self._hold.allowed(status))
+        if self._level_hold is not None:
+            common = min(common, self._level_hold.allowed(status))
         if common <= level or not status.members_committed:
             return _POLL_S
         result = await self._registry.write(LevelRaise(common), as_leader=True)

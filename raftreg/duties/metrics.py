@@ -79,7 +79,7 @@ def _add_availability(metrics: Metrics, registry: Registry) -> None:
     metrics.add_gauge(
         "raft_failure_tolerance",
         "Voters that may still fail before writes stop, as this node sees them.",
-        lambda: _tolerance(status()),
+        lambda: _failure_tolerance(status()),
     )
     metrics.add_gauges(
         "raft_peer_lag_entries",
@@ -117,7 +117,7 @@ def _lag(status: Status) -> int:
     return max(0, status.last_index - min(matches, default=status.last_index))
 
 
-def _tolerance(status: Status) -> int:
+def _failure_tolerance(status: Status) -> int:
     voters = [peer for peer in status.peers if peer.voter]
     alive = sum(not is_silent(peer, status) for peer in voters)
     return max(0, alive - len(voters) // 2 - 1)
@@ -169,9 +169,9 @@ class ServiceMetrics:
         services: Counter[str] = Counter()
         instances: Counter[str] = Counter()
         evaluated = 0
-        for _, _, ones in found.value:
+        for _, _, rows in found.value:
             states = []
-            for _, _, checks in ones:
+            for _, _, checks in rows:
                 states.append(state_of(checks))
                 evaluated += 1
                 if evaluated % _AT_ONCE == 0:

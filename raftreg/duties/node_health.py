@@ -55,14 +55,14 @@ class LivenessDuty:
     ) -> None:
         self._registry = registry
         self._lost_after_s = lost_after_s
-        self._grace_s = max(grace_s, registry.standing.notice_s)
+        self._grace_s = max(grace_s, registry.standing.detection_s)
         self._sessions = sessions
         self._epoch: Epoch | None = None
         self._began = 0.0  # of the epoch
         self._members: set[str] = set()  # lowercased names of all known current and past members
         # By member, the instances that still have to move away from it, and back to it.
-        self._leaving: dict[str, moves.Plan] = {}
-        self._returning: dict[str, moves.Plan] = {}
+        self._move_plans: dict[str, moves.Plan] = {}
+        self._return_plans: dict[str, moves.Plan] = {}
         # The index of each lost member's records when nothing was left to do.
         self._instances_moved_at: dict[str, int] = {}
 
@@ -82,13 +82,13 @@ class LivenessDuty:
             # A leader that has just started has not applied its whole Raft log yet.
             await self._registry.read(Nothing())
             self._epoch, self._began = epoch, now
-            self._leaving.clear()
-            self._returning.clear()
+            self._move_plans.clear()
+            self._return_plans.clear()
         if status.members_committed:
             self._members.update(peer.name.lower() for peer in status.peers)
             # A previous leader may have died between removing a member and deregistering it.
             self._members.update(name.lower() for name in status.former)
-        heard = [peer.name for peer in status.peers if self._is_heard(peer)]
+        heard = [peer.name for peer in status.peers if self._is_in_contact(peer)]
         silent_since = dict.fromkeys(self._non_members(status.peers), -math.inf)
         for peer in status.peers:
             since = (
@@ -101,10 +101,10 @@ class LivenessDuty:
             if self._instances_moved_at.get(peer.name) == node_index(peer.name):
                 silent_since.pop(peer.name, None)
         for name in silent_since:
-            self._returning.pop(name, None)
+            self._return_plans.pop(name, None)
             await self._mark_absent(name)
         for name in heard:
-            self._leaving.pop(name, None)
+            self._move_plans.pop(name, None)
             await self._set_health(name, "passing", ALIVE)
             await self._move_back(name)
         for name, since in silent_since.items():
@@ -113,7 +113,7 @@ class LivenessDuty:
         return _POLL_S
 
     @property
-    def _has_grace(self) -> bool:
+    def _supports_grace(self) -> bool:
         return self._registry.state.level >= MEMBER_GRACE
 
     def _non_members(self, members: Sequence[PeerStatus]) -> list[str]:
@@ -128,7 +128,7 @@ class LivenessDuty:
             and HTTP_META in (service.meta or {})
         ]
 
-    def _is_heard(self, peer: PeerStatus) -> bool:
+    def _is_in_contact(self, peer: PeerStatus) -> bool:
         if peer.name == self._registry.node_name:
             return True
         return peer.last_contact_s is not None and peer.last_contact_s < self._lost_after_s
@@ -136,7 +136,7 @@ class LivenessDuty:
     def _is_lost(self, name: str, silent_s: float) -> bool:
         host = self._registry.state.catalog.host(name)
         # Without its `consul` service, nothing shows the other nodes that they have to take over its probes.
-        if host is None or not self._has_grace or SERVER_SERVICE not in host.services:
+        if host is None or not self._supports_grace or SERVER_SERVICE not in host.services:
             return True
         health = host.checks.get(SERF_HEALTH)
         return silent_s >= self._grace_s or (health is not None and health.status == "critical")
@@ -147,7 +147,7 @@ class LivenessDuty:
     async def _mark_absent(self, name: str) -> None:
         """Add the checks of an absence. The member removes them itself, once it can probe again."""
         catalog = self._registry.state.catalog
-        while self._has_grace and (host := catalog.host(name)) and any(unmarked_services(host)):
+        while self._supports_grace and (host := catalog.host(name)) and any(unmarked_services(host)):
             if outage_of(catalog, name) is None:
                 log.warning("node %s has failed: the other members take over its probes", name)
             await self._write(AbsenceSet(name, True))
@@ -170,7 +170,7 @@ class LivenessDuty:
         index = catalog.node_index(name)
         is_member = any(fold(peer.name) == fold(name) for peer in status.peers)
         is_removed = not is_member and fold(name) in self._members
-        if not self._has_grace:
+        if not self._supports_grace:
             while targets and any(service.address for service in host.listed_services):
                 if not await self._write(Rehome(name, moves.least_loaded(targets))):
                     break
@@ -187,7 +187,7 @@ class LivenessDuty:
             await self._write(Deregister(name))
         else:
             await self._set_health(name, "critical", LOST)
-            if self._has_grace:
+            if self._supports_grace:
                 self._instances_moved_at[name] = index
 
     async def _move_sessions(
@@ -205,9 +205,9 @@ class LivenessDuty:
     async def _move_away(self, host: Host, targets: Sequence[Host]) -> bool:
         """Move one batch of a lost member's instances. Return whether none was left."""
         name = host.node.name
-        remaining = self._leaving.get(name)
+        remaining = self._move_plans.get(name)
         if not remaining:
-            remaining = self._leaving[name] = await moves.plan((host,))
+            remaining = self._move_plans[name] = await moves.plan((host,))
             if not remaining:
                 return True
             log.info("moving %d instances from the lost node %s to the other members", len(remaining), name)
@@ -219,11 +219,11 @@ class LivenessDuty:
         """Return one batch of the instances that were registered through a member. They are listed once."""
         catalog = self._registry.state.catalog
         host = catalog.host(name)
-        if not self._has_grace or host is None or outage_of(catalog, name) or not moves.is_healthy(host):
-            self._returning.pop(name, None)
+        if not self._supports_grace or host is None or outage_of(catalog, name) or not moves.is_healthy(host):
+            self._return_plans.pop(name, None)
             return
         # If a write fails, the list is made again.
-        remaining = self._returning.pop(name, None)
+        remaining = self._return_plans.pop(name, None)
         if remaining is None:
             members = (catalog.host(peer.name) for peer in self._registry.consensus.status().peers)
             remaining = await moves.plan([one for one in members if one and one is not host], name)
@@ -231,7 +231,7 @@ class LivenessDuty:
                 log.info("moving %d instances back to node %s", len(remaining), name)
         for move in moves.next_moves(remaining, (host,)):
             await self._write(replace(move, returns=True))
-        self._returning[name] = remaining
+        self._return_plans[name] = remaining
 
 
 # --- Each node's own record: the node, its `consul` service, and serfHealth

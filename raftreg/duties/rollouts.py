@@ -52,20 +52,20 @@ class RolloutDuty:
 
     async def step(self) -> float:
         registry = self._registry
-        if not registry.state.kv_rollouts.staged or not self._leads():
+        if not registry.state.kv_rollouts.staged or not self._is_leader():
             self._timers = {}
             return _IDLE_S
         running, now = registry.state.kv_rollouts.running(), registry.clock.now()
         self._timers = {one.id: self._timers.get(one.id) or _Timers(now) for one in running}
         for rollout in running:
             command = await self._due(rollout, self._timers[rollout.id])
-            if command is not None and self._leads() and self._timers:
+            if command is not None and self._is_leader() and self._timers:
                 await self._write(rollout, command)
             if not self._timers:
                 break
         return _POLL_S
 
-    def _leads(self) -> bool:
+    def _is_leader(self) -> bool:
         """Return whether this node is the leader. Drops the timers of an earlier epoch."""
         epoch = self._registry.standing.epoch()
         if epoch != self._epoch:

@@ -243,7 +243,7 @@ class SessionDuty:
                 # Followers send each other only keepalives, so the time before the election says little.
                 silent_s = min(silent_s, now - self._began)
             if silent_s >= _CUT_OFF_S and peer.name != self._registry.node_name:
-                warned_at = max(warned_at, now + (self._registry.standing.notice_s - silent_s))
+                warned_at = max(warned_at, now + (self._registry.standing.detection_s - silent_s))
         return warned_at
 
     async def _end_what_is_due(self, now: float) -> None:
@@ -284,6 +284,6 @@ class SessionDuty:
             for key, _ in delays:
                 self._retry_later((_DELAY, key), key in self._delays)
 
-    def _retry_later(self, key: tuple[str, str], still_there: bool) -> None:
-        if still_there and key not in self._deadlines:
+    def _retry_later(self, key: tuple[str, str], still_exists: bool) -> None:
+        if still_exists and key not in self._deadlines:
             self._deadlines.set(key, self._clock.now() + RETRY_S)

@@ -140,7 +140,7 @@ class Duties:
             QuotaDuty(registry),
             rollouts,
         ]
-        self._pairs = [(workers.get(duty) or DutyWorker(), duty) for duty in duties]
+        self._worker_duties = [(workers.get(duty) or DutyWorker(), duty) for duty in duties]
         self._tasks: list[asyncio.Task[None]] = []
         self._subscribe(checks, health)
 
@@ -158,7 +158,7 @@ class Duties:
 
     async def start(self) -> None:
         """Start all duties and return at once. The node's own record is written when the cluster has a leader."""
-        for worker, duty in self._pairs:
+        for worker, duty in self._worker_duties:
             self._tasks.append(asyncio.create_task(worker.run(duty), name=f"duty: {duty.name}"))
 
     async def stop(self) -> None:
@@ -174,9 +174,9 @@ class Duties:
         return is_new
 
     def _on_topics(self, topics: Sequence[Topic]) -> None:
-        for _, duty in self._pairs:
+        for _, duty in self._worker_duties:
             duty.on_topics(topics)
 
     def _wake_all(self) -> None:
-        for worker, _ in self._pairs:
+        for worker, _ in self._worker_duties:
             worker.wake()

@@ -13,7 +13,7 @@ OUTPUT_SYNC_S: Final = 300.0  # delay before an output-only change is written to
 RETRY_S: Final = 0.5
 
 
-class _Watched(MutableStruct):
+class _WatchedCheck(MutableStruct):
     """A check as it was last seen, with the output of its last heartbeat."""
 
     check: Check
@@ -23,7 +23,7 @@ class _Watched(MutableStruct):
 
 class TTLChecks:
     def __init__(self) -> None:
-        self._watched: dict[Key, _Watched] = {}
+        self._watched: dict[Key, _WatchedCheck] = {}
         self._deadlines = Deadlines()
         self._expiring: set[Key] = set()  # checks whose expiration is being committed
 
@@ -39,7 +39,7 @@ class TTLChecks:
             self.forget(key)
             return
         self._expiring.discard(key)
-        self._watched[key] = _Watched(check, check.output)
+        self._watched[key] = _WatchedCheck(check, check.output)
         if check.status == "critical" and check.output.startswith(TTL_EXPIRED):
             self._deadlines.drop(key)
         else:

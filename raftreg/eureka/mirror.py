@@ -19,7 +19,7 @@ from raftreg.state import Topic
 from raftreg.state.catalog_indexes import MARK
 from raftreg.state.changes import DELETE, RESET, Change, fold
 
-DELTA_S: Final = 180
+DELTA_RETENTION_S: Final = 180
 _AT_ONCE: Final = 100  # instances or commands per event loop iteration (about 1 ms)
 
 Place = tuple[str, str]  # folded node name, and the ID of a service or check
@@ -47,8 +47,8 @@ class CatalogMirror:
         self._candidates: dict[Key, dict[Place, Listing]] = {}
         self._check_owners: dict[Place, str] = {}
         # The state's index at each of the last seconds in which there was a leader.
-        self._ticks: deque[int] = deque(maxlen=DELTA_S + 1)
-        self._updating, self._is_due = asyncio.Lock(), asyncio.Event()
+        self._ticks: deque[int] = deque(maxlen=DELTA_RETENTION_S + 1)
+        self._update_lock, self._is_due = asyncio.Lock(), asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
@@ -57,7 +57,7 @@ class CatalogMirror:
 
     async def start(self) -> None:
         self._registry.on_topics(self._on_topics, keys=False)
-        self._tasks = [asyncio.create_task(self._keep_time()), asyncio.create_task(self._follow())]
+        self._tasks = [asyncio.create_task(self._record_ticks()), asyncio.create_task(self._follow())]
 
     async def stop(self) -> None:
         for task in self._tasks:
@@ -73,14 +73,14 @@ class CatalogMirror:
 
     async def update(self) -> None:
         """Catch up with the local state, and forget the changes that are too old for the delta."""
-        async with self._updating:
+        async with self._update_lock:
             async for _ in paced(self._catch_up(), _AT_ONCE):
                 continue
-        if len(self._ticks) > DELTA_S:
+        if len(self._ticks) > DELTA_RETENTION_S:
             while self.changed and next(iter(self.changed.values()))[0] <= self._ticks[0]:
                 self.changed.popitem(last=False)
 
-    async def _keep_time(self) -> None:
+    async def _record_ticks(self) -> None:
         while True:
             await asyncio.sleep(1)
             self.tick()

@@ -20,7 +20,7 @@ from raftreg.state.queries import Nothing
 
 _CACHED_MAX: Final = 256  # responses
 _CACHED_BYTES_MAX: Final = 64 * 1024 * 1024
-_SMALL_MAX: Final = 500  # instances in a list that does not queue behind large ones
+_SMALL_LIST_MAX: Final = 500  # instances in a list that does not queue behind large ones
 _RESOURCES: Final = ("service", "node")
 
 Entry = tuple[Listing, str]  # with its actionType
@@ -167,7 +167,7 @@ class EurekaReads:
         stamp = self._stamp(list_key)
         if body := self._cached_body(visibility, list_key, stamp):
             return body
-        if self._length(list_key) <= _SMALL_MAX:
+        if self._length(list_key) <= _SMALL_LIST_MAX:
             return self._add(visibility, list_key)
         async with self._large_queue:
             if body := self._cached_body(_Visibility(registry), list_key, stamp):

@@ -12,8 +12,8 @@ from raftreg.model.instances import SERVICE_MAINTENANCE, ZERO_WEIGHT
 
 _OVERRIDES: Final = {OVERRIDE_NOTE + status: status for status in STATUSES}
 # A client cannot change one of these to the other. Any other status that it registers takes effect.
-_SERVER_DECIDES: Final = ("UP", "OUT_OF_SERVICE")
-_OUTPUT, _OVERRIDDEN = "The status is ", ", but it was overridden"
+_SERVER_STATUSES: Final = ("UP", "OUT_OF_SERVICE")
+_OUTPUT_PREFIX, _OVERRIDDEN = "The status is ", ", but it was overridden"
 
 
 def is_override(check: Check) -> bool:
@@ -42,7 +42,7 @@ class EurekaStatus(NamedTuple):
             if is_override(check) and check.status == "critical":
                 maintenance = _OVERRIDES.get(check.notes, "OUT_OF_SERVICE")
             elif check.id.startswith(STATUS_CHECK):
-                base = check.output.removeprefix(_OUTPUT).removesuffix(_OVERRIDDEN)
+                base = check.output.removeprefix(_OUTPUT_PREFIX).removesuffix(_OVERRIDDEN)
                 override = "UP" if check.notes == OVERRIDE_NOTE + "UP" else None
                 if base in STATUSES:
                     status = cls(base, override, check.output.endswith(_OVERRIDDEN))
@@ -53,17 +53,17 @@ class EurekaStatus(NamedTuple):
 
     @property
     def effective(self) -> str:
-        if self.override and (self.is_overridden or self.base in _SERVER_DECIDES):
+        if self.override and (self.is_overridden or self.base in _SERVER_STATUSES):
             return self.override
         return self.base
 
     def after_registration(self, registered: str, override: str | None, *, is_alive: bool) -> "EurekaStatus":
         """`override` applies only if there is none yet. `is_alive` is whether the previous lease has not expired."""
         override, base = self.override or override, registered
-        if registered in _SERVER_DECIDES:
+        if registered in _SERVER_STATUSES:
             if override == "UP":
                 base = "UP"
-            elif not override and is_alive and self.base in _SERVER_DECIDES:
+            elif not override and is_alive and self.base in _SERVER_STATUSES:
                 base = self.base
         return EurekaStatus(base, override)
 
@@ -74,13 +74,13 @@ class EurekaStatus(NamedTuple):
 
     def check_for(self, service: Service) -> Check:
         """Return the status check. It is separate from the lease, so that a heartbeat cannot end a DOWN."""
-        is_hidden = self.is_overridden and self.base not in _SERVER_DECIDES
+        is_hidden = self.is_overridden and self.base not in _SERVER_STATUSES
         return Check(
             service.node,
             STATUS_CHECK + service.id,
             "Eureka status",
             "passing" if self.base == "UP" else "critical",
             notes=OVERRIDE_NOTE + "UP" if self.override == "UP" else "",
-            output=_OUTPUT + self.base + _OVERRIDDEN * is_hidden,
+            output=_OUTPUT_PREFIX + self.base + _OVERRIDDEN * is_hidden,
             service_id=service.id,
         )

@@ -46,12 +46,12 @@ class InstancePath(NamedTuple):
     query: QueryString
 
 
-class _Registered(NamedTuple):
+class _EurekaRecord(NamedTuple):
     service: Service
     fields: Fields
     checks: tuple[Check, ...]
 
-    def checks_like(self, prefix: str) -> list[Check]:
+    def checks_with_prefix(self, prefix: str) -> list[Check]:
         return [check for check in self.checks if check.id.startswith(prefix)]
 
     @property
@@ -64,19 +64,19 @@ def _catalog_id(context: ApiContext, app: str, instance_id: str) -> str:
     return id_for_protocol(catalog, service_id_of(app, instance_id), registration.EUREKA)
 
 
-def _records(context: ApiContext, app: str, instance_id: str) -> list[_Registered]:
+def _records(context: ApiContext, app: str, instance_id: str) -> list[_EurekaRecord]:
     """Return the records of an instance in the local state, the current one last."""
     catalog, found = context.registry.state.catalog, []
     for _, service in services_called(catalog, _catalog_id(context, app, instance_id)):
         fields = registration.stored_fields(service)
         if fields is not None and (service.name, fields["instanceId"]) == (app.lower(), instance_id):
             found.append(
-                _Registered(service, fields, catalog.hosts[fold(service.node)].checks_of(service.id))
+                _EurekaRecord(service, fields, catalog.hosts[fold(service.node)].checks_of(service.id))
             )
     return found
 
 
-async def _find(context: ApiContext, target: InstancePath) -> list[_Registered]:
+async def _find(context: ApiContext, target: InstancePath) -> list[_EurekaRecord]:
     """Like `_records`, after a read barrier. Raises Refused (404) if there are none."""
     await read_barrier(context)
     if found := _records(context, target.app, target.id):
@@ -98,7 +98,7 @@ async def register(context: ApiContext, request: Request, target: InstancePath) 
     if records:
         old = records[-1]
         previous = old.status
-        is_alive = any(lease.status == "passing" for lease in old.checks_like(LEASE_CHECK))
+        is_alive = any(lease.status == "passing" for lease in old.checks_with_prefix(LEASE_CHECK))
         if is_alive and 0 < dirty_timestamp(fields) < dirty_timestamp(old.fields):
             return
         keeps_maintenance = previous.override is not None
@@ -138,16 +138,16 @@ async def renew(context: ApiContext, request: Request, target: InstancePath) -> 
     """Extend the lease. Raises Refused (404) if the client must register again."""
     # Waiting for the leader would keep the client from sending its heartbeat to another node.
     context.registry.whole.standing.check_not_cut_off()
-    dirty = dirty_timestamp({"lastDirtyTimestamp": target.query.get("lastDirtyTimestamp")})
+    dirty_ms = dirty_timestamp({"lastDirtyTimestamp": target.query.get("lastDirtyTimestamp")})
     try:
-        await _renew(context, _records(context, target.app, target.id), dirty)
+        await _renew(context, _records(context, target.app, target.id), dirty_ms)
     except Refused:  # The local state may be stale, or the record has just moved.
-        await _renew(context, await _find(context, target), dirty)
+        await _renew(context, await _find(context, target), dirty_ms)
 
 
-async def _renew(context: ApiContext, found: list[_Registered], dirty: int) -> None:
-    leases = found[-1].checks_like(LEASE_CHECK) if found else []
-    if not leases or dirty > (dirty_timestamp(found[-1].fields) or context.clock.wall() * 1000):
+async def _renew(context: ApiContext, found: list[_EurekaRecord], dirty_ms: int) -> None:
+    leases = found[-1].checks_with_prefix(LEASE_CHECK) if found else []
+    if not leases or dirty_ms > (dirty_timestamp(found[-1].fields) or context.clock.wall() * 1000):
         raise Refused(404, "the registration is outdated: register again")
     await context.registry.tell_leader(TTL_CALL, ttl_message(context.registry, leases[0], "passing", ""))
 
@@ -166,7 +166,7 @@ async def set_override(context: ApiContext, request: Request, target: InstancePa
     if status != current.status:
         await _write_status(HttpCaller(context, request), current, status)
     elif status.override == status.effective:
-        await _drain_twins(context.registry, current.service, status.override)
+        await _sync_nacos_drain(context.registry, current.service, status.override)
 
 
 async def end_override(context: ApiContext, request: Request, target: InstancePath) -> None:
@@ -184,23 +184,23 @@ def _checked_status(value: str) -> str:
     return value
 
 
-async def _write_status(caller: HttpCaller, current: _Registered, status: EurekaStatus) -> None:
+async def _write_status(caller: HttpCaller, current: _EurekaRecord, status: EurekaStatus) -> None:
     """Maintenance ends last, so that a retry after a failure finds the override and completes the change."""
     service, maintenance = current.service, list(filter(is_override, current.checks))
     check = status.check_for(service)
-    checks = [replace(check, id=next((one.id for one in current.checks_like(STATUS_CHECK)), check.id))]
+    checks = [replace(check, id=next((one.id for one in current.checks_with_prefix(STATUS_CHECK)), check.id))]
     if status.override and status.override != "UP":
         check = registration.override_check(service, status.override)
         checks.append(replace(check, id=maintenance[0].id if maintenance else check.id))
         maintenance = []
-    await _drain_twins(caller.registry, service, status.override)
+    await _sync_nacos_drain(caller.registry, service, status.override)
     # The removals count their attempts from 0, and an Idempotency-Key must tell the writes apart.
     await caller.write(Register(service.node, checks=tuple(checks), moves=True), attempt=-1)
     for check in maintenance:
         await remove_check(caller, check, check.id)
 
 
-async def _drain_twins(registry: Registry, service: Service, override: str | None) -> None:
+async def _sync_nacos_drain(registry: Registry, service: Service, override: str | None) -> None:
     """Start or end the maintenance of the process's Nacos registrations, through which it would still get traffic."""
     address = fold_address(service.address)
     async for _, twin, checks in paced(registry.whole.local(ServiceHealth(service.name)).value, _AT_ONCE):

@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 # --- HTTP request targets
 
 # Repeated slashes and dot segments. They are valid in a key, but a server would normalize them away.
-_CLEANED = re.compile(r"(?<=/)(/|\.\.?(?=/|$))")
+_SLASHES_AND_DOTS = re.compile(r"(?<=/)(/|\.\.?(?=/|$))")
 
 
 def request_target(path: str, parameters: Mapping[str, object]) -> str:
@@ -23,7 +23,7 @@ def request_target(path: str, parameters: Mapping[str, object]) -> str:
         for key, value in parameters.items()
         if value is not None and value is not False
     )
-    target = _CLEANED.sub(_percent_encode, quote(path, safe="/", errors="surrogateescape"))
+    target = _SLASHES_AND_DOTS.sub(_percent_encode, quote(path, safe="/", errors="surrogateescape"))
     return target + (f"?{query}" if query else "")
 
 
@@ -138,7 +138,7 @@ def parse_peers(text: str) -> dict[str, Address]:
 # --- Local IP addresses, from the routing table. No packet is sent.
 
 LOOPBACK: Final = "127.0.0.1"
-_ELSEWHERE: Final = Address("192.0.2.1", 9)  # RFC 5737 reserves this network, so no host has it.
+_TEST_NET_ADDRESS: Final = Address("192.0.2.1", 9)  # RFC 5737 reserves this network, so no host has it.
 
 
 def address_towards(nodes: Iterable[Address]) -> str | None:
@@ -160,7 +160,7 @@ def address_towards(nodes: Iterable[Address]) -> str | None:
 
 def likely_address() -> str:
     """Return the local address of the default route, or loopback if there is none."""
-    return address_towards([_ELSEWHERE]) or LOOPBACK
+    return address_towards([_TEST_NET_ADDRESS]) or LOOPBACK
 
 
 def is_here(host: str) -> bool:

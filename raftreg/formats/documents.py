@@ -16,7 +16,7 @@ _REASON_MAX: Final = 300  # characters
 _PATTERN_BYTES_MAX: Final = 1 << 20  # of a compiled regular expression
 # tomllib needs quadratic time and memory for the parts of a dotted key. The group matches if there are too many.
 _KEY_PART: Final = r"""\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+"""
-_DOTTED: Final = lazy_pattern(f"(?:{_KEY_PART}){{1,{2 * DEPTH_MAX}}}({_KEY_PART})?")
+_DOTTED_KEY: Final = lazy_pattern(f"(?:{_KEY_PART}){{1,{2 * DEPTH_MAX}}}({_KEY_PART})?")
 _EMPTY: Final = object()  # a YAML document without content
 _TOML_ERROR: Final = lazy_pattern(r"(?s)(.*) \(at (.*)\)")
 # A comment of a properties file, or an entry with its continuation lines.
@@ -55,9 +55,9 @@ class DocumentValidator:
     def parse(self, value: bytes) -> list[object]:
         """Return the documents of a value. Raises InvalidDocument if it does not have the format."""
         # YAML and TOML can express infinity and NaN, but a schema would let them pass any minimum and maximum.
-        finite = self._schema is not None or self._parse is _json
+        require_finite = self._schema is not None or self._parse is _json
         try:
-            return [_plain(one, (), finite) for one in self._parse(value.decode())]
+            return [_plain(one, (), require_finite) for one in self._parse(value.decode())]
         except InvalidDocument:
             raise
         except UnicodeDecodeError as error:
@@ -157,11 +157,11 @@ class _Constant(str):
     """NaN or Infinity, which Python accepts but JSON does not."""
 
 
-def _plain(value: object, path: tuple[object, ...], finite: bool) -> object:
+def _plain(value: object, path: tuple[object, ...], require_finite: bool) -> object:
     """Convert parsed data to JSON's types. Dates and the names of members become strings."""
     if type(value) is _Constant:
         raise InvalidDocument(_pointer(path), f"{value} is not valid JSON")
-    if finite and isinstance(value, float) and not math.isfinite(value):
+    if require_finite and isinstance(value, float) and not math.isfinite(value):
         raise InvalidDocument(_pointer(path), "the number is infinite, NaN or too large")
     if value is None or isinstance(value, str | int | float):
         return value
@@ -170,12 +170,12 @@ def _plain(value: object, path: tuple[object, ...], finite: bool) -> object:
     if len(path) == DEPTH_MAX:
         raise InvalidDocument(_pointer(path), _TOO_DEEP)
     if not isinstance(value, dict | _Pairs):
-        return [_plain(item, (*path, place), finite) for place, item in enumerate(value)]
+        return [_plain(item, (*path, place), require_finite) for place, item in enumerate(value)]
     members: dict[str, object] = {}
     for given, item in value.items() if isinstance(value, dict) else value:
         if (name := str(given)) in members:
             raise InvalidDocument(_pointer(path), f'duplicate name "{name}"')
-        members[name] = _plain(item, (*path, name), finite)
+        members[name] = _plain(item, (*path, name), require_finite)
     return members
 
 
@@ -198,7 +198,7 @@ def _toml(text: str) -> Sequence[object]:
     import tomllib
 
     _reject_bom(text, "TOML")
-    for dotted in _DOTTED.finditer(text):
+    for dotted in _DOTTED_KEY.finditer(text):
         if dotted[1]:
             raise InvalidDocument(_position(text, dotted.start()), _TOO_DEEP)
     try:

@@ -23,7 +23,7 @@ _LAST_LINE: Final = re.compile(r"^[ \t]*+(\w++)\r?$", re.MULTILINE)  # may end a
 _ESCAPE: Final = re.compile(
     r"\$\{[^}]*\}|\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([0-7]{3})|(.))"
 )
-_LETTERS: Final = {"n": "\n", "t": "\t", "r": "\r", "a": "\a", "b": "\b", "f": "\f", "v": "\v"} | {
+_ESCAPE_CHARS: Final = {"n": "\n", "t": "\t", "r": "\r", "a": "\a", "b": "\b", "f": "\f", "v": "\v"} | {
     sign: sign for sign in "\"\\/'"
 }
 
@@ -106,10 +106,10 @@ class _Parser:
         self._next += 1
         return token
 
-    def _takes(self, *signs: str) -> bool:
+    def _accept(self, *symbols: str) -> bool:
         """Consume the next token if it is one of these punctuation marks, and return whether it was."""
         token = self._tokens[self._next]
-        is_there = token.kind == "sign" and token.text in signs
+        is_there = token.kind == "sign" and token.text in symbols
         self._next += is_there
         return is_there
 
@@ -124,12 +124,12 @@ class _Parser:
             if token.kind not in ("word", "text"):
                 _fail(token.line, f"expected a name, got {token.text}")
             name = _name(token)
-            is_block = not self._takes("=", ":")
+            is_block = not self._accept("=", ":")
             found.append((name, self._block(name) if is_block else self._value()))
             if name in was_block and not (self._labels or (is_block and was_block[name])):
                 _fail(token.line, f"{name} is set twice")
             was_block[name] = is_block
-            self._takes(",")
+            self._accept(",")
 
     def _block(self, name: str) -> Any:
         token = self._take()
@@ -160,9 +160,9 @@ class _Parser:
 
     def _elements(self) -> list[Any]:
         found: list[Any] = []
-        while not self._takes("]"):
+        while not self._accept("]"):
             found.append(self._value())
-            if not self._takes(","):
+            if not self._accept(","):
                 token = self._take()
                 if token.text != "]":
                     _fail(token.line, f"expected , or ], got {token.text}")
@@ -204,9 +204,9 @@ def _unquoted(token: _Token) -> str:
                 _fail(token.line, f"{found[0]} is not a valid character")
             is_byte = bool(found[1] or found[4]) and 0x80 <= number <= 0xFF
             return chr(0xDC00 + number if is_byte else number)
-        if found[5] not in _LETTERS:
+        if found[5] not in _ESCAPE_CHARS:
             _fail(token.line, f"{found[0]} is not a valid escape sequence")
-        return _LETTERS[found[5]]
+        return _ESCAPE_CHARS[found[5]]
 
     text = _ESCAPE.sub(letter, token.text[1:-1])
     # As in Go, hexadecimal and octal escapes are bytes of UTF-8.

@@ -195,8 +195,10 @@ def _syntax_error(text: str, error: json.JSONDecodeError) -> str:
         if length:
             if position + length >= len(text):
                 return "unexpected EOF"
-            wrong = _character(text[position + length])
-            return f"invalid character {wrong} in literal {literal} (expecting {_character(literal[length])})"
+            bad_char = _character(text[position + length])
+            return (
+                f"invalid character {bad_char} in literal {literal} (expecting {_character(literal[length])})"
+            )
     where = "looking for beginning of value"
     if error.msg.startswith("Expecting property name") or error.msg.endswith("end of object"):
         where = "looking for beginning of object key string"

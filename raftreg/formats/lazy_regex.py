@@ -4,7 +4,7 @@ import re
 from typing import Any, cast
 
 
-class _Late:
+class _LazyPattern:
     """A proxy for a pattern that is compiled on first use."""
 
     def __init__(self, text: str, flags: int) -> None:
@@ -17,4 +17,4 @@ class _Late:
 
 def lazy_pattern(text: str, flags: int = 0) -> re.Pattern[str]:
     """Like `re.compile`, but compile on first use, which saves 0.1 ms or more per pattern at start-up."""
-    return cast("re.Pattern[str]", _Late(text, flags))
+    return cast("re.Pattern[str]", _LazyPattern(text, flags))

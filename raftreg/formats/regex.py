@@ -22,7 +22,7 @@ SEARCH_COST_MAX: Final = 2_000_000
 _CALL_COST: Final = 500  # fixed cost per search
 _REPETITION: Final = lazy_pattern(r"\{(?:[0-9]+,)?([0-9]{1,9}),?\}")
 # Maps RE2's error messages to Go's.
-_GO_TEXTS: Final = {
+_GO_ERRORS: Final = {
     "bad repetition operator": "invalid nested repetition operator",
     "invalid UTF-8": "invalid escape sequence",  # `\x{` at the end
     "invalid named capture group": "invalid named capture",
@@ -113,4 +113,4 @@ def _compile(text: str) -> Any:
         what, _, where = error.args[0].decode("utf-8", "surrogatepass").partition(": ")
     if what.startswith("pattern too large"):
         raise PatternError("expression too large")
-    raise PatternError(f"error parsing regexp: {_GO_TEXTS.get(what, what)}: `{where}`")
+    raise PatternError(f"error parsing regexp: {_GO_ERRORS.get(what, what)}: `{where}`")

@@ -3,7 +3,7 @@
 import codecs
 from pathlib import Path
 
-_OTHERS = {
+_OTHER_BOMS = {
     codecs.BOM_UTF32_LE: "UTF-32",  # checked first, since it starts with UTF-16's BOM
     codecs.BOM_UTF32_BE: "UTF-32",
     codecs.BOM_UTF16_LE: "UTF-16",
@@ -18,7 +18,7 @@ def read_text(path: Path) -> str:
 
 def decode_text(content: bytes) -> str:
     """Decode UTF-8, strip the BOM and normalize line endings. Raises ValueError for other encodings."""
-    for mark, name in _OTHERS.items():
+    for mark, name in _OTHER_BOMS.items():
         if content.startswith(mark):
             raise ValueError(f"is text in {name}: save it as UTF-8")
     if b"\0" in content[:4]:

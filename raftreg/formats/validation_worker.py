@@ -70,19 +70,19 @@ class _Worker:
 
     def __init__(self) -> None:
         try:
-            ours, theirs = socket.socketpair()
-            with ours, theirs:
+            parent_socket, child_socket = socket.socketpair()
+            with parent_socket, child_socket:
                 self._process = subprocess.Popen(
                     [sys.executable, "-P", "-m", __name__],
-                    stdin=theirs.fileno(),
+                    stdin=child_socket.fileno(),
                     stdout=subprocess.DEVNULL,
                     stderr=subprocess.DEVNULL,
                     env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "RUST_BACKTRACE": "0"},
                     start_new_session=True,
                 )
-                ours.settimeout(_SILENT_S)
+                parent_socket.settimeout(_SILENT_S)
                 # The file keeps the socket open.
-                self._stream = ours.makefile("rwb")
+                self._stream = parent_socket.makefile("rwb")
         except OSError as error:
             raise Overloaded(f"cannot start the process that validates values: {error}") from None
 

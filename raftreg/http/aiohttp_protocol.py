@@ -60,8 +60,8 @@ class AiohttpProtocol(RequestHandler):
 
     __slots__ = (
         "_body",
-        "_head",
-        "_heads",
+        "_head_cache",
+        "_head_limit",
         "_position",
         "_renamer",
         "_warnings",
@@ -74,32 +74,34 @@ class AiohttpProtocol(RequestHandler):
     ) -> None:
         """`deduplicator` deduplicates warnings by client address."""
         super().__init__(manager, keepalive_timeout=_NEVER_S, **options)
-        self._heads, self._warnings = heads, deduplicator
+        self._head_cache, self._warnings = heads, deduplicator
         self._body: StreamReader | None = None  # the body of the latest request
-        self._head, self._renamer = HeadLimit(), RepeatedHeaders()
+        self._head_limit, self._renamer = HeadLimit(), RepeatedHeaders()
         self._position = _AT_BEGINNING  # body bytes that the parser still expects, or _UNKNOWN
         self.is_surplus = False  # above the per-address limit, so it only gets a 429
         self.is_in_reserve = False  # above the node's limit, so it gets one short request
 
     def data_received(self, data: bytes) -> None:
-        if data[:1] == _TLS and not self._request_count and not self._head.size:
+        if data[:1] == _TLS and not self._request_count and not self._head_limit.size:
             self._refuse_tls()
             return
-        if not data.isascii() and not self._head.size and self._body_is_complete():
+        if not data.isascii() and not self._head_limit.size and self._body_is_complete():
             data = escaped(data)
         requests = self._request_count
         in_body = not self._body_is_complete()
-        data = self._renamer.rename(data, may_begin=not (in_body or self._head.size or self._messages))
+        data = self._renamer.rename(
+            data, may_start_head=not (in_body or self._head_limit.size or self._messages)
+        )
         super().data_received(data)
         if self._position != _UNKNOWN:
             self._note_position(data, self._request_count - requests)
         if self._request_count > requests:
             if self._messages:
                 self._body = self._messages[-1][1]
-            if self._head.size:
-                self._head.complete()
+            if self._head_limit.size:
+                self._head_limit.complete()
         elif data and not in_body:
-            self._head.goes_on(len(data), self._reject_head)
+            self._head_limit.goes_on(len(data), self._reject_head)
 
     def _note_position(self, data: bytes, messages: int) -> None:
         """Track the parser's position after `data`. Once it is unknown, it stays unknown."""
@@ -110,12 +112,12 @@ class AiohttpProtocol(RequestHandler):
         elif not data:
             position = self._position
         elif messages == 1:
-            missing = self._heads.learn(data, self._messages[-1][0])
+            missing = self._head_cache.learn(data, self._messages[-1][0])
             position = _UNKNOWN if missing is None else missing
         self._position = position
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        self._head.complete()
+        self._head_limit.complete()
         super().connection_lost(exc)
         # A body refers to this protocol, so its unread data would stay until a full garbage collection.
         self._body = None
@@ -164,7 +166,7 @@ class AiohttpProtocol(RequestHandler):
 
     def refuse(self, status: bytes, text: bytes = b"") -> None:
         """Send an error response and close the connection."""
-        self._head.complete()
+        self._head_limit.complete()
         if self.transport is not None:
             head = b"HTTP/1.1 %b\r\nContent-Length: %d\r\nConnection: close\r\n\r\n" % (status, len(text))
             self.transport.write(head + text)

@@ -46,9 +46,9 @@ class RequestHandler(_RequestHandler):
         return super().handle_error(request, status, exc, message and redact(message))
 
 
-_PRIVATE = (
+_PRIVATE_ATTRS = (
     "_messages _current_request _request_count _waiter _close _force_close _buffer_paused _reading_paused"
 )
-LACKING = ", ".join(name for name in _PRIVATE.split() if not hasattr(RequestHandler, name))
+LACKING = ", ".join(name for name in _PRIVATE_ATTRS.split() if not hasattr(RequestHandler, name))
 if LACKING:
     raise StartRefused(f"this release of aiohttp has no {LACKING}: install {KNOWN_RELEASES}")

@@ -43,14 +43,14 @@ class _ResponseQueue:
     def __init__(self, budget: SendBudget, length_max: int) -> None:
         self._budget, self._length_max = budget, length_max
         self._waiting: deque[asyncio.Future[None]] = deque()
-        self._is_taken = self._takes_newest = False
+        self._is_locked = self._wakes_newest = False
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
         """Raises Overloaded if this request is the oldest in a full queue."""
-        if self._is_taken:
+        if self._is_locked:
             await self._wait()
-        self._is_taken = True
+        self._is_locked = True
         try:
             await self._budget.wait_for_room()
             yield
@@ -72,13 +72,13 @@ class _ResponseQueue:
             raise
 
     def _wake_next(self) -> None:
-        self._takes_newest = not self._takes_newest
+        self._wakes_newest = not self._wakes_newest
         while self._waiting:
-            waiter = self._waiting.pop() if self._takes_newest else self._waiting.popleft()
+            waiter = self._waiting.pop() if self._wakes_newest else self._waiting.popleft()
             if not waiter.done():
                 waiter.set_result(None)
                 return
-        self._is_taken = False
+        self._is_locked = False
 
 
 class ResponseBudget:
@@ -89,7 +89,7 @@ class ResponseBudget:
         self._size_max = 4 * budget.limit
         # Each body that begins or waits holds up to RESPONSE_UNCOUNTED.
         at_once = max(16, 2 * budget.limit // RESPONSE_UNCOUNTED)
-        self._starting = asyncio.Semaphore(at_once)
+        self._start_slots = asyncio.Semaphore(at_once)
         # Downloads take seconds to build, so they have a queue of their own.
         self._encoding, self._downloads = _ResponseQueue(budget, at_once), _ResponseQueue(budget, at_once)
 
@@ -135,7 +135,7 @@ class ResponseBudget:
             self._budget.add(transfer)
 
     async def _encode(self, body: LargeBody, transfer: Transfer, step: Callable[[], bool]) -> None:
-        async with self._starting:
+        async with self._start_slots:
             if await self._encode_up_to(RESPONSE_UNCOUNTED, body, step):
                 return
         async with self._encoding.turn():
@@ -161,13 +161,13 @@ BODY_MAX = 4 * 1024 * 1024  # bytes, for routes without a limit of their own
 SMALL_BODY_MAX = 64 * 1024  # bytes, for routes that need no token, and for methods that take no body
 SMALL_BODY: Final = 2048  # bodies up to this size skip admission control
 EAGER_BODY_MAX = 64 * 1024  # fits one socket read, and the limit of every eager route
-BODY_S = 30.0  # upload timeout, extended by one second per BYTES_PER_S received
+BODY_TIMEOUT_S = 30.0  # upload timeout, extended by one second per BYTES_PER_S received
 BYTES_PER_S: Final = 128 * 1024
 IN_FLIGHT_MAX = 64 * 1024 * 1024  # total size of the bodies of unfinished requests
 # Bytes of each body that are exempt from IN_FLIGHT_MAX. Unauthorized clients cannot send more, so they cannot exhaust
 # it.
 UNCOUNTED: Final = 128 * 1024
-_JOINED: Final = 256  # join small chunks after this many, to bound their overhead
+_JOIN_THRESHOLD: Final = 256  # join small chunks after this many, to bound their overhead
 
 BodyLimit = Callable[[str], tuple[int, str]]
 # Takes a request without its body, and the body size. Returns an error response, or None to admit the request.
@@ -179,13 +179,13 @@ class BodyReader:
 
     def __init__(self, limit: BodyLimit, admit: Admit | None) -> None:
         self._limit, self._admit = limit, admit
-        self._counted: dict[int, int] = {}  # bytes, by the id() of the request
+        self._reserved_bytes: dict[int, int] = {}  # bytes, by the id() of the request
         self._total = 0
         self._restoring: int | None = None  # the id() of the one request that may exceed BODY_MAX
 
     def release(self, request: Request) -> None:
         """Return the memory of a request to the budget."""
-        self._total -= self._counted.pop(id(request), 0)
+        self._total -= self._reserved_bytes.pop(id(request), 0)
         if self._restoring == id(request):
             self._restoring = None
 
@@ -219,13 +219,13 @@ class BodyReader:
         chunks: list[bytes] = []
         size, began, joined = 0, loop.time(), 0
         while True:
-            allowed_s = BODY_S + size / BYTES_PER_S
+            allowed_s = BODY_TIMEOUT_S + size / BYTES_PER_S
             left_s = began + allowed_s - loop.time()
             try:
                 async with asyncio.timeout(min(pause_s, left_s)):
                     chunk = await incoming.content.readany()
             except TimeoutError:
-                return _too_slow(pause_s if pause_s <= left_s else None)
+                return _timeout_response(pause_s if pause_s <= left_s else None)
             if not chunk:
                 break
             before, size = size, size + len(chunk)
@@ -244,7 +244,7 @@ class BodyReader:
             if size > UNCOUNTED and not self._reserve(request, size):
                 return _too_many(is_snapshot=size > BODY_MAX)
             chunks.append(chunk)
-            if len(chunks) - joined >= _JOINED:
+            if len(chunks) - joined >= _JOIN_THRESHOLD:
                 if sum(map(len, chunks[joined:])) < LARGE_BYTES:
                     chunks[joined:] = [b"".join(chunks[joined:])]
                 joined = len(chunks)
@@ -263,11 +263,11 @@ class BodyReader:
             if self._restoring is None:
                 self._restoring = key
             return self._restoring == key
-        more = size - UNCOUNTED - self._counted.get(key, 0)
+        more = size - UNCOUNTED - self._reserved_bytes.get(key, 0)
         if self._total + more > IN_FLIGHT_MAX:
             return False
         self._total += more
-        self._counted[key] = size - UNCOUNTED
+        self._reserved_bytes[key] = size - UNCOUNTED
         return True
 
 
@@ -277,10 +277,10 @@ def _too_large(size: int, limit: int, setting: str) -> Response:
     )
 
 
-def _too_slow(pause_s: float | None) -> Response:
+def _timeout_response(pause_s: float | None) -> Response:
     if pause_s is not None:
         return text_response(408, f"the request body stalled for {pause_s:g} s")
-    limit = f"{BODY_S:g} s, plus 1 s for every {BYTES_PER_S // 1024} KiB"
+    limit = f"{BODY_TIMEOUT_S:g} s, plus 1 s for every {BYTES_PER_S // 1024} KiB"
     return text_response(408, f"the request body was sent too slowly (limit: {limit})")
 
 

@@ -9,7 +9,7 @@ from raftreg.runtime.memory import memory_limit
 from raftreg.runtime.metrics import Metrics
 from raftreg.runtime.send_budget import SendBudget
 
-_UNFINISHED_S: Final = 1.0  # A request that is older must make room for others.
+_UPLOAD_GRACE_S: Final = 1.0  # A request that is older must make room for others.
 
 
 class _Rejectable(Protocol):
@@ -24,24 +24,24 @@ class GrpcRequestBudget:
 
     def __init__(self) -> None:
         self.used = 0
-        self._unfinished: dict[
+        self._unfinished_calls: dict[
             _Rejectable, float
         ] = {}  # with the time when each became large, the oldest first
 
     def make_room(self, size: int, call: _Rejectable) -> bool:
         """Return whether `call` may grow by `size`. If necessary, reject the oldest unfinished requests."""
         now = asyncio.get_running_loop().time()
-        self._unfinished.setdefault(call, now)
+        self._unfinished_calls.setdefault(call, now)
         while self.used + size > body_limits.IN_FLIGHT_MAX:
-            oldest = next(iter(self._unfinished), None)
-            if oldest is None or now - self._unfinished[oldest] < _UNFINISHED_S:
+            oldest = next(iter(self._unfinished_calls), None)
+            if oldest is None or now - self._unfinished_calls[oldest] < _UPLOAD_GRACE_S:
                 return False
-            del self._unfinished[oldest]
+            del self._unfinished_calls[oldest]
             oldest.reject("the request was sent too slowly while others needed its memory: retry later")
         return True
 
     def note_complete(self, call: _Rejectable) -> None:
-        self._unfinished.pop(call, None)
+        self._unfinished_calls.pop(call, None)
 
 
 class ClientBudgets:

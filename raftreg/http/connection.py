@@ -41,8 +41,8 @@ SURPLUS_S = 5.0  # time for the first request on a connection above the per-addr
 _KEEPALIVE_S = 120.0
 _SWEEP_S = 5.0  # interval of the check for idle connections
 _SWEPT_AT_ONCE = 64  # connections per event loop iteration
-_HELD_MAX = 16  # buffered chunks at which reading pauses
-_HELD_BYTES_MAX = 64 * 1024  # chunk size at which reading pauses
+_BUFFER_CHUNKS_MAX = 16  # buffered chunks at which reading pauses
+_BUFFER_BYTES_MAX = 64 * 1024  # chunk size at which reading pauses
 _LINES_AT_ONCE = 1024  # input with more lines is parsed in slices
 _SLICE_BYTES = 4096  # at most 700 chunks of a body
 # Host checks are stricter on loopback (see `origins`), so such connections share responses only with each other.
@@ -50,7 +50,7 @@ _LOOPBACK = b"loopback"
 _ID_FIELD = b"\r\nX-Request-Id: "
 _NO_REQUEST = RawRequest("", "", {}, b"", b"", is_usual=False)
 FULL = f"This node has too many client connections for another blocking query or stream. {ADVICE}"
-_FULL_HEADERS = {"Content-Type": TEXT_TYPE, "Retry-After": "1"}
+_OVERLOAD_HEADERS = {"Content-Type": TEXT_TYPE, "Retry-After": "1"}
 
 EncodedResponse = bytes | Sequence[bytes]
 Shortcut = Callable[[RawRequest, asyncio.Transport], EncodedResponse | Pending[EncodedResponse]]
@@ -79,7 +79,7 @@ class HttpConnections(Server):
         self.scheduler_for = turns_for
         self.per_address_max = per_address_max
         self.known = known
-        self.of_addresses: Counter[str] = Counter()
+        self.count_by_address: Counter[str] = Counter()
         self.heads, self.shortcut, self.prefixes = heads, shortcut, prefixes
         self.options = {key: value for key, value in options.items() if key != "handler_cancellation"}
         self.open: set[HttpConnection] = set()
@@ -119,9 +119,26 @@ class HttpConnection(asyncio.Protocol):
     """An HTTP connection. It handles one request at a time."""
 
     __slots__ = (
-        "_active", "_address", "_aiohttp", "_held", "_is_late", "_joined", "_loop", "_options", "_owned",
-        "_pending_response", "_request", "_requested_at", "_scope", "_server", "_transport", "_unread",
-        "_writable", "is_closing", "is_in_reserve", "is_surplus",
+        "_active",
+        "_address",
+        "_aiohttp",
+        "_held",
+        "_is_deferred",
+        "_loop",
+        "_options",
+        "_own_wait",
+        "_pending_response",
+        "_request",
+        "_requested_at",
+        "_scope",
+        "_server",
+        "_shared_wait",
+        "_transport",
+        "_unread",
+        "_writable",
+        "is_closing",
+        "is_in_reserve",
+        "is_surplus",
     )  # fmt: skip
     _transport: asyncio.Transport
 
@@ -133,9 +150,9 @@ class HttpConnection(asyncio.Protocol):
         self._active = loop.time()  # when the connection was last in use
         self._pending_response: Pending[EncodedResponse] | asyncio.Task[None] | None = None
         self._held: list[bytes] = []  # input that arrived while a request was pending
-        self._is_late = False  # input is deferred to a later event loop iteration
-        self._joined: SharedWait | None = None  # another client's blocking query that this one joined
-        self._owned: SharedWait | None = None  # this client's blocking query, which others may join
+        self._is_deferred = False  # input is deferred to a later event loop iteration
+        self._shared_wait: SharedWait | None = None  # another client's blocking query that this one joined
+        self._own_wait: SharedWait | None = None  # this client's blocking query, which others may join
         # The arrival time of a request that waits for a freshness check or in a shared wait.
         self._requested_at: float | None = None
         self._writable: asyncio.Event | None = None  # exists while the transport's buffer is full
@@ -151,16 +168,16 @@ class HttpConnection(asyncio.Protocol):
         if not data:
             return
         self._active = self._loop.time()
-        if self._pending_response is not None or self._is_late or self._requested_at is not None:
-            self._hold(data)
+        if self._pending_response is not None or self._is_deferred or self._requested_at is not None:
+            self._buffer_input(data)
         elif self._aiohttp is not None and self._server.prefixes and self._aiohttp.is_settling():
-            self._is_late = True
-            self._hold(data)
-            self._loop.call_soon(self._loop.call_soon, self._admit_held)
+            self._is_deferred = True
+            self._buffer_input(data)
+            self._loop.call_soon(self._loop.call_soon, self._admit_buffered)
         else:
             self._admit(data)
 
-    def _recognize(self, data: bytes) -> RawRequest | None:
+    def _parse_fast_path(self, data: bytes) -> RawRequest | None:
         """Return the request in `data` if it can take the fast path."""
         if (
             self.is_surplus
@@ -175,14 +192,14 @@ class HttpConnection(asyncio.Protocol):
 
     def _admit(self, data: bytes) -> None:
         """Handle input in the first event loop iteration that has room. Cached reads have a queue of their own."""
-        request, cache = self._recognize(data), self._server.known
+        request, cache = self._parse_fast_path(data), self._server.known
         if request is None and self.is_in_reserve and self._aiohttp is None and self._reject_if_full(data):
             return
         is_cached = request is not None and (cache.find(request.key) or request.key in cache.waits.open)
         if (cache if is_cached else self._server).admission.admits(partial(self._dispatch, data, request)):
             self._dispatch(data, request)
         else:
-            self._is_late = True
+            self._is_deferred = True
 
     def _reject_if_full(self, data: bytes) -> bool:
         """Reject a blocking query in the reserve at once, so that retrying watchers do not crowd out other requests."""
@@ -190,20 +207,20 @@ class HttpConnection(asyncio.Protocol):
         method, _, rest = data.partition(b"\r\n")[0].decode("latin-1").partition(" ")
         if method != "GET" or not is_blocking(rest):
             return False
-        self._transport.write(encode_response(503, _FULL_HEADERS, FULL.encode(), keeps=False))
+        self._transport.write(encode_response(503, _OVERLOAD_HEADERS, FULL.encode(), keeps=False))
         self._close()
         return True
 
-    def _admit_held(self) -> None:
+    def _admit_buffered(self) -> None:
         if self._held:
             self._admit(self._held.pop(0))
 
     def _dispatch(self, data: bytes, request: RawRequest | None) -> None:
-        self._is_late = False
+        self._is_deferred = False
         self._take(data, request)
         # Reading may be paused because of this input, if it waited for aiohttp to become idle.
         if self._held or self._aiohttp is not None:
-            self._take_held()
+            self._process_buffered()
 
     def _take(self, data: bytes, request: RawRequest | None) -> None:
         """Serve a request on the fast path, or pass the bytes to aiohttp, which also handles slow clients."""
@@ -220,9 +237,9 @@ class HttpConnection(asyncio.Protocol):
         """Pass input to aiohttp. Its parser is slow for tiny chunks, so those are spread over event loop iterations."""
         if len(data) > _SLICE_BYTES and data.count(b"\r\n") > _LINES_AT_ONCE:
             self._held.insert(0, data[_SLICE_BYTES:])
-            data, self._is_late = data[:_SLICE_BYTES], True
+            data, self._is_deferred = data[:_SLICE_BYTES], True
             self._transport.pause_reading()
-            self._loop.call_soon(self._admit_held)
+            self._loop.call_soon(self._admit_buffered)
         self._fallback().data_received(data)
 
     def _fallback(self) -> AiohttpProtocol:
@@ -260,7 +277,7 @@ class HttpConnection(asyncio.Protocol):
             return False
         self._requested_at = since
         if is_fresh or wait.is_fresh():
-            self._joined = wait
+            self._shared_wait = wait
             wait.join(self._on_wait_finished)
         else:
             wait.when_fresh(self._on_freshness)
@@ -274,13 +291,13 @@ class HttpConnection(asyncio.Protocol):
         if not (is_fresh and self._serve_cached(since, is_fresh=True)):
             self._run(self._request)
         if self._held:
-            self._take_held()
+            self._process_buffered()
 
     def _on_wait_finished(self, wait: SharedWait) -> None:
         """Send the response of the shared wait. If it cannot be shared, run the request again without blocking."""
-        if self._joined is not wait:
+        if self._shared_wait is not wait:
             return
-        self._requested_at = self._joined = None
+        self._requested_at = self._shared_wait = None
         is_for_client = wait.is_for is None or wait.is_for(self._transport)
         if wait.answer is not None and wait.count is not None and is_for_client:
             self._send(wait.answer)
@@ -288,7 +305,7 @@ class HttpConnection(asyncio.Protocol):
         else:
             self._run(replace(self._request, has_waited=True))
         if self._held:
-            self._take_held()
+            self._process_buffered()
 
     # Running the handler
 
@@ -303,7 +320,7 @@ class HttpConnection(asyncio.Protocol):
         if isinstance(response, bytes):
             self._send(response)
         else:
-            self._owned = request.shared
+            self._own_wait = request.shared
             self._wait(response)
 
     def _wait(self, response: EncodedResponse | Pending[EncodedResponse]) -> None:
@@ -331,14 +348,14 @@ class HttpConnection(asyncio.Protocol):
             self._send(response)
             self._end_wait()
             if self._held:
-                self._take_held()
+                self._process_buffered()
         except Exception as error:
             self._end_wait()
             self._fail(error)
 
     def _end_wait(self) -> None:
         """Clear the pending request, and wake the requests that joined it."""
-        shared, self._pending_response, self._owned = self._owned, None, None
+        shared, self._pending_response, self._own_wait = self._own_wait, None, None
         if shared is not None:
             shared.finish()
 
@@ -364,21 +381,21 @@ class HttpConnection(asyncio.Protocol):
             self._end_wait()
         self._send(response)
         if self._held:
-            self._take_held()
+            self._process_buffered()
 
     # Input and output
 
-    def _hold(self, data: bytes) -> None:
+    def _buffer_input(self, data: bytes) -> None:
         """Buffer input until the pending response is sent. Pause reading if the buffer is full."""
         self._held.append(data)
-        if len(self._held) >= _HELD_MAX or len(data) >= _HELD_BYTES_MAX:
+        if len(self._held) >= _BUFFER_CHUNKS_MAX or len(data) >= _BUFFER_BYTES_MAX:
             self._transport.pause_reading()
 
-    def _take_held(self) -> None:
+    def _process_buffered(self) -> None:
         """Handle buffered input until a request has to wait."""
         while self._held and not self._is_busy():
             data = self._held.pop(0)
-            self._take(data, self._recognize(data))
+            self._take(data, self._parse_fast_path(data))
         if self._held or self._transport.is_closing():
             return
         if self._aiohttp is None or not self._aiohttp.has_paused_reading():
@@ -457,8 +474,8 @@ class HttpConnection(asyncio.Protocol):
         if peer[0] in server.proxies.relays:
             return
         self._address = address = str(peer[0])
-        server.of_addresses[address] += 1
-        surplus = server.of_addresses[address] - limit
+        server.count_by_address[address] += 1
+        surplus = server.count_by_address[address] - limit
         if surplus > 0:
             self.is_surplus = True
             # Excess connections use file descriptors too, so only a few may wait.
@@ -472,16 +489,16 @@ class HttpConnection(asyncio.Protocol):
         self._server.open.discard(self)
         self._server.budgets.connections.release(self._transport)
         if self._address is not None:
-            counts = self._server.of_addresses
+            counts = self._server.count_by_address
             counts[self._address] -= 1
             if not counts[self._address]:
                 counts.pop(self._address)
             self._address = None
         self._held.clear()
-        if self._joined is not None:
-            self._joined.leave(self._on_wait_finished)
-        self._requested_at = self._joined = None
-        if self._owned is None or not self._owned.outlives(self._give_up):
+        if self._shared_wait is not None:
+            self._shared_wait.leave(self._on_wait_finished)
+        self._requested_at = self._shared_wait = None
+        if self._own_wait is None or not self._own_wait.outlives(self._give_up):
             self._give_up()
         self._wake_writer()
         if self._aiohttp is not None:
@@ -493,12 +510,12 @@ class HttpConnection(asyncio.Protocol):
 
     def _activity(self) -> Activity:
         found = "idle" if self._aiohttp is None else self._aiohttp.activity()
-        if self._joined or self._owned or found == "blocking":
+        if self._shared_wait or self._own_wait or found == "blocking":
             return "blocking"
         return "handling" if self._is_busy() else found
 
     def _is_busy(self) -> bool:
-        return self._is_late or self._pending_response is not None or self._requested_at is not None
+        return self._is_deferred or self._pending_response is not None or self._requested_at is not None
 
     def close_if_idle(self) -> None:
         """Close the connection if it has had no request for the keep-alive timeout."""
@@ -521,9 +538,9 @@ class HttpConnection(asyncio.Protocol):
 
     async def shutdown(self, timeout: float | None = 15.0) -> None:
         """Give the current request as much time as aiohttp would, then close."""
-        if self._joined is not None:
-            self._joined.leave(self._on_wait_finished)
-            self._on_wait_finished(self._joined)
+        if self._shared_wait is not None:
+            self._shared_wait.leave(self._on_wait_finished)
+            self._on_wait_finished(self._shared_wait)
         self._on_freshness(False)
         if isinstance(self._pending_response, Pending):
             self._pending_response.when_woken(None)

@@ -8,7 +8,7 @@ from typing import Final, Literal
 from raftreg.http.message import NACOS_LISTENER
 
 # aiohttp's parser rejects a second one of these. It still rejects a second Content-Length, Transfer-Encoding or Host.
-_SINGLE: Final = re.compile(
+_SINGLETON_HEADER: Final = re.compile(
     rb"\n(content-(?:type|location|range)|etag|max-forwards|server|user-agent):", re.IGNORECASE
 )
 _REQUEST_LINE: Final = re.compile(rb"(?:\r\n)*[A-Z]+(?: |\Z)")
@@ -18,8 +18,14 @@ _SUFFIX: Final = b"-Repeated"
 
 # Grace period after EOF. A closed connection looks the same as a half-closed one, so both get it.
 RESPONSE_S = 5.0
-BLOCKING_S = 2.0  # for blocking queries, which clients often abandon
-_ENDLESS: Final = ("/v1/agent/monitor", "/v1/raftreg/catalog", "/v1/raftreg/events", "/v3/", NACOS_LISTENER)
+BLOCKING_GRACE_S = 2.0  # for blocking queries, which clients often abandon
+_STREAMING_PATHS: Final = (
+    "/v1/agent/monitor",
+    "/v1/raftreg/catalog",
+    "/v1/raftreg/events",
+    "/v3/",
+    NACOS_LISTENER,
+)
 _POLL_S_MIN: Final = 0.001
 _POLL_S_MAX: Final = 0.25
 
@@ -29,24 +35,24 @@ Activity = Literal["idle", "handling", "blocking"]
 class RepeatedHeaders:
     """Renames repeated headers before the parser sees them. The first one counts, as in Go."""
 
-    __slots__ = ("_previous", "_seen")
+    __slots__ = ("_previous_tail", "_seen")
 
     def __init__(self) -> None:
-        self._previous = b""  # the end of the previous chunk, while a head is incomplete
+        self._previous_tail = b""  # the end of the previous chunk, while a head is incomplete
         self._seen: tuple[bytes, ...] = ()
 
-    def rename(self, data: bytes, *, may_begin: bool) -> bytes:
-        """Return `data` with repeated headers renamed. `may_begin` means that `data` cannot be part of a body."""
-        previous = self._previous
+    def rename(self, data: bytes, *, may_start_head: bool) -> bytes:
+        """Return `data` with repeated headers renamed. `may_start_head` means that `data` cannot be part of a body."""
+        previous = self._previous_tail
         if not previous:
-            if not may_begin or _REQUEST_LINE.match(data) is None:
+            if not may_start_head or _REQUEST_LINE.match(data) is None:
                 return data
             self._seen = ()
         text = previous + data
         end = text.find(_HEAD_END)
-        self._previous = text[-_OVERLAP_BYTES:] if end < 0 else b""
+        self._previous_tail = text[-_OVERLAP_BYTES:] if end < 0 else b""
         parts, start = [], len(previous)
-        for found in _SINGLE.finditer(text, 0, len(text) if end < 0 else end):
+        for found in _SINGLETON_HEADER.finditer(text, 0, len(text) if end < 0 else end):
             colon, name = found.end() - 1, found[1].lower()
             if colon < len(previous):
                 continue
@@ -60,7 +66,7 @@ class RepeatedHeaders:
 
 def is_blocking(target: str) -> bool:
     """Return whether a request with this target may wait for minutes."""
-    return "index=" in target or "hash=" in target or target.startswith(_ENDLESS)
+    return "index=" in target or "hash=" in target or target.startswith(_STREAMING_PATHS)
 
 
 def close_after_response(transport: asyncio.Transport, activity: Callable[[], Activity]) -> bool:
@@ -81,7 +87,7 @@ def _poll(
     loop, found = asyncio.get_running_loop(), activity()
     if transport.get_write_buffer_size():  # The client is still there, or it would have reset the connection.
         since = loop.time()
-    if found == "idle" or loop.time() - since > (BLOCKING_S if found == "blocking" else RESPONSE_S):
+    if found == "idle" or loop.time() - since > (BLOCKING_GRACE_S if found == "blocking" else RESPONSE_S):
         transport.close()
     else:
         loop.call_later(pause_s, _poll, transport, activity, since, min(2 * pause_s, _POLL_S_MAX))

@@ -46,7 +46,7 @@ _LARGE_BYTES: Final = 64 * 1024  # A larger message may take milliseconds to dec
 _SLICES_AT_ONCE: Final = 256  # per event loop iteration, or fewer if they are slow
 _SETTINGS_MAX: Final = 64  # h2 stores every unknown setting
 _CLOSED_STREAMS_MAX: Final = 1024  # that h2 remembers
-_STOP_S: Final = 1.0
+_STOP_TIMEOUT_S: Final = 1.0
 _HEADERS: Final = frozenset({":method", ":path", "content-type", "te", "authorization", "x-consul-token"})
 _CONFIG: Final = Configuration().__for_server__()
 _H2_CONFIG: Final = H2Configuration(
@@ -77,11 +77,11 @@ class IncomingCall:
         self._connection, self._id = connection, stream_id
         self._input = bytearray()
         self._unacknowledged = 0  # bytes of the flow control window that the client has not got back
-        self._reserved = self._previous = 0  # bytes in total, and of the latest message
+        self._reserved = self._previous_size = 0  # bytes in total, and of the latest message
         self._has_ended = self._has_received = False
         self._failure: tuple[Status, str] | None = None
-        self._arrived = asyncio.Event()
-        self._holders = 1
+        self._input_ready = asyncio.Event()
+        self._ref_count = 1
         self._reserve(_CALL_BYTES + sum(map(len, headers.values())))
 
     @property
@@ -91,8 +91,8 @@ class IncomingCall:
 
     async def receive(self) -> bytes | None:
         """Return the next message, or None at the end of the stream. Raises GRPCError if it exceeds a limit."""
-        self._release(self._previous)
-        self._previous = 0
+        self._release(self._previous_size)
+        self._previous_size = 0
         loop, began = asyncio.get_running_loop(), None
         while (size := self._complete_size()) is None:
             if self._has_ended:
@@ -103,11 +103,11 @@ class IncomingCall:
                 self._connection.connection.ack(self._id, self.unacked_size())
             if began is None and (self._input or not self._has_received):
                 began = loop.time()
-            allowed_s = body_limits.BODY_S + len(self._input) / body_limits.BYTES_PER_S
-            self._arrived.clear()
+            allowed_s = body_limits.BODY_TIMEOUT_S + len(self._input) / body_limits.BYTES_PER_S
+            self._input_ready.clear()
             try:
                 async with asyncio.timeout_at(None if began is None else began + allowed_s):
-                    await self._arrived.wait()
+                    await self._input_ready.wait()
             except TimeoutError:
                 raise GRPCError(Status.DEADLINE_EXCEEDED, "the request was sent too slowly") from None
         self._connection.listener.budgets.grpc_requests.note_complete(self)
@@ -119,7 +119,7 @@ class IncomingCall:
         with memoryview(self._input) as view:
             message = bytes(view[_PREFIX : _PREFIX + size])
         del self._input[: _PREFIX + size]
-        self._previous, self._has_received = _PREFIX + size, True
+        self._previous_size, self._has_received = _PREFIX + size, True
         return message
 
     def _complete_size(self) -> int | None:
@@ -154,12 +154,12 @@ class IncomingCall:
 
     def hold_for(self, task: asyncio.Task[Any]) -> None:
         """Count the request until `task` ends too, because that goes on if the client cancels the call."""
-        self._holders += 1
-        task.add_done_callback(lambda _: self._release_holder())
+        self._ref_count += 1
+        task.add_done_callback(lambda _: self._release_ref())
 
-    def _release_holder(self) -> None:
-        self._holders -= 1
-        if not self._holders:
+    def _release_ref(self) -> None:
+        self._ref_count -= 1
+        if not self._ref_count:
             self._input = bytearray()
             self._release(self._reserved)
             self._connection.listener.budgets.grpc_requests.note_complete(self)
@@ -169,7 +169,7 @@ class IncomingCall:
         self._failure = Status.RESOURCE_EXHAUSTED, text
         self._release(len(self._input))
         self._input = bytearray()
-        self._arrived.set()
+        self._input_ready.set()
 
     def _reserve(self, size: int) -> bool:
         connection = self._connection
@@ -198,11 +198,11 @@ class IncomingCall:
         self._unacknowledged += ack_size
         if self._failure is None and self._reserve(len(data)):
             self._input += data
-            self._arrived.set()
+            self._input_ready.set()
 
     def eof(self) -> None:
         self._has_ended = True
-        self._arrived.set()
+        self._input_ready.set()
 
     def unacked_size(self) -> int:
         size, self._unacknowledged = self._unacknowledged, 0
@@ -267,7 +267,7 @@ class GrpcListener:
         for connection in connections:
             connection.processor.close("this node is stopping")
         if tasks:
-            await asyncio.wait(tasks, timeout=_STOP_S)
+            await asyncio.wait(tasks, timeout=_STOP_TIMEOUT_S)
         for connection in tuple(self.connections):
             connection.transport.abort()
 
@@ -421,7 +421,7 @@ class _Connection(H2Protocol, AbstractHandler):
         self, stream: H2Stream, call: IncomingCall, release_stream: Callable[[], None], _: asyncio.Task[None]
     ) -> None:
         del self.tasks[stream]
-        call._release_holder()
+        call._release_ref()
         # The error's frames hold the requests, and form a reference cycle with the stream.
         if stream.wrapper is not None and stream.wrapper._error is not None:
             drop_tracebacks(stream.wrapper._error)

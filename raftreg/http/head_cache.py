@@ -23,7 +23,7 @@ HEADS_MAX = 2048  # cache entries; each token and body size needs one
 _WHOLE_HEAD_MAX = 16 * 1024
 
 # Headers that change the framing or the protocol. A request with one of them is not simple.
-_COMPLEX: Final = (
+_COMPLEX_HEADERS: Final = (
     "expect",
     "proxy-connection",
     "sec-websocket-key1",
@@ -43,7 +43,9 @@ _HEAD = re.compile(
     + rb"(?:\r\n[-!#$%&'*+.^_`|~0-9A-Za-z]+:[\t\x20-\x7e]*){1,64}\r\n\r\n"
 )
 # The value of X-Request-Id is left out, because it never repeats.
-_RELEVANT = re.compile(rb"\r\n(?i:(?:%b):[^\r]*|x-request-id:)" % "|".join(RELEVANT + _COMPLEX).encode())
+_RELEVANT_HEADER = re.compile(
+    rb"\r\n(?i:(?:%b):[^\r]*|x-request-id:)" % "|".join(RELEVANT + _COMPLEX_HEADERS).encode()
+)
 _ID = re.compile(rb"\r\n(?i:x-request-id):[ \t]*(%b)[ \t]*\r" % ID_PATTERN.encode())
 _FIELD = re.compile(r"\n([^:\r]+):([^\r]*)")
 _LENGTH = re.compile(r"0|[1-9][0-9]{0,9}")
@@ -89,7 +91,7 @@ class HeadCache:
 
     def __init__(self, body_max: int, is_usual: Callable[[Mapping[str, str]], bool]) -> None:
         """Bodies above `body_max` are left to aiohttp. `is_usual` computes `RawRequest.is_usual` from the headers."""
-        self._body_max, self._is_usual = body_max, is_usual
+        self._body_max, self._allows_fast_path = body_max, is_usual
         self._cached: dict[bytes, _Head] = {}
 
     def recognize(self, data: bytes, scope: bytes = b"") -> RawRequest | None:
@@ -122,7 +124,7 @@ class HeadCache:
         return None if missing < 0 else missing
 
     def _head(self, data: bytes, begin: int, end: int) -> _Head | None:
-        lines = b"".join(_RELEVANT.findall(data, begin, end))
+        lines = b"".join(_RELEVANT_HEADER.findall(data, begin, end))
         return self._cached.get(lines) or self._parse(lines)
 
     def _parse(self, lines: bytes) -> _Head | None:
@@ -134,7 +136,7 @@ class HeadCache:
             len(lines) > HEAD_BYTES_MAX
             or len(headers) != len(fields)
             or "host" not in headers
-            or not headers.keys().isdisjoint(_COMPLEX)
+            or not headers.keys().isdisjoint(_COMPLEX_HEADERS)
             or _LENGTH.fullmatch(length) is None
             or (connection := headers.pop("connection", "keep-alive").lower()) not in ("keep-alive", "close")
         ):
@@ -145,7 +147,12 @@ class HeadCache:
             "".join(f"\r\n{name}: {value}" for name, value in fields.items() if name in relevant) + "\r\n\r\n"
         )
         head = _Head(
-            relevant, key.encode(), int(length), self._is_usual(relevant), connection == "close", has_id
+            relevant,
+            key.encode(),
+            int(length),
+            self._allows_fast_path(relevant),
+            connection == "close",
+            has_id,
         )
         if len(self._cached) >= HEADS_MAX:
             del self._cached[next(iter(self._cached))]

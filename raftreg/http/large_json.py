@@ -22,7 +22,7 @@ BYTES_MAX: Final = 32 * 1024  # a chunk ends once it reaches this size
 LARGE_ROW_BYTES: Final = 256 * 1024  # one such row makes a body large
 AT_ONCE: Final = 2  # chunks to encode before yielding
 _JOINED_BYTES: Final = 256 * 1024  # chunks are joined up to this size, to save writes
-_STEP_S: Final = 0.001
+_STEP_BUDGET_S: Final = 0.001
 _GZIP_LEVEL: Final = 1
 _GZIP_WINDOW: Final = 31  # selects the gzip container
 
@@ -69,7 +69,7 @@ class LargeBody:
         self._frame, self._pretty = frame, pretty
         self._separator = b",\n" if pretty else b","
         self._encoded_rows: list[bytes] = []  # encoded rows that are not joined into a chunk yet
-        self._made_bytes = 0
+        self._pending_bytes = 0
         self._is_empty = True
         self._chunks = FreedInSteps()
         self._encoding: asyncio.Future[None] | None = None
@@ -131,8 +131,8 @@ class LargeBody:
             if size >= BYTES_MAX:
                 break
         self.size += size
-        self._made_bytes += size
-        if self._made_bytes >= _JOINED_BYTES:
+        self._pending_bytes += size
+        if self._pending_bytes >= _JOINED_BYTES:
             self._join(b"")
         return True
 
@@ -153,7 +153,7 @@ class LargeBody:
             begin = self._frame.ends(self._pretty, is_empty=False)[0] if self._is_empty else self._separator
             self._is_empty = False
         self._chunks.append(begin + self._separator.join(self._encoded_rows) + end)
-        self._encoded_rows, self._made_bytes = [], 0
+        self._encoded_rows, self._pending_bytes = [], 0
 
     def _end(self) -> None:
         is_empty = self._is_empty and not self._encoded_rows
@@ -173,7 +173,7 @@ class ConcatenatedBody(LargeBody):
         self.whole = b""  # the body, once it is complete and if it fits into one chunk
 
     def _advance(self) -> bool:
-        deadline, chunk, has_more = stopwatch() + _STEP_S, bytearray(), False
+        deadline, chunk, has_more = stopwatch() + _STEP_BUDGET_S, bytearray(), False
         for part in self._parts:
             chunk += part
             if len(chunk) >= _JOINED_BYTES or stopwatch() > deadline:

@@ -58,11 +58,11 @@ _MEDIUM_BETWEEN_PAUSES = 64  # chunks between pauses; more would increase write 
 BODY_PAUSE_S = 30.0  # timeout between two chunks of a request body
 _CLOSING_POLL_S = 0.02
 _ACCEPTED_AT_ONCE = 8  # connections per event loop iteration
-_GONE = "a client disconnected while its response was being sent"
+_DISCONNECTED = "a client disconnected while its response was being sent"
 _SERVER = "raftreg"
-_POLICY = "X-Consul-Default-ACL-Policy"
-_LINES = f"Server: {_SERVER}\r\n"
-_LINES_BELOW_V1 = {policy: f"{_LINES}{_POLICY}: {policy}\r\n" for policy in ("allow", "deny")}
+_POLICY_HEADER = "X-Consul-Default-ACL-Policy"
+_SERVER_HEADERS = f"Server: {_SERVER}\r\n"
+_V1_HEADERS = {policy: f"{_SERVER_HEADERS}{_POLICY_HEADER}: {policy}\r\n" for policy in ("allow", "deny")}
 _COMPRESSED_TYPE = "application/x-gzip"  # compressed already
 
 
@@ -133,7 +133,7 @@ class Listener:
             downloads: Paths whose GET handlers build a large body by themselves. They wait for the response budget.
         """
         self._handler = answer
-        self._eager = eager
+        self._eager_prefixes = eager
         self._policy = policy
         self._connections_max = connections_max
         self._on_refusal = on_refusal
@@ -149,23 +149,23 @@ class Listener:
         self.proxies = TrustedProxies()  # see `HttpConnections`
         self._address = host, port
         self._https = https
-        self._web: HttpConnections | None = None
+        self._http_connections: HttpConnections | None = None
         self._servers: list[asyncio.Server] = []
         self._scheduler, self._medium_scheduler = JobScheduler(), JobScheduler(_MEDIUM_BETWEEN_PAUSES)
         self._responses = ResponseBudget(self._scheduler, self._budgets.responses)
         # Handlers that are reading a request body or streaming a response.
-        self._endless: set[asyncio.Task[Any]] = set()
+        self._streaming_tasks: set[asyncio.Task[Any]] = set()
 
     async def start(self) -> None:
         """Listen for HTTP. Raises OSError if the address cannot be bound."""
         loop = asyncio.get_running_loop()
-        self._web = HttpConnections(
+        self._http_connections = HttpConnections(
             self._handle,
             HeadCache(
                 EAGER_BODY_MAX, lambda headers: self._writes is not None and self._writes.is_usual(headers)
             ),
-            self._shortcut,
-            self._eager,
+            self._serve_fast_path,
+            self._eager_prefixes,
             self._scheduler_for,
             self._connections_max,
             self._cache,
@@ -176,8 +176,8 @@ class Listener:
             max_line_size=LINE_MAX,
             max_field_size=LINE_MAX,
         )
-        self._web.budgets = self._budgets
-        self._web.may_stream, self._web.proxies = self.may_stream, self.proxies
+        self._http_connections.budgets = self._budgets
+        self._http_connections.may_stream, self._http_connections.proxies = self.may_stream, self.proxies
         host, port = self._address
         if host is None:
             return
@@ -194,8 +194,8 @@ class Listener:
             self._https.start(self.connect, self._budgets.connections)
 
     def connect(self) -> asyncio.Protocol:
-        assert self._web is not None
-        return self._web.connect()
+        assert self._http_connections is not None
+        return self._http_connections.connect()
 
     @property
     def port(self) -> int:
@@ -208,13 +208,13 @@ class Listener:
             server.close()
         if self._https is not None:
             self._https.stop()
-        if self._web is None:
+        if self._http_connections is None:
             return
-        self._web.pre_shutdown()  # idle connections would block `shutdown`
-        closing = asyncio.ensure_future(self._web.shutdown(grace_s))
+        self._http_connections.pre_shutdown()  # idle connections would block `shutdown`
+        closing = asyncio.ensure_future(self._http_connections.shutdown(grace_s))
         while not closing.done():
             # aiohttp has stopped reading request bodies and streams never end, so these handlers cannot finish.
-            for task in self._endless:
+            for task in self._streaming_tasks:
                 task.cancel()
             await asyncio.wait([closing], timeout=_CLOSING_POLL_S)
         await closing
@@ -237,7 +237,7 @@ class Listener:
         if response.large is not None:
             response = await self._finish_body(request, response, response.large)
         assert response.stream is None
-        lines = _LINES_BELOW_V1[self._policy()] if raw_path[:4] == "/v1/" else _LINES
+        lines = _V1_HEADERS[self._policy()] if raw_path[:4] == "/v1/" else _SERVER_HEADERS
         if (chunks := response.pieces) is not None:
             first = head(response.status, response.headers, sum(map(len, chunks)), lines=lines)
             held_chunks = self._responses.hold(chunks, connection)
@@ -256,12 +256,14 @@ class Listener:
             self._cache.keep(plain.key, cached, len(cached.encoded) + held, generation)
         return cached.encoded
 
-    def _shortcut(
+    def _serve_fast_path(
         self, plain: RawRequest, connection: ClientConnection
     ) -> EncodedResponse | Pending[EncodedResponse]:
         """Handle a request that bypasses aiohttp. Return the encoded response, or a `Pending` for it."""
         if plain.is_usual and plain.method == "PUT" and self._writes is not None:
-            written = self._writes.begin(plain, partial(self._shortcut, connection=connection), connection)
+            written = self._writes.begin(
+                plain, partial(self._serve_fast_path, connection=connection), connection
+            )
             if written is not None:
                 return written
         return begin(self._respond_plain(plain, connection))
@@ -316,11 +318,11 @@ class Listener:
     def _cancelled_on_stop(self) -> Iterator[None]:
         task = asyncio.current_task()
         assert task is not None
-        self._endless.add(task)
+        self._streaming_tasks.add(task)
         try:
             yield
         finally:
-            self._endless.discard(task)
+            self._streaming_tasks.discard(task)
 
     def _too_many(self, incoming: web.BaseRequest, request: Request) -> Response | None:
         """Return the rejection if a connection limit does not allow the request, otherwise None."""
@@ -385,7 +387,7 @@ class Listener:
                 await outgoing.write(chunk)
             await outgoing.write_eof()
         except ConnectionError:
-            log.debug(_GONE)
+            log.debug(_DISCONNECTED)
         finally:
             self._budgets.responses.remove(transfer)
         return outgoing
@@ -408,7 +410,7 @@ class Listener:
                         await outgoing.write(chunk)
             await outgoing.write_eof()
         except ConnectionError:
-            log.debug(_GONE)
+            log.debug(_DISCONNECTED)
         return outgoing
 
 
@@ -470,7 +472,7 @@ def _add_server_headers(request: Request, response: Response, policy: str) -> No
     added: dict[str, str] = {REQUEST_ID: request.id} if request.id else {}
     added["Server"] = _SERVER
     if request.raw_path[:4] == "/v1/":
-        added[_POLICY] = policy
+        added[_POLICY_HEADER] = policy
     response.headers = added | response.headers
 
 

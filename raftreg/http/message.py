@@ -28,14 +28,14 @@ _PATH_SAFE = "$&+,/:;=@"  # Go escapes neither these nor letters, digits and -_.
 # Pre-folded header names make lookups six times as fast.
 _TOKEN, _AUTHORIZATION = istr("X-Consul-Token"), istr("Authorization")
 REQUEST_ID = istr("X-Request-Id")
-_READING = frozenset({"GET", "HEAD", "OPTIONS"})
+_SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 DISCOVERY = "/v3/discovery:"  # path prefix of Envoy's long-polling REST xDS requests
 NACOS_LISTENER = "/nacos/v1/cs/configs/listener"
 LONG_POLLS = DISCOVERY, NACOS_LISTENER  # reads that use POST and may wait
 ID_PATTERN = r"[A-Za-z0-9._:/+=@-]{1,128}"  # request IDs that are safe in logs and headers
 _ID = re.compile(ID_PATTERN)
 _BAD_ESCAPE = re.compile(r"%(?![0-9a-fA-F]{2})")
-_LONG = 256  # bytes of a path or a parameter
+_LONG_TEXT_BYTES = 256  # bytes of a path or a parameter
 PARAMETERS_MAX = 256  # per query string
 
 
@@ -44,7 +44,9 @@ def decode_percent(text: str) -> str:
     if "%" not in text:
         return text
     raw = text.encode("utf-8", "surrogateescape")
-    if len(raw) > _LONG and escapes_are_valid(text):  # The codec is ten times as fast for many escapes.
+    if len(raw) > _LONG_TEXT_BYTES and escapes_are_valid(
+        text
+    ):  # The codec is ten times as fast for many escapes.
         raw = raw.replace(b"\\", b"\\\\").replace(b"%", b"\\x").decode("unicode_escape").encode("latin-1")
     else:
         raw = unquote_to_bytes(raw)
@@ -86,7 +88,7 @@ class QueryString(frozenset[str]):
         """Parse `text` (without the question mark). Results for short strings are cached."""
         if not text:
             return NO_QUERY
-        return _parsed(text) if len(text) <= _PARSED_BYTES_MAX else cls._parse(text)
+        return _parsed(text) if len(text) <= _CACHED_QUERY_MAX else cls._parse(text)
 
     @classmethod
     def _parse(cls, text: str) -> "QueryString":
@@ -132,7 +134,7 @@ def _encode_parameter(text: str) -> str:
 
 
 NO_QUERY = QueryString()
-_PARSED_BYTES_MAX = 64
+_CACHED_QUERY_MAX = 64
 _parsed = lru_cache(maxsize=512)(QueryString._parse)
 
 
@@ -198,7 +200,7 @@ class Request(MutableStruct):
     @property
     def is_read(self) -> bool:
         """Whether the request is read-only. This includes the long polls of Envoy and Nacos, which use POST."""
-        return self.method in _READING or self.path.startswith(LONG_POLLS)
+        return self.method in _SAFE_METHODS or self.path.startswith(LONG_POLLS)
 
     @property
     def secret(self) -> str:

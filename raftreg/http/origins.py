@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from raftreg.tls.server import ServedCertificate
 
 _HOST, _ORIGIN, _SITE = istr("Host"), istr("Origin"), istr("Sec-Fetch-Site")
-_READING = frozenset({"GET", "HEAD", "OPTIONS"})
+_SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 # No public name can end in these: RFC 6761 and 6762, and the domain that ICANN reserved for private use.
-_PRIVATE = frozenset({"localhost", "local", "internal", "test"})
+_PRIVATE_TLDS = frozenset({"localhost", "local", "internal", "test"})
 _PORTS = {"http": "80", "https": "443"}
 _HOSTS_MAX = 128  # Host headers whose result is cached
 _QUOTED_MAX = 200  # characters of a header to quote in an error
@@ -35,13 +35,13 @@ def owned_hosts(allowed_hosts: tuple[str, ...]) -> Callable[[str], bool]:
     """Return a predicate for Host headers that are safe: allowed explicitly, or not registrable by a third party."""
 
     @lru_cache(_HOSTS_MAX)
-    def is_ours(host: str) -> bool:
+    def is_own_host(host: str) -> bool:
         name, _ = _split(host)
         top = name.rpartition(".")[2]
-        is_private = "." not in name or name[0] == "[" or top.isdigit() or top in _PRIVATE
+        is_private = "." not in name or name[0] == "[" or top.isdigit() or top in _PRIVATE_TLDS
         return is_private or _is_allowed(name, allowed_hosts)
 
-    return is_ours
+    return is_own_host
 
 
 def _is_allowed(name: str, allowed_hosts: tuple[str, ...]) -> bool:
@@ -54,21 +54,21 @@ def create_origin_check(
     allowed_hosts: tuple[str, ...] = (), certificate: "ServedCertificate | None" = None
 ) -> Callable[[Request], str | None]:
     """Return a function that gives the reason to reject a request, or None. `*.example` allows all subdomains."""
-    is_ours = owned_hosts(allowed_hosts)
+    is_own_host = owned_hosts(allowed_hosts)
 
-    def is_certified(host: str) -> bool:
+    def is_in_certificate(host: str) -> bool:
         # This is not cached, because a reload may change the names.
         return certificate is not None and certificate.is_valid_for(_split(host)[0])
 
     def refusal(request: Request) -> str | None:
         headers = request.headers
         host = headers.get(_HOST, "")
-        if not is_ours(host) and is_loopback(request.connection) and not is_certified(host):
+        if not is_own_host(host) and is_loopback(request.connection) and not is_in_certificate(host):
             return (
                 f'Host "{host[:_QUOTED_MAX]}" is not allowed on a loopback address (DNS rebinding protection): use '
                 "127.0.0.1 or localhost, or add the name to the setting allowed-hosts"
             )
-        if request.method in _READING:
+        if request.method in _SAFE_METHODS:
             return None
         origin, site = headers.get(_ORIGIN), headers.get(_SITE, "none")
         if origin is None:
@@ -103,11 +103,11 @@ def _is_same(origin: str, host: str, site: str) -> bool:
     A proxy that terminates TLS may drop the port from `Host`. Then the browser's Sec-Fetch-Site header decides.
     """
     scheme, _, rest = origin.partition("://")
-    standard = _PORTS.get(scheme)
-    theirs, ours = _split(rest), _split(host)
-    if standard is None or theirs[0] != ours[0]:
+    default_port = _PORTS.get(scheme)
+    origin_parts, host_parts = _split(rest), _split(host)
+    if default_port is None or origin_parts[0] != host_parts[0]:
         return False
-    return (theirs[1] or standard) == (ours[1] or standard) or site == "same-origin"
+    return (origin_parts[1] or default_port) == (host_parts[1] or default_port) or site == "same-origin"
 
 
 def is_loopback(connection: ClientConnection | None) -> bool:

@@ -29,7 +29,9 @@ class TrustedProxies:
 
     def __init__(self, networks: Sequence[IPv4Network | IPv6Network] = ()) -> None:
         self._networks = tuple(networks)
-        self._single = {str(network.network_address) for network in networks if network.num_addresses == 1}
+        self._single_ips = {
+            str(network.network_address) for network in networks if network.num_addresses == 1
+        }
         self._classify = lru_cache(_CACHED_MAX)(self._parse)
         self.relays: Counter[str | None] = Counter()  # see `relaying`
 
@@ -71,7 +73,7 @@ class TrustedProxies:
             if not is_trusted:
                 break
         # If every hop is trusted, the first is the client, because a range may contain clients as well as proxies.
-        return "" if address in self._single or address in _LOCALHOST else address
+        return "" if address in self._single_ips or address in _LOCALHOST else address
 
     def _parse(self, text: str) -> tuple[str, bool]:
         """Return the canonical form of an address, or "" if it is invalid, and whether it is trusted."""

@@ -27,17 +27,17 @@ class Router(Generic[R]):
 
     def __init__(self, routes: Iterable[R]) -> None:
         self._exact: dict[str, R] = {}
-        self._below: dict[str, R] = {}
+        self._by_prefix: dict[str, R] = {}
         # Routes with a fixed suffix after the wildcard, by the prefix before it.
-        self._ends: dict[str, list[tuple[str, R]]] = {}
+        self._suffix_routes: dict[str, list[tuple[str, R]]] = {}
         for route in routes:
             prefix, brace, rest = route.path.partition("{")
             end = rest.partition("}")[2]
             if end:
-                self._ends.setdefault(prefix, []).append((end, route))
+                self._suffix_routes.setdefault(prefix, []).append((end, route))
             else:
-                (self._below if brace else self._exact)[prefix] = route
-        self._prefix_max = max(map(len, self._below), default=0)
+                (self._by_prefix if brace else self._exact)[prefix] = route
+        self._prefix_max = max(map(len, self._by_prefix), default=0)
 
     def find(self, path: str) -> tuple[R, str] | None:
         """Return the route of a decoded path and the text that its wildcard matches, or None."""
@@ -47,14 +47,14 @@ class Router(Generic[R]):
         end = self._prefix_max
         while (end := path.rfind("/", 0, end)) >= 0:
             prefix = path[: end + 1]
-            if (route := self._below.get(prefix)) is not None:
+            if (route := self._by_prefix.get(prefix)) is not None:
                 rest = path[end + 1 :]
-                return (prefix in self._ends and self._with_end(prefix, rest)) or (route, rest)
+                return (prefix in self._suffix_routes and self._match_suffix(prefix, rest)) or (route, rest)
         return None
 
-    def _with_end(self, prefix: str, rest: str) -> tuple[R, str] | None:
+    def _match_suffix(self, prefix: str, rest: str) -> tuple[R, str] | None:
         """Return the route whose fixed suffix matches, or None. The wildcard may match the empty string."""
-        for end, route in self._ends[prefix]:
+        for end, route in self._suffix_routes[prefix]:
             if rest.endswith(end) or rest == end[1:]:
                 return route, rest.removesuffix(end[1:]).removesuffix("/")
         return None
@@ -66,7 +66,7 @@ class Router(Generic[R]):
         """
         end = path.rfind("/", 0, self._prefix_max)
         while end >= 0:
-            route = self._below.get(path[: end + 1])
+            route = self._by_prefix.get(path[: end + 1])
             if route is not None and "GET" in route.methods:
                 return route, path[end + 1 :]
             end = path.rfind("/", 0, end)
@@ -75,7 +75,7 @@ class Router(Generic[R]):
     def redirect(self, path: str) -> str | None:
         """Return the path to redirect the client to, or None. `path` is as the client sent it, not decoded."""
         clean = clean_path(path)
-        if clean not in self._exact and clean + "/" in self._below:
+        if clean not in self._exact and clean + "/" in self._by_prefix:
             return clean + "/"
         return clean if clean != path else None
 

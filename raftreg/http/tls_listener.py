@@ -29,7 +29,7 @@ HANDSHAKE_S: Final = 5.0  # for the first byte, and then for the rest of the han
 PENDING_TLS_MAX: Final = 512  # pending handshakes; fewer if file descriptors are scarce
 _PENDING_MIN: Final = 4  # so that `/livez` is served at the connection limit
 _DESCRIPTORS: Final = 2  # of a pending handshake
-BACKLOGGED_S = (
+BACKLOG_WAIT_S = (
     2.0  # After clients have waited in the backlog for this long, silent connections make room for them.
 )
 _SILENT_S: Final = 0.1
@@ -40,9 +40,9 @@ _BACKLOG: Final = 1024
 _ACCEPTED_AT_ONCE: Final = 32
 _NO_FILES_S: Final = 1.0  # pause when the process has no free file descriptor
 _TLS: Final = b"\x16"  # the first byte of a handshake
-_PLAIN: Final = "Client sent an HTTP request to an HTTPS server."
+_USE_HTTPS: Final = "Client sent an HTTP request to an HTTPS server."
 _PLAIN_HTTP_RESPONSE: Final = (
-    f"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n{_PLAIN}\n"
+    f"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n{_USE_HTTPS}\n"
 ).encode()
 
 
@@ -53,21 +53,23 @@ class TlsListener:
         self._budget = ConnectionBudget()
         self._address = address
         self._context = context
-        self._connect: Callable[[], asyncio.Protocol] = asyncio.Protocol
+        self._protocol_factory: Callable[[], asyncio.Protocol] = asyncio.Protocol
         self._listening: list[socket.socket] = []
         self._handshakes: set[asyncio.Task[None]] = set()
-        self._silent: dict[socket.socket, tuple[asyncio.Task[None], float]] = {}  # with the time of arrival
+        self._idle_sockets: dict[
+            socket.socket, tuple[asyncio.Task[None], float]
+        ] = {}  # with the time of arrival
         self._backlogged_at = math.inf  # since when the backlog has not been empty
         self._paused: asyncio.TimerHandle | None = None
         self._admission = LoopAdmission(HANDSHAKES_AT_ONCE)
-        self._refused = LogDeduplicator()
+        self._rejection_log = LogDeduplicator()
 
     def start(self, connect: Callable[[], asyncio.Protocol], budget: ConnectionBudget | None = None) -> None:
         """Listen, and serve connections with the protocols that `connect` returns. Raises OSError.
 
         Pending handshakes count against `budget`. The protocols are responsible for counting their connections.
         """
-        self._connect, self._budget = connect, budget or self._budget
+        self._protocol_factory, self._budget = connect, budget or self._budget
         hosts, port = dual_stack(*self._address)
         found = [
             one
@@ -138,22 +140,22 @@ class TlsListener:
             connection.setblocking(False)
             task = loop.create_task(self._begin(connection, str(peer[0])))
             self._handshakes.add(task)
-            self._silent[connection] = task, loop.time()
+            self._idle_sockets[connection] = task, loop.time()
             self._budget.borrowed += _DESCRIPTORS
             task.add_done_callback(partial(self._on_handshake_done, connection))
 
     def _make_room(self, now: float) -> None:
         """Drop the connections that have sent nothing, if others have been waiting for long."""
         self._backlogged_at = min(self._backlogged_at, now)
-        if now - self._backlogged_at >= BACKLOGGED_S:
-            for task, since in self._silent.values():
+        if now - self._backlogged_at >= BACKLOG_WAIT_S:
+            for task, since in self._idle_sockets.values():
                 if now - since >= _SILENT_S:
                     task.cancel()
 
     def _on_handshake_done(self, connection: socket.socket, task: asyncio.Task[None]) -> None:
         self._handshakes.remove(task)
         self._budget.borrowed -= _DESCRIPTORS
-        if self._silent.pop(connection, None) is not None:
+        if self._idle_sockets.pop(connection, None) is not None:
             connection.close()  # The task may have been cancelled before it began.
         if not self._handshakes and self._paused is None:
             self._backlogged_at = math.inf
@@ -165,7 +167,7 @@ class TlsListener:
         try:
             async with asyncio.timeout(HANDSHAKE_S):
                 first = await _first_byte(connection)
-            self._silent.pop(connection, None)
+            self._idle_sockets.pop(connection, None)
             if first == _TLS:
                 await self._wait_for_slot()
                 await self._handshake(connection, client)
@@ -190,14 +192,14 @@ class TlsListener:
         with connection.dup() as spare:
             try:
                 await asyncio.get_running_loop().connect_accepted_socket(
-                    lambda: SlicingProtocol(self._connect()),
+                    lambda: SlicingProtocol(self._protocol_factory()),
                     connection,
                     ssl=self._context(),
                     ssl_handshake_timeout=HANDSHAKE_S,
                     ssl_shutdown_timeout=_SHUTDOWN_S,
                 )
             except ssl.SSLError as error:
-                self._refuse(client, _why(error))
+                self._refuse(client, _describe_error(error))
                 with suppress(OSError):
                     spare.send(alert_of(error))
                     spare.shutdown(socket.SHUT_WR)
@@ -215,7 +217,7 @@ class TlsListener:
 
     def _refuse(self, client: str, why: str) -> None:
         """Log a rejected connection, once per client and reason."""
-        if self._refused.is_new((client, why)):
+        if self._rejection_log.is_new((client, why)):
             log.warning("%s refused a client at %s: %s", self._name, client, why)
 
 
@@ -240,7 +242,7 @@ def _wake(waiting: asyncio.Future[None]) -> None:
         waiting.set_result(None)
 
 
-def _why(error: ssl.SSLError) -> str:
+def _describe_error(error: ssl.SSLError) -> str:
     """Describe a failed handshake for the log."""
     reason = (error.reason or "").upper()
     if "PEER_DID_NOT_RETURN_A_CERTIFICATE" in reason:

@@ -67,7 +67,7 @@ class SlicedTransport(asyncio.Transport):
         unread = send_budget.unread_bytes(self)
         if not unread:
             self._tls.close()
-        elif stalled_s > send_budget.SENDING_S:
+        elif stalled_s > send_budget.SEND_TIMEOUT_S:
             self.abort()
         else:
             stalled_s = stalled_s + _POLL_S if unread == before else 0.0

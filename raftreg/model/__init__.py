@@ -224,8 +224,8 @@ class Session(TableRow, frozen=True):
 
     def check_ids(self) -> tuple[str, ...]:
         """Return the IDs of the checks that the session depends on, in lookup order."""
-        of_services = [check_id for check_id, _ in self.service_checks] if self.service_checks else ()
-        return (*(self.checks or ()), *self.node_checks, *of_services)
+        service_check_ids = [check_id for check_id, _ in self.service_checks] if self.service_checks else ()
+        return (*(self.checks or ()), *self.node_checks, *service_check_ids)
 
     def moved(self, node: str, ids: Mapping[str, str]) -> "Session":
         """Return a copy of the session on another node. `ids` maps the IDs of checks that are renamed there."""

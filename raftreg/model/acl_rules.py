@@ -17,10 +17,10 @@ DENY, READ, LIST, WRITE = range(4)
 LEVELS: Final = {"deny": DENY, "read": READ, "list": LIST, "write": WRITE}
 NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
 PLAIN: Final = ("acl", "keyring", "mesh", "operator")  # resources without names
-_CASED: Final = frozenset({"key", "event"})
+_CASE_SENSITIVE: Final = frozenset({"key", "event"})
 _PREFIX: Final = "_prefix"
 # Consul's resources for features that raftreg lacks, so that there is nothing to grant or deny.
-_ABSENT: Final = frozenset({"peering", "identity", "identity_prefix"})
+_IGNORED_RESOURCES: Final = frozenset({"peering", "identity", "identity_prefix"})
 _SCOPES: Final = frozenset({"namespace", "partition"})
 _QUOTED_MAX: Final = 80  # characters of a value in an error
 
@@ -79,7 +79,7 @@ class _Reader:
             elif word.removesuffix(_PREFIX) in NAMED:
                 self._add_named_rules(word, value)
             else:
-                self._unknown(given, value)
+                self._note_unknown(given, value)
         for word, values in plain.items():
             self._add(word, "", [value for value in values if value != ""])
         del self.errors[1:]  # Only the first is reported, and this object is cached.
@@ -126,12 +126,12 @@ class _Reader:
             return DENY
         return level
 
-    def _unknown(self, given: str, value: object) -> None:
+    def _note_unknown(self, given: str, value: object) -> None:
         self.unknown[given] = None
         scope = given.lower().removesuffix(_PREFIX)
         if scope in _SCOPES:
             self._add_parse_error(f"{scope}s are not supported: move the rules out of the {given} block")
-        elif given.lower() not in _ABSENT and _denies(value):
+        elif given.lower() not in _IGNORED_RESOURCES and _denies(value):
             advice = f"use {', '.join(PLAIN)}, or one of {', '.join(NAMED)} with or without {_PREFIX}"
             self._add_parse_error(
                 f"unknown resource {_quoted(given)}, so its deny rule would be ignored: {advice}"
@@ -187,7 +187,7 @@ def _quoted(value: object) -> str:
 
 
 def _fold_name(resource: str, name: str) -> str:
-    return name if resource in _CASED else name.lower()
+    return name if resource in _CASE_SENSITIVE else name.lower()
 
 
 Merged = frozenset[AclRule]
@@ -244,7 +244,7 @@ class PermissionSet:
         self.all_writable = frozenset(one for one in NAMED if self._at_prefix(one, "") == WRITE) - limited
 
     def _level(self, resource: str, name: str) -> int:
-        if resource not in _CASED:
+        if resource not in _CASE_SENSITIVE:
             name = name.lower()
         exact = self._exact.get((resource, name))
         return self._at_prefix(resource, name) if exact is None else exact

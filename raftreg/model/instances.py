@@ -26,7 +26,7 @@ Instance = tuple[Node, Service, tuple[Check, ...]]
 
 WEIGHT_MAX = 65_535
 NEAR_AGENT = "_agent"  # stands for the node that received the request
-_EVEN = Weights(1, 1)
+_DEFAULT_WEIGHTS = Weights(1, 1)
 # Key in `Service.extra` and `Probe.options`: the folded address of the host that registered the record at an agent.
 SOURCE = "Source"
 LOOPBACK = "127.0.0.1"  # the source of local clients in a cluster whose nodes advertise loopback addresses
@@ -116,7 +116,7 @@ def has_pairs(meta: Mapping[str, str] | None, wanted: Iterable[tuple[str, str]])
 def fair_weights(weights: Weights) -> Weights:
     """Return the weights for DNS, replacing invalid ones with (1, 1)."""
     if weights.passing < 1 or weights.warning < 0 or max(weights.passing, weights.warning) > WEIGHT_MAX:
-        return _EVEN
+        return _DEFAULT_WEIGHTS
     return weights
 
 

@@ -16,7 +16,7 @@ from raftreg.model import PreparedQuery, ServiceQuery
 from raftreg.structs import FrozenStruct
 
 NAME_PREFIX_MATCH = "name_prefix_match"
-_PLACE = lazy_pattern(r"\$\$\{|\$\{")
+_PLACEHOLDER = lazy_pattern(r"\$\$\{|\$\{")
 _VARIABLE = lazy_pattern(r"\s*([A-Za-z_][A-Za-z0-9_.]*)\s*")
 _CALL = lazy_pattern(r"\s*([A-Za-z_][A-Za-z0-9_.]*)\(\s*([A-Za-z0-9_.]*)\s*\)\s*")
 
@@ -30,7 +30,7 @@ class _Values(FrozenStruct, frozen=True):
     matches: tuple[str, ...]
 
 
-class _Wrong(Exception):
+class _TemplateError(Exception):
     """An interpolation error. `kind` and `why` follow Consul's wording."""
 
     def __init__(self, kind: str, why: str) -> None:
@@ -64,8 +64,8 @@ def render(query: PreparedQuery, name: str) -> PreparedQuery:
         def of(text: str) -> str:
             try:
                 return _interpolate(text, values)
-            except _Wrong as wrong:
-                message = f"Bad {wrong.kind} '{text}' in {field}: {wrong.why}"
+            except _TemplateError as error:
+                message = f"Bad {error.kind} '{text}' in {field}: {error.why}"
                 raise Refused(500, f"failed compiling template: {message}") from None
 
         return of
@@ -76,7 +76,7 @@ def render(query: PreparedQuery, name: str) -> PreparedQuery:
 def _render_service(
     service: ServiceQuery, put: Callable[[str], Put], remove_empty_tags: bool
 ) -> ServiceQuery:
-    tags = _each(service.tags, put("Service.Tags"))
+    tags = _render_each(service.tags, put("Service.Tags"))
     if tags is not None and remove_empty_tags:
         tags = tuple(tag for tag in tags if tag)
     return replace(
@@ -84,8 +84,8 @@ def _render_service(
         service=put("Service.Service")(service.service),
         near=put("Service.Near")(service.near),
         tags=tags,
-        ignore_check_ids=_each(service.ignore_check_ids, put("Service.IgnoreCheckIDs")),
-        failover_datacenters=_each(service.failover_datacenters, put("Service.Failover.Datacenters")),
+        ignore_check_ids=_render_each(service.ignore_check_ids, put("Service.IgnoreCheckIDs")),
+        failover_datacenters=_render_each(service.failover_datacenters, put("Service.Failover.Datacenters")),
         extra=_targets(service.extra, put("Service.Failover.Targets")),
         node_meta=_each_value(service.node_meta, put("Service.NodeMeta")),
         service_meta=_each_value(service.service_meta, put("Service.ServiceMeta")),
@@ -98,7 +98,7 @@ def _targets(extra: Mapping[str, Any] | None, put: Put) -> Mapping[str, Any] | N
     return {**extra, "Targets": [_each_value(target, put) for target in extra["Targets"]]}
 
 
-def _each(texts: tuple[str, ...] | None, put: Put) -> tuple[str, ...] | None:
+def _render_each(texts: tuple[str, ...] | None, put: Put) -> tuple[str, ...] | None:
     return None if texts is None else tuple(put(text) for text in texts)
 
 
@@ -123,7 +123,7 @@ def _interpolate(text: str, values: _Values) -> str:
     """Interpolate the `${...}` expressions in a string."""
     parts = []
     at = 0
-    while place := _PLACE.search(text, at):
+    while place := _PLACEHOLDER.search(text, at):
         parts.append(text[at : place.start()])
         at = place.end()
         if place[0] == "$${":
@@ -131,7 +131,7 @@ def _interpolate(text: str, values: _Values) -> str:
             continue
         end = text.find("}", at)
         if end < 0:
-            raise _Wrong("format", "parse error: syntax error")
+            raise _TemplateError("format", "parse error: syntax error")
         parts.append(_value(text[at:end], at, values))
         at = end + 1
     return "".join((*parts, text[at:]))
@@ -143,17 +143,19 @@ def _value(expression: str, at: int, values: _Values) -> str:
         return _variable(variable[1], at + variable.start(1), values)
     call = _CALL.fullmatch(expression)
     if call is None:
-        raise _Wrong("format", "parse error: syntax error")
+        raise _TemplateError("format", "parse error: syntax error")
     if call[1] != "match":
-        raise _Wrong("evaluation for", f"1:{at + call.start(1) + 1}: unknown function called: {call[1]}")
+        raise _TemplateError(
+            "evaluation for", f"1:{at + call.start(1) + 1}: unknown function called: {call[1]}"
+        )
     if not call[2].isascii() or not call[2].isdigit():
         _variable(call[2], at + call.start(2), values)
-        raise _Wrong("evaluation for", "argument 1 to match must be a number")
+        raise _TemplateError("evaluation for", "argument 1 to match must be a number")
     number = int(call[2][:9])
     return values.matches[number] if number < len(values.matches) else ""
 
 
 def _variable(name: str, at: int, values: _Values) -> str:
     if name not in values.variables:
-        raise _Wrong("evaluation for", f"1:{at + 1}: unknown variable accessed: {name}")
+        raise _TemplateError("evaluation for", f"1:{at + 1}: unknown variable accessed: {name}")
     return values.variables[name]

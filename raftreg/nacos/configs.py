@@ -38,7 +38,7 @@ class NacosConfigs:
     def __init__(self, registry: Registry, subscriptions: NacosSubscriptions) -> None:
         self._registry, self._subscriptions = registry, subscriptions
         self._md5s: dict[tuple[str, int], str] = {}  # by key and modify_index
-        self._chosen: dict[str, tuple[int, dict[str, list[str]]]] = {}  # see `_chosen_addresses`
+        self._address_cache: dict[str, tuple[int, dict[str, list[str]]]] = {}  # see `_targets_by_address`
 
     async def query(self, call: NacosCall, request: NacosConfigRequest) -> Json:
         """ConfigQueryRequest."""
@@ -161,13 +161,13 @@ class NacosConfigs:
         rollout, state = self._rollout_of(key), self._registry.state
         if rollout is None:
             return
-        index, stands_for_all = state.index, bool(_own_ids(connection, rollout))
+        index, has_own_ids = state.index, bool(_own_ids(connection, rollout))
         targets = self._targets_of(connection, rollout)
         # Clients that have reconnected continue with the instance of another connection.
         for target in sorted(targets, key=lambda one: (one.client != connection.id, bool(one.fetched))):
             await self._registry.fetches.report(target.long_name, connection.id, index, key.__eq__)
             reader = state.kv_rollouts.target(rollout, target.name).client
-            if not stands_for_all and (target.fetched or reader in ("", connection.id)):
+            if not has_own_ids and (target.fetched or reader in ("", connection.id)):
                 return
 
     def _rollout_of(self, key: str) -> Rollout | None:
@@ -181,17 +181,17 @@ class NacosConfigs:
         if own := _own_ids(connection, rollout):
             found = (table.find_reader(state.catalog, rollout, one, address) for one, address in own)
             return [target for target in found if target is not None]
-        chosen = self._chosen_addresses(rollout)
+        chosen = self._targets_by_address(rollout)
         names = chosen.get(fold_address(connection.client_ip)) or chosen.get(
             fold_address(connection.peer), []
         )
         return [table.target(rollout, name) for name in names]
 
-    def _chosen_addresses(self, rollout: Rollout) -> dict[str, list[str]]:
+    def _targets_by_address(self, rollout: Rollout) -> dict[str, list[str]]:
         """Return the instances of a rollout by address, cached until the rollout or its service changes."""
         catalog, table = self._registry.state.catalog, self._registry.state.kv_rollouts
         index = max(rollout.modify_index, catalog.service_index(rollout.service))
-        if self._chosen.get(rollout.id, (0,))[0] != index:
+        if self._address_cache.get(rollout.id, (0,))[0] != index:
             chosen: dict[str, list[str]] = {}
             for name in rollout.instances:
                 target = table.target(rollout, name)
@@ -199,8 +199,8 @@ class NacosConfigs:
                 places = [place for service, place in identities if service == rollout.service.lower()]
                 for address in [target.place] if target.place else places:
                     chosen.setdefault(address, []).append(name)
-            put_bounded(self._chosen, rollout.id, (index, chosen), _CACHED_MAX // 16)
-        return self._chosen[rollout.id][1]
+            put_bounded(self._address_cache, rollout.id, (index, chosen), _CACHED_MAX // 16)
+        return self._address_cache[rollout.id][1]
 
 
 def _own_ids(connection: NacosConnection, rollout: Rollout) -> list[tuple[str, str]]:

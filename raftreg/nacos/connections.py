@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 ENTRIES_MAX: Final = 10_000  # subscriptions, and registered services, of one connection
 _WOKEN_AT_ONCE: Final = 8  # connections per event loop iteration
-_FEW: Final = 16  # subscriptions that are removed at once
+_SYNC_REMOVALS_MAX: Final = 16  # subscriptions that are removed at once
 _REMOVED_AT_ONCE: Final = 500  # subscriptions per event loop iteration
 _TOKENS_AT_ONCE: Final = 50
 _MODULES: Final = {"NotifySubscriberRequest": "naming", "ConfigChangeNotifyRequest": "config"}
@@ -142,7 +142,7 @@ class NacosSubscriptions:
                 self.remove(connection, key)
             return bool(connection.subscriptions)
 
-        if len(connection.subscriptions) > _FEW:
+        if len(connection.subscriptions) > _SYNC_REMOVALS_MAX:
             self._removals.run(remove_some)
         else:
             remove_some()

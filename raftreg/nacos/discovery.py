@@ -47,13 +47,13 @@ class NacosDiscovery:
 
     async def query(self, call: NacosCall, request: NacosNamingRequest) -> Json:
         """ServiceQueryRequest."""
-        name, clusters = _readable(call, request), request.cluster or ""
+        name, clusters = _readable_name(call, request), request.cluster or ""
         info = await self.service_info(call.registry, name, clusters, healthy_only=bool(request.healthy_only))
         return {"serviceInfo": info}
 
     async def subscribe(self, call: NacosCall, request: NacosNamingRequest) -> Json:
         """SubscribeServiceRequest, which also ends a subscription."""
-        name, clusters = _readable(call, request), request.clusters or ""
+        name, clusters = _readable_name(call, request), request.clusters or ""
         self._subscriptions.remove(call.connection, (name, clusters))
         info = await self.service_info(call.registry, name, clusters)
         if request.subscribe:
@@ -88,8 +88,8 @@ class NacosDiscovery:
                     hosts = await _encode_hosts(registry, name, found.value, clusters, healthy_only)
                     found.encodings.keep(key, hosts)
         assert isinstance(hosts, bytes)
-        about = {"name": name.name, "groupName": name.group, "clusters": clusters}
-        return NO_SERVICE | about | {"hosts": msgspec.Raw(hosts), "lastRefTime": stamp}
+        name_fields = {"name": name.name, "groupName": name.group, "clusters": clusters}
+        return NO_SERVICE | name_fields | {"hosts": msgspec.Raw(hosts), "lastRefTime": stamp}
 
     def _next_stamp(self) -> int:
         """Return `lastRefTime` in milliseconds. Clients discard a list unless it grows, also from node to node.
@@ -100,7 +100,10 @@ class NacosDiscovery:
         state = self._registry.state
         idle = int(self._registry.clock.earliest_wall() * 1000) - 2 * STEP_MS
         least = self._stamp + (state.index != self._stamped_index)
-        self._stamp, self._stamped_index = max(state.times.distinct_of(state.index), idle, least), state.index
+        self._stamp, self._stamped_index = (
+            max(state.times.distinct_time(state.index), idle, least),
+            state.index,
+        )
         return self._stamp
 
 
@@ -113,7 +116,7 @@ class _ServiceSubscription(NacosSubscription):
     def __init__(self, discovery: NacosDiscovery, call: NacosCall, name: NacosName, clusters: str) -> None:
         super().__init__(call.connection, call.secret)
         self._discovery, self._name, self._clusters = discovery, name, clusters
-        self._sent: int | None = None
+        self._sent_hash: int | None = None
 
     def watched_topics(self) -> tuple[Topic, ...]:
         return ServiceHealth(self._name.in_catalog).topics()
@@ -123,10 +126,10 @@ class _ServiceSubscription(NacosSubscription):
         info = await self._discovery.service_info(registry, name, self._clusters)
         hosts = hash(bytes(info["hosts"]))
         # Without topics, the subscription has ended meanwhile.
-        if hosts != self._sent and self.topics:
-            self._sent = hosts
-            about = {"namespace": name.namespace, "groupName": name.group, "serviceName": name.name}
-            self.connection.send("NotifySubscriberRequest", about | {"serviceInfo": info})
+        if hosts != self._sent_hash and self.topics:
+            self._sent_hash = hosts
+            name_fields = {"namespace": name.namespace, "groupName": name.group, "serviceName": name.name}
+            self.connection.send("NotifySubscriberRequest", name_fields | {"serviceInfo": info})
 
 
 async def _encode_hosts(
@@ -145,7 +148,7 @@ async def _encode_hosts(
     return b"[" + b",".join(rows) + b"]"
 
 
-def _readable(call: NacosCall, request: NacosNamingRequest) -> NacosName:
+def _readable_name(call: NacosCall, request: NacosNamingRequest) -> NacosName:
     name = NacosName.of(request.namespace, request.group_name, request.service_name)
     call.registry.require("service", "read", name.in_catalog)
     checked("list of clusters", request.clusters or request.cluster or "all")

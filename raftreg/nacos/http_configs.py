@@ -22,7 +22,7 @@ _UNSUPPORTED: Final = (
     *("search", "show", "export", "exportV2", "import", "clone", "delType"),
 )
 _FIELD, _LINE = "\x02", "\x01"  # separators in a list of listeners
-_EARLY_S: Final = 0.5  # A poll ends this long before the client's timeout.
+_POLL_MARGIN_S: Final = 0.5  # A poll ends this long before the client's timeout.
 _WAIT_MAX_S: Final = 300.0
 _TICK_S: Final = 0.25
 _AT_ONCE: Final = 200  # listeners per event loop iteration
@@ -154,4 +154,4 @@ def _wait_s(http: HttpCall) -> float:
         raise Refused(400, "the header Long-Pulling-Timeout must be a number of milliseconds")
     if headers.get("Long-Pulling-Timeout-No-Hangup", "").lower() == "true":
         return 0.0
-    return min(max(int(timeout) / 1000 - _EARLY_S, 0.0), _WAIT_MAX_S)
+    return min(max(int(timeout) / 1000 - _POLL_MARGIN_S, 0.0), _WAIT_MAX_S)

@@ -18,7 +18,7 @@ from raftreg.nacos.connections import NacosCall
 from raftreg.runtime.event_loop import paced
 
 _CHUNK: Final = 32 * 1024  # characters decoded at once
-_SHORT: Final = 512  # characters of a value that is decoded without yielding
+_SHORT_VALUE_MAX: Final = 512  # characters of a value that is decoded without yielding
 _SECRET_MAX: Final = 1024  # bytes
 _FLAGS: Final = {"true": True, "false": False}
 
@@ -35,7 +35,9 @@ class Form:
         values = _encoded_values(request)
         for name, value in values.items():
             chunks = _decode(value)
-            values[name] = _text([one async for one in paced(chunks, 1)] if len(value) > _SHORT else chunks)
+            values[name] = _text(
+                [one async for one in paced(chunks, 1)] if len(value) > _SHORT_VALUE_MAX else chunks
+            )
         return cls(values)
 
     @classmethod

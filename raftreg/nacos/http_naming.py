@@ -45,7 +45,7 @@ class HttpNaming:
         self._discovery = NacosDiscovery(access.registry, subscriptions)
 
     async def register(self, http: HttpCall) -> Response:
-        name, instance = _writable(http), _instance(http.form)
+        name, instance = _writable_name(http), _instance(http.form)
         if http.version < 3 or not http.form.flag("heartBeat"):
             await self._registrations.register(http.call.registry, name, instance)
         elif await self._registrations.beat(http.call.registry, name, instance) is None:
@@ -53,7 +53,7 @@ class HttpNaming:
         return http.result("ok")
 
     async def update(self, http: HttpCall) -> Response:
-        name, form = _writable(http), http.form
+        name, form = _writable_name(http), http.form
         if form.flag("healthy") is False:
             raise Refused(400, "an update cannot change the health: set enabled=false instead")
         update = InstanceUpdate(_weight(form), form.flag("enabled", "enable"), _metadata(form))
@@ -63,12 +63,12 @@ class HttpNaming:
         return http.result("ok")
 
     async def deregister(self, http: HttpCall) -> Response:
-        await self._registrations.deregister(http.call.registry, _writable(http), _instance(http.form))
+        await self._registrations.deregister(http.call.registry, _writable_name(http), _instance(http.form))
         return http.result("ok")
 
     async def beat(self, http: HttpCall) -> Response:
         """A beat that describes its instance registers it if it is missing. npm's client relies on that."""
-        name, registry, instance = _writable(http), http.call.registry, _beating(http.form)
+        name, registry, instance = _writable_name(http), http.call.registry, _beat_instance(http.form)
         service = await self._registrations.beat(registry, name, instance)
         is_registered = service is not None
         if not is_registered and http.form.get("beat"):
@@ -85,11 +85,11 @@ class HttpNaming:
             with suppress(Refused):
                 form = Form.parse_small(request)
                 if not is_v3 or form.flag("heartBeat"):
-                    return self._registrations.takes_beats(instance_id(_name(form), _beating(form)))
+                    return self._registrations.takes_beats(instance_id(_name(form), _beat_instance(form)))
         return False
 
     async def instances(self, http: HttpCall) -> Response:
-        name, form = _readable(http), http.form
+        name, form = _readable_name(http), http.form
         info = await self._discovery.service_info(
             http.call.registry,
             name,
@@ -100,7 +100,7 @@ class HttpNaming:
         return http.result(info["hosts"] if http.version == 3 else info)
 
     async def detail(self, http: HttpCall) -> Response:
-        name, registry = _readable(http), http.call.registry
+        name, registry = _readable_name(http), http.call.registry
         found = await self._registrations.at_address(name, _instance(http.form))
         for instance in filter(None, listed(registry, name, found)):
             host = host_json(name, instance)
@@ -165,14 +165,14 @@ def _name(form: Form) -> NacosName:
     return NacosName.of(form.get("namespaceId"), group or form.get("groupName"), name)
 
 
-def _readable(http: HttpCall) -> NacosName:
+def _readable_name(http: HttpCall) -> NacosName:
     name = _name(http.form)
     http.request.subject = name.in_catalog
     http.call.registry.require("service", "read", name.in_catalog)
     return name
 
 
-def _writable(http: HttpCall) -> NacosName:
+def _writable_name(http: HttpCall) -> NacosName:
     name = _name(http.form)
     http.request.subject = name.in_catalog
     require_writable(http.call.registry, name)
@@ -193,7 +193,7 @@ def _instance(form: Form) -> NacosInstance:
     )
 
 
-def _beating(form: Form) -> NacosInstance:
+def _beat_instance(form: Form) -> NacosInstance:
     if not form.get("beat"):
         return _instance(form)
     beat = _json("beat", form, NacosBeat)

@@ -33,7 +33,7 @@ from raftreg.state.instance_lookup import id_for_protocol, services_called
 
 NACOS: Final = "Nacos"
 LEASE: Final = "nacos:lease:"  # check ID prefixes
-_STATUS: Final = "nacos:status:"
+_STATUS_CHECK: Final = "nacos:status:"
 _MAINTENANCE: Final = SERVICE_MAINTENANCE, NODE_MAINTENANCE
 # A client needs up to 26 s to leave a frozen node. The Python client then waits up to 30 s to register again.
 TTL_S: Final = 30.0
@@ -109,7 +109,7 @@ def registration_of(
         )
     elif not instance.healthy:
         output = "The client registered this instance as unhealthy."
-        checks.append(_check(service, _STATUS, "Nacos health", output=output))
+        checks.append(_check(service, _STATUS_CHECK, "Nacos health", output=output))
     if not instance.enabled:
         checks.append(maintenance_check(service, DISABLED))
     if not instance.weight:
@@ -166,7 +166,7 @@ def checked_meta(given: Mapping[str, str | float | None]) -> dict[str, str]:
 
 def is_own_check(check: Check) -> bool:
     """Return whether the check follows from a registration, and is not an operator's."""
-    return check.id.startswith((LEASE, _STATUS, ZERO_WEIGHT)) or check.notes == DISABLED
+    return check.id.startswith((LEASE, _STATUS_CHECK, ZERO_WEIGHT)) or check.notes == DISABLED
 
 
 def stored_fields(service: Service) -> Mapping[str, Any]:

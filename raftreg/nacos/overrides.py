@@ -25,7 +25,7 @@ from raftreg.nacos.instances import (
 )
 from raftreg.state.commands import Register, TxnOperation
 
-_REMEMBERED_S: Final = 60.0
+_OVERRIDE_TTL_S: Final = 60.0
 _DRAINED: Final = "Disabled through the Nacos API."
 
 
@@ -54,7 +54,7 @@ def update_steps(service: Service, checks: Sequence[Check], update: InstanceUpda
     elif update.enabled is not None and all(check.notes == DISABLED for check in _maintenance(checks)):
         removed += _maintenance(checks)
         added.append(maintenance_check(service, _DRAINED))
-    added += [_remembering(check) for check in checks if check != _remembering(check)]
+    added += [_with_retention(check) for check in checks if check != _with_retention(check)]
     return [
         TxnOperation("cas", service=service),
         *(TxnOperation("delete", check=check) for check in removed),
@@ -67,7 +67,7 @@ def with_overrides(command: Register, previous: Service, checks: Sequence[Check]
     if not has_overrides(previous, checks):
         return command
     assert command.service is not None
-    service, own = command.service, list(map(_remembering, command.checks))
+    service, own = command.service, list(map(_with_retention, command.checks))
     weight = _operator_weight(previous)
     if weight is not None:
         service = replace(_with_weight(service, weight), weights=previous.weights)
@@ -91,7 +91,7 @@ def has_overrides(service: Service, checks: Sequence[Check]) -> bool:
 def close_steps(service: Service, checks: Sequence[Check]) -> list[TxnOperation]:
     """Return the compare-and-set that hides the instance of a closed connection until the leader deregisters it."""
     # An expired TTL would count as a silent instance, and could suspend other removals.
-    probe = Probe("ttl", ttl_s=86_400.0, deregister_after_s=_REMEMBERED_S)
+    probe = Probe("ttl", ttl_s=86_400.0, deregister_after_s=_OVERRIDE_TTL_S)
     leases = (check for check in checks if check.id.startswith(LEASE))
     closed = (replace(lease, status="critical", notes=CLOSED, probe=probe) for lease in leases)
     return [TxnOperation("cas", service=service), *(TxnOperation("set", check=lease) for lease in closed)]
@@ -117,12 +117,12 @@ def _operator_weight(service: Service) -> float | None:
     return weight if stored_fields(service).get("WeightOverridden") else None
 
 
-def _remembering(check: Check) -> Check:
+def _with_retention(check: Check) -> Check:
     """Return a lease whose instance stays for a minute after it has expired. Other checks are unchanged."""
     probe = check.probe
-    if probe is None or not check.id.startswith(LEASE) or probe.deregister_after_s >= _REMEMBERED_S:
+    if probe is None or not check.id.startswith(LEASE) or probe.deregister_after_s >= _OVERRIDE_TTL_S:
         return check
-    return replace(check, probe=replace(probe, deregister_after_s=_REMEMBERED_S))
+    return replace(check, probe=replace(probe, deregister_after_s=_OVERRIDE_TTL_S))
 
 
 def _with_fields(service: Service, **fields: Any) -> Service:

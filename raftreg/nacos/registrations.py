@@ -65,13 +65,13 @@ class NacosRegistrations:
         """InstanceRequest. A deregistration ends the connection's registration, whichever instance it names."""
         if request.instance is not None and not request.instance.ephemeral:
             return await self.persistent(call, request)
-        name, instance = _writable(call, request), _instance_of(request)
+        name, instance = _writable_name(call, request), _instance_of(request)
         await self._replace(call, name, [instance] if request.type == _REGISTER else [])
         return {"type": request.type}
 
     async def batch(self, call: NacosCall, request: NacosNamingRequest) -> Json:
         """BatchInstanceRequest."""
-        name, instances = _writable(call, request), request.instances or []
+        name, instances = _writable_name(call, request), request.instances or []
         if request.type != _BATCH or not all(instance.ephemeral for instance in instances):
             raise Refused(400, f"a batch needs the type {_BATCH}, and only ephemeral instances")
         if len(instances) > _BATCH_MAX:
@@ -81,7 +81,7 @@ class NacosRegistrations:
 
     async def persistent(self, call: NacosCall, request: NacosNamingRequest) -> Json:
         """PersistentInstanceRequest."""
-        name, instance = _writable(call, request), _instance_of(request)
+        name, instance = _writable_name(call, request), _instance_of(request)
         if request.type == _REGISTER:
             await self.register(call.registry, name, replace(instance, ephemeral=False))
         else:
@@ -271,16 +271,16 @@ class NacosRegistrations:
     async def renew(self, connections: Iterable[NacosConnection]) -> None:
         """Renew the TTL checks, without a write. An instance that has expired or is missing is registered again."""
         await self._access.catch_up()
-        leases, lapsed = [], []
+        leases, expired = [], []
         async for connection, name, service_id in paced(self._renewable(connections), _AT_ONCE):
             service, checks = self._find(service_id)
             lease = next((check for check in checks if check.id.startswith(LEASE)), None)
             if service is None or (lease is not None and lease.status != "passing"):
-                lapsed.append((connection, name, service_id))
+                expired.append((connection, name, service_id))
             elif lease is not None and connection_of(service) == connection.id:
                 leases.append(lease)
         await self._extend(leases)
-        await _run_all(self._restore(*one) for one in lapsed)
+        await _run_all(self._restore(*one) for one in expired)
 
     async def _extend(self, leases: list[Check]) -> None:
         """Restart the TTL of checks at the leader."""
@@ -307,7 +307,7 @@ class NacosRegistrations:
                 await self._register(registry, registration.desired[service_id])
 
 
-def _writable(call: NacosCall, request: NacosNamingRequest) -> NacosName:
+def _writable_name(call: NacosCall, request: NacosNamingRequest) -> NacosName:
     name = NacosName.of(request.namespace, request.group_name, request.service_name)
     require_writable(call.registry, name)
     return name

@@ -29,10 +29,10 @@ from raftreg.runtime.audit_log import AuditEvent, AuditFile
 _OK: Final = {"resultCode": 200, "errorCode": 0, "success": True}
 _RECONNECT, _UNKNOWN_TYPE = 301, 302  # Nacos's error codes
 _SETUP_S: Final = 2.0  # Clients without ability negotiation do not wait until their stream is set up.
-_TEMPORARY: Final = (429, 503)
-_HOLD_S: Final = 1.0  # the longest delay of a 429
+_RETRYABLE_CODES: Final = (429, 503)
+_THROTTLE_S_MAX: Final = 1.0  # the longest delay of a 429
 # The Rust and Python clients cannot parse a rejection without these fields.
-_REQUIRED: Final[dict[str, Json]] = {
+_REQUIRED_FIELDS: Final[dict[str, Json]] = {
     "QueryServiceResponse": {"serviceInfo": NO_SERVICE},
     "SubscribeServiceResponse": {"serviceInfo": NO_SERVICE},
     "ServiceListResponse": {"count": 0, "serviceNames": []},
@@ -113,7 +113,7 @@ class NacosRequests:
             body = _failure(403, f"{error.text}: the token, given as the password, lacks {error.missing}")
         except RaftregError as error:
             body = _failure(error.status if isinstance(error, Refused) else 500, str(error))
-            if not isinstance(error, Refused) or error.status in _TEMPORARY:
+            if not isinstance(error, Refused) or error.status in _RETRYABLE_CODES:
                 kind = "ErrorResponse"
         code = body["errorCode"]
         if (
@@ -123,7 +123,7 @@ class NacosRequests:
             or (self._audit and self._audit.has_reads)
         ):
             self._note(connection, payload, request, verdict, code or 200)
-        return kind, _REQUIRED.get(kind, {}) | body
+        return kind, _REQUIRED_FIELDS.get(kind, {}) | body
 
     async def _admit(self, secret: str, peer: str) -> None:
         """Apply `client-rate` to the token, or to the address if the token is unknown. Raises Refused (429)."""
@@ -131,7 +131,7 @@ class NacosRequests:
             accessors = self._access.acl.accessors if self._access.mode != "off" else {}
             if wait_s := self._limiter.take(accessors.get(secret) or peer, self._context.clock.now()):
                 # Clients retry within 0.1 s, and after three failures the Go client repeats all its requests.
-                await asyncio.sleep(min(wait_s, _HOLD_S))
+                await asyncio.sleep(min(wait_s, _THROTTLE_S_MAX))
                 raise Refused(
                     429, "too many requests from one client: send fewer, or raise the setting client-rate"
                 )

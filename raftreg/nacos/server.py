@@ -30,14 +30,14 @@ T = TypeVar("T")
 
 PURPOSE: Final = "Nacos (--nacos)"
 SILENT_S: Final = 20.0  # until a ClientDetectionRequest
-REPLY_S: Final = 5.0  # from then until the connection is closed
+REPLY_TIMEOUT_S: Final = 5.0  # from then until the connection is closed
 RENEW_S: Final = 3.0
 TICK_S: Final = 0.25
 # After a pause of this node, its clients may need this long to register elsewhere.
-_MOVE_S: Final = 5.0
+_FAILOVER_GRACE_S: Final = 5.0
 # From a ConnectResetRequest until the connection is closed. Go and Rust clients stay until then.
-RESET_S: Final = 1.0
-_STOP_S: Final = 1.0  # for clients to move
+RESET_TIMEOUT_S: Final = 1.0
+_STOP_TIMEOUT_S: Final = 1.0  # for clients to move
 _REQUEST_BYTES_MAX: Final = 4 << 20
 
 
@@ -67,7 +67,7 @@ class NacosServer:
             methods,
             _REQUEST_BYTES_MAX,
             budgets or ClientBudgets(),
-            accepts=self._opened,
+            accepts=self._on_connect,
             on_close=self._closed,
         )
         self._connections: dict[asyncio.Transport, NacosConnection] = {}
@@ -95,7 +95,7 @@ class NacosServer:
         for connection in self._connections.values():
             _redirect_client(connection, self._clock.now())
         for _ in range(20):
-            await asyncio.sleep(_STOP_S / 20 if self._connections else 0)
+            await asyncio.sleep(_STOP_TIMEOUT_S / 20 if self._connections else 0)
         for task in self._tasks:
             task.cancel()
         await self._listener.stop()
@@ -106,7 +106,7 @@ class NacosServer:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    def _opened(self, transport: asyncio.Transport, peer: str) -> bool:
+    def _on_connect(self, transport: asyncio.Transport, peer: str) -> bool:
         if self._is_stopping or self._per_peer[peer] == self._connections_max:
             return False
         self._per_peer[peer] += 1
@@ -126,8 +126,8 @@ class NacosServer:
             self._spawn(self._release(connection))
 
     async def _release(self, connection: NacosConnection) -> None:
-        if self._clock.now() - self._registry.standing.pauses.resumed_at() < _MOVE_S:
-            await asyncio.sleep(_MOVE_S)
+        if self._clock.now() - self._registry.standing.pauses.resumed_at() < _FAILOVER_GRACE_S:
+            await asyncio.sleep(_FAILOVER_GRACE_S)
         await self._requests.registrations.release(connection)
 
     def _should_redirect(self) -> bool:
@@ -143,9 +143,9 @@ class NacosServer:
             for transport, connection in tuple(self._connections.items()):
                 if should_redirect:
                     _redirect_client(connection, now)
-                if connection.reset_at is not None and now - connection.reset_at >= RESET_S:
+                if connection.reset_at is not None and now - connection.reset_at >= RESET_TIMEOUT_S:
                     transport.abort()
-                elif connection.probed_at is not None and now - connection.probed_at >= REPLY_S:
+                elif connection.probed_at is not None and now - connection.probed_at >= REPLY_TIMEOUT_S:
                     log.info(
                         "the Nacos client at %s does not respond: closing its connection", connection.peer
                     )
@@ -200,9 +200,9 @@ class NacosServer:
         ):
             raise GRPCError(Status.UNAVAILABLE, "this node has no contact with the cluster: use another node")
         # A write must end before the connection's instances are deregistered, even if the client is gone.
-        responding = self._spawn(self._respond(connection, payload))
-        stream.hold_for(responding)
-        await stream.send(await asyncio.shield(responding))
+        response_task = self._spawn(self._respond(connection, payload))
+        stream.hold_for(response_task)
+        await stream.send(await asyncio.shield(response_task))
 
     async def _respond(self, connection: NacosConnection, payload: NacosPayload) -> bytes:
         return encode_payload(*await self._requests.respond(connection, payload))
@@ -211,12 +211,12 @@ class NacosServer:
         """Serve the stream for pushes. The connection ends with it."""
         connection = self._connection_of(stream)
         _set_up(connection, await self._receive(stream, connection))
-        pushing = self._spawn(self._push(stream, connection))
+        push_task = self._spawn(self._push(stream, connection))
         try:
             while await self._receive(stream, connection) is not None:  # noqa: ASYNC110
                 await asyncio.sleep(0)  # Buffered replies are returned without yielding.
         finally:
-            pushing.cancel()
+            push_task.cancel()
             self._closed(stream.transport)
             asyncio.get_running_loop().call_later(TICK_S, stream.transport.abort)
 

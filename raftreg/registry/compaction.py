@@ -22,7 +22,7 @@ from raftreg.versions import COMPACTION, level_required_text
 
 log = logging.getLogger(__name__)
 
-_REPORTS: Final = (
+_REPORTS_CALL: Final = (
     "compactions"  # a message to the leader: a report or None; the reply has those of all members
 )
 _RECHECK_S: Final = 1.0
@@ -32,7 +32,7 @@ _WAIT_S: Final = 300.0
 _SILENT_S: Final = 5.0
 _LOW_USAGE: Final = 0.8  # see `Quota.disk_usage`
 _SHRUNK_BYTES_MIN: Final = 8 << 20
-_GAIN_BYTES_MIN: Final = 1 << 20
+_RECLAIM_BYTES_MIN: Final = 1 << 20
 _LEFTOVERS: Final = ("former-*", "damaged-*", "log/damaged-*", "receiving")
 
 
@@ -60,7 +60,7 @@ class Compaction:
         self._reports: dict[str, list[Any]] = {}
         self._task: asyncio.Task[None] | None = None
         registry.on_topics(self._on_topics, keys=False)
-        registry.on_leader_call(_REPORTS, self._on_report)
+        registry.on_leader_call(_REPORTS_CALL, self._on_report)
 
     async def start(self) -> None:
         self._task = asyncio.create_task(self._run(), name="compaction")
@@ -83,7 +83,7 @@ class Compaction:
         end = registry.clock.now() + _WAIT_S
         while True:
             await asyncio.sleep(_POLL_S)
-            reports = cast("dict[str, list[Any]]", await registry.tell_leader(_REPORTS, None))
+            reports = cast("dict[str, list[Any]]", await registry.tell_leader(_REPORTS_CALL, None))
             done = {name: row[1:] for name, row in reports.items() if row[0] >= written.index}
             members = (await registry.membership.view()).status
             awaited = [
@@ -126,7 +126,7 @@ class Compaction:
             self._requested.clear()
             index, result = registry.state.index, await self._compact("on request")
             error = result.error or await asyncio.to_thread(self._old_files_warning)
-            await registry.tell_leader(_REPORTS, [index, error, result.bytes_before, result.bytes_after])
+            await registry.tell_leader(_REPORTS_CALL, [index, error, result.bytes_before, result.bytes_after])
         elif reason := self._reason():
             await self._compact(reason)
 
@@ -139,13 +139,13 @@ class Compaction:
         shrunk = quota.peak - used
         if shrunk >= max(_SHRUNK_BYTES_MIN, quota.peak // 3) and registry.consensus.has_leader():
             return "because the state has shrunk"
-        gain = shrunk + quota.disk.stored - self._stored
-        if self._is_low and gain >= max(_GAIN_BYTES_MIN, used // 10):
+        reclaimable = shrunk + quota.disk.stored - self._stored
+        if self._is_disk_low and reclaimable >= max(_RECLAIM_BYTES_MIN, used // 10):
             return "because the disk is low"
         return ""
 
     @property
-    def _is_low(self) -> bool:
+    def _is_disk_low(self) -> bool:
         return (self._registry.quota.disk_usage() or 0.0) >= _LOW_USAGE
 
     async def _compact(self, reason: str) -> CompactionResult:
@@ -154,7 +154,7 @@ class Compaction:
             return CompactionResult(registry.node_name, "", 0, 0)
         before, used = await self._measure(), registry.quota.used
         try:
-            if self._is_low:
+            if self._is_disk_low:
                 await self._make_room(storage)
             # Raising the feature level to its current value changes nothing, and every release knows the command.
             await storage.compact(lambda: registry.write(LevelRaise(registry.state.level)))

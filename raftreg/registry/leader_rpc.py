@@ -139,7 +139,7 @@ class LeaderRpc:
         self._changes = changes
         self._timeout_s = timeout_s
         self._handlers: dict[str, LeaderCall] = {}
-        self._slow: set[str] = set()  # kinds whose handlers may take long
+        self._slow_kinds: set[str] = set()  # kinds whose handlers may take long
         self._queue: list[Message] = []
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -147,11 +147,11 @@ class LeaderRpc:
         """Register the handler for a message kind. `slow` kinds are not batched, so they delay no others."""
         self._handlers[kind] = handler
         if slow:
-            self._slow.add(kind)
+            self._slow_kinds.add(kind)
 
     async def tell(self, kind: str, payload: object) -> object:
         message = Message(_pack([kind, payload]), Wake())
-        if kind in self._slow:
+        if kind in self._slow_kinds:
             self._spawn([message])
         else:
             if not self._queue:

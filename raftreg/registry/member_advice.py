@@ -18,7 +18,7 @@ REMOVAL_POLL_S = 0.2  # how often pending reads and writes check for this node's
 
 
 NOT_CAUGHT_UP = "this node has not caught up with a leader since it started, so its data is incomplete"
-_NOTICE_MARGIN_S = (
+_DETECTION_MARGIN_S = (
     3.0  # for a leader to step down, or for a connection that works in one direction to time out
 )
 
@@ -36,11 +36,11 @@ class LeaderContact:
         self._consensus, self._clock, self._timeout_s = consensus, clock, timeout_s
         self.has_caught_up = False  # at least once since the start
         self.on_caught_up: list[Callable[[], None]] = []  # called when that happens
-        self._leads = False
-        self._led_at = float("-inf")
+        self._is_leader = False
+        self._last_leader_at = float("-inf")
         self.pauses = PauseDetector(clock)
         # By this time after losing contact, a node has failed its blocking queries, and so warned its lock holders.
-        self.notice_s = timeout_s + _NOTICE_MARGIN_S
+        self.detection_s = timeout_s + _DETECTION_MARGIN_S
         consensus.on_change(self._on_change)
 
     def epoch(self) -> Epoch:
@@ -58,15 +58,15 @@ class LeaderContact:
                 callback()
 
     def _on_change(self) -> None:
-        if self._leads:
-            self._led_at = self._clock.now()
-        self._leads = self._consensus.status().role == "leader"
+        if self._is_leader:
+            self._last_leader_at = self._clock.now()
+        self._is_leader = self._consensus.status().role == "leader"
 
     def leaderless_s(self) -> float:
         """Return the seconds since this node was, or heard from, a leader; 0 while there is one."""
-        if self._consensus.has_leader() or self._leads:
+        if self._consensus.has_leader() or self._is_leader:
             return 0.0
-        return min(self._consensus.status().leader_contact_s, self._clock.now() - self._led_at)
+        return min(self._consensus.status().leader_contact_s, self._clock.now() - self._last_leader_at)
 
     def is_cut_off(self) -> bool:
         """Return whether this node has had no leader for the read timeout."""
@@ -81,8 +81,8 @@ class LeaderContact:
 def non_member_reason(status: Status) -> str | None:
     """Explain why this node is not a member and which command adds it. Returns None for a member."""
     member_ids = {peer.id for peer in status.peers}
-    inside = status.role == "starting" or status.id in member_ids
-    if (inside or not member_ids) and not status.removed:
+    is_member = status.role == "starting" or status.id in member_ids
+    if (is_member or not member_ids) and not status.removed:
         return None
     command = what_to_run(status.name, status.id, member_ids)
     if status.removed:
@@ -112,10 +112,10 @@ class Note(FrozenStruct, frozen=True):
 
 def warnings_about(voters: int) -> list[str]:
     """Return warnings about the number of voters. There are none for an odd number of at least three."""
-    return [note.text for note in _notes_about(voters)]
+    return [note.text for note in _voter_count_notes(voters)]
 
 
-def _notes_about(voters: int) -> list[Note]:
+def _voter_count_notes(voters: int) -> list[Note]:
     if voters == 1:
         return [Note("one-voter", "one voter: its loss stops the cluster")]
     if voters == 2:
@@ -141,7 +141,7 @@ def voter_notes(status: Status) -> list[Note]:
     voters = sum(peer.voter for peer in status.peers)
     if not voters or not status.cluster_id or status.role == "starting" or non_member_reason(status):
         return []
-    return _notes_about(voters)
+    return _voter_count_notes(voters)
 
 
 def levels_of(status: Status) -> tuple[int, tuple[str, ...]]:
@@ -159,7 +159,7 @@ def levels_of(status: Status) -> tuple[int, tuple[str, ...]]:
     return max(common, status.level), older
 
 
-def _waits_for_level(status: Status) -> Note | None:
+def _level_delay_note(status: Status) -> Note | None:
     """Return a note on what delays the feature level upgrade, or None."""
     if all(peer.levels is None for peer in status.peers):
         return None
@@ -189,12 +189,12 @@ def advice_notes(status: Status) -> list[Note]:
     if outside:
         command = what_to_run(status.name, status.id, {peer.id for peer in status.peers})
         return [*too_old, Note("outside", outside, {"Command": command})]
-    no_majority, level = _on_majority(status), _waits_for_level(status)
+    no_majority, level = _quorum_notes(status), _level_delay_note(status)
     notes = [*too_old, *no_majority, *([level] if level else [])]
     notes += [
         _pending_node_note(status, pending_node)
         for pending_node in status.strangers
-        if not no_majority or _live_namesakes(status, pending_node)
+        if not no_majority or _live_with_same_name(status, pending_node)
     ]
     if status.role == "leader":
         back = {pending_node.name.lower() for pending_node in status.strangers}
@@ -222,7 +222,7 @@ def advice_on_pending_node(status: Status, stranger: PendingNodeStatus) -> str:
 
 
 def _pending_node_note(status: Status, node: PendingNodeStatus) -> Note:
-    alive = _live_namesakes(status, node)
+    alive = _live_with_same_name(status, node)
     if alive:
         text = f"{alive[0].name} is a member and alive, and {second_process(node)}"
         return Note("second-process", text, {"Name": alive[0].name, "ID": node.id})
@@ -233,11 +233,11 @@ def _pending_node_note(status: Status, node: PendingNodeStatus) -> Note:
     return Note("waits", f"{node.name} waits to be added: {command}", values)
 
 
-def _live_namesakes(status: Status, pending_node: PendingNodeStatus) -> list[PeerStatus]:
+def _live_with_same_name(status: Status, pending_node: PendingNodeStatus) -> list[PeerStatus]:
     return [peer for peer in status.peers if is_namesake(status, peer, pending_node)]
 
 
-def _on_majority(status: Status) -> list[Note]:
+def _quorum_notes(status: Status) -> list[Note]:
     """Return advice if too few voters are alive to elect a leader."""
     if status.leader_name is not None or status.role == "starting":
         return []

@@ -12,7 +12,7 @@ from raftreg.errors import Refused
 from raftreg.structs import FrozenStruct
 
 SILENT_S = 1.0  # a member that is silent for this long counts as failed
-_START_IT = "start it with an empty data directory and --join ADDRESS-OF-A-MEMBER"
+_JOIN_HINT = "start it with an empty data directory and --join ADDRESS-OF-A-MEMBER"
 
 
 class NoPendingNode(Refused):
@@ -96,7 +96,7 @@ def resolve(status: Status, wish: MemberChangeRequest) -> MemberChange:
             if not wish.force:
                 _check_removal(status, old)
             standby = is_standby(old) if wish.standby is None else wish.standby
-            return MemberChange("replace", _substitute(status, old, wish.by).id, old.id, standby)
+            return MemberChange("replace", _find_replacement(status, old, wish.by).id, old.id, standby)
 
 
 def voter_called(status: Status, which: str) -> str:
@@ -121,25 +121,25 @@ def _add(
         return MemberChange("add", peer.id, standby=is_standby(peer))
     if not pending:
         raise NoPendingNode(
-            f'no node "{request.which}" waits to be added ({_pending_text(status)}): {_START_IT}'
+            f'no node "{request.which}" waits to be added ({_pending_text(status)}): {_JOIN_HINT}'
         )
-    node = _one(request.which, pending)
-    namesakes = [peer for peer in status.peers if peer.name.lower() == node.name.lower()]
-    if namesakes:
+    node = _require_one(request.which, pending)
+    same_name_peers = [peer for peer in status.peers if peer.name.lower() == node.name.lower()]
+    if same_name_peers:
         raise Refused(
             409,
-            f"{node.name} is a member already, with another data directory ({namesakes[0].id}): "
+            f"{node.name} is a member already, with another data directory ({same_name_peers[0].id}): "
             f"if that is lost, replace it: raftreg operator raft replace {node.name}",
         )
     return MemberChange("add", node.id, standby=bool(request.standby))
 
 
-def _substitute(status: Status, old: PeerStatus, by: str) -> NodeStatus:
+def _find_replacement(status: Status, old: PeerStatus, by: str) -> NodeStatus:
     """Return the pending node that replaces `old`."""
     named = by or old.name
     pending = [node for node in status.strangers if is_called(node, named)]
     if pending:
-        new = _one(named, pending)
+        new = _require_one(named, pending)
         if is_namesake(status, old, new):
             raise Refused(
                 409, f"{old.name} is alive, so its namesake cannot replace it: {second_process(new)}"
@@ -157,7 +157,7 @@ def _substitute(status: Status, old: PeerStatus, by: str) -> NodeStatus:
         raise Refused(409, f"{present[0].name} is a member already: once it is a voter, remove {old.name}")
     hint = "" if by else f", or name another pending node: replace {old.name} NEW"
     raise NoPendingNode(
-        f'no node "{named}" waits to replace {old.name} ({_pending_text(status)}): {_START_IT}{hint}'
+        f'no node "{named}" waits to replace {old.name} ({_pending_text(status)}): {_JOIN_HINT}{hint}'
     )
 
 
@@ -188,10 +188,10 @@ def _single_match(status: Status, which: str, found: Sequence[PeerStatus]) -> Pe
     if not found:
         names = ", ".join(_names(status.peers))
         raise Refused(404, f'no member "{which}"; members are {names}')
-    return _one(which, found)
+    return _require_one(which, found)
 
 
-def _one(which: str, found: Sequence[K]) -> K:
+def _require_one(which: str, found: Sequence[K]) -> K:
     if len(found) > 1:
         ids = ", ".join(node.id for node in found)
         raise Refused(409, f'"{which}" may mean {ids}: give the id')

@@ -26,11 +26,11 @@ _CHANGE: Final = "members-change"
 _RESOLVE_SUCCESSOR: Final = "leader-resolve"
 _TRANSFER: Final = "leader-transfer"
 _VIEW: Final = "members-view"
-_SETTLE_S: Final = 2.0  # how long to wait for the previous change to commit
+_COMMIT_WAIT_S: Final = 2.0  # how long to wait for the previous change to commit
 # How long a change waits for a node to connect, but at most half of the change's timeout.
 _CALL_TIMEOUT_S: Final = 5.0
 _POLL_S: Final = 0.02
-_NOTICE_S: Final = 0.1
+_REMOVAL_POLL_S: Final = 0.1
 
 
 class MemberChangeResult(FrozenStruct, frozen=True):
@@ -96,7 +96,7 @@ class Membership:
         )
         try:
             while own in (step.old, step.member) and step.kind in ("remove", "replace") and not call.done():
-                await asyncio.wait([call], timeout=_NOTICE_S)
+                await asyncio.wait([call], timeout=_REMOVAL_POLL_S)
                 if self._is_removed(own):
                     return True, ()
             done, warnings = _fields(await call, 2)
@@ -187,7 +187,7 @@ class Membership:
     async def _await_config_commit(self) -> None:
         """Wait until the current configuration is committed. Raft allows only one change at a time."""
         loop = asyncio.get_running_loop()
-        end = loop.time() + _SETTLE_S
+        end = loop.time() + _COMMIT_WAIT_S
         while True:
             if self._leader_status().members_committed or loop.time() >= end:
                 return
@@ -236,7 +236,7 @@ def _fields(value: object, count: int) -> list[Any]:
     return list(value)
 
 
-_PEER: Final = (
+_PEER_FIELDS: Final = (
     "id",
     "name",
     "address",
@@ -248,7 +248,7 @@ _PEER: Final = (
     "standby",
 )
 _PENDING: Final = ("id", "name", "address", "connected_s")
-_STATUS: Final = (
+_STATUS_FIELDS: Final = (
     *("id", "name", "role", "term", "leader_id", "leader_name", "leader_address", "commit_index", "applied_index"),
     *("last_index", "durable_index", "snapshot_index", "cluster_id", "leader_contact_s", "members_index"),
     *("members_committed", "removed"),
@@ -257,8 +257,8 @@ _STATUS: Final = (
 
 def _pack_status(status: Status) -> dict[str, object]:
     """Encode a status for the wire. Fields are keyed by name, so that newer releases can add more."""
-    return {name: getattr(status, name) for name in _STATUS} | {
-        "peers": [{name: getattr(peer, name) for name in _PEER} for peer in status.peers],
+    return {name: getattr(status, name) for name in _STATUS_FIELDS} | {
+        "peers": [{name: getattr(peer, name) for name in _PEER_FIELDS} for peer in status.peers],
         "strangers": [{name: getattr(node, name) for name in _PENDING} for node in status.strangers],
     }
 
@@ -267,8 +267,8 @@ def _unpack_status(value: object) -> Status:
     try:
         fields = cast("dict[str, Any]", value)
         return Status(
-            **{name: fields[name] for name in _STATUS},
-            peers=tuple(PeerStatus(**{name: row[name] for name in _PEER}) for row in fields["peers"]),
+            **{name: fields[name] for name in _STATUS_FIELDS},
+            peers=tuple(PeerStatus(**{name: row[name] for name in _PEER_FIELDS}) for row in fields["peers"]),
             strangers=tuple(
                 PendingNodeStatus(**{name: row[name] for name in _PENDING}) for row in fields["strangers"]
             ),

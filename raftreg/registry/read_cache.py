@@ -129,7 +129,7 @@ class ReadOptions(FrozenStruct, frozen=True):
 class Encodings:
     """Caches the encoded response bodies of one query result, and its encoded rows."""
 
-    __slots__ = ("_cached", "_charge", "_old_rows", "_rows", "_shared", "_subject")
+    __slots__ = ("_cached", "_charge", "_old_rows", "_rows", "_shared_bodies", "_subject")
 
     def __init__(
         self,
@@ -140,7 +140,7 @@ class Encodings:
         """`shared` is common to all results. `subject` identifies this result, even across unrelated writes."""
         self._cached: dict[Hashable, object] = {}
         self._charge = charge
-        self._shared = shared
+        self._shared_bodies = shared
         self._subject = subject
         # A record and its encoding by key: of this result, and of the previous result of the query.
         self._rows: dict[Hashable, tuple[object, bytes]] = {}
@@ -148,7 +148,7 @@ class Encodings:
 
     def within(self, key: Hashable) -> "Encodings":
         """Return a cache for the subset of this result that `key` identifies."""
-        subset = Encodings(self._charge, self._shared, (self._subject, key))
+        subset = Encodings(self._charge, self._shared_bodies, (self._subject, key))
         subset._rows, subset._old_rows = self._rows, self._old_rows
         return subset
 
@@ -171,8 +171,8 @@ class Encodings:
     def get(self, key: Hashable) -> object:
         """Return the cached or shared body for the key, or None."""
         cached = self._cached.get(key)
-        if cached is None and self._shared:
-            return self._shared.get((self._subject, key))
+        if cached is None and self._shared_bodies:
+            return self._shared_bodies.get((self._subject, key))
         return cached
 
     def keep(self, key: Hashable, body: object, size: int = 0) -> None:
@@ -182,8 +182,8 @@ class Encodings:
 
     def share(self, key: Hashable, body: object) -> None:
         """Share a body with identical requests, for as long as one of them holds a reference to it."""
-        if self._shared is not None:
-            self._shared[self._subject, key] = body
+        if self._shared_bodies is not None:
+            self._shared_bodies[self._subject, key] = body
 
 
 def _key_size(key: Hashable) -> int:
@@ -239,8 +239,8 @@ class ResultCache:
         self._index = -1
         self._found: dict[StateQuery[Any], tuple[QueryResult[Any], Encodings]] = {}
         self._long_lived: dict[StateQuery[Any], tuple[QueryResult[Any], Encodings]] = {}
-        self._shared: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
-        self._encoded = 0
+        self._shared_bodies: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
+        self._encoded_bytes = 0
 
     def find(self, query: StateQuery[T]) -> tuple[QueryResult[T], Encodings]:
         if self._state.index != self._index:
@@ -271,16 +271,16 @@ class ResultCache:
     def _run(self, query: Any) -> tuple[QueryResult[Any], Encodings]:
         self._charge(_key_size(query))
         found = query.run(self._state)
-        return found, Encodings(self._charge, self._shared, (query, found.index))
+        return found, Encodings(self._charge, self._shared_bodies, (query, found.index))
 
     def forget(self) -> None:
         """Clear the cache, because the state was replaced or the cache is full."""
         self._found.clear()
         self._long_lived.clear()
-        self._encoded = 0
+        self._encoded_bytes = 0
         self._index = self._state.index
 
     def _charge(self, size: int) -> None:
-        self._encoded += size
-        if self._encoded > _ENCODED_MAX:
+        self._encoded_bytes += size
+        if self._encoded_bytes > _ENCODED_MAX:
             self.forget()

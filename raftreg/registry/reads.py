@@ -51,9 +51,9 @@ class _Round(MutableStruct):
             self.timer.cancel()
         readers, self.readers = self.readers, []
         spread(map(partial(_end_readers, error), readers))
-        self.let_go(is_fresh=error is None)
+        self.run_callbacks(is_fresh=error is None)
 
-    def let_go(self, *, is_fresh: bool) -> None:
+    def run_callbacks(self, *, is_fresh: bool) -> None:
         """Run the callbacks that were registered with `ReadRounds.ride_along`."""
         readers, self.riders = self.riders, []
         spread((reader(is_fresh) for reader in readers), RIDERS)
@@ -74,7 +74,7 @@ class ReadRounds:
         timeout_s: float,
         standing: LeaderContact | None = None,
     ) -> None:
-        self._consensus, self._changes, self._standing = consensus, changes, standing
+        self._consensus, self._changes, self._contact_tracker = consensus, changes, standing
         self._confirm, self._timeout_s = confirm, timeout_s
         # Saves a timer per round. The `Consensus` protocol does not require the method.
         self._has_applied: Callable[[int], bool] = getattr(consensus, "has_applied", lambda index: False)
@@ -114,9 +114,11 @@ class ReadRounds:
 
     def _wait_s(self) -> float:
         """Return a new round's timeout. It counts from the loss of the leader, so that lock holders notice in time."""
-        if self._standing is None or not self._standing.has_caught_up:
+        if self._contact_tracker is None or not self._contact_tracker.has_caught_up:
             return self._timeout_s
-        return max(self._timeout_s - self._standing.leaderless_s(), min(self._timeout_s, CUT_OFF_WAIT_S))
+        return max(
+            self._timeout_s - self._contact_tracker.leaderless_s(), min(self._timeout_s, CUT_OFF_WAIT_S)
+        )
 
     def _begin(self) -> None:
         joined, self._next_round, self._round_timer = self._next_round, None, None
@@ -145,11 +147,11 @@ class ReadRounds:
                 rounds = await self._fail(rounds)
                 continue
             except TimeoutError:
-                error = self._too_late()
+                error = self._timeout_error()
             except Exception as unexpected:  # every reader needs an outcome, whatever the error
                 error = unexpected
-            if error is None and self._standing is not None:
-                self._standing.note_caught_up()
+            if error is None and self._contact_tracker is not None:
+                self._contact_tracker.note_caught_up()
             for each in rounds:
                 each.end(error)
             return
@@ -168,7 +170,7 @@ class ReadRounds:
         """Pause, then return the rounds to retry. Returns none if another task is already retrying."""
         loop = asyncio.get_running_loop()
         for each in rounds:
-            each.let_go(is_fresh=False)
+            each.run_callbacks(is_fresh=False)
             if each.timer is None:
                 each.timer = loop.call_at(each.deadline, self._expire, each)
         is_first = not self._failed
@@ -180,15 +182,15 @@ class ReadRounds:
         return sorted((each for each in again if each.readers), key=lambda each: each.deadline)
 
     def _expire(self, late: _Round) -> None:
-        late.end(self._too_late())
+        late.end(self._timeout_error())
 
-    def _too_late(self) -> NoLeader:
+    def _timeout_error(self) -> NoLeader:
         return NoLeader(f"no leader within {self._timeout_s:g} s")
 
 
 _CONTACT_AGE_S = 0.005  # how long stale reads cache the time of the last leader contact
 _CONTACT_MS_MAX = 2**31 - 1
-_ATTEMPT_S = 1.0  # how long `try_catch_up` waits
+_CATCH_UP_WAIT_S = 1.0  # how long `try_catch_up` waits
 
 
 class Reader:
@@ -254,7 +256,7 @@ class Reader:
         # Not `asyncio.timeout`: the caller may be running outside of a task.
         attempt = asyncio.ensure_future(self._succeeds_in_catching_up())
         try:
-            done, _ = await asyncio.wait((attempt,), timeout=_ATTEMPT_S)
+            done, _ = await asyncio.wait((attempt,), timeout=_CATCH_UP_WAIT_S)
         finally:
             attempt.cancel()
         self._is_unreachable = not (done and attempt.result())

@@ -37,18 +37,18 @@ class RecoveryDirectory:
         """Raises Damaged, or StartRefused if the directory is in use or is not a data directory."""
         self._clock = clock
         self._replica = Replica(State())
-        self._opened = LockedDataDir(path, disk)
+        self._data_dir = LockedDataDir(path, disk)
         try:
-            self.survivor: Survivor = self._opened.load(self._replica, clock)
+            self.survivor: Survivor = self._data_dir.load(self._replica, clock)
         except BaseException:
-            self._opened.close()
+            self._data_dir.close()
             raise
 
     def __enter__(self) -> "RecoveryDirectory":
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._opened.close()
+        self._data_dir.close()
 
     @property
     def state(self) -> State:
@@ -74,5 +74,5 @@ class RecoveryDirectory:
 
     def make_cluster(self) -> tuple[str, Path]:
         """Convert the directory to a new single-member cluster. Return its ID and the location of the old files."""
-        members, previous = self._opened.make_cluster(self.survivor, self._replica, self._clock)
+        members, previous = self._data_dir.make_cluster(self.survivor, self._replica, self._clock)
         return members.cluster_id, previous

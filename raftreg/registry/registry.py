@@ -183,10 +183,10 @@ class Registry:
                 raise InvalidValues(errors)
         return not errors
 
-    def _current_id(self, request_id: bytes, retried: type[Outdated] = Outdated) -> bytes:
+    def _current_id(self, request_id: bytes, retry_on: type[Outdated] = Outdated) -> bytes:
         """Return the ID for the next attempt. A rejection is stored under its ID, so each retry derives a new one."""
         while isinstance(result := self.state.result_of(request_id), Failed) and isinstance(
-            result.error(), retried
+            result.error(), retry_on
         ):
             request_id = hashlib.sha256(request_id).digest()[:_REQUEST_ID_BYTES]
         return request_id

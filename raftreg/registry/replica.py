@@ -34,7 +34,7 @@ class Replica:
         self._listeners: list[Callable[[Sequence[Topic]], None]] = []
         self._key_listeners: list[Callable[[Sequence[Topic]], None]] = []
         self._clearing = False
-        self._prepared = _NO_ENTRY  # a log index and its pre-decoded entry
+        self._predecoded = _NO_ENTRY  # a log index and its pre-decoded entry
         self._uncollected = 0  # bytes of entries and changes since young objects were last collected
         self.now: Callable[[], float] = lambda: 0.0  # set by the registry
         # Called after each entry with its index and the time at which applying began. Must not raise.
@@ -48,12 +48,12 @@ class Replica:
     def prepare(self, index: int, data: memoryview) -> None:
         """Decode an entry ahead of `apply`, which also handles any decoding error."""
         with suppress(ValueError, NewerFormat):
-            self._prepared = index, read_entry(data)
+            self._predecoded = index, read_entry(data)
 
     def apply(self, index: int, data: bytes | memoryview) -> list[Result]:
         """Apply one log entry, which is a batch of requests. Return the result of each."""
         began = self.now()
-        (prepared, entry), self._prepared = self._prepared, _NO_ENTRY
+        (prepared, entry), self._predecoded = self._predecoded, _NO_ENTRY
         applied = self.state.apply_entry(entry if prepared == index else data)
         self._free_deleted()
         self._uncollected += len(data) + self.recent.add(applied, self.state.times.now)
@@ -112,6 +112,6 @@ class Replica:
         self._clearing = False
 
     def _notify(self, topics: Sequence[Topic]) -> None:
-        is_of_keys = _KEY_KINDS.issuperset(map(_kind, topics))
-        for callback in self._key_listeners if is_of_keys else self._listeners:
+        is_keys_only = _KEY_KINDS.issuperset(map(_kind, topics))
+        for callback in self._key_listeners if is_keys_only else self._listeners:
             callback(topics)

@@ -21,7 +21,7 @@ from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleSet
 from raftreg.state.ruled_writes import KEY_WRITES, KVRollback, RuledWrite, has_rule
 from raftreg.state.tombstones import as_name
 
-NAME_THEIR_RULES: Final = (KVRollback, RolloutStart, RolloutEnd)
+RULES_INDEX_COMMANDS: Final = (KVRollback, RolloutStart, RolloutEnd)
 _RULE_CHANGES: Final = (RuleSet, RuleDelete)
 _INLINE_BYTES: Final = 4096  # of JSON without a schema, which takes up to a millisecond
 _JSON: Final = DocumentValidator("json")
@@ -53,7 +53,7 @@ def needs_rules(state: State, command: Command) -> bool:
     """Return whether the command has to name the rules that it was validated against."""
     if type(command) in KEY_WRITES:
         return bool(state.kv_rules.rules) and has_rule(state.kv_rules.index, command)
-    return type(command) in NAME_THEIR_RULES
+    return type(command) in RULES_INDEX_COMMANDS
 
 
 def with_author(command: Command, author: Author) -> Command:
@@ -62,7 +62,7 @@ def with_author(command: Command, author: Author) -> Command:
 
 
 def with_rules(command: Command, rules_index: int, author: Author) -> Command:
-    if isinstance(command, NAME_THEIR_RULES):
+    if isinstance(command, RULES_INDEX_COMMANDS):
         return replace(command, rules_index=rules_index, author=author)
     return RuledWrite.of(command, rules_index, author)
 

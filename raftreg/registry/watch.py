@@ -26,8 +26,8 @@ from raftreg.state.tombstones import as_name
 KEY = "kv"
 UNDER = "kv-under"
 BESIDE = "kv-beside"
-BESIDE_INTERVAL_S = 0.25
-BESIDE_BATCH = 100  # waiters that are woken in each interval
+SIBLING_INTERVAL_S = 0.25
+SIBLING_BATCH = 100  # waiters that are woken in each interval
 _PREFIX_KINDS = (UNDER, BESIDE)
 WOKEN = 4  # waiters woken per event loop iteration; their responses take about 1 ms
 BETWEEN_PAUSES = 3 * WOKEN
@@ -50,7 +50,7 @@ class Watches:
     def __init__(self) -> None:
         self._waiters: dict[Topic, set[Waiter]] = {}
         self._prefix_lengths: dict[int, int] = {}  # bytes -> how many prefixes of that length are watched
-        self._fresh: deque[Waiter] = deque()  # waiters of the current change
+        self._triggered_waiters: deque[Waiter] = deque()  # waiters of the current change
         self._due: deque[deque[Waiter]] = deque()  # waiters by change, woken round-robin
         # Woken by the timer, which runs while there are any.
         self._sibling_waiters: deque[set[Waiter]] = deque()
@@ -123,30 +123,30 @@ class Watches:
             return
         self._forget(topic)
         if topic[0] != BESIDE:
-            self._fresh.extend(waiters)
+            self._triggered_waiters.extend(waiters)
             return
         if not self._sibling_waiters:
-            asyncio.get_running_loop().call_later(BESIDE_INTERVAL_S, self._wake_siblings)
+            asyncio.get_running_loop().call_later(SIBLING_INTERVAL_S, self._wake_siblings)
         self._sibling_waiters.append(waiters)
 
     def _wake_siblings(self) -> None:
         """Wake one batch of the waiters beside which a key changed, the oldest sets first."""
-        while self._sibling_waiters and len(self._fresh) < BESIDE_BATCH:
+        while self._sibling_waiters and len(self._triggered_waiters) < SIBLING_BATCH:
             waiter = self._sibling_waiters[0].pop()
             if not self._sibling_waiters[0]:
                 self._sibling_waiters.popleft()
             if not waiter.future.done():
-                self._fresh.append(waiter)
+                self._triggered_waiters.append(waiter)
         if self._sibling_waiters:
-            asyncio.get_running_loop().call_later(BESIDE_INTERVAL_S, self._wake_siblings)
+            asyncio.get_running_loop().call_later(SIBLING_INTERVAL_S, self._wake_siblings)
         self._begin()
 
     def _begin(self) -> None:
         """Wake some waiters now and the rest in later event loop iterations."""
-        if not self._fresh:
+        if not self._triggered_waiters:
             return
-        self._due.append(self._fresh)
-        self._fresh = deque()
+        self._due.append(self._triggered_waiters)
+        self._triggered_waiters = deque()
         if not self._is_waking:
             self._is_waking = True
             fan_out(self._wake_due(), WOKEN, BETWEEN_PAUSES, self._may_pause)

@@ -35,11 +35,11 @@ class WriteTiming:
     it. On a follower, `commit` includes forwarding. If the write is traced, the phases are children of `span`.
     """
 
-    __slots__ = ("_batch", "_forwarded", "_sent", "_taken", "span")
+    __slots__ = ("_accepted_at", "_batch", "_sent_at", "_traceparent", "span")
 
     def __init__(self, span: Span | None = None) -> None:
-        self._taken = self._sent = 0.0
-        self._batch, self._forwarded = _NOT_DONE, ""
+        self._accepted_at = self._sent_at = 0.0
+        self._batch, self._traceparent = _NOT_DONE, ""
         self.span = span
         if span is not None:
             span.writes += (self,)
@@ -48,18 +48,18 @@ class WriteTiming:
         """Record that the write is forwarded. Return the `traceparent` for the leader, or "" if it is not traced."""
         if self.span is None:
             return ""
-        if not self._forwarded:  # All attempts are one span.
-            self._forwarded, self._sent = self.span.begin_below(), now
-        return self._forwarded
+        if not self._traceparent:  # All attempts are one span.
+            self._traceparent, self._sent_at = self.span.begin_below(), now
+        return self._traceparent
 
     def note(self, taken: float, batch: BatchTiming) -> None:
         """Record when the write was accepted, and the timestamps of its batch."""
-        self._taken, self._batch = taken, batch
+        self._accepted_at, self._batch = taken, batch
 
     @property
     def seconds(self) -> float:
         """The latency from accepting the write to applying it on this node."""
-        return max(0.0, self._batch.applied - self._taken)
+        return max(0.0, self._batch.applied - self._accepted_at)
 
     def spans(self, tracer: Tracer, above: Context, ended: float) -> Iterator[EndedSpan]:
         """Yield a span for each phase. Only the leader emits the propose and commit spans."""
@@ -68,18 +68,18 @@ class WriteTiming:
             return EndedSpan(name, above.trace, identifier or tracer.new_id(8), above.id, began, ended)
 
         batch = self._batch
-        if self._forwarded:
+        if self._traceparent:
             until = batch.proposed if batch.by_leader else batch.committed
-            yield step("raftreg.forward", self._sent, until or ended, self._forwarded.split("-")[2])
+            yield step("raftreg.forward", self._sent_at, until or ended, self._traceparent.split("-")[2])
         if batch.by_leader:
-            yield step("raftreg.propose", self._taken, batch.proposed)
+            yield step("raftreg.propose", self._accepted_at, batch.proposed)
             yield step("raftreg.commit", batch.proposed, batch.committed)
         if batch.applied:
             yield step("raftreg.apply", batch.committed, batch.applied)
 
     def __str__(self) -> str:
         """Return the value of the Server-Timing header."""
-        return f"propose;dur={max(0.0, self._batch.proposed - self._taken) * 1000:.3f}, {self._batch}"
+        return f"propose;dur={max(0.0, self._batch.proposed - self._accepted_at) * 1000:.3f}, {self._batch}"
 
 
 class TimedResults(list[Result]):

@@ -54,7 +54,7 @@ log = logging.getLogger(__name__)
 # --- Pending writes, and the retry state of each batch
 
 # Estimated cost of a transaction that may read: its result can reach 1 MiB however small the request is.
-_READING_EFFORT = 4096
+_TXN_READ_EFFORT = 4096
 
 Outcome = tuple[int, Result]  # the raft index of the entry, the result from the state machine
 
@@ -121,7 +121,7 @@ class ForwardedWrite(PendingWrite):
         self, data: bytes, batch: ForwardedBatch, place: int, taken_at: float, timing: WriteTiming | None
     ) -> None:
         may_read = getattr(kind_of(data), "may_read", False) and b"get" in data
-        super().__init__(data, effort(data) + may_read * _READING_EFFORT, True, batch.done, taken_at, timing)
+        super().__init__(data, effort(data) + may_read * _TXN_READ_EFFORT, True, batch.done, taken_at, timing)
         self.batch, self.place = batch, place
 
     def succeed(self, outcome: Outcome) -> None:
@@ -239,7 +239,7 @@ STOPPING = "this node is stopping"
 COMMIT_TIMES_MAX = 4096  # latency samples per second
 NO_SPANS: Final[Mapping[int, Span]] = MappingProxyType({})
 _DRAIN_POLL_S = 0.1
-_TIMER_S = 0.001  # a timer may fire this much too early
+_TIMER_SLACK_S = 0.001  # a timer may fire this much too early
 _INDEX_BYTES = 8
 _UNTRACED_S: Final = 60.0
 
@@ -355,8 +355,8 @@ class Writer:
         leaderless_s = 0.0
         while waiting:
             _, waiting = await asyncio.wait(waiting, timeout=_DRAIN_POLL_S)
-            is_led = self._consensus.has_leader()
-            leaderless_s = 0.0 if is_led else leaderless_s + _DRAIN_POLL_S
+            has_leader = self._consensus.has_leader()
+            leaderless_s = 0.0 if has_leader else leaderless_s + _DRAIN_POLL_S
             if leaderless_s >= DRAIN_WITHOUT_LEADER_S:
                 self.abandon()
                 return
@@ -403,8 +403,8 @@ class Writer:
         if self._flushing is not None or not self._queue:
             return
         loop = asyncio.get_running_loop()
-        is_time = len(self._queue) >= self._proposed and self._batches < BATCHES_MAX
-        if is_time or self._queued_bytes >= GATHERED_BYTES_MAX:
+        should_flush = len(self._queue) >= self._proposed and self._batches < BATCHES_MAX
+        if should_flush or self._queued_bytes >= GATHERED_BYTES_MAX:
             self._flushing = loop.call_soon(self._flush)
         elif self._flush_timer is None:
             self._flush_timer = loop.call_later(GATHER_S, self._flush)
@@ -448,7 +448,7 @@ class Writer:
         loop, self._timer = asyncio.get_running_loop(), None
         within = f"within {self._timeout_s:g} s"
         for attempts, (task, due) in list(self._batches_in_flight.items()):
-            if due > loop.time() + _TIMER_S:
+            if due > loop.time() + _TIMER_SLACK_S:
                 self._timer = loop.call_at(due, self._time_out)
                 return
             attempts.give_up(f"no outcome {within}" if attempts.may_have_happened else f"no leader {within}")

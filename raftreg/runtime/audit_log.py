@@ -28,7 +28,7 @@ WAITING_MAX: Final = 20_000  # queue size; further events are dropped
 GATHER_S: Final = 0.05  # events within this window are written as one batch
 RETRY_S: Final = 1.0  # after a failed write
 _BATCH_MAX: Final = 500  # events per write
-_STOP_S: Final = 2.0  # time allowed for flushing at shutdown
+_STOP_TIMEOUT_S: Final = 2.0  # time allowed for flushing at shutdown
 _MODE: Final = 0o600
 
 
@@ -47,10 +47,10 @@ class AuditEvent(NamedTuple):
     status: int
 
 
-_FORM: Final = (
+_LINE_FORMAT: Final = (
     '{"time":"%s.%03dZ",' + "".join(f'"{name}":%s,' for name in AuditEvent._fields[1:-1]) + '"status":%d}\n'
 )
-_encoded: Final = json.JSONEncoder().encode
+_encode_json: Final = json.JSONEncoder().encode
 
 
 async def wait_for_restart(config: Config) -> str:
@@ -103,11 +103,11 @@ class AuditFile:
         return f"opened {config.audit.file} again"
 
     async def stop(self) -> None:
-        """Flush the queue, waiting at most `_STOP_S`."""
+        """Flush the queue, waiting at most `_STOP_TIMEOUT_S`."""
         self._stopping.set()
         self._wake.set()
         if self._thread.is_alive():
-            await asyncio.to_thread(self._thread.join, _STOP_S)
+            await asyncio.to_thread(self._thread.join, _STOP_TIMEOUT_S)
 
     # The methods below run in the writer thread.
 
@@ -211,10 +211,10 @@ class AuditFile:
             self._replace_file(_open_file(options))
             self._options = options
 
-    def _log_once(self, trouble: str, text: str) -> None:
+    def _log_once(self, problem: str, text: str) -> None:
         """Log a problem only once while it lasts."""
-        if trouble not in self._logged:
-            self._logged.add(trouble)
+        if problem not in self._logged:
+            self._logged.add(problem)
             log.error(text)
 
     def _log_dropped(self, *, is_over: bool = False) -> None:
@@ -242,8 +242,8 @@ def _open_file(options: AuditOptions) -> int:
 def _line(event: AuditEvent) -> bytes:
     """Format an event. The layout is fixed, so only its strings need the JSON encoder."""
     second, ms = divmod(int(event.time * 1000), 1000)
-    texts = map(_encoded, event[1:-1])
-    return (_FORM % (_format_second(second), ms, *texts, event.status)).encode("ascii")
+    texts = map(_encode_json, event[1:-1])
+    return (_LINE_FORMAT % (_format_second(second), ms, *texts, event.status)).encode("ascii")
 
 
 @lru_cache(maxsize=1)

@@ -13,8 +13,8 @@ log = logging.getLogger(__name__)
 
 _FILES_MAX: Final = 1 << 20  # if the process has no limit
 _PROBES_MAX: Final = 1024  # concurrent health probes
-_OWN_MAX: Final = 128  # Raft's connections and pending handshakes, files, listeners and links
-_REQUEST_S: Final = 1.0  # how long a request in the reserve takes precedence over silent connections
+_INTERNAL_FDS_MAX: Final = 128  # Raft's connections and pending handshakes, files, listeners and links
+_REQUEST_GRACE_S: Final = 1.0  # how long a request in the reserve takes precedence over silent connections
 _WARN_EVERY_S: Final = 60.0
 
 ADVICE: Final = "Use another node, or raise the open file limit of this one."
@@ -25,7 +25,9 @@ def shares(files: int) -> tuple[int, int]:
     """Return the connection limit for an open file limit, and the size of the reserve for single requests."""
     files = _FILES_MAX if files == resource.RLIM_INFINITY else files
     reserve = min(256, max(16, files // 32))
-    return max(1, files - min(_PROBES_MAX, files // 4) - min(_OWN_MAX, files // 4) - reserve), reserve
+    return max(
+        1, files - min(_PROBES_MAX, files // 4) - min(_INTERNAL_FDS_MAX, files // 4) - reserve
+    ), reserve
 
 
 def _current_shares() -> tuple[int, int]:
@@ -45,7 +47,9 @@ class ConnectionBudget:
         self.rejected = 0  # connections that were not admitted
         self._open: set[asyncio.Transport] = set()
         self._reserve: dict[asyncio.Transport, float] = {}  # with the time of arrival, the oldest first
-        self._silent: dict[asyncio.Transport, None] = {}  # those of the reserve that have sent nothing
+        self._idle_transports: dict[
+            asyncio.Transport, None
+        ] = {}  # those of the reserve that have sent nothing
         self._warned_at = -math.inf
 
     @property
@@ -77,20 +81,22 @@ class ConnectionBudget:
         now = asyncio.get_running_loop().time()
         if len(self._reserve) >= _current_shares()[1]:
             oldest, since = next(iter(self._reserve.items()))
-            displaced = oldest if now - since > _REQUEST_S else next(iter(self._silent), oldest)
+            displaced = (
+                oldest if now - since > _REQUEST_GRACE_S else next(iter(self._idle_transports), oldest)
+            )
             self.release(displaced)
             displaced.abort()
-        self._reserve[transport], self._silent[transport] = now, None
+        self._reserve[transport], self._idle_transports[transport] = now, None
 
     def note_request(self, transport: asyncio.Transport) -> None:
         """Record that a connection in the reserve has begun its request."""
-        self._silent.pop(transport, None)
+        self._idle_transports.pop(transport, None)
 
     def release(self, transport: asyncio.Transport) -> None:
         self._open.discard(transport)
         if self._reserve:
             self._reserve.pop(transport, None)
-            self._silent.pop(transport, None)
+            self._idle_transports.pop(transport, None)
 
     def may_borrow(self) -> bool:
         """Return whether a request to another server may begin. A few may, even at the limit."""

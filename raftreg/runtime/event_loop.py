@@ -14,11 +14,11 @@ T = TypeVar("T")
 
 _OTHER_WORK_S: Final = 0.0001  # a longer gap between two steps means that the loop has other work
 _PAUSE_S: Final = 0.002
-_PAUSES_FOR_S: Final = 0.05
+_THROTTLE_WINDOW_S: Final = 0.05
 RESPONSES: Final = 6  # responses per iteration (under 1 ms)
 REQUESTS: Final = 16  # typical requests per iteration (1 ms)
 WRITTEN: Final = 16  # write responses per iteration (under 1 ms)
-_REQUESTS_S: Final = 0.002  # time budget for admitting requests in one iteration
+_ADMIT_BUDGET_S: Final = 0.002  # time budget for admitting requests in one iteration
 
 
 def spread(steps: Iterator[object], at_once: int = RESPONSES, rest_s: float = 0.0) -> None:
@@ -138,7 +138,7 @@ class LoopAdmission:
     """
 
     def __init__(self, at_once: int = REQUESTS) -> None:
-        self._at_once = at_once
+        self._per_iteration = at_once
         self._admitted = 0
         self._began = 0.0  # time of the first admission in this iteration
         self._waiting: deque[Callable[[], None]] = deque()
@@ -155,7 +155,7 @@ class LoopAdmission:
         return True
 
     def _has_room(self) -> bool:
-        return self._admitted < self._at_once and stopwatch() - self._began < _REQUESTS_S
+        return self._admitted < self._per_iteration and stopwatch() - self._began < _ADMIT_BUDGET_S
 
     def _next_iteration(self) -> None:
         self._admitted = 0
@@ -195,7 +195,7 @@ class JobScheduler:
         loop = asyncio.get_running_loop()
         now = loop.time()
         if not self._has_paused and now - self._ended > _OTHER_WORK_S:
-            self._pauses_until = now + _PAUSES_FOR_S
+            self._pauses_until = now + _THROTTLE_WINDOW_S
         self._step()
         self._ended = loop.time()
         self._steps += 1
@@ -207,15 +207,15 @@ class JobScheduler:
 
     def _step(self) -> None:
         step, done = self._jobs[0]
-        continues = False
+        has_more = False
         if not done.done():
             try:
-                continues = step()
+                has_more = step()
             except Exception as error:  # passed on to the waiting clients
                 done.set_exception(error)
             else:
-                if not continues:
+                if not has_more:
                     done.set_result(None)
         self._jobs.popleft()
-        if continues:
+        if has_more:
             self._jobs.append((step, done))

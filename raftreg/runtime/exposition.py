@@ -19,7 +19,7 @@ _process = ProcessCollector(registry=None)
 
 def render(metrics: MetricValues) -> bytes:
     """Return all metrics in the text exposition format, version 0.0.4."""
-    return generate_latest(_All(metrics))
+    return generate_latest(_AllMetrics(metrics))
 
 
 def summarize(metrics: MetricValues) -> dict[str, list[dict[str, object]]]:
@@ -27,7 +27,7 @@ def summarize(metrics: MetricValues) -> dict[str, list[dict[str, object]]]:
     gauges: list[dict[str, object]] = []
     counters: list[dict[str, object]] = []
     samples: list[dict[str, object]] = []
-    for family in _All(metrics).collect():
+    for family in _AllMetrics(metrics).collect():
         count = 0
         for name, labels, value, *_ in family.samples:
             if not math.isfinite(value):
@@ -47,7 +47,7 @@ def summarize(metrics: MetricValues) -> dict[str, list[dict[str, object]]]:
     return {"Gauges": gauges, "Counters": counters, "Samples": samples}
 
 
-class _All(Collector):
+class _AllMetrics(Collector):
     def __init__(self, metrics: MetricValues) -> None:
         self._metrics = metrics
 

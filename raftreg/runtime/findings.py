@@ -14,10 +14,10 @@ _SKEW_S_MAX: Final = 0.5
 _SYNC_S_MAX: Final = 0.05
 _INODES_MIN: Final = 1000
 _FREE_MIN: Final = 1 << 30  # bytes
-_FREE_LEAST: Final = 100 << 20
+_FREE_CRITICAL: Final = 100 << 20
 _USAGE_MAX: Final = 0.8  # of the storage quota, and of the available disk space
 _OPEN_FILES_MIN: Final = 1024
-_LATE_S_MAX: Final = 0.05
+_LOOP_LAG_S_MAX: Final = 0.05
 _RESOLVING_S_MAX: Final = 1.0
 
 
@@ -78,7 +78,7 @@ def _unreachable(reports: Reports) -> Iterator[Finding]:
             )
 
 
-def _outside(reports: Reports) -> Iterator[Finding]:
+def _non_members(reports: Reports) -> Iterator[Finding]:
     for name, facts in _facts_by_node(reports):
         if text := facts.get("NotMember"):
             yield Finding(
@@ -135,16 +135,16 @@ def _lag_findings(reports: Reports) -> Iterator[Finding]:
 def _clock_findings(reports: Reports) -> Iterator[Finding]:
     reachable = [report for report in reports if report.facts is not None]
     middle = median(report.offset_s for report in reachable) if reachable else 0.0
-    doubt = max((report.doubt_s for report in reachable), default=0.0)
+    uncertainty_s = max((report.doubt_s for report in reachable), default=0.0)
     for report in reachable:
-        off = report.offset_s - middle
-        if abs(off) > _SKEW_S_MAX + 2 * doubt:
-            side = "ahead of" if off > 0 else "behind"
+        skew_s = report.offset_s - middle
+        if abs(skew_s) > _SKEW_S_MAX + 2 * uncertainty_s:
+            side = "ahead of" if skew_s > 0 else "behind"
             yield Finding(
                 "clock-skew",
                 "warning",
                 report.name,
-                f"its clock is {format_duration(round(abs(off), 1))} {side} the others",
+                f"its clock is {format_duration(round(abs(skew_s), 1))} {side} the others",
                 "certificates expire too early or too late there; a second wrong clock would affect tokens too",
                 "run chrony or systemd-timesyncd on that host",
             )
@@ -164,7 +164,7 @@ def _slow_disks(reports: Reports) -> Iterator[Finding]:
             )
 
 
-def _largest(facts: Mapping[str, Any]) -> str:
+def _top_usage(facts: Mapping[str, Any]) -> str:
     names = ", ".join(one["Text"] for one in facts.get("Largest", ()))
     return f"; largest: {names}" if names else ""
 
@@ -184,9 +184,9 @@ def _full_disks(reports: Reports) -> Iterator[Finding]:
         elif free is not None and (free < _FREE_MIN or usage >= _USAGE_MAX):
             yield Finding(
                 "disk-room",
-                "error" if free < _FREE_LEAST or usage >= 1 else "warning",
+                "error" if free < _FREE_CRITICAL or usage >= 1 else "warning",
                 name,
-                f"its disk has {free >> 20} MiB left{_largest(facts)}",
+                f"its disk has {free >> 20} MiB left{_top_usage(facts)}",
                 "a node stops when it cannot write its Raft log",
                 "free disk space, delete data and run raftreg operator compact, or move data-dir to a larger disk",
             )
@@ -200,13 +200,13 @@ def _full_state(reports: Reports) -> Iterator[Finding]:
             "state-quota",
             "error" if usage >= 0.99 else "warning",
             facts["StateQuotaNode"],
-            f"the state takes {usage:.0%} of its storage quota of {facts['StateQuota'] >> 20} MiB{_largest(facts)}",
+            f"the state takes {usage:.0%} of its storage quota of {facts['StateQuota'] >> 20} MiB{_top_usage(facts)}",
             "at the quota, writes that grow the state are rejected with 507",
             "delete data, or raise the memory limit or max-state-bytes of this node",
         )
 
 
-def _few_files(reports: Reports) -> Iterator[Finding]:
+def _low_file_limit(reports: Reports) -> Iterator[Finding]:
     for name, facts in _facts_by_node(reports):
         limit = facts["OpenFilesMax"]
         # Nodes of the previous release report no connections.
@@ -238,17 +238,17 @@ def _differing_settings(reports: Reports) -> Iterator[Finding]:
         values = {
             name: facts["Settings"][setting] for name, facts in facts_by_node if setting in facts["Settings"]
         }
-        usual = Counter(values.values()).most_common(1)[0][0]
+        most_common = Counter(values.values()).most_common(1)[0][0]
         for name, value in values.items():
-            if value != usual:
+            if value != most_common:
                 yield Finding(
                     "settings-differ",
                     "warning",
                     name,
-                    f'it has {setting} = "{value}", but the other nodes have "{usual}"',
+                    f'it has {setting} = "{value}", but the other nodes have "{most_common}"',
                     "clients get different results from it, or the cluster behaves differently when "
                     "it is the leader",
-                    f'set {setting} = "{usual}" on that node and restart it',
+                    f'set {setting} = "{most_common}" on that node and restart it',
                 )
 
 
@@ -282,7 +282,7 @@ def _tight_timing(reports: Reports) -> Iterator[Finding]:
             )
 
 
-def _keyless(reports: Reports) -> Iterator[Finding]:
+def _no_cluster_key(reports: Reports) -> Iterator[Finding]:
     names = [name for name, facts in _facts_by_node(reports) if not facts["HasClusterKey"]]
     if names and len(reports) > 1:
         yield Finding(
@@ -308,7 +308,7 @@ def _even_voters(reports: Reports) -> Iterator[Finding]:
         )
 
 
-def _slow_names(reports: Reports) -> Iterator[Finding]:
+def _slow_resolution(reports: Reports) -> Iterator[Finding]:
     for name, facts in _facts_by_node(reports):
         for host, found in facts["Names"].items():
             if found["Error"] or found["Seconds"] > _RESOLVING_S_MAX:
@@ -323,7 +323,7 @@ def _slow_names(reports: Reports) -> Iterator[Finding]:
                 )
 
 
-def _silent_dns(reports: Reports) -> Iterator[Finding]:
+def _failing_dns(reports: Reports) -> Iterator[Finding]:
     for name, facts in _facts_by_node(reports):
         if facts["DNS"] is not None and facts["DNS"]["Error"]:
             yield Finding(
@@ -397,7 +397,7 @@ def _name(check: Mapping[str, Any]) -> str:
 def _busy(reports: Reports) -> Iterator[Finding]:
     for name, facts in _facts_by_node(reports):
         late = facts["LateSeconds"]
-        if late > _LATE_S_MAX:
+        if late > _LOOP_LAG_S_MAX:
             yield Finding(
                 "busy",
                 "warning",
@@ -459,7 +459,7 @@ def _link_warnings(reports: Reports) -> Iterator[Finding]:
 
 
 CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
-    "not-member": _outside,
+    "not-member": _non_members,
     "node-unreachable": _unreachable,
     "no-leader": _leaderless,
     "not-caught-up": _not_caught_up,
@@ -468,16 +468,16 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "slow-disk": _slow_disks,
     "disk-room": _full_disks,
     "state-quota": _full_state,
-    "open-files": _few_files,
+    "open-files": _low_file_limit,
     "settings-differ": _differing_settings,
     "version-differs": _differing_versions,
     "timing": _tight_timing,
-    "no-cluster-key": _keyless,
+    "no-cluster-key": _no_cluster_key,
     "even-voters": _even_voters,
     "flapping": _flapping,
     "removals-held": _removals_held,
-    "name-resolution": _slow_names,
-    "dns-port": _silent_dns,
+    "name-resolution": _slow_resolution,
+    "dns-port": _failing_dns,
     "busy": _busy,
     "xds-skipped": _xds_skipped,
     "xds-rejected": _xds_rejected,

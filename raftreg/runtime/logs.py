@@ -22,7 +22,7 @@ from typing import Final, TextIO
 from raftreg.runtime.lru_cache import put_bounded
 from raftreg.runtime.redaction import redact
 
-_OWN = logging.getLogger("raftreg")
+_PACKAGE_LOG = logging.getLogger("raftreg")
 
 # --- Suppression of repeated messages, so that a retrying client cannot flood the log
 
@@ -44,7 +44,7 @@ class LogDeduplicator:
         return True
 
 
-_STANDARD = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
+_STANDARD_ATTRS = frozenset(logging.makeLogRecord({}).__dict__) | {"message", "asctime", "taskName"}
 
 # These loggers warn on every request or lost connection, so only their errors are logged.
 _NOISY_LOGGERS = ("aiohttp.access", "aiohttp.server", "asyncio")
@@ -103,7 +103,7 @@ class BackgroundHandler(logging.Handler):
                 if not lost and not self._lines and self.dropped > self._reported:
                     text = "%d log lines were dropped, because standard error was blocked or not writable"
                     count, self._reported = self.dropped - self._reported, self.dropped
-                    self.emit(_OWN.makeRecord(__name__, logging.WARNING, "", 0, text, (count,), None))
+                    self.emit(_PACKAGE_LOG.makeRecord(__name__, logging.WARNING, "", 0, text, (count,), None))
                 self._changed.notify_all()
 
     def _write(self, data: bytes) -> int:
@@ -141,7 +141,7 @@ def configure(
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)
-    _OWN.setLevel(level.upper())
+    _PACKAGE_LOG.setLevel(level.upper())
     for name in _NOISY_LOGGERS:
         logging.getLogger(name).setLevel(logging.ERROR)
 
@@ -154,10 +154,10 @@ def set_level(level: str) -> bool:
     for handler in streams:
         handler.setLevel(number)
     if _TAPS:
-        _UNTAPPED[:] = [number, number]
+        _BASE_LEVELS[:] = [number, number]
         _open()
     else:
-        _OWN.setLevel(number)
+        _PACKAGE_LOG.setLevel(number)
     return differs
 
 
@@ -177,7 +177,7 @@ class Tap(logging.Handler):
 
     def __enter__(self) -> "Tap":
         if not _TAPS:
-            _UNTAPPED[:] = [_OWN.level, _OWN.getEffectiveLevel()]
+            _BASE_LEVELS[:] = [_PACKAGE_LOG.level, _PACKAGE_LOG.getEffectiveLevel()]
         _TAPS.append(self)
         logging.getLogger().addHandler(self)
         _open()
@@ -190,13 +190,13 @@ class Tap(logging.Handler):
 
 
 _TAPS: list[Tap] = []
-_UNTAPPED: list[int] = []  # the raftreg logger's configured and effective level without taps
+_BASE_LEVELS: list[int] = []  # the raftreg logger's configured and effective level without taps
 
 
 def _open() -> None:
     """Lower the logger's level only as far as the taps need, so that unwanted records cost nothing."""
-    requested_level, works = _UNTAPPED
-    _OWN.setLevel(min([works, *(tap.level for tap in _TAPS)]) if _TAPS else requested_level)
+    requested_level, effective_level = _BASE_LEVELS
+    _PACKAGE_LOG.setLevel(min([effective_level, *(tap.level for tap in _TAPS)]) if _TAPS else requested_level)
 
 
 class LineFormatter(logging.Formatter):
@@ -256,7 +256,7 @@ def _redacted(value: object) -> object:
 
 
 def _extras(record: logging.LogRecord) -> dict[str, object]:
-    return {key: value for key, value in record.__dict__.items() if key not in _STANDARD}
+    return {key: value for key, value in record.__dict__.items() if key not in _STANDARD_ATTRS}
 
 
 def _time(record: logging.LogRecord) -> str:

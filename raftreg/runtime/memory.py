@@ -103,31 +103,31 @@ def forget(tables: object) -> Iterator[None]:
 
     The tables themselves stay tracked, so that the next call finds their new records.
     """
-    waiting, large, followed = [tables], [], 0
+    waiting, large, visited = [tables], [], 0
     while waiting:
-        thing = waiting.pop()
-        if gc.is_tracked(thing) and not type(thing).__module__.startswith("raftreg.state."):
-            untrack(thing)
-        parts = astuple(thing) if isinstance(thing, TableRow) else gc.get_referents(thing)
+        obj = waiting.pop()
+        if gc.is_tracked(obj) and not type(obj).__module__.startswith("raftreg.state."):
+            untrack(obj)
+        parts = astuple(obj) if isinstance(obj, TableRow) else gc.get_referents(obj)
         if len(parts) > _GC_BATCH:
-            large.append(thing)
+            large.append(obj)
         for begin in range(0, len(parts), _GC_BATCH):
             some = parts[begin : begin + _GC_BATCH]
             waiting += filter(_may_refer_to_tracked, some)
-            followed += len(some)
-            if followed >= _GC_BATCH:
-                followed = 0
+            visited += len(some)
+            if visited >= _GC_BATCH:
+                visited = 0
                 yield
-    for thing in large:  # A dict is tracked again as soon as a record is inserted.
-        untrack(thing)
+    for obj in large:  # A dict is tracked again as soon as a record is inserted.
+        untrack(obj)
 
 
-def _may_refer_to_tracked(thing: object) -> bool:
-    """Return whether `thing` may refer to a tracked object. Other untracked records are immutable."""
-    kind = type(thing)
+def _may_refer_to_tracked(obj: object) -> bool:
+    """Return whether `obj` may refer to a tracked object. Other untracked records are immutable."""
+    kind = type(obj)
     if kind in _COLLECTIONS or issubclass(kind, TableRow):
         return True
-    return gc.is_tracked(thing) and kind.__module__.startswith("raftreg.")
+    return gc.is_tracked(obj) and kind.__module__.startswith("raftreg.")
 
 
 class GcScheduler:
@@ -139,14 +139,14 @@ class GcScheduler:
     def __init__(
         self, leads: Callable[[], bool], now: Callable[[], float], tables: Callable[[], object] = tuple
     ) -> None:
-        self._leads = leads
+        self._is_leader = leads
         self._now = now
         self._tables = tables
         self._last = now()
         young, middle, _ = gc.get_threshold()
         gc.set_threshold(young, middle, _NEVER)
         # Allocation threshold for manual young collections; 0 if Python runs them itself.
-        self._young = 0 if gc.get_threshold()[2] == _NEVER else young
+        self._young_threshold = 0 if gc.get_threshold()[2] == _NEVER else young
 
     def settle(self) -> None:
         """Freeze the objects created during start-up, so that collections skip them.
@@ -154,19 +154,19 @@ class GcScheduler:
         Does not collect first: with 100,000 keys that would delay the node's first contact with its peers.
         """
         gc.freeze()
-        if self._young:
+        if self._young_threshold:
             gc.disable()
         else:
             gc.enable()
 
     def _is_due(self) -> bool:
-        every_s = FULL_EVERY_S_LEADING if self._leads() else FULL_EVERY_S
+        every_s = FULL_EVERY_S_LEADING if self._is_leader() else FULL_EVERY_S
         return self._now() - self._last >= every_s
 
     def look(self) -> bool:
         """Run a full collection if one is due, and return whether it ran."""
         if not self._is_due():
-            if self._young and gc.get_count()[0] >= self._young:
+            if self._young_threshold and gc.get_count()[0] >= self._young_threshold:
                 gc.collect(0)
             return False
         gc.collect()
@@ -175,7 +175,7 @@ class GcScheduler:
 
     async def run(self) -> None:
         while True:
-            await asyncio.sleep(YOUNG_POLL_S if self._young else POLL_S)
+            await asyncio.sleep(YOUNG_POLL_S if self._young_threshold else POLL_S)
             if self._is_due():
                 for _ in forget(self._tables()):
                     await asyncio.sleep(0)
@@ -225,7 +225,7 @@ def _packed_parts(value: object) -> Iterator[bytes]:
 _AT_ONCE: Final = 4  # chunks to free per event loop iteration (0.25 ms)
 _BASE_BYTES: Final = 512 << 20  # for the interpreter, caches, requests in flight and the Raft log
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8  # from malloc.h
-_MAPPED_BYTES: Final = 2 << 20
+_MMAP_MIN_BYTES: Final = 2 << 20
 
 
 class MemoryBudget(FrozenStruct, frozen=True):
@@ -294,8 +294,8 @@ def tune_malloc() -> None:
         return
     # Large dicts are reallocated repeatedly as entries come and go. By default glibc soon serves them from the heap,
     # which then fragments and grows.
-    mallopt(_M_MMAP_THRESHOLD, _MAPPED_BYTES)
-    mallopt(_M_TRIM_THRESHOLD, 2 * _MAPPED_BYTES)
+    mallopt(_M_MMAP_THRESHOLD, _MMAP_MIN_BYTES)
+    mallopt(_M_TRIM_THRESHOLD, 2 * _MMAP_MIN_BYTES)
     # Each thread's arena would reserve 64 MiB of a limited address space.
     if resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY:
         mallopt(_M_ARENA_MAX, 1)

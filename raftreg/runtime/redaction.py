@@ -31,7 +31,7 @@ _FIELD: Final = lazy_pattern(
 _BEARER: Final = lazy_pattern(r"(bearer(?: |\+|%20))[\w.~+/=-]{20,}", _FLAGS)
 _USERINFO: Final = lazy_pattern(r'(://)[^\s/"]+(?=@)')
 # Each pattern keeps its first group, and runs only if the text has one of these words in lower case.
-_BY_CONTEXT: Final = (
+_CONTEXT_PATTERNS: Final = (
     (_PARAMETER, ("=", "%")),
     (_FIELD, ("token", "authorization", "secretid")),
     (_BEARER, ("bearer",)),
@@ -76,7 +76,7 @@ def redact(
     if "-" in text:
         text = _without_uuids(text, hides)
     lower = text.lower()
-    for pattern, words in _BY_CONTEXT:
+    for pattern, words in _CONTEXT_PATTERNS:
         if any(word in lower for word in words):
             text = pattern.sub(_masked_value, text)
     if "eyJ" in text:

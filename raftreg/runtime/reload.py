@@ -22,7 +22,7 @@ POLL_S: Final = 5.0  # file polling interval
 SETTLE_S: Final = 0.5  # files unchanged for this long are assumed to be fully written
 
 # Config fields that are reloadable, or derived from other fields.
-_READ_AGAIN: Final = frozenset(
+_RELOADABLE: Final = frozenset(
     {
         "audit",
         "cluster_key",
@@ -55,14 +55,14 @@ class Reloads:
 
     def __init__(self, config: Config, load: Callable[[], Config] | None = None) -> None:
         """`load` rereads the settings and runs in a thread. Without it, only files are reloaded."""
-        self._config = self._started_with = config
+        self._config = self._startup_config = config
         self._load = load
         self._parts: list[_Part] = []
         self._lock = asyncio.Lock()
         self._requested = asyncio.Event()
         self._reason = ""
         self._seen: dict[Path, tuple[int, ...]] = {}
-        self._watching: asyncio.Task[None] | None = None
+        self._watch_task: asyncio.Task[None] | None = None
 
     def add(self, name: str, read: Read, files: Files = lambda config: ()) -> None:
         """Register a reloadable component.
@@ -72,7 +72,9 @@ class Reloads:
         to any of `files` triggers a reload; None entries are ignored. Changes count from this call on, so that a file
         that is replaced while the node starts is not missed.
         """
-        self._seen = {file: _state_of(file) for file in files(self._config) if file is not None} | self._seen
+        self._seen = {
+            file: _fingerprint(file) for file in files(self._config) if file is not None
+        } | self._seen
         self._parts.append(_Part(name, read, files))
 
     def request(self, reason: str) -> None:
@@ -101,7 +103,7 @@ class Reloads:
                     refusals.append(f"the old {part.name} stays in use: {type(error).__name__}")
                 else:
                     changes += [changed] if changed else []
-            waiting = ", ".join(_needing_restart(self._started_with, self._config))
+            waiting = ", ".join(_needing_restart(self._startup_config, self._config))
             changes += [f"from the next start on: {waiting}"] if waiting else []
         log.info("reloaded (%s): %s", reason, "; ".join(changes) or "nothing changed")
         for refusal in refusals:
@@ -109,11 +111,11 @@ class Reloads:
         return refusals
 
     async def start(self) -> None:
-        self._watching = asyncio.create_task(self._watch())
+        self._watch_task = asyncio.create_task(self._watch())
 
     async def stop(self) -> None:
-        if self._watching is not None:
-            self._watching.cancel()
+        if self._watch_task is not None:
+            self._watch_task.cancel()
 
     async def _watch(self) -> None:
         while True:
@@ -140,17 +142,17 @@ class Reloads:
 
     async def _stat_files(self) -> dict[Path, tuple[int, ...]]:
         files = {file for part in self._parts for file in part.files(self._config) if file is not None}
-        return await asyncio.to_thread(lambda: {file: _state_of(file) for file in files})
+        return await asyncio.to_thread(lambda: {file: _fingerprint(file) for file in files})
 
 
 def _needing_restart(old: Config, new: Config) -> list[str]:
     """Return the changed settings that take effect only after a restart."""
-    names = [field.name for field in fields(Config) if field.name not in _READ_AGAIN]
+    names = [field.name for field in fields(Config) if field.name not in _RELOADABLE]
     changed = (name for name in (*names, "https_address") if getattr(old, name) != getattr(new, name))
     return [name.replace("_", "-") for name in changed]
 
 
-def _state_of(file: Path) -> tuple[int, ...]:
+def _fingerprint(file: Path) -> tuple[int, ...]:
     """Return a fingerprint of the file's metadata. Follows symlinks, because Kubernetes swaps them."""
     try:
         state = file.stat()

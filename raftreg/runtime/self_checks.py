@@ -17,12 +17,12 @@ from raftreg.config import ELECTION_TIMINGS, Config
 from raftreg.runtime.connection_budget import ConnectionBudget
 from raftreg.structs import FrozenStruct
 
-_TIMES: Final = 7
+_SAMPLES: Final = 7
 _SLEEP_S: Final = 0.01
-_WRITTEN: Final = b"\0" * 4096
-_DNS_S: Final = 2.0
+_TEST_BLOCK: Final = b"\0" * 4096
+_DNS_TIMEOUT_S: Final = 2.0
 # A DNS query for the SOA record of consul. (RFC 1035, 4.1).
-_QUESTION: Final = b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x06consul\x00\x00\x06\x00\x01"
+_DNS_QUERY: Final = b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x06consul\x00\x00\x06\x00\x01"
 
 
 class NodeSetup(FrozenStruct, frozen=True):
@@ -61,7 +61,7 @@ def median(values: Iterable[float]) -> float:
 async def lateness_s(clock: Clock) -> float:
     """Return the event loop lag: the median overshoot of a few short sleeps."""
     found = []
-    for _ in range(_TIMES):
+    for _ in range(_SAMPLES):
         due = clock.now() + _SLEEP_S
         await asyncio.sleep(_SLEEP_S)
         found.append(clock.now() - due)
@@ -71,11 +71,11 @@ async def lateness_s(clock: Clock) -> float:
 def sync_s(clock: Clock, folder: Path) -> float:
     """Return the median latency of a small write plus fsync in `folder`. Blocks; run in a thread."""
     with tempfile.TemporaryFile(dir=folder) as file:
-        return median(_took_s(clock, lambda: _store(file.fileno())) for _ in range(_TIMES))
+        return median(_took_s(clock, lambda: _store(file.fileno())) for _ in range(_SAMPLES))
 
 
 def _store(descriptor: int) -> None:
-    os.pwrite(descriptor, _WRITTEN, 0)
+    os.pwrite(descriptor, _TEST_BLOCK, 0)
     os.fsync(descriptor)
 
 
@@ -111,13 +111,13 @@ def ask_dns(host: str, port: int) -> str | None:
     target = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
     kind = socket.AF_INET6 if ":" in target else socket.AF_INET
     with socket.socket(kind, socket.SOCK_DGRAM) as client:
-        client.settimeout(_DNS_S)
+        client.settimeout(_DNS_TIMEOUT_S)
         try:
             client.connect((target, port))
-            client.send(_QUESTION)
+            client.send(_DNS_QUERY)
             client.recv(512)
         except TimeoutError:
-            return f"no answer within {_DNS_S:g} s"
+            return f"no answer within {_DNS_TIMEOUT_S:g} s"
         except OSError as error:
             return error.strerror or type(error).__name__
     return None

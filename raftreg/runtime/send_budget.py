@@ -16,8 +16,8 @@ from raftreg.runtime.logs import LogDeduplicator
 
 log = logging.getLogger(__name__)
 
-SENDING_S = 30.0  # the time that a client has for a response while others need its memory
-MEASURED_S = 1.0  # the interval over which a client's reading speed is measured
+SEND_TIMEOUT_S = 30.0  # the time that a client has for a response while others need its memory
+SPEED_WINDOW_S = 1.0  # the interval over which a client's reading speed is measured
 STALLED_S = 120.0  # A client that reads nothing for this long is disconnected in any case.
 _TICK_S: Final = 0.1
 _MEASURED_AT_ONCE: Final = 128  # transfers per event loop iteration
@@ -60,9 +60,9 @@ class Transfer:
         return self.transport.is_closing() and not unread_bytes(self.transport)
 
     def measure(self, now: float) -> None:
-        """Decide whether the client, at its recent speed, would need more than SENDING_S in total."""
+        """Decide whether the client, at its recent speed, would need more than SEND_TIMEOUT_S in total."""
         elapsed_s = now - self._measured_at
-        if self._bytes_left is not None and elapsed_s < MEASURED_S:
+        if self._bytes_left is not None and elapsed_s < SPEED_WINDOW_S:
             return
         unread = unread_bytes(self.transport)
         left = unread + self.waiting
@@ -71,8 +71,8 @@ class Transfer:
             is_behind, read = unread > 0 or self.has_window, abs(self._bytes_left - left)
             if read or not is_behind:
                 self.read_at = now
-            needs_s = left * elapsed_s / read if read else math.inf
-            self.is_too_slow = is_behind and now + needs_s > self.since + SENDING_S
+            remaining_s = left * elapsed_s / read if read else math.inf
+            self.is_too_slow = is_behind and now + remaining_s > self.since + SEND_TIMEOUT_S
         self._bytes_left, self._measured_at = left, now
 
 
@@ -150,8 +150,8 @@ class SendBudget:
             yield
         # Those that have read nothing for the longest time go first.
         for transfer in sorted(transfers, key=lambda one: one.read_at):
-            is_needed = self.used > self.limit + (0 if self._waiting else largest)
-            if (is_needed and transfer.is_too_slow) or loop.time() - transfer.read_at > STALLED_S:
+            is_over_budget = self.used > self.limit + (0 if self._waiting else largest)
+            if (is_over_budget and transfer.is_too_slow) or loop.time() - transfer.read_at > STALLED_S:
                 self._disconnect(transfer)
             yield
         self._timer = loop.call_later(_TICK_S, self._tick) if self._transfers else None

@@ -22,24 +22,24 @@ log = logging.getLogger(__name__)
 # --- Libraries without their C extension. They silently fall back to slow pure Python, so the node reports them.
 
 # The extension modules that a node normally loads, mapped to their packages.
-_COMPILED = {
+_C_EXTENSIONS = {
     "aiohttp._http_parser": "aiohttp",
     "aiohttp._http_writer": "aiohttp",
     "msgpack._cmsgpack": "msgpack",
     "multidict._multidict": "multidict",
     "uvloop.loop": "uvloop",
 }
-_SWITCHES = "AIOHTTP_NO_EXTENSIONS, MSGPACK_PUREPYTHON and MULTIDICT_NO_EXTENSIONS"
+_PURE_PYTHON_VARS = "AIOHTTP_NO_EXTENSIONS, MSGPACK_PUREPYTHON and MULTIDICT_NO_EXTENSIONS"
 
 
 def slow_libraries() -> str:
     """Return advice for the operator, or "" if all C extensions are loaded. Call after all imports."""
-    slow = sorted({package for module, package in _COMPILED.items() if module not in sys.modules})
+    slow = sorted({package for module, package in _C_EXTENSIONS.items() if module not in sys.modules})
     if not slow:
         return ""
     return (
         f"this node is slower than it could be, because it lacks the compiled {', '.join(slow)}: with this Python, run "
-        f"pip install --force-reinstall --only-binary :all: {' '.join(slow)}, and unset {_SWITCHES}"
+        f"pip install --force-reinstall --only-binary :all: {' '.join(slow)}, and unset {_PURE_PYTHON_VARS}"
     )
 
 

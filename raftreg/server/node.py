@@ -140,15 +140,15 @@ async def _serve(config: Config, load: Callable[[], Config] | None) -> None:
     server = Server(config, clock, end_process, stop.set, load)
     server.reloads.add("log level", _set_log_level, lambda config: (config.file,))
     loop.add_signal_handler(signal.SIGHUP, server.reloads.request, signal.SIGHUP.name)
-    collections = GcScheduler(server.leads, clock.now, server.tables)
+    gc_scheduler = GcScheduler(server.leads, clock.now, server.tables)
     async with server:
         if slow := slow_libraries():
             log.warning(slow)
-        collections.settle()
+        gc_scheduler.settle()
         load_later()
-        collecting = asyncio.create_task(collections.run())
+        gc_task = asyncio.create_task(gc_scheduler.run())
         await stop.wait()
-        collecting.cancel()
+        gc_task.cancel()
         log.info("stopping")
         loop.call_later(STOP_S_MAX, _give_up_stopping)
     log.info("stopped")
@@ -326,9 +326,13 @@ def _check_ports(config: Config) -> None:
         check_free(config.raft, "Raft (--raft)")
 
 
-def _advertised_address(config: Config, listens: Address | None) -> str:
+def _advertised_address(config: Config, listen_address: Address | None) -> str:
     """Return the advertised address of a listener, or "" if it is disabled or its port is not fixed."""
-    return str(Address(config.advertise, listens.port)) if listens is not None and listens.port else ""
+    return (
+        str(Address(config.advertise, listen_address.port))
+        if listen_address is not None and listen_address.port
+        else ""
+    )
 
 
 def _make_consensus(

@@ -13,7 +13,7 @@ from raftreg.registry.quota import limit_for
 from raftreg.runtime.reload import Reloads
 from raftreg.runtime.self_checks import NodeSetup, setup_of
 
-_HOLD: Final = "hold-removals-above"
+_HOLD_SETTING: Final = "hold-removals-above"
 
 
 def hold_level(registry: Registry, config: Config, reloads: Reloads) -> LevelHold:
@@ -38,9 +38,9 @@ def follow_reloads(registry: Registry, holds: RemovalHolds, config: Config, relo
 
     async def reload_hold(config: Config) -> str:
         is_new, holds.percent = config.hold_removals_above != holds.percent, config.hold_removals_above
-        effective[_HOLD] = setup_of(config).settings[_HOLD]
-        return f"{_HOLD} {effective[_HOLD]}" if is_new else ""
+        effective[_HOLD_SETTING] = setup_of(config).settings[_HOLD_SETTING]
+        return f"{_HOLD_SETTING} {effective[_HOLD_SETTING]}" if is_new else ""
 
     reloads.add("max-state-bytes", reload_quota)
-    reloads.add(_HOLD, reload_hold)
+    reloads.add(_HOLD_SETTING, reload_hold)
     return replace(setup, settings=effective)

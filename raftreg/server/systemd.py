@@ -53,16 +53,16 @@ class Systemd:
     async def _notify_loop(self) -> None:
         began, is_ready, last_status = self._clock.now(), False, [""]
         while True:
-            failure = await self._failure_to_serve()
+            failure = await self._not_ready_reason()
             status = self._registry.consensus.status()
             is_alone = status.leader_name is None and self._clock.now() - began >= LONELY_S
-            is_ready = is_ready or not failure or is_alone or _is_outside(status)
-            lines = [f"STATUS={_words(status, failure)}", *(["READY=1"] if is_ready else [])]
+            is_ready = is_ready or not failure or is_alone or _is_non_member(status)
+            lines = [f"STATUS={_status_text(status, failure)}", *(["READY=1"] if is_ready else [])]
             if self._send("WATCHDOG=1", *(line for line in lines if line not in last_status)):
                 last_status = lines
             await asyncio.sleep(_POLL_S)
 
-    async def _failure_to_serve(self) -> str:
+    async def _not_ready_reason(self) -> str:
         """Return why this node is not ready, or ""."""
         try:
             await self._registry.check_ready()
@@ -84,12 +84,12 @@ class Systemd:
         return True
 
 
-def _is_outside(status: Status) -> bool:
+def _is_non_member(status: Status) -> bool:
     """Return whether this node has no cluster yet or is not a member, and so cannot catch up."""
     return status.role == "starting" or non_member_reason(status) is not None
 
 
-def _words(status: Status, failure: str) -> str:
+def _status_text(status: Status, failure: str) -> str:
     if status.role == "starting":
         others = ", ".join(peer.name for peer in status.peers if peer.name != status.name)
         return f"no cluster yet: waiting for {others or 'an operator to add this node'}"

@@ -125,7 +125,7 @@ class SimulatedClient:
             (self._write, 5),
             (self._cas, 3),
             (self._read, 8),
-            (self._ledger, 6),
+            (self._create_unique_key, 6),
             (self._register, 2),
             (self._delete, 1),
             (self._restore, cluster.profile.restores),
@@ -171,7 +171,7 @@ class SimulatedClient:
 
     def write_now(self, host: SimulatedHost, registry: Registry) -> None:
         """Make an additional write. Its outcome counts only if it is acknowledged."""
-        self.loop.spawn(self._ledger(host, registry))
+        self.loop.spawn(self._create_unique_key(host, registry))
 
     def read_now(self, registry: Registry, mode: ReadMode) -> None:
         self.probing += 1
@@ -240,7 +240,7 @@ class SimulatedClient:
         key = REGISTERS[-1]
         await self._change(host, registry, "delete", key, None, KVDelete(key))
 
-    async def _ledger(self, host: SimulatedHost, registry: Registry) -> None:
+    async def _create_unique_key(self, host: SimulatedHost, registry: Registry) -> None:
         """Create a unique key with CAS. A result of False would mean that the write was applied twice."""
         cluster, key = self.cluster, f"ledger/{self.number}-{self._count}"
         self._count += 1

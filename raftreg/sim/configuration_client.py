@@ -20,9 +20,9 @@ from raftreg.versions import ROLLOUT_EVIDENCE
 _PAUSE_S = 0.06
 _PREFIX = "config/"
 _KEYS = ("config/a", "config/b")
-_STAGED = "config/staged"  # Few plain writes go here, so that rollouts can reach their last step.
+_ROLLOUT_KEY = "config/staged"  # Few plain writes go here, so that rollouts can reach their last step.
 _INSTANCES = ("web1", "web2")
-_HISTORY = 100
+_HISTORY_LENGTH = 100
 _WAIT_S = 1.0
 _DRIFT = 0.9  # A host's clock may run fast.
 _INVALID = b"{"  # begins a value that is not JSON
@@ -37,7 +37,7 @@ class ConfigurationClient:
         self.acknowledged: list[tuple[str, int, bytes | None]] = []
         self._rejected: set[str] = set()  # the reasons of writes that definitely failed
         self._count = 0
-        self._joined: dict[str, Registry] = {}  # by host, for its current process
+        self._registries: dict[str, Registry] = {}  # by host, for its current process
         self._schedule()
 
     def _schedule(self) -> None:
@@ -52,8 +52,8 @@ class ConfigurationClient:
             self.loop.soon(host.life, self._begin, host, host.registry)
 
     def _begin(self, host: SimulatedHost, registry: Registry) -> None:
-        if self._joined.get(host.name) is not registry:
-            self._joined[host.name] = registry
+        if self._registries.get(host.name) is not registry:
+            self._registries[host.name] = registry
             worker = DutyWorker()
             duty = RolloutDuty(registry, worker.wake)
             registry.on_topics(duty.on_topics)
@@ -63,7 +63,7 @@ class ConfigurationClient:
         self.check_histories(host.name, registry.state)
         if registry.state.kv_rollouts.staged:
             instance = self.chance.choice(_INSTANCES)
-            self.loop.spawn(registry.fetches.report(instance, "", registry.state.index, _STAGED.__eq__))
+            self.loop.spawn(registry.fetches.report(instance, "", registry.state.index, _ROLLOUT_KEY.__eq__))
         steps = self._set_rule, self._set, self._roll_back, self._roll_out
         step = self.chance.choices(steps, (2, 5, 1, 2))[0]
         self.loop.spawn(step(registry) if registry.state.kv_rules.rules else self._prepare(registry))
@@ -91,14 +91,16 @@ class ConfigurationClient:
         await self._set_rule(registry)
 
     async def _set_rule(self, registry: Registry) -> None:
-        await self._write(registry, RuleSet(KeyRule(_PREFIX, _HISTORY, self.chance.choice(("", "json")))))
+        await self._write(
+            registry, RuleSet(KeyRule(_PREFIX, _HISTORY_LENGTH, self.chance.choice(("", "json"))))
+        )
 
     def _value(self) -> bytes:
         self._count += 1
         return self.chance.choice((b"", _INVALID)) + b"%d" % self._count
 
     async def _set(self, registry: Registry) -> None:
-        key, value = self.chance.choices((*_KEYS, _STAGED), (20, 20, 1))[0], self._value()
+        key, value = self.chance.choices((*_KEYS, _ROLLOUT_KEY), (20, 20, 1))[0], self._value()
         if self.chance.random() < 0.1:
             await self._write(registry, KVDelete(key))
         elif written := await self._write(registry, KVSet(key, value)):
@@ -116,22 +118,22 @@ class ConfigurationClient:
     async def _roll_out(self, registry: Registry) -> None:
         running = registry.state.kv_rollouts.running()
         if not running:
-            changes = (KeyChange(_STAGED, self._value().removeprefix(_INVALID)),)
+            changes = (KeyChange(_ROLLOUT_KEY, self._value().removeprefix(_INVALID)),)
             steps = self.chance.choice(((50,), (50, 100)))
             rollout = Rollout(str(self._count), "web", changes, (), 50, steps, _WAIT_S)
             await self._write(registry, RolloutStart(rollout))
         elif self.chance.random() < 0.05:
             written = await self._write(registry, RolloutEnd(running[0].id, promote=True))
             if written:
-                self.acknowledged.append((_STAGED, written.index, running[0].changes[0].value))
+                self.acknowledged.append((_ROLLOUT_KEY, written.index, running[0].changes[0].value))
 
     def check_histories(self, name: str, state: State) -> None:
         """Check that a host has a version for each acknowledged write that it applied, and for no failed one."""
         violated = self.cluster.checks.violated
-        for key in (*_KEYS, _STAGED):
+        for key in (*_KEYS, _ROLLOUT_KEY):
             versions = _versions(state, key)
             values = {version.index: version.value for version in versions}
-            oldest = versions[0].index if len(versions) > _HISTORY else 0
+            oldest = versions[0].index if len(versions) > _HISTORY_LENGTH else 0
             for written, index, value in self.acknowledged:
                 if written == key and oldest <= index <= state.index and values.get(index, b"") != value:
                     violated("histories", f"{name} lacks the version of {key} at index {index}")
@@ -153,12 +155,13 @@ class ConfigurationClient:
             return
         member = host.raft.member
         term = member.log.term_at(member.applied_index + 1) or 0
-        led_s = self.loop.now - checks.terms_began_s.get(term, 0.0)
+        leader_for_s = self.loop.now - checks.terms_began_s.get(term, 0.0)
         for rollout in state.kv_rollouts.rollouts.values():
             is_new = rollout.modify_index == state.kv_rollouts.changed
-            if is_new and rollout.reason == ALL_STEPS_PASSED and led_s < _WAIT_S * _DRIFT:
+            if is_new and rollout.reason == ALL_STEPS_PASSED and leader_for_s < _WAIT_S * _DRIFT:
                 checks.violated(
-                    "rollout timer", f"rollout {rollout.id} was promoted {led_s:.3f} s after an election"
+                    "rollout timer",
+                    f"rollout {rollout.id} was promoted {leader_for_s:.3f} s after an election",
                 )
 
 

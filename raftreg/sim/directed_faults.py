@@ -16,11 +16,11 @@ class DirectedFaultInjector(FaultInjector):
                 "tail": self._tail,
                 "tail-power": self._tail,
                 "tail-kill": self._long_tail,
-                "one-of-two": self._one_of_two,
-                "trap": self._trap,
+                "one-of-two": self._bare_majority,
+                "trap": self._crash_after_ack,
                 "vote-and-die": self._vote_and_die,
-                "copy-power": self._copy_power,
-                "crossing": self._crossing,
+                "copy-power": self._power_off_in_snapshot,
+                "crossing": self._pre_vote_race,
                 "split": self._split,
                 "wipe-one": self._wipe_one,
                 "deafen": self._deafen_leader,
@@ -40,7 +40,7 @@ class DirectedFaultInjector(FaultInjector):
         self.loop.after(0.001, self.cluster.write_at, leader, rng.choice((1, 1, 2, 5)))
         if fault.kind == "tail-power":
             delay = rng.uniform(0.3, 0.9)
-            self.loop.after(delay, self._power_of_leader, fault, leader, rng)
+            self.loop.after(delay, self._power_off_leader, fault, leader, rng)
 
     def _long_tail(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Give an isolated leader many uncommitted entries, and restart it so that it forgets its commit index."""
@@ -50,7 +50,7 @@ class DirectedFaultInjector(FaultInjector):
             self.loop.after(0.002 + 0.008 * step, self.cluster.write_at, leader, 1)
         self.loop.after(rng.uniform(0.7, 0.9), self._kill, fault, leader, rng)
 
-    def _one_of_two(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+    def _bare_majority(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Partition off a bare majority that includes the leader, slow some of its disks, then cut its power.
 
         The slow hosts restart first and join the minority, which has none of the majority's new entries.
@@ -79,7 +79,7 @@ class DirectedFaultInjector(FaultInjector):
             self.cluster.hosts[name].crash(power=True)
             self.loop.after(back, self.cluster.revive, name)
 
-    def _trap(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+    def _crash_after_ack(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Crash the leader right after it acknowledged a write."""
         self.cluster.trapped = name
         self.cluster.write_at(name, 1)
@@ -109,15 +109,15 @@ class DirectedFaultInjector(FaultInjector):
 
         self.cluster.when_elected.append(elected)
 
-    def _copy_power(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+    def _power_off_in_snapshot(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Cut the power of a host while it writes a snapshot."""
 
         def copied(host: str) -> None:
             self.loop.after(rng.uniform(0.0, 0.004), self._lose_power, host, rng.uniform(0.05, 0.5))
 
-        self.cluster.when_copied.append(copied)
+        self.cluster.on_snapshot.append(copied)
 
-    def _crossing(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+    def _pre_vote_race(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Let a member request pre-votes, then hear from the leader before the replies arrive.
 
         The leader's lease may depend on that member's acknowledgement.
@@ -180,10 +180,10 @@ class DirectedFaultInjector(FaultInjector):
         """Deliver acks from a leader's first term during its second, when the sender's log has changed."""
         greatest = self.cluster.names[-1]  # the transferee of any leader while all logs are equal
         if len(self.cluster.names) >= 5:
-            self._hand_to(greatest)
+            self._transfer_to(greatest)
             self.loop.after(0.4, self._isolate_with_follower, greatest, rng)
 
-    def _hand_to(self, transferee: str) -> None:
+    def _transfer_to(self, transferee: str) -> None:
         leader = self.cluster.leader()
         if leader is not None and leader != transferee:
             self._hand_over_unless_healed(leader)
@@ -192,13 +192,13 @@ class DirectedFaultInjector(FaultInjector):
         """First term: the leader and one follower get uncommitted entries, and that follower's acks are delayed."""
         if self.cluster.leader() != previous or self._healed:
             return
-        friend = rng.choice(self._others(previous))
-        rest = [other for other in self._others(previous) if other != friend]
-        ways = [way for a in (previous, friend) for b in rest for way in ((a, b), (b, a))]
+        follower = rng.choice(self._others(previous))
+        rest = [other for other in self._others(previous) if other != follower]
+        ways = [way for a in (previous, follower) for b in rest for way in ((a, b), (b, a))]
         for way in ways:
             self.network.cut(*way)
         arrive = self.loop.now + 1.85  # before any side closes the silent connection
-        self.network.paths[friend, previous].stalled_until = arrive
+        self.network.paths[follower, previous].stalled_until = arrive
         for step in range(16):
             self.loop.after(0.006 * step, self.cluster.write_at, previous, 1)
 
@@ -207,24 +207,24 @@ class DirectedFaultInjector(FaultInjector):
             for way in ways:
                 self.loop.after(0.02, self._repair, *way)
             if leader in rest:
-                self.loop.after(0.3, self._hand_to, previous)
-                self.loop.after(arrive - self.loop.now - 0.25, self._leave_behind, previous, friend, rest)
+                self.loop.after(0.3, self._transfer_to, previous)
+                self.loop.after(arrive - self.loop.now - 0.25, self._leave_behind, previous, follower, rest)
 
         self.cluster.when_elected.append(elected)
 
-    def _leave_behind(self, previous: str, friend: str, rest: list[str]) -> None:
+    def _leave_behind(self, previous: str, follower: str, rest: list[str]) -> None:
         """Third term: when the delayed acks arrive, new entries have reached only one follower."""
         if self.cluster.leader() != previous or self._healed:
             return
-        self._cut_paths([(previous, other) for other in (friend, *rest[1:])], 1.5)
+        self._cut_paths([(previous, other) for other in (follower, *rest[1:])], 1.5)
         for step in range(3):
             self.loop.after(0.01 + 0.03 * step, self.cluster.write_at, previous, 1)
 
-    def _power_of_leader(self, fault: SimulatedFault, old: str, rng: Stream) -> None:
+    def _power_off_leader(self, fault: SimulatedFault, old: str, rng: Stream) -> None:
         """Cut the power of a leader right after its election."""
         leader = self.cluster.leader()
         if leader is not None and leader != old and not self._healed:
-            self._power(fault, leader, rng)
+            self._power_off(fault, leader, rng)
 
     def _transfer_leadership(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Make the leader transfer its leadership, and isolate it before the outcome reaches it."""

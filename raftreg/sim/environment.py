@@ -34,7 +34,7 @@ class SimEnvironment(ABC):
         self.trapped: str | None = None  # the host that crashes when it next acknowledges a write
         self.when_elected: list[Callable[[str], None]] = []  # each is called once
         # each is called once, when a host starts writing a snapshot
-        self.when_copied: list[Callable[[str], None]] = []
+        self.on_snapshot: list[Callable[[str], None]] = []
         self.story: list[str] = []
 
     @abstractmethod
@@ -53,7 +53,7 @@ class SimEnvironment(ABC):
 
     def copied(self, name: str) -> None:
         """Resume the faults that wait for a host to write a snapshot."""
-        waiting, self.when_copied = self.when_copied, []
+        waiting, self.on_snapshot = self.on_snapshot, []
         for callback in waiting:
             self.loop.soon(self.loop.world, callback, name)
 

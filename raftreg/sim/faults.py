@@ -52,12 +52,12 @@ class FaultInjector:
         self._healed = False
         kinds: dict[str, Callable[[SimulatedFault, str, Stream], None]] = {
             "kill": self._kill,
-            "power": self._power,
+            "power": self._power_off,
             "restart": self._restart,
             "wipe": self._wipe,
             "pause": self._pause,
             "suspend": self._suspend,
-            "cut": self._cut,
+            "cut": self._partition,
             "isolate": self._isolate,
             "one-way": self._one_way,
             "bridge": self._bridge,
@@ -66,10 +66,10 @@ class FaultInjector:
             "long-stall": self._stall,
             "flap": self._flap,
             "duplicate": self._duplicate,
-            "late": self._late,
+            "late": self._deliver_late,
             "hang": self._hang,
-            "slow": self._slow,
-            "slow-disk": self._slow,
+            "slow": self._slow_down,
+            "slow-disk": self._slow_down,
             "io-error": self._io_error,
             "full": self._full,
             "wall-jump": self._wall_jump,
@@ -84,7 +84,7 @@ class FaultInjector:
         if aim == "leader":
             kind, targets = base, [self.cluster.leader() or name]
             if kind in ("kill", "power"):
-                self._end_busy(fault, kind, targets[0])
+                self._crash_mid_write(fault, kind, targets[0])
                 return
             self._probe(fault, targets[0])
         elif aim in ("all", "stop"):
@@ -97,7 +97,7 @@ class FaultInjector:
         self._healed = True
         self.cluster.trapped = None
 
-    def _end_busy(self, fault: SimulatedFault, kind: str, leader: str) -> None:
+    def _crash_mid_write(self, fault: SimulatedFault, kind: str, leader: str) -> None:
         """Crash the leader with writes in flight."""
         rng = self.cluster.chance.stream("fault", fault.dice, leader)
         self.cluster.write_at(leader, rng.choice((0, 1, 3)))
@@ -114,7 +114,7 @@ class FaultInjector:
         down_s = rng.uniform(0.02, 0.5) if rng.random() < 0.7 else fault.lasts_s
         self.loop.after(down_s, self.cluster.revive, name)
 
-    def _power(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+    def _power_off(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].crash(power=True)
         down_s = rng.uniform(0.05, 1.0) if rng.random() < 0.7 else fault.lasts_s
         self.loop.after(down_s, self.cluster.revive, name)
@@ -148,7 +148,7 @@ class FaultInjector:
     def _others(self, name: str) -> list[str]:
         return [other for other in self.cluster.hosts if other != name]
 
-    def _cut(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+    def _partition(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Partition the hosts into two random groups."""
         names = list(self.cluster.hosts)
         side = set(rng.sample(names, rng.randint(1, max(1, len(names) - 1))))
@@ -162,8 +162,10 @@ class FaultInjector:
     def _one_way(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Create an asymmetric partition: drop traffic either to or from the host."""
         others = [other for other in self._others(name) if rng.random() < 0.7]
-        hears = rng.random() < 0.5
-        self._cut_paths([(other, name) if hears else (name, other) for other in others], fault.lasts_s * 2)
+        drops_inbound = rng.random() < 0.5
+        self._cut_paths(
+            [(other, name) if drops_inbound else (name, other) for other in others], fault.lasts_s * 2
+        )
 
     def _bridge(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Partition the other hosts into two groups, both of which can still reach this host."""
@@ -215,7 +217,7 @@ class FaultInjector:
             if name in (path.source, path.target):
                 path.duplicating_until = self.loop.now + fault.lasts_s * 2
 
-    def _late(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+    def _deliver_late(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Replace a connection, and deliver its last data after newer data of the next one."""
         other = rng.choice(self._others(name) or [name])
         if other != name:
@@ -223,7 +225,7 @@ class FaultInjector:
             self.loop.after(rng.uniform(0.02, 0.2), self.network.break_connection, name, other)
 
     # -- disks and clocks --
-    def _slow(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+    def _slow_down(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         pace = self.cluster.hosts[name].pace
         pace.slow_until = self.loop.now + fault.lasts_s * 2
         pace.slow_s, pace.hangs = rng.choice((0.05, 0.5, 3.0)), False

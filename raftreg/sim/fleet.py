@@ -69,11 +69,13 @@ class Fleet:
     def __init__(self, cluster: HostGroup) -> None:
         self.cluster, self.loop = cluster, cluster.loop
         self.probed_at: dict[str, float] = {}  # by target
-        self._joined: dict[str, Registry] = {}  # by host, for its current process
+        self._registries: dict[str, Registry] = {}  # by host, for its current process
         self._ready: dict[str, float] = {}  # when each member had all its records
         # The processes on which a holder believes that it has its lock.
-        self._holding: dict[str, Registry] = {}
-        self._whole_at = dict.fromkeys(cluster.names, 0.0)  # when each host last ran with all its links
+        self._lock_holders: dict[str, Registry] = {}
+        self._fully_connected_at = dict.fromkeys(
+            cluster.names, 0.0
+        )  # when each host last ran with all its links
         self._reachable_at = dict.fromkeys(cluster.names, 0.0)  # when it last ran with any link
         self._lost: set[str] = set()  # hosts that may have been absent for the grace period
         self._index = 0  # of the newest state that was checked
@@ -93,16 +95,16 @@ class Fleet:
             if runs and any(links):
                 self._reachable_at[name] = now
             if runs and all(links) and host.registry is not None and host.registry.consensus.has_leader():
-                self._whole_at[name] = now
-            elif now - self._whole_at[name] > _GRACE_S * _DRIFT:
+                self._fully_connected_at[name] = now
+            elif now - self._fully_connected_at[name] > _GRACE_S * _DRIFT:
                 self._lost.add(name)
             if runs:
-                self.loop.soon(host.life, self._run_on, host, host.registry)
+                self.loop.soon(host.life, self._tick_host, host, host.registry)
         self._check_reaction()
 
-    def _run_on(self, host: SimulatedHost, registry: Registry) -> None:
-        if self._joined.get(host.name) is not registry:
-            self._joined[host.name] = registry
+    def _tick_host(self, host: SimulatedHost, registry: Registry) -> None:
+        if self._registries.get(host.name) is not registry:
+            self._registries[host.name] = registry
             self.loop.spawn(self._join(host, registry))
         if self._ticks % _RENEW_TICKS == 0:
             for session in (*(f"renewed {name}" for name in self.cluster.names), f"pinned {host.name}"):
@@ -124,7 +126,7 @@ class Fleet:
                 with suppress(RaftregError):  # Until the host is ready, this is tried again.
                     await self._register(registry, name)
                     self._ready[name], self._index = self.loop.now, max(self._index, registry.state.index)
-                    await self._hold(registry, name)
+                    await self._hold_lock(registry, name)
 
     async def _register(self, registry: Registry, name: str) -> None:
         for target in _targets_of(name):
@@ -139,17 +141,17 @@ class Fleet:
                 session = Session(f"{kind} {name}", name, ttl_s=ttl_s, node_checks=(SERF_HEALTH,))
                 await registry.write(SessionCreate(session))
 
-    async def _hold(self, registry: Registry, name: str) -> None:
+    async def _hold_lock(self, registry: Registry, name: str) -> None:
         """Take a lock, and believe in it until a blocking query fails or shows that it is gone."""
         key, session = f"lock of {name}", f"pinned {name}"
         await registry.write(KVLock(key, b"", 0, session))
         found = await registry.read(KVGet(key))
         try:
             while found.value is not None and found.value.session == session and not registry.stopping:
-                self._holding[name] = registry
+                self._lock_holders[name] = registry
                 found = await registry.read(KVGet(key), ReadOptions(index=found.index, wait_s=60.0))
         finally:
-            self._holding.pop(name, None)
+            self._lock_holders.pop(name, None)
 
     def _check_entry(self, host: SimulatedHost, state: State, topics: Sequence[Topic]) -> None:
         """Check a state when the first host reaches it."""
@@ -168,15 +170,15 @@ class Fleet:
             if state.sessions.get(f"idle {name}") is None and name not in self._lost:
                 violated("short absence", f"a session of {name} has ended, although it was not away for long")
             if ("session", f"pinned {name}") in topics and state.sessions.get(f"pinned {name}") is None:
-                self._check_warned(self.cluster.hosts[name], host)
+                self._check_holder_warned(self.cluster.hosts[name], host)
         if len(self._lost) == 1:
             self._check_spread(state, Counter(node.name for node, _, _ in instances), *self._lost)
 
-    def _check_warned(self, host: SimulatedHost, leader: SimulatedHost) -> None:
+    def _check_holder_warned(self, host: SimulatedHost, leader: SimulatedHost) -> None:
         """A paused process cannot warn anyone, and a holder that still has contact sees the loss itself."""
-        believes = host.registry is not None and self._holding.get(host.name) is host.registry
+        assumes_lock = host.registry is not None and self._lock_holders.get(host.name) is host.registry
         is_cut_off = host.name not in self.cluster.network.within_reach(leader.name, 1.0)
-        if believes and is_cut_off and host.life.paused_until < self.loop.now - _GRACE_S:
+        if assumes_lock and is_cut_off and host.life.paused_until < self.loop.now - _GRACE_S:
             self.cluster.checks.violated("warned holder", f"the holder at {host.name} lost its lock unawares")
 
     def _check_spread(self, state: State, counts: Counter[str], lost: str) -> None:
@@ -194,7 +196,7 @@ class Fleet:
     def _check_reaction(self) -> None:
         """Check what a majority must have achieved after a while without faults."""
         cluster, now = self.cluster, self.loop.now
-        since, majority = cluster.progress.calmest_majority()
+        since, majority = cluster.progress.most_stable_majority()
         is_ready = len(self._ready) == len(cluster.names)
         if not is_ready or now - max(since, *self._ready.values()) < _REACTION_S:
             return

@@ -144,20 +144,20 @@ class SimulatedHost:
         A sole initial member bootstraps the cluster only once. With a replaced disk it joins like the others.
         """
         profile, founders = self.cluster.profile, self.cluster.founders
-        founds = self.name in founders and (len(founders) > 1 or self._disks == 1)
-        hosts = self.cluster.names if self.name in founders and not founds else founders
-        peers = {name: address_of(name) for name in hosts if founds or name != self.name}
+        bootstraps = self.name in founders and (len(founders) > 1 or self._disks == 1)
+        hosts = self.cluster.names if self.name in founders and not bootstraps else founders
+        peers = {name: address_of(name) for name in hosts if bootstraps or name != self.name}
         return RaftSettings(
             self.name,
             DATA / self.name,
             address_of(self.name),
-            peers if founds else {},
+            peers if bootstraps else {},
             None,
             election_timeout_min_s=0.15 * profile.timing,
             election_timeout_max_s=0.30 * profile.timing,
             heartbeat_s=0.06 * profile.timing,
             snapshot_entries=profile.snapshot_entries,
-            join=() if founds else tuple(peers.values()),
+            join=() if bootstraps else tuple(peers.values()),
         )
 
     def _wire(self, transport: SimTransport) -> SimTransport:
@@ -168,11 +168,11 @@ class SimulatedHost:
         try:
             await node.start()
             self.cluster.introduce(self, node.status().id)
-            self._check_promises()
+            self._check_durability()
         except (StartRefused, SyncFailed) as error:
             self._on_fatal_error(self.life, error)
 
-    def _check_promises(self) -> None:
+    def _check_durability(self) -> None:
         """Check that the entries, term and vote that were durable before the restart are still there."""
         before, now = self.media.journal, self.journal
         if before is None or now is None or now is before or not before.entries or not now.entries:
@@ -193,8 +193,8 @@ class SimulatedHost:
             return
         self.cluster.log(self.name, f"ends itself: {error}")
         outdated = self.media.copied and isinstance(error, StartRefused)
-        by_disk = (self.disk.failing or self.disk.full) and isinstance(error, OSError | StartRefused)
-        if not (outdated or by_disk or isinstance(error, SyncFailed)):
+        is_disk_fault = (self.disk.failing or self.disk.full) and isinstance(error, OSError | StartRefused)
+        if not (outdated or is_disk_fault or isinstance(error, SyncFailed)):
             self.cluster.loop.fail(error)
             return
         broken = isinstance(error, SyncFailed) or self.disk.failing
@@ -275,7 +275,7 @@ class _MemberChecks(Protocol):
 
 
 class _Progress(Protocol):
-    def calmest_majority(self) -> tuple[float, tuple[str, ...]]: ...
+    def most_stable_majority(self) -> tuple[float, tuple[str, ...]]: ...
 
 
 class HostGroup(SimEnvironment):

@@ -110,13 +110,13 @@ class Checks:
 
         A host that is down counts with its durable entries.
         """
-        holders = [voter for voter in sorted(members.voters) if self._holds(voter, index, term)]
+        holders = [voter for voter in sorted(members.voters) if self._has_entry(voter, index, term)]
         if not members.majority(holders):
             who = ", ".join(map(name_of, holders)) or "nobody"
             text = f"entry {index} of term {term} is committed, but on the disks of {who} only"
             self.violated("commit durability", text)
 
-    def _holds(self, member: str, index: int, term: int) -> bool:
+    def _has_entry(self, member: str, index: int, term: int) -> bool:
         journal = self.cluster.journal_of(member)
         if journal is None or not journal.entries:
             return False
@@ -216,10 +216,10 @@ def differ_at(first: RaftLog, second: RaftLog) -> int | None:
     if end < begin:
         return None
     mine = first.entries[begin - first.first : end + 1 - first.first]
-    yours = second.entries[begin - second.first : end + 1 - second.first]
-    if mine == yours:
+    theirs = second.entries[begin - second.first : end + 1 - second.first]
+    if mine == theirs:
         return None
-    return next((entry[1] for entry, twin in zip(mine, yours, strict=True) if entry != twin), None)
+    return next((entry[1] for entry, other in zip(mine, theirs, strict=True) if entry != other), None)
 
 
 class _Host(Protocol):

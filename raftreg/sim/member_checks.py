@@ -84,8 +84,8 @@ class MemberChecks:
         self.cluster.log(
             name_of(raft.member.id), f"has members committed at {index}: {format_members(members)}"
         )
-        inside = {name_of(member) for member in members.all}
-        self.cluster.doors = sorted(inside) * MEMBERS_WEIGHT + self.cluster.names
+        member_names = {name_of(member) for member in members.all}
+        self.cluster.doors = sorted(member_names) * MEMBERS_WEIGHT + self.cluster.names
 
     def ticked(self, raft: Raft, before: int) -> None:
         """Check a leader whose commit index may have advanced from `before`."""
@@ -107,12 +107,12 @@ class MemberChecks:
         """Check that a new leader won a majority of its configuration, and that this overlaps the committed one."""
         term, placed = int(raft.member.term), raft.member.log.latest
         name, members = name_of(raft.member.id), placed.members
-        votes = {voter for cast, voter in raft.replication.votes if cast == term} | {raft.member.id}
+        votes = {voter for vote_term, voter in raft.replication.votes if vote_term == term} | {raft.member.id}
         if raft.member.id not in members.voters or not members.majority(votes):
             text = f"{name} leads term {term} by {sorted(map(name_of, votes))} of {format_members(members)}"
             self.cluster.checks.violated("elected by a majority", text)
         # A late vote may elect the leader of an old term, which lacks the commits of later ones.
-        index = max((at for at, (_, its) in self.committed.items() if its < term), default=0)
+        index = max((at for at, (_, entry_term) in self.committed.items() if entry_term < term), default=0)
         if index and (placed.index < index or len(members.voters ^ self.committed[index][0].voters) > 1):
             text = (
                 f"{name} leads term {term} with {format_members(members)} of {placed.index}; committed are "
@@ -165,11 +165,13 @@ def _members_in_log(journal: RaftLog) -> Members | None:
 
 def format_members(members: Members) -> str:
     """Format a configuration for the trace: each name with a prefix of its incarnation."""
-    learners = f" (learners {', '.join(map(_short, sorted(members.learners)))})" if members.learners else ""
-    return ", ".join(map(_short, sorted(members.voters))) + learners
+    learners = (
+        f" (learners {', '.join(map(_short_id, sorted(members.learners)))})" if members.learners else ""
+    )
+    return ", ".join(map(_short_id, sorted(members.voters))) + learners
 
 
-def _short(member: str) -> str:
+def _short_id(member: str) -> str:
     return f"{name_of(member)}.{member.rpartition('.')[2][:3]}"
 
 

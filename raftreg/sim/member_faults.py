@@ -48,9 +48,9 @@ class MemberFaultInjector(DirectedFaultInjector):
         done = self.cluster.operator.act(rng)
         if done is not None:
             delay = rng.uniform(0.0, 0.006)
-            self.loop.after(delay, self._kill_life, done.leader, done.leader.life, fault, rng)
+            self.loop.after(delay, self._kill_process, done.leader, done.leader.life, fault, rng)
 
-    def _kill_life(self, host: SimulatedHost, process: object, fault: SimulatedFault, rng: Stream) -> None:
+    def _kill_process(self, host: SimulatedHost, process: object, fault: SimulatedFault, rng: Stream) -> None:
         if host.life is process and host.up and not self._healed:
             self._kill(fault, host.name, rng)
 
@@ -66,7 +66,7 @@ class MemberFaultInjector(DirectedFaultInjector):
         self.loop.after(rng.uniform(0.0, 0.003), self._cut_paths, ways, lasts_s)
         if rng.random() < 0.5:
             at = rng.uniform(0.3, 1.5)
-            self.loop.after(at, self._kill_life, done.leader, done.leader.life, fault, rng)
+            self.loop.after(at, self._kill_process, done.leader, done.leader.life, fault, rng)
 
     def _affected_hosts(self, done: Done, rng: Stream) -> list[str]:
         if done.change is None or rng.random() < 0.5:
@@ -91,12 +91,12 @@ class MemberFaultInjector(DirectedFaultInjector):
         """Replace a host's disk by an empty one."""
         host = self.cluster.hosts[name]
         is_member = host.media.member is not None
-        if is_member and self._keeps_quorum_without(host) and self._some_founder_knows(host):
+        if is_member and self._keeps_quorum_without(host) and self._founder_has_data(host):
             host.crash(power=True)
             host.wipe()
             self.loop.after(rng.uniform(0.05, 2.0), self.cluster.revive, name)
 
-    def _some_founder_knows(self, lost: SimulatedHost) -> bool:
+    def _founder_has_data(self, lost: SimulatedHost) -> bool:
         """Return whether another initial member still has its data.
 
         If all were empty, they would bootstrap a new cluster.
@@ -121,7 +121,7 @@ class MemberFaultInjector(DirectedFaultInjector):
         The other members must reject it, although some may be slow and some have never met that process.
         """
         host, leader = self.cluster.hosts[name], self.cluster.leader()
-        if leader in (None, name) or not self._keeps_quorum_without(host) or not self._all_know(host):
+        if leader in (None, name) or not self._keeps_quorum_without(host) or not self._all_connected(host):
             return
         timing = self.cluster.profile.timing
         quiet_s = rng.choice((0.0, ALONE_S * timing))
@@ -132,7 +132,7 @@ class MemberFaultInjector(DirectedFaultInjector):
         elif host.media.take_outdated() is None:
             host.stop_orderly()  # The restart makes the latest copy stale.
             return
-        self.loop.after(quiet_s, self._put_copy_in, host, rng.uniform(0.01, 0.1))
+        self.loop.after(quiet_s, self._restore_old_disk, host, rng.uniform(0.01, 0.1))
 
     def _leave_some_behind(self, leader: str, name: str, seconds: float, rng: Stream) -> None:
         """Let a bare majority continue without the other hosts, and restart the host `name` meanwhile.
@@ -144,9 +144,9 @@ class MemberFaultInjector(DirectedFaultInjector):
         others = [host.name for host in map(self.cluster.host_of, sorted(newest.voters)) if host is not None]
         others = [other for other in others if other not in (leader, name)]
         count = len(newest.voters) // 2 - 1
-        friends = [leader, name, *rng.sample(others, min(count, len(others)))]
-        rest = [other for other in self.cluster.hosts if other not in friends]
-        self._cut_paths([way for a in friends for b in rest for way in ((a, b), (b, a))], seconds)
+        majority = [leader, name, *rng.sample(others, min(count, len(others)))]
+        rest = [other for other in self.cluster.hosts if other not in majority]
+        self._cut_paths([way for a in majority for b in rest for way in ((a, b), (b, a))], seconds)
         self.cluster.hosts[name].crash(power=False)
         self.loop.after(0.02, self.cluster.revive, name)
         for step in range(6):
@@ -156,7 +156,7 @@ class MemberFaultInjector(DirectedFaultInjector):
         if not self._healed:
             self.cluster.hosts[name].pause(seconds, suspended=False)
 
-    def _put_copy_in(self, host: SimulatedHost, back: float) -> None:
+    def _restore_old_disk(self, host: SimulatedHost, back: float) -> None:
         if self._healed or not self._keeps_quorum_without(host):
             return
         host.crash(power=True)
@@ -165,7 +165,7 @@ class MemberFaultInjector(DirectedFaultInjector):
             host.put_in(copy)
         self.loop.after(back, self.cluster.revive, host.name)
 
-    def _all_know(self, host: SimulatedHost) -> bool:
+    def _all_connected(self, host: SimulatedHost) -> bool:
         """Return whether all voters are fault-free and connected to the host's current process."""
         newest, member = self.cluster.member_checks.newest, host.media.member
         if newest is None or member not in newest.voters or len(self.cluster.member_checks.live()) > 1:

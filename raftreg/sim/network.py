@@ -215,8 +215,12 @@ class Network:
     def within_reach(self, name: str, seconds: float) -> set[str]:
         """Return the hosts that `name` could have reached in the last `seconds`, including itself."""
         since = self.loop.now - seconds
-        apart = {pair for pair, path in self.paths.items() if path.cuts and path.cut_at < since}
-        return {other for other in self.numbers if (name, other) not in apart and (other, name) not in apart}
+        cut_pairs = {pair for pair, path in self.paths.items() if path.cuts and path.cut_at < since}
+        return {
+            other
+            for other in self.numbers
+            if (name, other) not in cut_pairs and (other, name) not in cut_pairs
+        }
 
     def is_open(self, source: str, target: str) -> bool:
         """Return whether a packet would arrive."""
@@ -229,8 +233,8 @@ class Network:
         for transport in list(self.wires.values()):
             for end in list(transport.live.values()):
                 peer = end.other
-                talks = peer.live and peer.wires.life.alive and peer.wires.life.paused_until <= now
-                if talks and self.is_open(peer.wires.name, transport.name):
+                is_responsive = peer.live and peer.wires.life.alive and peer.wires.life.paused_until <= now
+                if is_responsive and self.is_open(peer.wires.name, transport.name):
                     end.heard_at = now
                 elif now - end.heard_at > self.silence_s and transport.life.paused_until <= now - SWEEP_S:
                     self.loop.soon(transport.life, end.lost)

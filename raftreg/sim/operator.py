@@ -85,8 +85,8 @@ class Operator:
         assert self.cluster.profile.membership is not None
         bounds, members = self.cluster.profile.membership, leader.raft.member.members
         options: list[MemberChange | None] = [None]
-        for member in self._present(members):
-            old = _namesake(members, member)
+        for member in self._running_non_members(members):
+            old = _same_name_member(members, member)
             if old is not None:
                 options += [MemberChange("replace", member, old)] * 4
             elif len(members.all) < bounds.members_max:
@@ -99,7 +99,7 @@ class Operator:
             options += [MemberChange("remove", voter) for voter in sorted(members.voters)]
         return [option for option in options if option is None or self.bearable(members, option)]
 
-    def _present(self, members: Members) -> list[str]:
+    def _running_non_members(self, members: Members) -> list[str]:
         """Return the ids of running processes that are not members."""
         return [
             host.media.member
@@ -215,7 +215,7 @@ class Operator:
     def _next_repair(self, leader: SimulatedHost) -> MemberChange | None:
         """Return the next change that repairs the configuration."""
         assert leader.raft is not None
-        members, present = leader.raft.member.members, self._present(leader.raft.member.members)
+        members, present = leader.raft.member.members, self._running_non_members(leader.raft.member.members)
         for old in sorted(members.all & self.cluster.lost()):
             successors = [member for member in present if name_of(member) == name_of(old)]
             return MemberChange("replace", successors[0], old) if successors else MemberChange("remove", old)
@@ -252,7 +252,7 @@ def _is_available_through_api(leader: SimulatedHost, change: MemberChange) -> bo
     return change.kind in ("promote", "remove") or change.member in _pending_nodes_of(leader)
 
 
-def _namesake(members: Members, member: str) -> str | None:
+def _same_name_member(members: Members, member: str) -> str | None:
     """Return the existing member with the same name as `member`, or None."""
     return next((old for old in sorted(members.all) if name_of(old) == name_of(member)), None)
 

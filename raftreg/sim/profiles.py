@@ -111,7 +111,7 @@ COMING_AND_GOING = {
     "pause": 1,
 }
 
-_ALL = (
+_BASE_PROFILES = (
     Profile("calm"),
     Profile("crash", faults=CRASHES, fault_rate=0.7),
     Profile("power", faults=POWER, fault_rate=0.8, slow_syncs=0.03),
@@ -194,7 +194,7 @@ _ALL = (
     ),
     Profile("narrow", faults={**CUTS, "slow-disk": 2}, fault_rate=0.8, send_limit=4, think_s=0.05),
 )
-_MEMBERS = (
+_MEMBER_PROFILES = (
     Profile(
         "members-three",
         hosts=6,
@@ -283,10 +283,10 @@ _MEMBERS = (
         snapshot_entries=40,
     ),
 )
-PROFILES: dict[str, Profile] = {profile.name: profile for profile in (*_ALL, *_MEMBERS)}
+PROFILES: dict[str, Profile] = {profile.name: profile for profile in (*_BASE_PROFILES, *_MEMBER_PROFILES)}
 GROUPS: dict[str, tuple[str, ...]] = {  # each seed takes the next profile of its group
     "all": tuple(PROFILES),
-    "members": tuple(profile.name for profile in _MEMBERS),
+    "members": tuple(profile.name for profile in _MEMBER_PROFILES),
 }
 
 

@@ -61,7 +61,7 @@ class ClusterProgress:
 
     def __init__(self, cluster: HostGroup) -> None:
         self.cluster, self.loop = cluster, cluster.loop
-        self.still_s = STILL_S * cluster.profile.timing
+        self.stall_limit_s = STILL_S * cluster.profile.timing
         self.lag_s = LAG_S * cluster.profile.timing
         self._commits: list[tuple[float, int]] = []  # (time, newest committed index) at each check
         self.ended = False
@@ -75,11 +75,11 @@ class ClusterProgress:
         self._commits.append((now, checks.newest))
         if not checks.newest or not self.cluster.busy:
             return
-        since, majority = self.calmest_majority()
+        since, majority = self.most_stable_majority()
         if majority and now - since > POLL_S:
             self._check_progress(now, since, majority)
 
-    def calmest_majority(self) -> tuple[float, tuple[str, ...]]:
+    def most_stable_majority(self) -> tuple[float, tuple[str, ...]]:
         """Find the majority that has been fault-free the longest. Return the time since when, and its hosts.
 
         With membership changes, this is a majority of the newest committed configuration. The time is no earlier than
@@ -89,12 +89,12 @@ class ClusterProgress:
         cluster = self.cluster
         if cluster.profile.membership is None:
             return self._longest_undisturbed(cluster.names, len(cluster.names))
-        bests = [
+        majorities = [
             self._longest_undisturbed(*self._hosts_of(members)) for members in cluster.member_checks.live()
         ]
-        if not bests:
+        if not majorities:
             return float("inf"), ()
-        return max(cluster.member_checks.moved_at_s, *(since for since, _ in bests)), bests[0][1]
+        return max(cluster.member_checks.moved_at_s, *(since for since, _ in majorities)), majorities[0][1]
 
     def _hosts_of(self, members: Members) -> tuple[list[str], int]:
         """Return the hosts with the disks of voters, and the number of voters."""
@@ -104,15 +104,17 @@ class ClusterProgress:
     def _longest_undisturbed(self, names: list[str], voters: int) -> tuple[float, tuple[str, ...]]:
         cluster = self.cluster
         stable_at = {name: cluster.hosts[name].calm_since() for name in names}
-        well = [name for name in names if stable_at[name] <= self.loop.now]
+        healthy = [name for name in names if stable_at[name] <= self.loop.now]
         best: tuple[float, tuple[str, ...]] = (float("inf"), ())
-        for group in combinations(well, voters // 2 + 1):
+        for group in combinations(healthy, voters // 2 + 1):
             pairs = [cluster.network.calm_since(*pair) for pair in combinations(group, 2)]
             best = min(best, (max(*(stable_at[name] for name in group), *pairs, 0.0), group))
         return best
 
     def _some_disk_hangs(self) -> bool:
-        return any(host.pace.ends_at > self.loop.now - self.still_s for host in self.cluster.hosts.values())
+        return any(
+            host.pace.ends_at > self.loop.now - self.stall_limit_s for host in self.cluster.hosts.values()
+        )
 
     def _hung_disk_s(self) -> float:
         rafts = [host.raft for host in self.cluster.hosts.values()]
@@ -120,12 +122,12 @@ class ClusterProgress:
 
     def _check_progress(self, now: float, since: float, majority: tuple[str, ...]) -> None:
         checks, cluster = self.cluster.checks, self.cluster
-        still = now - max(since, checks.committed_at_s)
-        allowed = self.still_s + (self._hung_disk_s() if self._some_disk_hangs() else 0.0)
-        if still > allowed:
-            text = f"{', '.join(majority)} fault-free since {since:.3f} s, but nothing was committed for {still:.1f} s"
+        idle_s = now - max(since, checks.committed_at_s)
+        allowed = self.stall_limit_s + (self._hung_disk_s() if self._some_disk_hangs() else 0.0)
+        if idle_s > allowed:
+            text = f"{', '.join(majority)} fault-free since {since:.3f} s, but nothing was committed for {idle_s:.1f} s"
             checks.violated("progress", text)
-        elif still > self.still_s / 4:
+        elif idle_s > self.stall_limit_s / 4:
             cluster.write_at(majority[int(now / POLL_S) % len(majority)], 1)
         if now - max(since, checks.elected_at_s) < self.lag_s or cluster.leader() not in majority:
             return

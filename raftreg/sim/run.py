@@ -83,7 +83,7 @@ def run(
     with quietly(), patches, watching(cluster.checks, cluster.monotonic), ExitStack() as stack:
         if profile.membership is not None:
             stack.enter_context(watching_members(cluster.member_checks))
-        failure = _live(cluster, list(chosen), seconds)
+        failure = _simulate(cluster, list(chosen), seconds)
         cluster.loop.drop_everything()
     return RunOutcome(
         seed,
@@ -110,14 +110,14 @@ def run(
 @contextmanager
 def quietly() -> Iterator[None]:
     """Within the context, turn off logging and the garbage collector."""
-    collecting, level = gc.isenabled(), logging.root.manager.disable
+    gc_was_enabled, level = gc.isenabled(), logging.root.manager.disable
     gc.disable()
     logging.disable(logging.CRITICAL)
     try:
         yield
     finally:
         logging.disable(level)
-        if collecting:
+        if gc_was_enabled:
             gc.enable()
 
 
@@ -138,15 +138,15 @@ def small_sizes() -> Patches:
     return patches
 
 
-def _live(cluster: Cluster, faults: list[SimulatedFault], seconds: float) -> BaseException | None:
-    loop, harm = cluster.loop, MemberFaultInjector(cluster)
+def _simulate(cluster: Cluster, faults: list[SimulatedFault], seconds: float) -> BaseException | None:
+    loop, injector = cluster.loop, MemberFaultInjector(cluster)
     cluster.begin()
     for fault in faults:
-        loop.at(fault.at_s, loop.world, _inject, cluster, harm, fault)
+        loop.at(fault.at_s, loop.world, _inject, cluster, injector, fault)
     loop.run_until(seconds)
     try:
         if loop.failure is None:
-            _heal(cluster, harm)
+            _heal(cluster, injector)
             loop.run_until(loop.now + HEALING_S * cluster.profile.timing)
         if loop.failure is None:
             _repair_membership(cluster)
@@ -170,14 +170,14 @@ def _repair_membership(cluster: Cluster) -> None:
         cluster.loop.run_until(cluster.loop.now + 0.5)
 
 
-def _inject(cluster: Cluster, harm: FaultInjector, fault: SimulatedFault) -> None:
+def _inject(cluster: Cluster, injector: FaultInjector, fault: SimulatedFault) -> None:
     cluster.log("", f"fault: {fault}")
-    harm.do(fault)
+    injector.do(fault)
 
 
-def _heal(cluster: Cluster, harm: FaultInjector) -> None:
+def _heal(cluster: Cluster, injector: FaultInjector) -> None:
     cluster.log("", "healing")
-    harm.heal()
+    injector.heal()
     cluster.network.mend_all()
     now = cluster.loop.now
     for host in cluster.hosts.values():
@@ -209,11 +209,11 @@ def shrink(
     while happened and left > 0:
         size = max(1, len(happened) // chunks)
         for start in range(0, len(happened), size):
-            fewer = happened[:start] + happened[start + size :]
+            candidate = happened[:start] + happened[start + size :]
             left -= 1
-            outcome = again(fewer)
+            outcome = again(candidate)
             if outcome.rule == failed.rule:
-                best, happened = outcome, [fault for fault in fewer if fault.at_s <= outcome.at_s]
+                best, happened = outcome, [fault for fault in candidate if fault.at_s <= outcome.at_s]
                 chunks = max(1, chunks - 1)
                 break
             if left <= 0:

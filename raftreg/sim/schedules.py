@@ -77,13 +77,13 @@ def run_schedule(
     )
 
 
-def _expect(script: Script, true: bool, text: str) -> None:
-    if not true:
+def _expect(script: Script, condition: bool, text: str) -> None:
+    if not condition:
         raise Violation("schedule", f"{text} (answers: {script.answers})")
 
 
 @schedule("flaw-of-2015", hosts=5, founders=4)
-def _flaw_of_2015(script: Script) -> None:
+def _change_before_commit(script: Script) -> None:
     """A new leader must not change members before committing in its term, as an earlier change may be pending."""
     script.begin("n1")
     script.changed("n1", "add", "n5")
@@ -138,7 +138,7 @@ def _swapped_at_once(script: Script) -> None:
 
 
 @schedule("promoted-in-vain", hosts=4, founders=3)
-def _promoted_in_vain(script: Script) -> None:
+def _lagging_learner(script: Script) -> None:
     """A learner that has not caught up is not promoted: with four voters, one failure would then stop writes."""
     script.begin("n1")
     script.cut("n4", "n2", "n3")

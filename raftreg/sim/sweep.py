@@ -80,14 +80,14 @@ def sweep(plan: SweepPlan, seeds: range, jobs: int = 1) -> Iterator[RunOutcome]:
     if jobs == 1:
         yield from map(plan.run, seeds)
         return
-    pool, ahead = ProcessPoolExecutor(jobs), set[Future[RunOutcome]]()
+    pool, pending = ProcessPoolExecutor(jobs), set[Future[RunOutcome]]()
     try:
         for seed in seeds:
-            ahead.add(pool.submit(_run_seed, plan, seed))
-            if len(ahead) >= AHEAD * jobs:
-                done, ahead = wait(ahead, return_when=FIRST_COMPLETED)
+            pending.add(pool.submit(_run_seed, plan, seed))
+            if len(pending) >= AHEAD * jobs:
+                done, pending = wait(pending, return_when=FIRST_COMPLETED)
                 yield from (future.result() for future in done)
-        yield from (future.result() for future in ahead)
+        yield from (future.result() for future in pending)
     finally:
         pool.shutdown(cancel_futures=True)
 

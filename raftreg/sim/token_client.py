@@ -13,7 +13,7 @@ from raftreg.versions import PRECONDITIONS
 
 _PAUSE_S = 0.05
 _KEY = "written with a token"
-_RECENT = 3  # the most recently deleted tokens to try, which a lagging host may still accept
+_RECENT_TOKENS = 3  # the most recently deleted tokens to try, which a lagging host may still accept
 
 
 class TokenClient:
@@ -56,7 +56,7 @@ class TokenClient:
         access = self._access.get(registry.node_name)
         if access is None or access.registry is not registry:
             access = self._access[registry.node_name] = AclResolver(registry, registry.clock)
-        secret, is_write = self.chance.choice(deleted[-_RECENT:]), self.chance.random() < 0.5
+        secret, is_write = self.chance.choice(deleted[-_RECENT_TOKENS:]), self.chance.random() < 0.5
         if access.mode == "off" and not (is_write and registry.state.level >= PRECONDITIONS):
             return  # For these requests, the HTTP layer rechecks the mode after a read barrier.
         try:

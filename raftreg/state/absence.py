@@ -17,7 +17,7 @@ from raftreg.state.commands import AbsenceSet
 from raftreg.state.registration import put_check
 
 CHECKS_MAX: Final = 128  # that one command adds or removes, which takes some milliseconds
-_OF_MEMBER: Final = MEMBER_ABSENT + SERVER_SERVICE
+_MEMBER_CHECK_ID: Final = MEMBER_ABSENT + SERVER_SERVICE
 
 
 def set_absence(catalog: Catalog, changes: Changes, command: AbsenceSet) -> int:
@@ -43,10 +43,10 @@ def set_absence(catalog: Catalog, changes: Changes, command: AbsenceSet) -> int:
 def unmarked_services(host: Host) -> Iterator[Service]:
     """Yield the services on the member's machine that lack the check, `consul` first."""
     own = host.services.get(SERVER_SERVICE)
-    if own is not None and not _is_marked(host, own):
+    if own is not None and not _has_absence_check(host, own):
         yield own
     for service in host.listed_services:
-        if not service.address and service is not own and not _is_marked(host, service):
+        if not service.address and service is not own and not _has_absence_check(host, service):
             yield service
 
 
@@ -55,12 +55,12 @@ def absence_checks(host: Host) -> Iterator[Check]:
     ids = host.ordered_checks
     following = (ids[at] for at in range(bisect_left(ids, MEMBER_ABSENT), len(ids)))
     for check_id in takewhile(lambda one: one.startswith(MEMBER_ABSENT), following):
-        if check_id != _OF_MEMBER:
+        if check_id != _MEMBER_CHECK_ID:
             yield host.checks[check_id]
-    if _OF_MEMBER in host.checks:
-        yield host.checks[_OF_MEMBER]
+    if _MEMBER_CHECK_ID in host.checks:
+        yield host.checks[_MEMBER_CHECK_ID]
 
 
-def _is_marked(host: Host, service: Service) -> bool:
+def _has_absence_check(host: Host, service: Service) -> bool:
     check = host.checks.get(MEMBER_ABSENT + service.id)
     return check is not None and check.service_id == service.id and check.status == "critical"

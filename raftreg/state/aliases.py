@@ -44,12 +44,12 @@ def aliased(catalog: Catalog, alias: Check) -> Aliased:
     if not option(alias, "AliasService"):
         host = catalog.hosts.get(place)
         return Aliased(place, () if host is None else tuple(host.checks_of(NODE_LEVEL)))
-    service, is_sure = target_of(catalog, alias)
+    service, is_unambiguous = target_of(catalog, alias)
     allowed = allowed_services(alias)
     if service is None or (allowed is not None and fold(service.name) not in allowed):
         return Aliased(place if node else "", None)
     place = fold(service.node)
-    return Aliased(place if is_sure else "", catalog.hosts[place].instance(service.id)[2])
+    return Aliased(place if is_unambiguous else "", catalog.hosts[place].instance(service.id)[2])
 
 
 def target_of(catalog: Catalog, alias: Check, own: Service | None = None) -> tuple[Service | None, bool]:

@@ -32,7 +32,7 @@ _KINDS: Final = frozenset(
 )
 _EXAMINED_BYTES_MAX: Final = 4096  # Only a few larger commands fit into one entry anyway.
 # In the unit of `commands.effort`: for changing a record, and for raising the index of a service.
-_RECORD, _INDEX = 128, 4
+_RECORD_EFFORT, _INDEX_EFFORT = 128, 4
 _BATCH_RECORDS: Final = 32  # that one step of a large node's removal takes
 
 
@@ -54,68 +54,74 @@ def command_effort(catalog: Catalog, command: Command) -> int:
     match command:
         case Register():
             host = catalog.host(command.node_name)
-            effort = 0 if command.node is None else _set_node(catalog, host, command.node)
+            effort = 0 if command.node is None else _set_node_effort(catalog, host, command.node)
             if host is not None and command.service is not None:
-                effort += _set_service(host, command.service)
-            return effort + max((_set_check(host, check) for check in command.checks), default=0)
+                effort += _set_service_effort(host, command.service)
+            return effort + max((_set_check_effort(host, check) for check in command.checks), default=0)
         case Deregister():
-            return _removal(catalog.host(command.node), command.service_id, command.check_id)
+            return _removal_effort(catalog.host(command.node), command.service_id, command.check_id)
         case CheckUpdate():
-            return _removal(catalog.host(command.node), None, command.check_id)
+            return _removal_effort(catalog.host(command.node), None, command.check_id)
         case Transaction():
-            return sum(_operation(catalog, step) for step in command.operations if step.kv is None)
+            return sum(_operation_effort(catalog, step) for step in command.operations if step.kv is None)
         case RuledWrite(set=None):
             names, prefixes = targets_of(command.command)
             versions = len(names) + (DELETED_MAX if prefixes else 0)
-            return _RECORD * versions + command_effort(catalog, command.command)
+            return _RECORD_EFFORT * versions + command_effort(catalog, command.command)
         case HistoryTrim():
-            return _RECORD * len(command.keys)
+            return _RECORD_EFFORT * len(command.keys)
         case RolloutEnd() | RuleDelete():
-            return _RECORD * DELETED_MAX
+            return _RECORD_EFFORT * DELETED_MAX
     return 0
 
 
-def _operation(catalog: Catalog, step: TxnOperation) -> int:
+def _operation_effort(catalog: Catalog, step: TxnOperation) -> int:
     if step.node is not None:
         host = catalog.host(step.node.name)
-        return _removal(host) if step.verb.startswith("delete") else _set_node(catalog, host, step.node)
+        return (
+            _removal_effort(host)
+            if step.verb.startswith("delete")
+            else _set_node_effort(catalog, host, step.node)
+        )
     if step.service is not None:
-        return _removal(catalog.host(step.service.node), step.service.id)
-    return 0 if step.check is None else _set_check(catalog.host(step.check.node), step.check)
+        return _removal_effort(catalog.host(step.service.node), step.service.id)
+    return 0 if step.check is None else _set_check_effort(catalog.host(step.check.node), step.check)
 
 
-def _removal(host: Host | None, service_id: str | None = None, check_id: str | None = None) -> int:
+def _removal_effort(host: Host | None, service_id: str | None = None, check_id: str | None = None) -> int:
     """Return the effort of removing a service, else a check, else the node."""
     if host is None:
         return 0
     if service_id:
-        return _RECORD * len(host.checks_of(service_id))
+        return _RECORD_EFFORT * len(host.checks_of(service_id))
     if check_id:
         check = host.checks.get(check_id)
-        return _INDEX * len(host.services) if check is not None and check.service_id == NODE_LEVEL else 0
-    return _RECORD * _records(host)
+        return (
+            _INDEX_EFFORT * len(host.services) if check is not None and check.service_id == NODE_LEVEL else 0
+        )
+    return _RECORD_EFFORT * _records(host)
 
 
-def _set_node(catalog: Catalog, host: Host | None, node: Node) -> int:
-    renaming = _removal(_renamed_node(catalog, node))
+def _set_node_effort(catalog: Catalog, host: Host | None, node: Node) -> int:
+    rename_effort = _removal_effort(_renamed_node(catalog, node))
     if host is None:
-        return renaming
+        return rename_effort
     old = host.node
     is_same = (node.id or old.id, node.address, node.tagged_addresses, node.meta, node.extra) == (
         old.id, old.address, old.tagged_addresses, old.meta, old.extra,
     )  # fmt: skip
-    return renaming + (0 if is_same else _INDEX * len(host.services))
+    return rename_effort + (0 if is_same else _INDEX_EFFORT * len(host.services))
 
 
-def _set_service(host: Host, service: Service) -> int:
+def _set_service_effort(host: Host, service: Service) -> int:
     old = host.services.get(service.id)
     if old is None or (old.name, old.tags) == (service.name, service.tags):
         return 0
-    return _RECORD * len(host.checks_of(service.id))
+    return _RECORD_EFFORT * len(host.checks_of(service.id))
 
 
-def _set_check(host: Host | None, check: Check) -> int:
-    return _INDEX * len(host.services) if host is not None and check.service_id == NODE_LEVEL else 0
+def _set_check_effort(host: Host | None, check: Check) -> int:
+    return _INDEX_EFFORT * len(host.services) if host is not None and check.service_id == NODE_LEVEL else 0
 
 
 def cascaded_records(catalog: Catalog, command: Register | Transaction) -> int:
@@ -133,7 +139,7 @@ def cascaded_records(catalog: Catalog, command: Register | Transaction) -> int:
                 counts[host.node.name, None] = _records(host)
         elif step.service is not None:
             host = catalog.host(step.service.node)
-            if host is not None and step.service.id and (deletes or _set_service(host, step.service)):
+            if host is not None and step.service.id and (deletes or _set_service_effort(host, step.service)):
                 counts[host.node.name, step.service.id] = len(host.checks_of(step.service.id))
     return sum(counts.values())
 

@@ -60,11 +60,13 @@ class Catalog:
         self._tags: dict[str, Counter[tuple[str, tuple[str, ...]]]] = defaultdict(Counter)
         self.rows: dict[str, ServiceRow] = {}  # by folded name, computed when a query needs them
         # Connect proxies and Connect-native services, by the folded name of the service behind them and their own.
-        self._meshed: dict[str, dict[str, ServiceIds]] = {}
-        self._meshed_at: dict[str, ServiceIds] = {}  # the same by their address, "" for that of their node
+        self._connect_by_name: dict[str, dict[str, ServiceIds]] = {}
+        self._connect_by_address: dict[
+            str, ServiceIds
+        ] = {}  # the same by their address, "" for that of their node
         self.sources = SourceIndex()
-        self.service_places = IdIndex()
-        self.check_places = IdIndex()
+        self.service_nodes = IdIndex()
+        self.check_nodes = IdIndex()
         self.silence = SilenceIndex()
         # The latest check changes: index, folded node name, check id.
         self.check_changes: deque[tuple[int, str, str]] = deque(maxlen=CHECK_CHANGES_MAX)
@@ -89,16 +91,16 @@ class Catalog:
 
         They are sorted by their own service name and then by node, so a node appears once for each such name.
         """
-        by_name = self._meshed.get(fold(service_name), {})
+        by_name = self._connect_by_name.get(fold(service_name), {})
         for name in sorted(by_name):
             yield from self._by_host(by_name[name])
 
     def meshed_at(self, address: str) -> Iterator[Service]:
         """Yield all proxies and Connect-native instances at an address."""
-        for host, service_ids in self._by_host(self._meshed_at.get(address, {})):
+        for host, service_ids in self._by_host(self._connect_by_address.get(address, {})):
             yield from map(host.services.__getitem__, service_ids)
         if address:
-            for host, service_ids in self._by_host(self._meshed_at.get("", {})):
+            for host, service_ids in self._by_host(self._connect_by_address.get("", {})):
                 if host.node.address == address:
                     yield from map(host.services.__getitem__, service_ids)
 
@@ -124,11 +126,11 @@ class Catalog:
 
     def hosts_with_service(self, service_id: str) -> list[Host]:
         """Return the nodes that have a service of that id, ordered by name."""
-        return [self.hosts[name] for name in self.service_places.of(service_id)]
+        return [self.hosts[name] for name in self.service_nodes.of(service_id)]
 
     def hosts_with_check(self, check_id: str) -> list[Host]:
         """Return the nodes that have a check of that id, ordered by name."""
-        return [self.hosts[name] for name in self.check_places.of(check_id)]
+        return [self.hosts[name] for name in self.check_nodes.of(check_id)]
 
     def node_index(self, node_name: str) -> int:
         """Return the index of the last change to anything on the node.
@@ -219,7 +221,7 @@ class Catalog:
         self.size_bytes -= service_size(host.services[service.id])
         host.drop_service(service.id)
         self._forget_service(service)
-        self.service_places.remove(service.id, fold(service.node))
+        self.service_nodes.remove(service.id, fold(service.node))
         self._touch_service_table(changes, DELETE, service)
         self._drop_instance(changes, service)
 
@@ -231,11 +233,11 @@ class Catalog:
             self._touch_check(changes, host, old)
             previous = old.service_id, old.service_name
         self._add_check(host, check, regroup=regroup)
-        was = None if old is None else old.status
-        if changes.time and was != check.status:
+        old_status = None if old is None else old.status
+        if changes.time and old_status != check.status:
             host.note_since(check.id, changes.time)
         place = check.node, check.id, check.service_id, check.service_name
-        changes.records.append(("check", SET, *place, check.status, was, *previous))
+        changes.records.append(("check", SET, *place, check.status, old_status, *previous))
         self._touch_check(changes, host, check)
         if check.status == "critical":
             changes.lost.append((fold(check.node), check.id))
@@ -248,7 +250,7 @@ class Catalog:
         self.sources.drop_check(host, host.checks[check.id])
         self.size_bytes -= check_size(host.checks[check.id])
         host.drop_check(check)
-        self.check_places.remove(check.id, fold(check.node))
+        self.check_nodes.remove(check.id, fold(check.node))
         changes.records.append(("check", DELETE, check.node, check.id, check.service_id, check.service_name))
         self._touch_check(changes, host, check)
         changes.lost.append((fold(check.node), check.id))
@@ -375,7 +377,7 @@ class Catalog:
             host.put_service(service)
             return
         if old is None:
-            self.service_places.add(service.id, place)
+            self.service_nodes.add(service.id, place)
         if old is None or fold(old.name) != fold(service.name):
             _add_id(self._instances, fold(service.name), service)
         if old is not None:
@@ -384,9 +386,9 @@ class Catalog:
         self._tags[fold(service.name)][service.name, service.tags or ()] += 1
         names = destinations(service)
         for name in names:
-            _add_id(self._meshed.setdefault(name, {}), service.name, service)
+            _add_id(self._connect_by_name.setdefault(name, {}), service.name, service)
         if names:
-            _add_id(self._meshed_at, service.address, service)
+            _add_id(self._connect_by_address, service.address, service)
 
     def _forget_service(self, service: Service) -> None:
         """Remove an old record from the indexes of tags and of Connect."""
@@ -398,16 +400,16 @@ class Catalog:
             del self._tags[fold(service.name)]
         names = destinations(service)
         for name in names:
-            _drop_id(self._meshed[name], service.name, service)
-            if not self._meshed[name]:
-                del self._meshed[name]
+            _drop_id(self._connect_by_name[name], service.name, service)
+            if not self._connect_by_name[name]:
+                del self._connect_by_name[name]
         if names:
-            _drop_id(self._meshed_at, service.address, service)
+            _drop_id(self._connect_by_address, service.address, service)
 
     def _add_check(self, host: Host, check: Check, *, regroup: bool = True) -> None:
         old = host.checks.get(check.id)
         if old is None:
-            self.check_places.add(check.id, fold(check.node))
+            self.check_nodes.add(check.id, fold(check.node))
         self.sources.put_check(host, check)
         self.silence.update(host, old, check)
         self.size_bytes += check_size(check) - (0 if old is None else check_size(old))
@@ -424,21 +426,21 @@ class Catalog:
 
 def services_of(found: Iterable[tuple[Host, list[str]]]) -> Sequence[tuple[Node, Service]]:
     places = list(found)
-    if _are_few(places):
+    if _is_eager_cheaper(places):
         return tuple([(host.node, host.services[one]) for host, ids in places for one in ids])
     return PairRows([(host.node, list(map(host.services.__getitem__, ids))) for host, ids in places])
 
 
 def instances_of(found: Iterable[tuple[Host, list[str]]]) -> Sequence[Instance]:
     places = list(found)
-    if _are_few(places):
+    if _is_eager_cheaper(places):
         return tuple([host.instance(one) for host, ids in places for one in ids])
     return InstanceRows(
         [(host.node, host.node_checks, list(map(host.entries.__getitem__, ids))) for host, ids in places]
     )
 
 
-def _are_few(places: list[tuple[Host, list[str]]]) -> bool:
+def _is_eager_cheaper(places: list[tuple[Host, list[str]]]) -> bool:
     """Return whether building all rows at once is cheaper than building them lazily."""
     return sum([len(ids) for _, ids in places]) <= _EAGER_ROWS_MAX
 

@@ -10,7 +10,7 @@ from raftreg.state.host import Host
 
 MARK: Final = "~"  # between an id and the address that distinguishes its instances on one node
 _LOST_NODE_MARK: Final = "@"  # between an id and the name of a lost node, in older releases
-_ENDINGS_MAX: Final = 3  # suffixes that are searched for, which limits the work for any id
+_SUFFIXES_MAX: Final = 3  # suffixes that are searched for, which limits the work for any id
 
 
 IdsByNode = Mapping[str, Set[str]]  # record IDs by folded node name
@@ -90,50 +90,50 @@ class IdIndex:
     """Folded node names by record ID. They are sorted only on lookup, so thousands of nodes may share an ID."""
 
     def __init__(self) -> None:
-        self._places: dict[str, set[str]] = {}
-        self._longer: dict[str, set[str]] = {}  # ids with a suffix, by the part before it
+        self._nodes_by_id: dict[str, set[str]] = {}
+        self._suffixed_ids: dict[str, set[str]] = {}  # ids with a suffix, by the part before it
 
     def add(self, record_id: str, place: str) -> None:
-        places = self._places.get(record_id)
+        places = self._nodes_by_id.get(record_id)
         if places is not None:
             places.add(place)
             return
-        self._places[record_id] = {place}
-        for head in _heads(record_id):
-            self._longer.setdefault(head, set()).add(record_id)
+        self._nodes_by_id[record_id] = {place}
+        for head in _base_ids(record_id):
+            self._suffixed_ids.setdefault(head, set()).add(record_id)
 
     def remove(self, record_id: str, place: str) -> None:
-        places = self._places[record_id]
+        places = self._nodes_by_id[record_id]
         places.discard(place)
         if places:
             return
-        del self._places[record_id]
-        for head in _heads(record_id):
-            self._longer[head].discard(record_id)
-            if not self._longer[head]:
-                del self._longer[head]
+        del self._nodes_by_id[record_id]
+        for head in _base_ids(record_id):
+            self._suffixed_ids[head].discard(record_id)
+            if not self._suffixed_ids[head]:
+                del self._suffixed_ids[head]
 
     def of(self, record_id: str) -> list[str]:
         """Return the sorted nodes that have a record with this ID."""
-        return sorted(self._places.get(record_id, ()))
+        return sorted(self._nodes_by_id.get(record_id, ()))
 
-    def only_place(self, record_id: str) -> str | None:
+    def unique_node(self, record_id: str) -> str | None:
         """Return the node of the record with this ID, if no other record has the ID, with or without a suffix."""
-        places = self._places.get(record_id)
-        if places is None or len(places) > 1 or record_id in self._longer:
+        places = self._nodes_by_id.get(record_id)
+        if places is None or len(places) > 1 or record_id in self._suffixed_ids:
             return None
         return next(iter(places))
 
     def like(self, record_id: str) -> list[str]:
         """Return the ID if a record has it, followed by the sorted IDs that add a suffix to it."""
-        longer = sorted(self._longer.get(record_id, ()))
-        return [record_id, *longer] if record_id in self._places else longer
+        suffixed_ids = sorted(self._suffixed_ids.get(record_id, ()))
+        return [record_id, *suffixed_ids] if record_id in self._nodes_by_id else suffixed_ids
 
 
-def _heads(record_id: str) -> list[str]:
+def _base_ids(record_id: str) -> list[str]:
     """Return the part before each suffix that the ID may have."""
     heads = []
-    for _ in range(_ENDINGS_MAX):
+    for _ in range(_SUFFIXES_MAX):
         end = max(record_id.rfind(MARK), record_id.rfind(_LOST_NODE_MARK))
         if end < 0:
             break

@@ -80,21 +80,21 @@ class Shape(Generic[T]):
     ) -> None:
         self.kind = kind
         self.row: Callable[[T], tuple[object, ...]] = _fields_getter(tuple(fields))
-        self._later = [later] if isinstance(later, tuple) else later or []
-        for at, (name, _) in enumerate(self._later):
-            self.row = _with_later(name, self.row, len(fields) + at)
+        self._added_fields = [later] if isinstance(later, tuple) else later or []
+        for at, (name, _) in enumerate(self._added_fields):
+            self.row = _with_added_field(name, self.row, len(fields) + at)
         self.names = tuple(fields)
         self._checks = tuple(fields.values())
         self._size = len(fields)
         SHAPES[kind] = self
         # The fast path writes later fields unconverted.
-        is_plain = all(check in PLANS and PLANS[check].write is None for _, check in self._later)
+        is_plain = all(check in PLANS and PLANS[check].write is None for _, check in self._added_fields)
         self.plan = plan_record(kind, self.row, self._checks, self.record, not later) if is_plain else None
 
     def record(self, row: object) -> T:
         """Convert an unpacked array to a record, or raise ValueError."""
-        if type(row) is list and 0 < len(row) - self._size <= len(self._later):
-            return self._record_with_later(self._later[len(row) - self._size - 1], row)
+        if type(row) is list and 0 < len(row) - self._size <= len(self._added_fields):
+            return self._record_with_added_field(self._added_fields[len(row) - self._size - 1], row)
         if type(row) is not list or len(row) != self._size:
             raise ValueError(f"{self.kind.__name__} is not an array of {self._size} fields")
         try:
@@ -102,7 +102,7 @@ class Shape(Generic[T]):
         except ValueError as error:
             raise ValueError(f"{self.kind.__name__}: {self._malformed_field(row)}{error}") from None
 
-    def _record_with_later(self, later: tuple[str, Field], row: list[object]) -> T:
+    def _record_with_added_field(self, later: tuple[str, Field], row: list[object]) -> T:
         """Convert a row that starts with the later field."""
         name, check = later
         try:
@@ -170,7 +170,7 @@ def _fields_getter(names: tuple[str, ...]) -> Callable[[Any], tuple[object, ...]
     return getter if len(names) > 1 else lambda record: (getter(record),)
 
 
-def _with_later(name: str, row: Convert, size: int) -> Callable[[Any], tuple[object, ...]]:
+def _with_added_field(name: str, row: Convert, size: int) -> Callable[[Any], tuple[object, ...]]:
     """Return a function that puts the field `name` before the `size` older ones, unless it is None."""
     later = attrgetter(name)
 
@@ -402,7 +402,7 @@ def plan_optional(field: Any, check: Any) -> None:
 def plan_many(field: Any, check: Any) -> None:
     """Register the fast path of `many(field)`."""
     if plan := PLANS.get(field):
-        PLANS[check] = Plan(tuple[plan.type, ...], _each(plan.read), _each(plan.write))  # type: ignore[name-defined]
+        PLANS[check] = Plan(tuple[plan.type, ...], _convert_each(plan.read), _convert_each(plan.write))  # type: ignore[name-defined]
 
 
 def plan_mapping(field: Any, check: Any) -> None:
@@ -444,7 +444,7 @@ def _each_value(convert: Convert | None) -> Convert | None:
     return lambda pairs: {key: None if value is None else convert(value) for key, value in pairs.items()}
 
 
-def _each(convert: Convert | None) -> Convert | None:
+def _convert_each(convert: Convert | None) -> Convert | None:
     if convert is None:
         return None
     return lambda values: tuple([None if value is None else convert(value) for value in values])

@@ -122,7 +122,7 @@ COMMAND_TYPES: Final[dict[int, Shape[Any]]] = {}  # by number
 LEVEL_OF: Final[dict[type, int]] = {}
 _COMMAND_NUMBER: Final[dict[type, int]] = {}
 _NUMBER_MAX: Final = 127  # `kind_of` and the fast path read the number as a single byte.
-_NESTED: Final[set[int]] = set()  # commands that override `check_depth`
+_NESTED_COMMANDS: Final[set[int]] = set()  # commands that override `check_depth`
 # The codec's fast path, by command number. Readers are first selected by the array header, which has the length.
 _WRITERS: Final[dict[int, Convert | None]] = {}
 _READERS: Final[dict[int, dict[int, tuple[Convert, Convert]]]] = {0x94: {}, 0x95: {}}
@@ -142,7 +142,7 @@ def command_type(number: int, level: int = 1) -> Callable[[AnyCommand], AnyComma
         if level > 1:
             LEVEL_OF[kind] = level
         if kind.check_depth is not Command.check_depth:
-            _NESTED.add(number)
+            _NESTED_COMMANDS.add(number)
         plan = COMMAND_TYPES[number].plan
         _WRITERS[number] = plan.write if plan else None
         if plan is not None and plan.read is not None:
@@ -517,10 +517,10 @@ _RESULT_NUMBER = {shape.kind: number for number, shape in enumerate(_RESULTS)}
 _RECORD_NUMBER = {shape.kind: number for number, shape in enumerate(_RECORDS)}
 
 _encode = msgspec.msgpack.Encoder().encode
-_BEGIN = bytes((codec.VERSION,))
+_VERSION_PREFIX = bytes((codec.VERSION,))
 _decode_views = msgspec.msgpack.Decoder(list[int | memoryview]).decode
-_SHORT = 4096  # bytes
-_VALUES = frozenset(_COMMAND_NUMBER[kind] for kind in (KVSet, KVLock, KVUnlock))
+_SMALL_BYTES = 4096  # bytes
+_VALUE_COMMANDS = frozenset(_COMMAND_NUMBER[kind] for kind in (KVSet, KVLock, KVUnlock))
 _VALUE_EFFORT = 128  # A longer value takes no more work.
 _OPERATION_EFFORT = 128
 _TRANSACTION = _COMMAND_NUMBER[Transaction]
@@ -540,13 +540,13 @@ def request_chunks(request: WriteRequest) -> list[bytes]:
     """
     command = request.command
     number = _COMMAND_NUMBER[type(command)]
-    if number in _NESTED:
+    if number in _NESTED_COMMANDS:
         command.check_depth()
     write, more = _WRITERS[number], () if request.precondition is None else (request.precondition,)
     if write is not None:
         try:
             data = _encode((request.id, request.after, number, write(command), *more))
-            return [_BEGIN + data] if len(data) < LARGE_BYTES else [_BEGIN, data]
+            return [_VERSION_PREFIX + data] if len(data) < LARGE_BYTES else [_VERSION_PREFIX, data]
         except (TypeError, ValueError, OverflowError):
             pass  # `pack` handles text that is not UTF-8, and produces the error message.
     return [codec.pack((request.id, request.after, number, COMMAND_TYPES[number].row(command), *more))]
@@ -580,7 +580,7 @@ def effort(data: bytes) -> int:
     This reads only a few bytes. The row of a transaction starts with the number of its operations.
     """
     at = _number_at(data)
-    if data[at] in _VALUES:
+    if data[at] in _VALUE_COMMANDS:
         return min(len(data), _VALUE_EFFORT)
     if data[at] != _TRANSACTION:
         return len(data)
@@ -593,9 +593,9 @@ def decode_request(data: bytes) -> WriteRequest:
     try:
         after_id = 4 + data[3]  # as in `_number_at`: most requests come here
         decode, read = _READERS[data[1]][data[after_id + _NUMBER_BYTES.get(data[after_id], 1)]]
-        if data[:1] == _BEGIN:
+        if data[:1] == _VERSION_PREFIX:
             # Copying a short request is cheaper than creating a view.
-            fields = decode(data[1:] if len(data) < _SHORT else memoryview(data)[1:])
+            fields = decode(data[1:] if len(data) < _SMALL_BYTES else memoryview(data)[1:])
             return WriteRequest(fields[0], fields[1], read(fields[3]), *fields[4:])
     except (IndexError, KeyError, ValueError, RecursionError):
         pass  # The slow path handles all bytes, and produces the error message.
@@ -610,7 +610,7 @@ def encode_batch(requests: Sequence[bytes], time_ms: int | None = None) -> bytes
     """Pack encoded requests into one Raft log entry. From the level `versions.TIMES` on, the time comes first."""
     batch = requests if time_ms is None else (time_ms, *requests)
     if len(max(requests, key=len, default=b"")) >= LARGE_BYTES:
-        return b"".join((_BEGIN, *pack_chunks(batch)))
+        return b"".join((_VERSION_PREFIX, *pack_chunks(batch)))
     return codec.pack(batch)
 
 
@@ -632,7 +632,7 @@ def decode_entry(data: bytes | memoryview) -> tuple[int, list[bytes]]:
 def _views(data: bytes | memoryview) -> object:
     """Unpack a batch without copying its requests: allocating 4 MB can take 4 ms."""
     try:
-        if data[:1] == _BEGIN:
+        if data[:1] == _VERSION_PREFIX:
             return _decode_views(memoryview(data)[1:])
     except msgspec.MsgspecError:
         pass  # The slow path produces the error message.
@@ -717,7 +717,7 @@ def encode_outcome(outcome: TxnOutcome) -> bytes:
 def decode_outcome(data: bytes) -> TxnOutcome:
     """Decode what `encode_outcome` wrote. Raises ValueError for any other bytes."""
     try:
-        if data[:1] == _BEGIN:
+        if data[:1] == _VERSION_PREFIX:
             return TxnOutcome(tuple([KVEntry(*row) for _, row in _decode_entries(data[1:])[0]]))
     except ValueError:
         pass  # The slow path handles other records and errors, and produces the error message.

@@ -11,7 +11,7 @@ from raftreg.runtime.memory import untracked
 
 AT_ONCE: Final = 1024  # records: about half a millisecond
 _TABLES: Final = "raftreg.state."  # the modules with the types of tables; those of records are elsewhere
-_RESULTS: Final = "raftreg.state.commands"  # except for the results of commands
+_RESULTS_MODULE: Final = "raftreg.state.commands"  # except for the results of commands
 
 
 class _RemainingRecords(list[object]):
@@ -27,35 +27,35 @@ def free_some(debris: list[object]) -> None:
         freed += _expand(debris.pop(), debris)
 
 
-def _expand(thing: object, garbage: list[object]) -> int:
+def _expand(obj: object, garbage: list[object]) -> int:
     """Push the contents of a large object onto the list, or drop a small one. Return the number of records."""
-    if type(thing) is _RemainingRecords:
-        del thing[-AT_ONCE:]
-        garbage += [thing] if thing else []
+    if type(obj) is _RemainingRecords:
+        del obj[-AT_ONCE:]
+        garbage += [obj] if obj else []
         return AT_ONCE
-    parts = _records(thing)
+    parts = _records(obj)
     if parts is None:
-        if _is_of_tables(thing):
-            garbage += gc.get_referents(thing)
+        if _is_table_object(obj):
+            garbage += gc.get_referents(obj)
         return 1
     # A nested index, such as the instances by service and node, is large even if it has few keys.
-    if parts and (type(parts[0]) is dict or _is_of_tables(parts[0])):
+    if parts and (type(parts[0]) is dict or _is_table_object(parts[0])):
         garbage += parts
     elif len(parts) > AT_ONCE:
         garbage.append(untracked(parts))
     return min(len(parts), AT_ONCE)
 
 
-def _records(thing: object) -> _RemainingRecords | None:
+def _records(obj: object) -> _RemainingRecords | None:
     """Return the contents of a collection, or None for other objects. Dict keys are owned by their records."""
-    match thing:
+    match obj:
         case dict():
-            return _RemainingRecords(dict.values(thing))  # An OrderedDict would look up each name.
+            return _RemainingRecords(dict.values(obj))  # An OrderedDict would look up each name.
         case list() | set() | tuple() | deque():
-            return _RemainingRecords(thing)
+            return _RemainingRecords(obj)
     return None
 
 
-def _is_of_tables(thing: object) -> bool:
-    module = type(thing).__module__
-    return module.startswith(_TABLES) and module != _RESULTS
+def _is_table_object(obj: object) -> bool:
+    module = type(obj).__module__
+    return module.startswith(_TABLES) and module != _RESULTS_MODULE

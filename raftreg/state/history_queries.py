@@ -135,13 +135,13 @@ class HistoryGaps:
         self._gaps = [
             gap for gap in table.gaps if gap.created <= end and begin < gap.deleted and gap.overlaps(name)
         ]
-        self._firsts = [gap.first for gap in self._gaps]
-        self._lasts = list(accumulate([gap.last for gap in self._gaps], max))
+        self._gap_starts = [gap.first for gap in self._gaps]
+        self._gap_ends = list(accumulate([gap.last for gap in self._gaps], max))
         # Before a rule began, only tombstones show deletions. `KeyTimeline.since` covers these for other keys.
-        self._unrecorded: Iterable[tuple[bytes, int]] = ()
-        self._has_unnamed = False
+        self._tombstones: Iterable[tuple[bytes, int]] = ()
+        self._lost_tombstones = False
         if begin < max(table.floor, rules.recorded_since(name)):
-            self._has_unnamed, self._unrecorded = gone.floor > begin, gone.hold()
+            self._lost_tombstones, self._tombstones = gone.floor > begin, gone.hold()
         self._has_rule, self._deleted = rules.find, table.deleted
 
     def covers(self, timeline: KeyTimeline) -> bool:
@@ -149,8 +149,8 @@ class HistoryGaps:
         if timeline.versions and timeline.versions[0].index <= self._begin:
             return True
         name = as_name(timeline.key)[:NAME_BYTES_MAX]
-        place = bisect_right(self._firsts, name)
-        return timeline.reaches(self._begin) and not (place and name <= self._lasts[place - 1])
+        place = bisect_right(self._gap_starts, name)
+        return timeline.reaches(self._begin) and not (place and name <= self._gap_ends[place - 1])
 
     def names(self) -> Iterator[tuple[str, bool] | None]:
         """Yield each key with True, or its prefix with False if the name is lost too. Call this only once.
@@ -158,10 +158,10 @@ class HistoryGaps:
         None stands for a step without a result, so that the caller can yield to the event loop.
         """
         prefix = self._prefix
-        if self._has_unnamed:
+        if self._lost_tombstones:
             yield as_text(prefix), False
         yield from map(self._name, self._gaps)
-        for name, index in self._unrecorded:
+        for name, index in self._tombstones:
             is_lost = index > self._begin and name.startswith(prefix) and name not in self._deleted
             yield (as_text(name), True) if is_lost and self._has_rule(name) else None
 
@@ -194,7 +194,7 @@ class InstanceValues(_KeyQuery, frozen=True):
         for rollout in table.rollouts.values():
             if not rollout.may_include(self.instance):
                 continue
-            is_chosen = rollout.status == "running" and table.find_reader(
+            is_target = rollout.status == "running" and table.find_reader(
                 state.catalog, rollout, self.instance, self.client
             )
             for change in rollout.changes:
@@ -202,7 +202,7 @@ class InstanceValues(_KeyQuery, frozen=True):
                 if not self.covers(change.key):
                     continue
                 index = max(index, rollout.modify_index)
-                if not is_chosen:
+                if not is_target:
                     continue
                 old, began = state.kv.entries.get(key), rollout.create_index
                 flags, created = (old.flags, old.create_index) if old else (0, began)

@@ -55,7 +55,7 @@ class Times:
         place = bisect_right(self._indexes, index)
         return self.corrected(self._times[place - 1]) if place else None
 
-    def distinct_of(self, index: int) -> int:
+    def distinct_time(self, index: int) -> int:
         """Like `of`, plus 1 ms for each command since the pair, up to the step. Returns 0 for an unknown time."""
         place = bisect_right(self._indexes, index)
         return (self.of(index) or 0) + min(index - self._indexes[place - 1], STEP_MS - 1) if place else 0

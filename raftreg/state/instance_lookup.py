@@ -45,7 +45,7 @@ def ending_of(host: Host, service: Service) -> str:
 
 def given_service_id(host: Host, service: Service) -> str:
     """Return the ID that the client gave the service."""
-    return _without(service.id, ending_of(host, service)) if MARK in service.id else service.id
+    return _strip_suffix(service.id, ending_of(host, service)) if MARK in service.id else service.id
 
 
 def given_check_id(host: Host, service: Service | None, check: Check) -> str:
@@ -53,12 +53,12 @@ def given_check_id(host: Host, service: Service | None, check: Check) -> str:
     if MARK not in check.id:
         return check.id
     if service is not None:
-        return _without(check.id, ending_of(host, service))
+        return _strip_suffix(check.id, ending_of(host, service))
     source = check_source(check)
-    return _without(check.id, MARK + source) if source else check.id
+    return _strip_suffix(check.id, MARK + source) if source else check.id
 
 
-def _without(record_id: str, ending: str) -> str:
+def _strip_suffix(record_id: str, ending: str) -> str:
     while record_id.endswith(ending):
         record_id = record_id.removesuffix(ending)
     return record_id
@@ -86,7 +86,7 @@ def drop_superseded(catalog: Catalog, changes: Changes, host: Host, service: Ser
     if source is None or OWN_HOST in (service.extra or ()):
         return
     own = catalog.sources.services(str(source)).get(fold(host.node.name), frozenset())
-    for service_id in catalog.service_places.like(service.id):
+    for service_id in catalog.service_nodes.like(service.id):
         if service_id != service.id and service_id in own:
             old = host.services[service_id]
             is_same = (given_service_id(host, old), old.name) == (service.id, service.name)
@@ -109,7 +109,7 @@ def previous_instances(catalog: Catalog, host: Host, service: Service) -> list[S
     found = []
     for node, ids in catalog.sources.services(str(source)).items() if source else ():
         at = catalog.hosts[node]
-        for old in (at.services[one] for one in catalog.service_places.like(service.id) if one in ids):
+        for old in (at.services[one] for one in catalog.service_nodes.like(service.id) if one in ids):
             is_movable = source == UNKNOWN_HOST or (old.address and service.address)
             is_same = given_service_id(at, old) == service.id and is_same_service(old, service)
             if is_same and place_of(at, old) != here and (at is host or is_movable):
@@ -132,7 +132,7 @@ def own_services_called(catalog: Catalog, source: str, name: str) -> list[Servic
 def own_checks_called(catalog: Catalog, source: str, name: str) -> list[Check]:
     """Like `own_services_called`, for the checks of the host's services."""
     # Most IDs are unique, and every heartbeat comes here.
-    node = catalog.check_places.only_place(name)
+    node = catalog.check_nodes.unique_node(name)
     if node is not None and MARK not in name:
         check = catalog.hosts[node].checks[name]
         return [check] if check.service_id in catalog.sources.services(source).get(node, ()) else []
@@ -180,7 +180,7 @@ def checks_called(catalog: Catalog, name: str) -> list[tuple[str, Check]]:
 
 def _services(catalog: Catalog, name: str) -> list[tuple[str, Service]]:
     found = []
-    for host, service_id in _records(catalog, catalog.service_places, name):
+    for host, service_id in _records(catalog, catalog.service_nodes, name):
         service = host.services[service_id]
         if service_id == name or _is_called(catalog, service_id, name, ending_of(host, service)):
             found.append((place_of(host, service), service))
@@ -190,7 +190,7 @@ def _services(catalog: Catalog, name: str) -> list[tuple[str, Service]]:
 def _checks(catalog: Catalog, name: str) -> list[tuple[int, str, Check]]:
     """Return the checks with this ID, each with its service's modify_index and its address."""
     found = []
-    for host, check_id in _records(catalog, catalog.check_places, name):
+    for host, check_id in _records(catalog, catalog.check_nodes, name):
         check = host.checks[check_id]
         service = host.services.get(check.service_id)
         place = _node_check_place(host, check) if service is None else place_of(host, service)

@@ -265,7 +265,7 @@ class Keys(Iterable[str]):
     def __iter__(self) -> Iterator[str]:
         if not self._separator:
             return map(as_text, self._names)
-        return self._cut()
+        return self._truncated_names()
 
     def is_folder(self, name: str) -> bool:
         """Return whether a name of this listing was cut, so that it stands for all keys that begin with it."""
@@ -283,10 +283,10 @@ class Keys(Iterable[str]):
             if at < end and (name := lists[at][bisect_left(lists[at], bound)]).startswith(folder):
                 yield as_text(name)
 
-    def _cut(self) -> Iterator[str]:
-        separator, beyond = self._separator, b""  # the least name that is not cut to the last one
+    def _truncated_names(self) -> Iterator[str]:
+        separator, next_name = self._separator, b""  # the least name that is not cut to the last one
         for names in self._names.lists:
-            place = bisect_left(names, beyond)
+            place = bisect_left(names, next_name)
             while place < len(names):
                 name = names[place]
                 end = name.find(separator, self._start)
@@ -299,8 +299,8 @@ class Keys(Iterable[str]):
                 after = end_of(cut)
                 if after is None:
                     return
-                beyond = after
-                place = bisect_left(names, beyond, place)
+                next_name = after
+                place = bisect_left(names, next_name, place)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Iterable) and list(self) == list(other)

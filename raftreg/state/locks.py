@@ -34,15 +34,15 @@ def lookup_error(session_id: str) -> str | None:
     """Return Consul's error message for a malformed session ID, or None for a valid one."""
     message = None
     digits = session_id.replace("-", "")
-    wrong = next((character for character in digits if character not in _HEX), None)
+    bad_char = next((character for character in digits if character not in _HEX), None)
     if len(session_id.encode("utf-8", "surrogateescape")) != _UUID_LENGTH:
         message = "UUID must be 36 characters"
     elif session_id.count("-") > 4:
         message = f'UUID should have maximum of 4 "-"; got {session_id.count("-")}'
     elif len(digits) % 2:
         message = "Input (without hyphens) must be even length"
-    elif wrong is not None:
-        message = f"Invalid UUID: encoding/hex: invalid byte: U+{ord(wrong):04X} '{wrong}'"
+    elif bad_char is not None:
+        message = f"Invalid UUID: encoding/hex: invalid byte: U+{ord(bad_char):04X} '{bad_char}'"
     return None if message is None else f"failed session lookup: index error: {message}"
 
 
@@ -139,11 +139,13 @@ def _end(core: Core, changes: Changes, *sessions: Session) -> None:
         if session.id not in core.kv.held:
             continue
         if session.behavior == "delete":  # one after the other, which is the order of their tombstones
-            _delay(core, changes, core.kv.end_locks(changes, session.id, delete=True), session.lock_delay_ns)
+            _begin_lock_delay(
+                core, changes, core.kv.end_locks(changes, session.id, delete=True), session.lock_delay_ns
+            )
         else:
             releasing[session.lock_delay_ns].append(session.id)
     for delay_ns, ids in releasing.items():
-        _delay(core, changes, core.kv.end_locks(changes, *ids, delete=False), delay_ns)
+        _begin_lock_delay(core, changes, core.kv.end_locks(changes, *ids, delete=False), delay_ns)
     fail_session_checks(core, changes, sessions)
 
 
@@ -165,6 +167,6 @@ def _update_checks(core: Core, changes: Changes, host: Host, name: str, status: 
         core.catalog.put_check(changes, host, check)
 
 
-def _delay(core: Core, changes: Changes, names: list[bytes], delay_ns: int) -> None:
+def _begin_lock_delay(core: Core, changes: Changes, names: list[bytes], delay_ns: int) -> None:
     if delay_ns > 0:
         core.sessions.begin_delays(changes, names, min(delay_ns, LOCK_DELAY_NS_MAX))

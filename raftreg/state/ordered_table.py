@@ -15,7 +15,7 @@ from sortedcontainers import SortedList
 from raftreg.runtime.memory import untracked
 
 BLOCK_MAX = 1024  # records; a fuller block is split
-_REBUILT = 10  # Removing one key takes as long as scanning this many.
+_REMOVAL_COST = 10  # Removing one key takes as long as scanning this many.
 
 
 class TableRecord(Protocol):
@@ -209,7 +209,7 @@ class OrderedTable(Generic[Row]):
         number = bisect_right(self._starts, name) - 1
         block = self._blocks[number]
         if block.shared:
-            block = self._own(number)
+            block = self._writable_block(number)
         names = block.names
         # Most new names come after all others, and need no search.
         place = len(names) if not names or names[-1] < name else bisect_left(names, name)
@@ -228,7 +228,7 @@ class OrderedTable(Generic[Row]):
         `make` is called with the old records of each block, and returns new ones of the same sizes.
         """
         for number, part in self._by_block(names):
-            block = self._own(number)
+            block = self._writable_block(number)
             places = block.places(part)
             if isinstance(places, range):
                 block.rows[places.start : places.stop] = make(block.rows[places.start : places.stop])
@@ -241,7 +241,7 @@ class OrderedTable(Generic[Row]):
         """Remove and return the records with these names, which must exist and be sorted."""
         removed: list[list[Row]] = []
         for number, part in reversed(self._by_block(names)):
-            block = self._own(number)
+            block = self._writable_block(number)
             places = block.places(part)
             removed.append([block.rows[place] for place in places])
             if isinstance(places, range):
@@ -266,7 +266,7 @@ class OrderedTable(Generic[Row]):
     def remove(self, name: bytes) -> Row:
         """Remove and return the record of a name. Raises KeyError."""
         number = bisect_right(self._starts, name) - 1
-        block = self._own(number)
+        block = self._writable_block(number)
         place = bisect_left(block.names, name)
         if place == len(block.names) or block.names[place] != name:
             raise KeyError(name)
@@ -307,10 +307,10 @@ class OrderedTable(Generic[Row]):
         first, begin, last, end = self._bounds(start, stop)
         found = self._range(first, begin, last, end)
         if first == last:
-            self._delete(self._own(first), begin, end)
+            self._delete(self._writable_block(first), begin, end)
         else:
-            self._delete(self._own(first), begin, len(self._blocks[first].names))
-            self._delete(self._own(last), 0, end)
+            self._delete(self._writable_block(first), begin, len(self._blocks[first].names))
+            self._delete(self._writable_block(last), 0, end)
             self.size_bytes -= sum(block.size_bytes for block in self._blocks[first + 1 : last])
             del self._starts[first + 1 : last], self._blocks[first + 1 : last]
             self._drop_empty(first + 1)
@@ -332,7 +332,7 @@ class OrderedTable(Generic[Row]):
         names = self._blocks[last].names
         return first, begin, last, len(names) if end is None else bisect_left(names, end)
 
-    def _own(self, number: int) -> _Block[Row]:
+    def _writable_block(self, number: int) -> _Block[Row]:
         """Return the block of that number. If a reader may hold it, replace it by a copy first."""
         block = self._blocks[number]
         if block.shared:
@@ -386,7 +386,7 @@ class OrderedKeys:
         self._keys.update(keys)
 
     def remove_all(self, keys: Collection[bytes]) -> None:
-        if len(keys) * _REBUILT < len(self._keys):
+        if len(keys) * _REMOVAL_COST < len(self._keys):
             for key in keys:
                 self._keys.remove(key)
         elif keys:

@@ -162,7 +162,7 @@ def _move_services(
     """Move services of one node, with their checks and the sessions that depend on those."""
     moved: dict[str, str] = {}
     for service in services:
-        name = _without(service.id, ending_of(core.catalog.hosts[fold(service.node)], service))
+        name = _strip_suffix(service.id, ending_of(core.catalog.hosts[fold(service.node)], service))
         service_id = _service_id(target, replace(service, id=name), exists=True)
         record = _with_origin(core, service) if marks else service
         moved |= _move(core, changes, record, name, target, service_id)
@@ -182,16 +182,16 @@ def _with_origin(core: Core, service: Service) -> Service:
 def _with_session_peers(core: Core, source: Host, service_ids: Iterable[str]) -> list[Service]:
     """Return these services, plus those with their own address that share a session with them."""
     some = dict.fromkeys(service_ids)
-    looking = list(some)
-    while looking:
-        for check in source.checks_of(looking.pop()):
+    pending = list(some)
+    while pending:
+        for check in source.checks_of(pending.pop()):
             for session in core.sessions.leaning_on(source.node.name, check.id):
                 others = (source.checks.get(check_id) for check_id in session.check_ids())
                 for other in others:
                     service = None if other is None else source.services.get(other.service_id)
                     if service is not None and service.address and service.id not in some:
                         some[service.id] = None
-                        looking.append(service.id)
+                        pending.append(service.id)
     return [source.services[key] for key in some]
 
 
@@ -200,12 +200,14 @@ def _is_settled(core: Core, host: Host, service: Service, checks: Sequence[Check
 
     This is the common case: most services are new, or are registered again through the same node.
     """
-    services, places = core.catalog.service_places, core.catalog.check_places
+    services, places = core.catalog.service_nodes, core.catalog.check_nodes
     found, service_id = host.services.get(service.id), service.id
     if MARK in service_id:
         return False
     is_alone = (
-        found is not None and found.address == service.address and services.only_place(service_id) is not None
+        found is not None
+        and found.address == service.address
+        and services.unique_node(service_id) is not None
     )
     if not is_alone and services.like(service_id):
         return False
@@ -234,15 +236,15 @@ def _service_id(host: Host, service: Service, *, exists: bool) -> str:
     return service_id
 
 
-def _check_id(host: Host, name: str, service: Service, *, takes: bool) -> str:
-    """Return the ID under which the node stores a check. With `takes`, it may replace one at the same address."""
+def _check_id(host: Host, name: str, service: Service, *, may_replace: bool) -> str:
+    """Return the ID under which the node stores a check. With `may_replace`, it may replace one at the same address."""
     ending = ending_of(host, service)
     own = host.checks_of(service.id)
     # The checks are sorted, and only the name itself or the name with endings can match.
     for prefix in (name, name + ending):
         at = bisect_left(own, prefix, key=lambda check: check.id)
         while at < len(own) and own[at].id.startswith(prefix):
-            if _without(own[at].id, ending) == name:
+            if _strip_suffix(own[at].id, ending) == name:
                 return own[at].id
             if prefix == name:
                 break
@@ -253,7 +255,7 @@ def _check_id(host: Host, name: str, service: Service, *, takes: bool) -> str:
         is_same_place = (
             not service.address if owner is None else place_of(host, owner) == place_of(host, service)
         )
-        if takes and is_same_place:
+        if may_replace and is_same_place:
             break
         check_id += ending
     return check_id
@@ -267,7 +269,7 @@ def _with_ids(host: Host, command: Register, service: Service | None) -> Registe
         is_own = command.service is not None and check.service_id == command.service.id
         owner = service if is_own else host.services.get(check.service_id)
         if owner is not None:
-            ids[check.id] = _check_id(host, check.id, owner, takes=True)
+            ids[check.id] = _check_id(host, check.id, owner, may_replace=True)
             check = replace(check, id=ids[check.id], service_id=owner.id)
         checks.append(check)
     keep_status = tuple(ids.get(check_id, check_id) for check_id in command.keep_status)
@@ -281,11 +283,11 @@ def _move(
     name: str,
     target: Host,
     service_id: str,
-    becomes: Service | None = None,
+    replacement: Service | None = None,
 ) -> dict[str, str]:
     """Move a service, which clients know as `name`, with its checks. Return the new check IDs by old ID.
 
-    The checks keep their status. Records that the target already has of the same instance are kept. `becomes` is
+    The checks keep their status. Records that the target already has of the same instance are kept. `replacement` is
     stored instead of the service.
     """
     catalog = core.catalog
@@ -293,23 +295,23 @@ def _move(
     checks = [check for check in source.checks_of(service.id) if not check.id.startswith(MEMBER_ABSENT)]
     since = {check.id: source.since[check.id] for check in checks if check.id in source.since}
     catalog.drop_service(changes, source, service)
-    here = replace(becomes or service, id=service_id, node=target.node.name, modify_index=changes.index)
+    here = replace(replacement or service, id=service_id, node=target.node.name, modify_index=changes.index)
     if service_id not in target.services:
         catalog.put_service(changes, target, here)
     previous = service.id.removeprefix(name) if service.id.startswith(name) else ""
     moved: dict[str, str] = {}
     for check in checks:
-        check_name = _without(_without(check.id, ending_of(source, service)), previous)
-        check_id = moved[check.id] = _check_id(target, check_name, here, takes=False)
+        check_name = _strip_suffix(_strip_suffix(check.id, ending_of(source, service)), previous)
+        check_id = moved[check.id] = _check_id(target, check_name, here, may_replace=False)
         if check_id not in target.checks:
-            there = replace(check, id=check_id, service_id=service_id, node=here.node)
-            catalog.put_check(changes, target, replace(there, modify_index=changes.index))
+            moved_check = replace(check, id=check_id, service_id=service_id, node=here.node)
+            catalog.put_check(changes, target, replace(moved_check, modify_index=changes.index))
             if check.id in since:
                 target.note_since(check_id, since[check.id])
     return moved
 
 
-def _without(record_id: str, ending: str) -> str:
+def _strip_suffix(record_id: str, ending: str) -> str:
     """Remove every repetition of a suffix from an ID."""
     while ending and record_id.endswith(ending):
         record_id = record_id.removesuffix(ending)
@@ -320,9 +322,9 @@ def _is_bound(core: Core, service: Service, target: Host) -> bool:
     """Return whether a session depends on a check of the service, and on something that does not move with it."""
     checks = {check.id for check in core.catalog.hosts[fold(service.node)].checks_of(service.id)}
     health = target.checks.get(SERF_HEALTH)
-    there = checks | ({SERF_HEALTH} if health is not None and health.status != "critical" else set())
+    target_checks = checks | ({SERF_HEALTH} if health is not None and health.status != "critical" else set())
     return any(
-        not there.issuperset(session.check_ids())
+        not target_checks.issuperset(session.check_ids())
         for check_id in checks
         for session in core.sessions.leaning_on(service.node, check_id)
     )
@@ -337,8 +339,10 @@ def _move_sessions(core: Core, changes: Changes, source: str, target: Host, move
     found = {one.id: one for check_id in moved for one in core.sessions.leaning_on(source, check_id)}
     for _, session in sorted(found.items()):
         needed = [ids.get(check_id) for check_id in session.check_ids()]
-        there = [target.checks.get(check_id) for check_id in needed if check_id is not None]
-        if len(there) == len(needed) and all(check and check.status != "critical" for check in there):
+        target_checks = [target.checks.get(check_id) for check_id in needed if check_id is not None]
+        if len(target_checks) == len(needed) and all(
+            check and check.status != "critical" for check in target_checks
+        ):
             core.sessions.drop(changes, session)
             core.sessions.put(
                 changes, replace(session.moved(target.node.name, ids), modify_index=changes.index)

@@ -43,7 +43,7 @@ def _service(core: Core, node: str, service_id: str) -> str:
 
 def _owners_on_any_node(core: Core, node: str, service_id: str) -> str:
     catalog = core.catalog
-    places = catalog.service_places.of(service_id)
+    places = catalog.service_nodes.of(service_id)
     return " ".join(sorted({_owner(catalog.hosts[place].services[service_id]) for place in places}))
 
 

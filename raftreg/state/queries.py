@@ -58,7 +58,7 @@ class StateQuery(Protocol[T_co]):
 # --- What a query on the catalog depends on. Services without an address have that of their node.
 
 
-class _OnNode:
+class _NodeQuery:
     __slots__ = ()
     node: str
 
@@ -69,7 +69,7 @@ class _OnNode:
         return state.catalog.node_index(self.node)
 
 
-class _OnService:
+class _ServiceQuery:
     __slots__ = ()
     name: str
 
@@ -80,7 +80,7 @@ class _OnService:
         return state.catalog.service_index(self.name)
 
 
-class _OnInstances:
+class _InstancesQuery:
     __slots__ = ()
 
     def topics(self) -> tuple[Topic, ...]:
@@ -91,7 +91,7 @@ class _OnInstances:
         return max(counters.services, counters.nodes)
 
 
-class _OnCatalog:
+class _CatalogQuery:
     __slots__ = ()
 
     def topics(self) -> tuple[Topic, ...]:
@@ -161,7 +161,7 @@ class Nodes(CacheableQuery, frozen=True):
         return QueryResult(self.index(state), tuple(host.node for host in state.catalog.all_hosts()))
 
 
-class NodeServices(_OnNode, CacheableQuery, frozen=True):
+class NodeServices(_NodeQuery, CacheableQuery, frozen=True):
     """A node and its services, or None."""
 
     node: str
@@ -198,7 +198,7 @@ class ServiceTags(CacheableQuery, frozen=True):
         return QueryResult(self.index(state), {name: tuple(sorted(tags[name])) for name in sorted(tags)})
 
 
-class ServiceNodes(_OnService, CacheableQuery, frozen=True):
+class ServiceNodes(_ServiceQuery, CacheableQuery, frozen=True):
     """The instances of a service, each with its node."""
 
     name: str
@@ -207,7 +207,7 @@ class ServiceNodes(_OnService, CacheableQuery, frozen=True):
         return QueryResult(self.index(state), services_of(state.catalog.instances(self.name)))
 
 
-class ServiceHealth(_OnService, CacheableQuery, frozen=True):
+class ServiceHealth(_ServiceQuery, CacheableQuery, frozen=True):
     """The instances of a service, each with its node and its checks: the node's, then its own."""
 
     name: str
@@ -216,7 +216,7 @@ class ServiceHealth(_OnService, CacheableQuery, frozen=True):
         return QueryResult(self.index(state), instances_of(state.catalog.instances(self.name)))
 
 
-class NodeChecks(_OnNode, CacheableQuery, frozen=True):
+class NodeChecks(_NodeQuery, CacheableQuery, frozen=True):
     """All checks on a node, including those of its services, each with the node."""
 
     node: str
@@ -226,7 +226,7 @@ class NodeChecks(_OnNode, CacheableQuery, frozen=True):
         return QueryResult(index, PairRows([] if host is None else [(host.node, host.listed_checks.copy())]))
 
 
-class ServiceChecks(_OnService, CacheableQuery, frozen=True):
+class ServiceChecks(_ServiceQuery, CacheableQuery, frozen=True):
     """The checks of a service's instances, without those of their nodes, each with the node."""
 
     name: str
@@ -261,7 +261,7 @@ class StateChecks(CacheableQuery, frozen=True):
         )
 
 
-class CheckById(_OnNode, FrozenStruct, frozen=True):
+class CheckById(_NodeQuery, FrozenStruct, frozen=True):
     """One check of a node, or None."""
 
     node: str
@@ -314,7 +314,7 @@ class ChecksById(FrozenStruct, frozen=True):
         return QueryResult(state.catalog.counters.checks, tuple(host.checks[self.check_id] for host in hosts))
 
 
-class InstanceById(_OnNode, FrozenStruct, frozen=True):
+class InstanceById(_NodeQuery, FrozenStruct, frozen=True):
     """One service of a node with the node's checks and its own, or None."""
 
     node: str
@@ -322,11 +322,11 @@ class InstanceById(_OnNode, FrozenStruct, frozen=True):
 
     def run(self, state: State) -> QueryResult[Instance | None]:
         host, index = state.catalog.host(self.node), self.index(state)
-        is_there = host is not None and self.service_id in host.services
-        return QueryResult(index, host.instance(self.service_id) if host is not None and is_there else None)
+        exists = host is not None and self.service_id in host.services
+        return QueryResult(index, host.instance(self.service_id) if host is not None and exists else None)
 
 
-class AllInstances(_OnInstances, CacheableQuery, frozen=True):
+class AllInstances(_InstancesQuery, CacheableQuery, frozen=True):
     """The instances of all services, each with its node."""
 
     def run(self, state: State) -> QueryResult[Sequence[tuple[Node, Service]]]:
@@ -336,7 +336,7 @@ class AllInstances(_OnInstances, CacheableQuery, frozen=True):
         )
 
 
-class ServicesCalled(_OnInstances, FrozenStruct, frozen=True):
+class ServicesCalled(_InstancesQuery, FrozenStruct, frozen=True):
     """The services that a client's ID refers to, each with its address, least recently changed first."""
 
     name: str
@@ -345,7 +345,7 @@ class ServicesCalled(_OnInstances, FrozenStruct, frozen=True):
         return QueryResult(self.index(state), tuple(services_called(state.catalog, self.name)))
 
 
-class ChecksCalled(_OnCatalog, FrozenStruct, frozen=True):
+class ChecksCalled(_CatalogQuery, FrozenStruct, frozen=True):
     """The checks that a client's ID refers to, each with its address, sorted by their service's last change."""
 
     name: str
@@ -354,7 +354,7 @@ class ChecksCalled(_OnCatalog, FrozenStruct, frozen=True):
         return QueryResult(self.index(state), tuple(checks_called(state.catalog, self.name)))
 
 
-class EveryHost(_OnInstances, FrozenStruct, frozen=True):
+class EveryHost(_InstancesQuery, FrozenStruct, frozen=True):
     """Every node with its services, for lookups by address."""
 
     def run(self, state: State) -> QueryResult[tuple[tuple[Node, tuple[Service, ...]], ...]]:
@@ -365,7 +365,7 @@ class EveryHost(_OnInstances, FrozenStruct, frozen=True):
         return QueryResult(self.index(state), hosts)
 
 
-class ConnectNodes(_OnInstances, FrozenStruct, frozen=True):
+class ConnectNodes(_InstancesQuery, FrozenStruct, frozen=True):
     """The proxies whose destination is the service `name`, and its Connect-native instances.
 
     Only `Service.extra` is examined, so any service may be a proxy.
@@ -378,7 +378,7 @@ class ConnectNodes(_OnInstances, FrozenStruct, frozen=True):
         return QueryResult(self.index(state), services_of(state.catalog.meshed(self.name)))
 
 
-class MeshedAt(_OnInstances, FrozenStruct, frozen=True):
+class MeshedAt(_InstancesQuery, FrozenStruct, frozen=True):
     """The proxies and Connect-native instances at an address, in no order."""
 
     address: str
@@ -388,7 +388,7 @@ class MeshedAt(_OnInstances, FrozenStruct, frozen=True):
         return QueryResult(self.index(state), tuple(state.catalog.meshed_at(self.address)))
 
 
-class ConnectHealth(_OnCatalog, FrozenStruct, frozen=True):
+class ConnectHealth(_CatalogQuery, FrozenStruct, frozen=True):
     """Like ConnectNodes, each instance with its node's checks and its own."""
 
     name: str
@@ -445,7 +445,7 @@ class ChecksAfter(FrozenStruct, frozen=True):
         return QueryResult(state.index, tuple(map(host.checks.__getitem__, ids)))
 
 
-class CatalogChange(_OnCatalog, CacheableQuery, frozen=True):
+class CatalogChange(_CatalogQuery, CacheableQuery, frozen=True):
     """No value, only the index of the last change to any node, service or check. For blocking queries."""
 
     def run(self, state: State) -> QueryResult[None]:

@@ -131,9 +131,9 @@ def rehome(catalog: Catalog, changes: Changes, command: Rehome) -> int:
     for service_id in sorted(source.services):
         service = source.services[service_id]
         suffix = ""
-        if _is_taken(source, target, service_id, suffix):
+        if _has_id_conflict(source, target, service_id, suffix):
             suffix = moved_from(command.node)
-        if service.address and not _is_taken(source, target, service_id, suffix):
+        if service.address and not _has_id_conflict(source, target, service_id, suffix):
             _move(catalog, changes, source, target, service, add=suffix)
             moved += 1
     return moved
@@ -144,7 +144,7 @@ def _has_service(host: Host, service_id: str) -> bool:
     return service_id == NODE_LEVEL or service_id in host.services
 
 
-def _is_taken(source: Host, target: Host, service_id: str, suffix: str) -> bool:
+def _has_id_conflict(source: Host, target: Host, service_id: str, suffix: str) -> bool:
     """Return whether the service, or one of its checks, would replace a record at the target."""
     return service_id + suffix in target.services or any(
         check.id + suffix in target.checks for check in source.checks_of(service_id)
@@ -289,6 +289,6 @@ def drop_sidecars(catalog: Catalog, changes: Changes, host: Host, service: Servi
     while name.endswith(ending):
         name = name.removesuffix(ending)
     for _, sidecar in services_called(catalog, name + SIDECAR_ENDING):
-        is_its = (sidecar.extra or {}).get(SIDECAR_OF) == [name, service.address]
-        if is_its and (service.address or sidecar.node == service.node):
+        is_own_sidecar = (sidecar.extra or {}).get(SIDECAR_OF) == [name, service.address]
+        if is_own_sidecar and (service.address or sidecar.node == service.node):
             catalog.drop_service(changes, catalog.hosts[fold(sidecar.node)], sidecar)

@@ -14,7 +14,7 @@ from raftreg.state.snapshot import Loader
 from raftreg.state.tables import CollectedParts, Limits, StateTables
 
 RESERVE: Final = 1_000_000  # commands that may be applied while a restore is in progress
-_NOT_CURRENT: Final = "the restore was given up: another one began, or it took too long"
+_ABANDONED_ERROR: Final = "the restore was given up: another one began, or it took too long"
 
 
 class PendingRestore:
@@ -58,7 +58,7 @@ class PendingRestore:
 def check_current(staged: PendingRestore | None, restore_id: str) -> PendingRestore:
     """Return the restore with this ID. Raises Refused if it is not the current one."""
     if staged is None or staged.id != restore_id:
-        raise Refused(500, _NOT_CURRENT)
+        raise Refused(500, _ABANDONED_ERROR)
     return staged
 
 

@@ -36,9 +36,9 @@ class Results:
         self._size_max = size_max
         self._results: dict[bytes, Result] = {}
         self._parts: deque[Part] = deque()  # oldest first
-        self._forgotten = 0  # dropped results of the first part
+        self._dropped_count = 0  # dropped results of the first part
         self._dropped = 0  # dropped parts
-        self._large: deque[tuple[bytes, int, int]] = deque()  # id, number of the part, place in it
+        self._large_results: deque[tuple[bytes, int, int]] = deque()  # id, number of the part, place in it
         self._large_bytes = 0
         self._errors: deque[tuple[bytes, int, int]] = deque()  # the same for large error messages
         self._error_bytes = 0
@@ -62,7 +62,7 @@ class Results:
         if len(self._results) > self._size_max:
             self._forget_oldest()
         while self._large_bytes > LARGE_BYTES_MAX:
-            self._empty_oldest()
+            self._drop_oldest_outcome()
         while self._error_bytes > ERROR_BYTES_MAX:
             self._truncate_oldest()
 
@@ -72,7 +72,7 @@ class Results:
             parts.append(([], []))
         ids, results = parts[-1]
         if type(result) is Ok and type(result.value) is bytes and len(result.value) > LARGE_BYTES:
-            self._large.append((request_id, self._dropped + len(parts) - 1, len(ids)))
+            self._large_results.append((request_id, self._dropped + len(parts) - 1, len(ids)))
             self._large_bytes += len(result.value)
         elif type(result) is Failed and text_size(result.text) > LARGE_BYTES:
             self._errors.append((request_id, self._dropped + len(parts) - 1, len(ids)))
@@ -81,19 +81,19 @@ class Results:
         results.append(result)
 
     def _forget_oldest(self) -> None:
-        oldest = self._parts[0][0][self._forgotten]
-        if self._large and self._large[0][0] == oldest:
-            self._empty_oldest()
+        oldest = self._parts[0][0][self._dropped_count]
+        if self._large_results and self._large_results[0][0] == oldest:
+            self._drop_oldest_outcome()
         if self._errors and self._errors[0][0] == oldest:
             self._truncate_oldest()
         self.floor = self._results.pop(oldest).index
-        self._forgotten += 1
-        if self._forgotten == PART:
+        self._dropped_count += 1
+        if self._dropped_count == PART:
             self._parts.popleft()
-            self._forgotten, self._dropped = 0, self._dropped + 1
+            self._dropped_count, self._dropped = 0, self._dropped + 1
 
-    def _empty_oldest(self) -> None:
-        request_id, number, place = self._large.popleft()
+    def _drop_oldest_outcome(self) -> None:
+        request_id, number, place = self._large_results.popleft()
         result = self._results[request_id]
         self._large_bytes -= _outcome_size(result)
         if isinstance(result, Ok):
@@ -115,7 +115,7 @@ class Results:
         """Yield the results with a higher index, oldest first, each after its part's number and its place in it."""
         for number, (_, results) in enumerate(list(self._parts), self._dropped):
             if results[-1].index > index:
-                for place in range(self._forgotten if number == self._dropped else 0, len(results)):
+                for place in range(self._dropped_count if number == self._dropped else 0, len(results)):
                     if results[place].index > index:
                         yield number, place, results[place]
 
@@ -134,7 +134,7 @@ class Results:
         if parts:  # Only the last part still grows.
             parts[-1] = parts[-1][0].copy(), parts[-1][1].copy()
         rows = chain.from_iterable(zip(*part, strict=True) for part in parts)
-        return islice(rows, self._forgotten, None)
+        return islice(rows, self._dropped_count, None)
 
 
 def _outcome_size(result: Result) -> int:

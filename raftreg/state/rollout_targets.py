@@ -91,8 +91,8 @@ class InstancesWithId:
 
 
 def _records(catalog: Catalog, instance_id: str) -> Iterator[tuple[Host, str]]:
-    for record_id in catalog.service_places.like(instance_id):
-        for host in map(catalog.hosts.__getitem__, catalog.service_places.of(record_id)):
+    for record_id in catalog.service_nodes.like(instance_id):
+        for host in map(catalog.hosts.__getitem__, catalog.service_nodes.of(record_id)):
             if given_service_id(host, host.services[record_id]) == instance_id:
                 yield host, record_id
 

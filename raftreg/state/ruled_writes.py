@@ -361,18 +361,18 @@ def end_rollout(state: StateTables, changes: Changes, command: RolloutEnd) -> bo
         _change_all(
             state, changes, key_changes, replace(writer, why=author.why or rollout.author.why), "promote"
         )
-    by_hand = f"{'promoted' if command.promote else 'aborted'} by {author.who or 'request'}"
-    reason = command.reason or (f"{by_hand}: {author.why}" if author.why else by_hand)
+    manual_reason = f"{'promoted' if command.promote else 'aborted'} by {author.who or 'request'}"
+    reason = command.reason or (f"{manual_reason}: {author.why}" if author.why else manual_reason)
     state.kv_rollouts.end(changes, rollout, reason, promoted=command.promote)
     return True
 
 
 def set_rule(state: StateTables, changes: Changes, command: RuleSet) -> bool:
-    prefix, gone, unrecorded = as_name(command.rule.prefix), state.kv.gone, changes.index
+    prefix, gone, unrecorded_index = as_name(command.rule.prefix), state.kv.gone, changes.index
     if state.level >= HISTORY_GAPS and state.kv_rules.index.find(prefix) is None:
         # Tombstones and the indexes of entries do not outlast other deletions and a restore, so note what they show.
-        unrecorded = gone.newest_since(prefix, max(gone.floor, state.kv.entries.under(prefix).newest))
-    return state.kv_rules.set(changes, command, unrecorded)
+        unrecorded_index = gone.newest_since(prefix, max(gone.floor, state.kv.entries.under(prefix).newest))
+    return state.kv_rules.set(changes, command, unrecorded_index)
 
 
 def delete_rule(state: StateTables, changes: Changes, command: RuleDelete) -> bool:
@@ -384,10 +384,10 @@ def delete_rule(state: StateTables, changes: Changes, command: RuleDelete) -> bo
         table.remove_between(changes, begin, end)
     table.remove_deleted(changes, [name for name in table.deleted if rules.find(name) is rule])
     state.kv_rules.remove(changes, command)
-    unruled = [
+    keys_without_rule = [
         name for name in _staged_values(state, (), (prefix,)) if state.kv_rules.index.find(name) is None
     ]
-    _abort_rollouts(state, changes, unruled, "has no rule any more")
+    _abort_rollouts(state, changes, keys_without_rule, "has no rule any more")
     return True
 
 

@@ -69,13 +69,13 @@ class SessionTable:
 
     def on_node(self, node_name: str) -> tuple[Session, ...]:
         """Return the sessions of a node, ordered by id."""
-        return self._of(self._on_node.get(fold(node_name), ()))
+        return self._by_ids(self._on_node.get(fold(node_name), ()))
 
     def leaning_on(self, node_name: str, check_id: str | None) -> tuple[Session, ...]:
         """Return the sessions that depend on this check, or on the node itself (None), sorted by ID."""
         if check_id is None:
             return self.on_node(node_name)
-        return self._of(self._on_check.get((fold(node_name), check_id), ()))
+        return self._by_ids(self._on_check.get((fold(node_name), check_id), ()))
 
     def put(self, changes: Changes, session: Session) -> None:
         self._add(session)
@@ -88,15 +88,15 @@ class SessionTable:
     def drop_all(self, changes: Changes, sessions: Sequence[Session]) -> None:
         """Remove sessions. One node may take thousands with it, and most of them depend on the same checks."""
         for _, group in groupby(sessions, _depends_on):
-            alike = list(group)
-            ids, place = [session.id for session in alike], fold(alike[0].node)
+            grouped = list(group)
+            ids, place = [session.id for session in grouped], fold(grouped[0].node)
             for session_id in ids:
                 del self.sessions[session_id]
             _discard(self._on_node, place, ids)
-            for check_id in set(alike[0].check_ids()):
+            for check_id in set(grouped[0].check_ids()):
                 _discard(self._on_check, (place, check_id), ids)
             self.changed = changes.index
-            changes.records += [("session", DELETE, one.id, one.name, one.node) for one in alike]
+            changes.records += [("session", DELETE, one.id, one.name, one.node) for one in grouped]
             changes.touch(SESSIONS)
             changes.topics |= {("session", session_id): None for session_id in ids}
 
@@ -118,7 +118,7 @@ class SessionTable:
         self.delay_bytes -= len(name)
         self._touch_delay(changes, name)
 
-    def _of(self, session_ids: Iterable[str]) -> tuple[Session, ...]:
+    def _by_ids(self, session_ids: Iterable[str]) -> tuple[Session, ...]:
         return tuple(map(self.sessions.__getitem__, sorted(session_ids)))
 
     def _add(self, session: Session) -> None:

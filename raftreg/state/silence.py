@@ -50,7 +50,7 @@ class SilenceIndex:
     def __init__(self) -> None:
         self.monitored = 0
         # (folded node name, service ID) -> check ID -> time in milliseconds since the epoch.
-        self._silent: dict[tuple[str, str], dict[str, int]] = {}
+        self._silent_checks: dict[tuple[str, str], dict[str, int]] = {}
         # The latest of these times for each instance, sorted.
         self._times: list[int] = []
 
@@ -61,9 +61,9 @@ class SilenceIndex:
         if new is not None and not is_monitored(new):
             new = None
         if old is None or new is None or old.service_id != new.service_id:
-            if old is not None and _is_only(host, old):
+            if old is not None and _is_only_monitored(host, old):
                 self.monitored -= 1
-            if new is not None and _is_only(host, new):
+            if new is not None and _is_only_monitored(host, new):
                 self.monitored += 1
         if old is not None and mark_of(old, SILENT_SINCE):
             self._set(old, 0)
@@ -90,8 +90,8 @@ class SilenceIndex:
     def counted(self, wall_s: float) -> Iterator[list[tuple[str, str, int]]]:
         """Yield (node, check ID, mark) of the checks of each silent instance, or [] if it counts no longer."""
         begin_ms = _window_begin_ms(wall_s)
-        for key in list(self._silent):
-            checks = self._silent.get(key, {})
+        for key in list(self._silent_checks):
+            checks = self._silent_checks.get(key, {})
             counts = max(checks.values(), default=0) >= begin_ms
             yield [(key[0], check_id, since) for check_id, since in checks.items()] if counts else []
 
@@ -104,7 +104,7 @@ class SilenceIndex:
 
     def _set(self, check: Check, since: int) -> None:
         key = fold(check.node), check.service_id
-        checks = self._silent.pop(key, {})
+        checks = self._silent_checks.pop(key, {})
         if checks:
             del self._times[bisect_left(self._times, max(checks.values()))]
         if since:
@@ -112,7 +112,7 @@ class SilenceIndex:
         else:
             del checks[check.id]
         if checks:
-            self._silent[key] = checks
+            self._silent_checks[key] = checks
             insort(self._times, max(checks.values()))
 
 
@@ -120,6 +120,6 @@ def _window_begin_ms(wall_s: float) -> float:
     return max((wall_s - WINDOW_S) * 1000, LONG_AGO_MS + 1)
 
 
-def _is_only(host: Host, check: Check) -> bool:
+def _is_only_monitored(host: Host, check: Check) -> bool:
     """Return whether the instance has no other check with a TTL or probe."""
     return not any(other.id != check.id and is_monitored(other) for other in host.checks_of(check.service_id))

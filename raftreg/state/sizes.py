@@ -29,12 +29,12 @@ _SEQUENCE_BYTES: Final = 64
 _MAPPING_BYTES: Final = 184
 _ADDRESS_BYTES: Final = 600
 # Python stores up to four bytes per character, and caches the UTF-8 form next to them.
-_WIDE: Final = 8
+_WIDE_CHAR_BYTES: Final = 8
 
 
 def text_size(text: str) -> int:
     """Return an upper bound for the bytes of the characters."""
-    return len(text) if text.isascii() else _WIDE * len(text)
+    return len(text) if text.isascii() else _WIDE_CHAR_BYTES * len(text)
 
 
 def contents_size(values: Iterable[Any]) -> int:
@@ -44,7 +44,7 @@ def contents_size(values: Iterable[Any]) -> int:
         kind = type(value)
         if kind is str:
             if value:
-                size += _TEXT_BYTES + (len(value) if value.isascii() else _WIDE * len(value))
+                size += _TEXT_BYTES + (len(value) if value.isascii() else _WIDE_CHAR_BYTES * len(value))
         elif value is None or kind is int or kind is bool or kind is float:
             continue
         elif kind is tuple or kind is list:
@@ -62,7 +62,7 @@ def contents_size(values: Iterable[Any]) -> int:
 def entry_size(entry: KVEntry) -> int:
     """Return the size of an entry. The table holds its key both as text and as bytes. Its lock does not count."""
     key = entry.key
-    return KEY_BYTES + len(entry.value) + len(key) * (2 if key.isascii() else _WIDE + 4)
+    return KEY_BYTES + len(entry.value) + len(key) * (2 if key.isascii() else _WIDE_CHAR_BYTES + 4)
 
 
 def node_size(node: Node) -> int:

@@ -130,7 +130,7 @@ class Loader:
         self._header: list[int] | None = None
         self._counts = dict.fromkeys(LAYOUT.sections, 0)
         # The first contradiction between records. `finish` raises it, so a restore fails at its commit on all releases.
-        self._contradiction: ValueError | None = None
+        self._load_error: ValueError | None = None
         self._last = 0
         self._ended = False
 
@@ -178,10 +178,10 @@ class Loader:
         if self._is_loaded(section):
             records = list(section.parse(rows, self._restore_index))
             try:
-                if self._contradiction is None:
+                if self._load_error is None:
                     section.load(section.table(self._tables), records)
             except ValueError as error:
-                self._contradiction = error
+                self._load_error = error
 
     def _is_loaded(self, section: SnapshotSection) -> bool:
         return self._restore_index is None or (section.in_backup and section.is_restored)
@@ -190,8 +190,8 @@ class Loader:
         """Return the tables after the last chunk. Raises ValueError if the snapshot is incomplete or inconsistent."""
         if self._header is None or not self._ended:
             raise ValueError("the end is missing")
-        if self._contradiction is not None:
-            raise self._contradiction
+        if self._load_error is not None:
+            raise self._load_error
         tables = self._tables
         for number, counter in LAYOUT.counters.items():
             value = self._header[number] if number < len(self._header) else counter.default
@@ -233,7 +233,7 @@ def objects(pieces: Iterable[bytes]) -> Iterator[bytes]:
         if chunk and size < needed:
             continue
         data, begin = b"".join(waiting), 0
-        for end in _ends(data):
+        for end in _end_offsets(data):
             yield data[begin:end]
             begin = end
         waiting, size = [data[begin:]], len(data) - begin
@@ -261,7 +261,7 @@ def _check_version(version: bytes) -> None:
         raise ValueError("not of a format version that this release knows")
 
 
-def _ends(data: bytes) -> Iterator[int]:
+def _end_offsets(data: bytes) -> Iterator[int]:
     """Yield the end of each complete object."""
     unpacker = msgpack.Unpacker(max_buffer_size=max(1, len(data)))
     unpacker.feed(data)

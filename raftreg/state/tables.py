@@ -181,14 +181,14 @@ def _parse_results(rows: Rows, restore_index: int | None) -> Iterator[tuple[byte
         yield raw(row[0]), result_from_row(row[1:])
 
 
-def _collected_rows(collected: CollectedParts | None) -> Iterator[tuple[str, bytes, int]]:
+def _restore_chunk_rows(collected: CollectedParts | None) -> Iterator[tuple[str, bytes, int]]:
     if collected is not None:
         yield collected.id, b"", collected.index
         for chunk in collected.chunks:
             yield "", chunk, 0
 
 
-def _load_collected(tables: StateTables, rows: Rows) -> None:
+def _load_restore_chunks(tables: StateTables, rows: Rows) -> None:
     for restore_id, chunk, index in rows:
         if tables.collected is None:
             tables.collected = CollectedParts(restore_id, index, ())
@@ -266,9 +266,9 @@ _SECTIONS: Final = (
     ),
     SnapshotSection(
         14,
-        copy=lambda source: _collected_rows(source.collected),
+        copy=lambda source: _restore_chunk_rows(source.collected),
         parse=parse_tuples(text, raw, unsigned),
-        load=_load_collected,
+        load=_load_restore_chunks,
         in_backup=False,
     ),
     record_section(15, Session, "sessions.sessions", lambda tables, rows: tables.sessions.restore(rows)),

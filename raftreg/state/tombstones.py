@@ -11,7 +11,7 @@ from raftreg.state.ordered_table import OrderedKeys, pairs_of
 TOMBSTONES_MAX = 16_384  # per table
 TOMBSTONE_BYTES_MAX = 4 * 1024 * 1024  # of the names in one table
 _HASHED_MAX = 2048  # up to this many names are hashed, which takes a millisecond
-_RECENT = 1024  # `newest_since` searches this many of the latest tombstones first
+_RECENT_COUNT = 1024  # `newest_since` searches this many of the latest tombstones first
 _RUNS_MAX = 8  # A lookup searches each run. With this many in a full table, one has few names left.
 
 
@@ -118,9 +118,9 @@ class Tombstones:
         while count > 0:
             oldest = next(iter(index_of))
             if isinstance(oldest, _Run):
-                self.floor, dropping = index_of[oldest], min(count, len(oldest.names))
-                self._cut(oldest, 0, dropping)
-                count -= dropping
+                self.floor, drop_count = index_of[oldest], min(count, len(oldest.names))
+                self._remove_from_run(oldest, 0, drop_count)
+                count -= drop_count
             else:
                 self.floor = index_of.pop(oldest)
                 dropped.append(oldest)
@@ -129,7 +129,7 @@ class Tombstones:
         self._bytes -= sum(map(len, dropped))
         self._order.remove_all(dropped)
 
-    def _cut(self, run: _Run, begin: int, count: int) -> None:
+    def _remove_from_run(self, run: _Run, begin: int, count: int) -> None:
         self._bytes -= sum(map(len, run.names[begin : begin + count]))
         del run.names[begin : begin + count]
         self._size -= count
@@ -147,7 +147,7 @@ class Tombstones:
             return
         for run in self._runs:
             if (place := run.place(name)) is not None:
-                self._cut(run, place, 1)
+                self._remove_from_run(run, place, 1)
                 return
 
     def index(self, name: bytes) -> int:
@@ -163,7 +163,7 @@ class Tombstones:
 
     def newest_since(self, prefix: bytes, index: int) -> int:
         """Return `max(index, newest_under(prefix))`. Needs no full scan after a recent change there."""
-        for held, deleted in islice(reversed(self._index_of.items()), _RECENT):
+        for held, deleted in islice(reversed(self._index_of.items()), _RECENT_COUNT):
             if deleted <= index:
                 return index
             if held.has_under(prefix) if isinstance(held, _Run) else held.startswith(prefix):

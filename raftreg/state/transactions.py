@@ -89,7 +89,7 @@ def transact(core: Core, changes: Changes, command: Transaction) -> bytes:
 
     def is_full(_: TxnOperation, found: Records) -> bool:
         nonlocal size
-        size += _least_encoded(found, OUTCOME_BYTES_MAX - size)
+        size += _min_encoded_size(found, OUTCOME_BYTES_MAX - size)
         return size > OUTCOME_BYTES_MAX
 
     outcome = run(copy_of(core, operations), Changes(changes.index), operations, is_full)
@@ -136,7 +136,7 @@ def read(core: Core, index: int, operations: Sequence[TxnOperation]) -> TxnOutco
     return outcome
 
 
-def _least_encoded(found: Records, room: int) -> int:
+def _min_encoded_size(found: Records, room: int) -> int:
     """Return a lower bound for the encoded size of the records. Stops counting once it exceeds `room`."""
     size = _ENTRY_BYTES_MIN * len(found)
     for record in found:
@@ -205,7 +205,7 @@ def _lock_delay_errors(core: Core, operations: Sequence[TxnOperation]) -> tuple[
     if not core.sessions.delays:
         return ()
     return tuple(
-        OperationError(number, _delay(operation.kv).text)
+        OperationError(number, _lock_delay_error(operation.kv).text)
         for number, operation in enumerate(operations)
         if operation.kv is not None
         and operation.verb == "lock"
@@ -213,7 +213,7 @@ def _lock_delay_errors(core: Core, operations: Sequence[TxnOperation]) -> tuple[
     )
 
 
-def _delay(operand: KVOperand) -> Refused:
+def _lock_delay_error(operand: KVOperand) -> Refused:
     return _conflict(f"failed to lock key {_quoted(operand.key)} due to lock delay")
 
 
@@ -262,7 +262,7 @@ def _write_key(core: Core, changes: Changes, verb: str, operand: KVOperand) -> R
 
 def _lock(core: Core, changes: Changes, operand: KVOperand) -> None:
     if as_name(operand.key) in core.sessions.delays:
-        raise _delay(operand)
+        raise _lock_delay_error(operand)
     _check_session_given(operand)
     error = locks.lookup_error(operand.session)
     if error is not None:
@@ -443,8 +443,8 @@ def copy_of(core: Core, operations: Sequence[TxnOperation]) -> Core:
     # Through a check of type `session`, the end of one session can end another.
     written = {step.check.session_name for step in operations if step.check is not None} - {""}
     for place, host in catalog.hosts.items():
-        if followed := written | host.session_checks.keys():
-            ids.update(one.id for one in core.sessions.on_node(place) if one.name in followed)
+        if session_names := written | host.session_checks.keys():
+            ids.update(one.id for one in core.sessions.on_node(place) if one.name in session_names)
     if lists_keys:
         ids.update(
             one.id for place in catalog.hosts for one in core.sessions.on_node(place) if one.id in kv.held

@@ -21,7 +21,7 @@ from raftreg.testing.process import as_flags, free_ports, local_nodes
 
 T = TypeVar("T")
 
-_READY_S: Final = 60.0
+_READY_TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.02
 _RESPONSE_TIMEOUT_S: Final = 2.0
 _LOG_TAIL_LINES: Final = 40  # of each node's log, after a failure
@@ -151,12 +151,12 @@ class ThrowAwayCluster:
 
     def _wait(self, what: str, probe: Callable[[], T | None]) -> T:
         """Poll until `probe` returns a true value. Raises TimeoutError, with the logs, on timeout or a node's exit."""
-        deadline = self._clock.now() + _READY_S
+        deadline = self._clock.now() + _READY_TIMEOUT_S
         while not (found := probe()):
             ended = [text for name in self._running if (text := self._nodes[name].death())]
             if ended or self._clock.now() > deadline:
                 raise TimeoutError(
-                    f"{what}: {', '.join(ended) or f'not within {_READY_S:g} s'}\n{self.logs()}"
+                    f"{what}: {', '.join(ended) or f'not within {_READY_TIMEOUT_S:g} s'}\n{self.logs()}"
                 )
             threading.Event().wait(_POLL_S)
         return found

@@ -11,14 +11,14 @@ _NO_TLS = frozenset(
     {"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE"}
 )
 # By OpenSSL's verification code: what is wrong with the node's certificate, and what to do.
-_RENEW: Final = "renew it, or check the clocks"
-_OTHER_NAME: Final = "connect by a name in the certificate, or give one with {server_name}"
-_VERIFICATION: Final = {
+_RENEW_HINT: Final = "renew it, or check the clocks"
+_NAME_MISMATCH_HINT: Final = "connect by a name in the certificate, or give one with {server_name}"
+_VERIFY_ERRORS: Final = {
     9: ("is not valid yet", "check the clocks"),
-    10: ("has expired, or one of its CAs has", _RENEW),
+    10: ("has expired, or one of its CAs has", _RENEW_HINT),
     26: ("is not meant for a server", "raftreg tls cert create --server makes one that is"),
-    62: ("is for another name", _OTHER_NAME),
-    64: ("is for another address", _OTHER_NAME),
+    62: ("is for another name", _NAME_MISMATCH_HINT),
+    64: ("is for another address", _NAME_MISMATCH_HINT),
 }
 _UNTRUSTED: Final = (
     "is not trusted",
@@ -27,7 +27,7 @@ _UNTRUSTED: Final = (
 # By the TLS alert that the node sent.
 _ALERTS: Final = {
     "CERTIFICATE_REQUIRED": "it requires a client certificate: give {client}",
-    "CERTIFICATE_EXPIRED": f"the client certificate has expired, or one of its CAs has: {_RENEW}",
+    "CERTIFICATE_EXPIRED": f"the client certificate has expired, or one of its CAs has: {_RENEW_HINT}",
     "UNKNOWN_CA": "it does not trust the CA of the client certificate: see its tls-client-ca-file",
     "UNSUPPORTED_CERTIFICATE": "the client certificate is not meant for a client: its key usage lacks clientAuth",
     "BAD_CERTIFICATE": "it requires a client certificate that is valid now and that it trusts: give {client}",
@@ -135,11 +135,11 @@ def rejects_client(error: BaseException | None) -> bool:
     return isinstance(error, ssl.SSLError) and (error.reason or "").partition("ALERT_")[2] in _ALERTS
 
 
-def why_refused(error: ssl.SSLError, *, by_variables: bool = False) -> str:
-    """Explain a failed handshake and suggest a fix, naming flags or, with `by_variables`, environment variables."""
-    names = _VARIABLES if by_variables else _OPTIONS
+def why_refused(error: ssl.SSLError, *, use_env_names: bool = False) -> str:
+    """Explain a failed handshake and suggest a fix, naming flags or, with `use_env_names`, environment variables."""
+    names = _VARIABLES if use_env_names else _OPTIONS
     if isinstance(error, ssl.SSLCertVerificationError):
-        what, remedy = _VERIFICATION.get(error.verify_code, _UNTRUSTED)
+        what, remedy = _VERIFY_ERRORS.get(error.verify_code, _UNTRUSTED)
         return f"its certificate {what} ({error.verify_message.rstrip('.')}): {remedy.format_map(names)}"
     reason = error.reason or ""
     if reason in _NO_TLS:

@@ -28,7 +28,7 @@ _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _NEVER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # RFC 5280, 4.1.2.5: no well-defined expiration date
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 _SEED_BYTES = 48  # 16 bytes more than the curve order, to avoid modulo bias
-_CLOCKS_DIFFER = timedelta(hours=1)
+_CLOCK_SKEW = timedelta(hours=1)
 
 
 class Pair(FrozenStruct, frozen=True):
@@ -82,10 +82,10 @@ def issued(
     It is valid for `days` from the Unix time `now`. Without `days` it never expires.
     """
     key = ec.generate_private_key(ec.SECP256R1())
-    begin = _UNIX_EPOCH if days is None else datetime.fromtimestamp(now, UTC) - _CLOCKS_DIFFER
+    begin = _UNIX_EPOCH if days is None else datetime.fromtimestamp(now, UTC) - _CLOCK_SKEW
     end = _NEVER if days is None else datetime.fromtimestamp(now, UTC) + timedelta(days=days)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    alternatives = [_alternative(name) for name in names]
+    alt_names = [_alt_name(name) for name in names]
     builder = (
         x509.CertificateBuilder()
         .subject_name(_name(common_name))
@@ -99,10 +99,10 @@ def issued(
         .add_extension(x509.ExtendedKeyUsage(usages[:1] if server_only else usages), critical=False)
         .add_extension(_authority_identifier(ca), critical=False)
     )
-    if alternatives:  # Critical, since the subject is empty (RFC 5280, 4.1.2.6).
-        builder = builder.add_extension(x509.SubjectAlternativeName(alternatives), critical=True)
-    by_itself = isinstance(ca.key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
-    return Pair(builder.sign(ca.key, None if by_itself else hashes.SHA256()), key)
+    if alt_names:  # Critical, since the subject is empty (RFC 5280, 4.1.2.6).
+        builder = builder.add_extension(x509.SubjectAlternativeName(alt_names), critical=True)
+    is_eddsa = isinstance(ca.key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
+    return Pair(builder.sign(ca.key, None if is_eddsa else hashes.SHA256()), key)
 
 
 def _authority_identifier(ca: Pair) -> x509.AuthorityKeyIdentifier:
@@ -143,7 +143,7 @@ def _name(common_name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)] if common_name else [])
 
 
-def _alternative(name: str) -> x509.GeneralName:
+def _alt_name(name: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ip_address(name))
     except ValueError:

@@ -71,8 +71,8 @@ def alert_of(error: ssl.SSLError) -> bytes:
 
 
 OWN_DAYS: Final = 90.0  # validity of a certificate that the node issues itself
-_RENEWED: Final = timedelta(days=60)  # renew such a certificate this long before it expires
-_ANNOUNCED: Final = timedelta(days=30)
+_RENEW_BEFORE: Final = timedelta(days=60)  # renew such a certificate this long before it expires
+_WARN_BEFORE: Final = timedelta(days=30)
 _POLL_S: Final = 10.0  # short, because the clock can be corrected at any time
 _RETRY_S: Final = 10.0  # between two attempts to load files that are not valid yet
 _WARNING_INTERVAL: Final = timedelta(days=1)
@@ -88,14 +88,14 @@ class _Expiry(FrozenStruct, frozen=True):
     def warning(self, now: datetime) -> str:
         """Return a warning if the expiry is within 30 days, else ""."""
         left = self.at - now
-        if left > _ANNOUNCED:
+        if left > _WARN_BEFORE:
             return ""
         when = f"{self.at:%Y-%m-%d %H:%M} UTC"
         days = left // timedelta(days=1)
         return f"{self.what} expires on {when}, in {days} day{'s' * (days != 1)}: {self.remedy}"
 
 
-class _Served(FrozenStruct, frozen=True):
+class _ServedChain(FrozenStruct, frozen=True):
     context: ssl.SSLContext
     chain: tuple[x509.Certificate, ...]  # begins with the node's own certificate
     is_own: bool  # issued by the node itself
@@ -115,24 +115,27 @@ class ServedCertificate:
         """Load or issue the certificate. Blocks. Raises ConfigError."""
         self._config = config
         self._clock = clock
-        self._served = self._make(config)
-        self._watching: asyncio.Task[None] | None = None
-        self._retrying: asyncio.Task[None] | None = None
-        self._rejected = ""  # why the last reload kept the old certificate
+        self._active_cert = self._make(config)
+        self._watch_task: asyncio.Task[None] | None = None
+        self._retry_task: asyncio.Task[None] | None = None
+        self._reload_error = ""  # why the last reload kept the old certificate
         self.on_lost_names: list[Callable[[], None]] = []  # called when a new certificate lacks a former name
 
     @property
     def context(self) -> ssl.SSLContext:
-        return self._served.context
+        return self._active_cert.context
 
     def lasting_context(self) -> ssl.SSLContext:
         """Return a context that switches each connection to the current one, for servers that cannot swap theirs."""
-        lasting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        lasting.verify_mode, lasting.verify_flags = self.context.verify_mode, self.context.verify_flags
+        outer_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        outer_context.verify_mode, outer_context.verify_flags = (
+            self.context.verify_mode,
+            self.context.verify_flags,
+        )
 
         def use_current_context(connection: ssl.SSLObject, name: str, context: ssl.SSLContext) -> int | None:
             # `verify_mode` cannot be switched, so fail closed.
-            if self.context.verify_mode != lasting.verify_mode:
+            if self.context.verify_mode != outer_context.verify_mode:
                 log.warning(
                     "gRPC clients are rejected: tls-client-ca-file takes effect there after a restart"
                 )
@@ -140,17 +143,17 @@ class ServedCertificate:
             connection.context = self.context
             return None
 
-        lasting.sni_callback = use_current_context
-        return lasting
+        outer_context.sni_callback = use_current_context
+        return outer_context
 
     @property
     def expires(self) -> datetime:
         """When the first certificate of the chain expires."""
-        return self._served.expires
+        return self._active_cert.expires
 
     def is_valid_for(self, name: str) -> bool:
         """Return whether the certificate covers a host name, which is given in lower case."""
-        names = self._served.names
+        names = self._active_cert.names
         return name in names or f"*.{name.partition('.')[2]}" in names
 
     def files(self, config: Config) -> tuple[Path | None, ...]:
@@ -160,41 +163,41 @@ class ServedCertificate:
 
     async def start(self) -> None:
         """Start the task that renews the certificate and warns of expiry."""
-        self._watching = asyncio.create_task(self._watch())
+        self._watch_task = asyncio.create_task(self._watch())
 
     async def stop(self) -> None:
-        for task in (self._watching, self._retrying):
+        for task in (self._watch_task, self._retry_task):
             if task is not None:
                 task.cancel()
 
     async def reload(self, config: Config) -> str:
         """Reload the files and describe what changed. On ConfigError the old certificate stays in use."""
-        if self._retrying is not None:
-            self._retrying.cancel()
+        if self._retry_task is not None:
+            self._retry_task.cancel()
         try:
             served = await asyncio.to_thread(self._make, config)
             now = self._now()
             # A fault that the old files have too must not block a change, such as a new client CA.
-            previous_faults = self._served.faults(now)
+            previous_faults = self._active_cert.faults(now)
             faults = [fault for fault in served.faults(now) if fault not in previous_faults]
-            faults += lost_parts(self._served.chain, served.chain, now)
+            faults += lost_parts(self._active_cert.chain, served.chain, now)
             if faults:
                 if served.begins > now:
-                    self._retrying = asyncio.create_task(self._reload_at(served.begins, config))
+                    self._retry_task = asyncio.create_task(self._reload_at(served.begins, config))
                 raise ConfigError("; ".join(faults))
         except ConfigError as error:
-            self._rejected = f"the old certificate for HTTPS stays in use: {error}"
+            self._reload_error = f"the old certificate for HTTPS stays in use: {error}"
             raise
-        self._rejected = ""
+        self._reload_error = ""
         self._config = config
-        old = self._served
+        old = self._active_cert
         is_same = served.chain == old.chain or (served.is_own and old.is_own)
         self._serve(served)
         self._log_warnings()
         return "" if is_same else f"certificate for HTTPS until {self.expires:%Y-%m-%d}"
 
-    def _serve(self, served: _Served) -> None:
-        old, self._served = self._served, served
+    def _serve(self, served: _ServedChain) -> None:
+        old, self._active_cert = self._active_cert, served
         if old.names - served.names:
             for callback in self.on_lost_names:
                 callback()
@@ -203,18 +206,18 @@ class ServedCertificate:
         """Load files once they become valid. They do not change then, so nothing else triggers a reload."""
         while (left_s := (moment - self._now()).total_seconds()) > 0:  # noqa: ASYNC110
             await asyncio.sleep(min(left_s, _RETRY_S))
-        self._retrying = None
+        self._retry_task = None
         try:
             log.info("reloaded (the files became valid): %s", await self.reload(config))
         except ConfigError:
-            log.error(self._rejected)
+            log.error(self._reload_error)
 
     def warnings(self) -> tuple[str, ...]:
         """Return a line for each certificate that expires soon or is unusable, and for a key that others can read."""
-        now, served = self._now(), self._served
+        now, served = self._now(), self._active_cert
         # Expired certificates are reported as faults.
         endings = (ending.warning(now) for ending in served.endings if ending.at > now)
-        return tuple(filter(None, (*served.doubts, *served.faults(now), *endings, self._rejected)))
+        return tuple(filter(None, (*served.doubts, *served.faults(now), *endings, self._reload_error)))
 
     def _now(self) -> datetime:
         return datetime.fromtimestamp(self._clock.wall(), UTC)
@@ -223,8 +226,11 @@ class ServedCertificate:
         """Renew the node's own certificate in time or after the clock was set back, and log warnings once a day."""
         message, failure = None, ""
         while True:
-            now, leaf = self._now(), self._served.chain[0]
-            if self._served.is_own and not leaf.not_valid_before_utc <= now <= self.expires - _RENEWED:
+            now, leaf = self._now(), self._active_cert.chain[0]
+            if (
+                self._active_cert.is_own
+                and not leaf.not_valid_before_utc <= now <= self.expires - _RENEW_BEFORE
+            ):
                 try:
                     self._serve(await asyncio.to_thread(self._make, self._config))
                     failure = ""
@@ -241,7 +247,7 @@ class ServedCertificate:
         for warning in self.warnings():
             log.warning(warning)
 
-    def _make(self, config: Config) -> _Served:
+    def _make(self, config: Config) -> _ServedChain:
         """Build a new context. The active one is never modified, since a failed load would leave it half updated."""
         https = config.https or self._config.https
         assert https is not None
@@ -253,7 +259,7 @@ class ServedCertificate:
         # Clients that support both get HTTP/1.1. gRPC clients offer only h2.
         context.set_alpn_protocols(["http/1.1", "h2"])
         if https.cert_file is None or https.key_file is None:
-            chain = [self._make_own(config, context)]
+            chain = [self._issue_from_ca(config, context)]
         else:
             pair = read_pair(https.cert_file, https.key_file)
             pair.load(context)
@@ -278,7 +284,7 @@ class ServedCertificate:
             endings.append(_Expiry(f"the CA {https.client_ca_file}", last, "add the next one to that file"))
             checks.append(partial(_client_ca_faults, found, https.client_ca_file))
             begins.append(min(one.not_valid_before_utc for one in found))
-        return _Served(
+        return _ServedChain(
             context,
             tuple(chain),
             https.cert_file is None,
@@ -290,7 +296,7 @@ class ServedCertificate:
             faults=lambda now: [fault for check in checks for fault in check(now)],
         )
 
-    def _make_own(self, config: Config, context: ssl.SSLContext) -> x509.Certificate:
+    def _issue_from_ca(self, config: Config, context: ssl.SSLContext) -> x509.Certificate:
         """Issue and load a certificate from the CA derived from the cluster key."""
         if config.cluster_key is None:
             raise ConfigError("there is no cluster key to make a certificate from")

@@ -28,7 +28,7 @@ _INTERNAL: Final = b"\x30\x01"  # Span.kind
 _SERVER: Final = b"\x30\x02"
 _FAILED: Final = b"\x7a\x02\x18\x02"  # Span.status, with the code ERROR
 _TIMES: Final = struct.Struct("<BQBQ")  # Span.start_time_unix_nano and end_time_unix_nano, with their tags
-_SMALL: Final = tuple(bytes((number,)) for number in range(0x80))
+_SMALL_VARINTS: Final = tuple(bytes((number,)) for number in range(0x80))
 _START, _END = 7 << 3 | 1, 8 << 3 | 1
 
 
@@ -49,8 +49,8 @@ def encode_export(
 
 def _span(span: EndedSpan, offset: float) -> bytes:
     name, trace, identifier, parent, began, ended, attributes = span
-    above = "2208" + parent if parent else ""
-    identifiers = bytes.fromhex(f"0a10{trace}1208{identifier}{above}")
+    parent_field = "2208" + parent if parent else ""
+    identifiers = bytes.fromhex(f"0a10{trace}1208{identifier}{parent_field}")
     times = _TIMES.pack(_START, int((began + offset) * 1e9), _END, int((ended + offset) * 1e9))
     return identifiers + _encode_description(name, attributes) + times
 
@@ -80,19 +80,19 @@ def _bytes(number: int, body: bytes) -> bytes:
 
 def _varint(number: int) -> bytes:
     """Encode a non-negative integer."""
-    if number < len(_SMALL):
-        return _SMALL[number]
+    if number < len(_SMALL_VARINTS):
+        return _SMALL_VARINTS[number]
     return bytes((number & 0x7F | 0x80,)) + _varint(number >> 7)
 
 
-_SEND_S: Final = 1.0  # polling interval for finished spans
+_SEND_INTERVAL_S: Final = 1.0  # polling interval for finished spans
 _RETRY_S: Final = 5.0  # after a failure, unless the collector sends Retry-After
 _RETRY_S_MAX: Final = 3600.0
 _AT_ONCE: Final = 64  # requests encoded between two pauses; takes under 2 ms
 _PARTS_MAX: Final = 16  # batches of _AT_ONCE per export request
-_STOP_S: Final = 1.0  # time allowed for the final export at shutdown
+_STOP_TIMEOUT_S: Final = 1.0  # time allowed for the final export at shutdown
 _SCOPE: Final = ("raftreg", __version__)
-_BUSY: Final = frozenset({429, 502, 503, 504})  # retryable status codes
+_RETRYABLE: Final = frozenset({429, 502, 503, 504})  # retryable status codes
 
 
 class SpanSender:
@@ -112,19 +112,19 @@ class SpanSender:
         self._thread.start()
 
     def stop(self) -> None:
-        """Flush the remaining spans, waiting at most _STOP_S."""
+        """Flush the remaining spans, waiting at most _STOP_TIMEOUT_S."""
         self._stopping.set()
-        self._thread.join(_STOP_S)
+        self._thread.join(_STOP_TIMEOUT_S)
 
     def _run(self) -> None:
         is_last, body = False, b""
         while not is_last:
-            is_last = self._stopping.wait((self._retry_after_s or _RETRY_S) if body else _SEND_S)
+            is_last = self._stopping.wait((self._retry_after_s or _RETRY_S) if body else _SEND_INTERVAL_S)
             if is_last and body and self._retry_after_s:
                 return
             while body or self._tracer.ended:
                 body = body or self._next()
-                if body and not self._is_done(body):
+                if body and not self._try_send(body):
                     break  # Retry this body later. Meanwhile the tracer's queue drops its oldest spans.
                 body = b""
 
@@ -139,7 +139,7 @@ class SpanSender:
             rest()
         return gzip.compress(body) if body and self._collector.is_gzip else body
 
-    def _is_done(self, body: bytes) -> bool:
+    def _try_send(self, body: bytes) -> bool:
         """Send spans. Return False if the request should be retried."""
         why, is_done = self._post(body)
         if why and not self._is_failing:
@@ -161,7 +161,7 @@ class SpanSender:
         except urllib.error.HTTPError as error:
             error.close()
             self._retry_after_s = _delay_s(error.headers.get("Retry-After", ""), self._clock.wall())
-            return f"returned {error.code} {error.reason}", error.code not in _BUSY
+            return f"returned {error.code} {error.reason}", error.code not in _RETRYABLE
         except (OSError, http.client.HTTPException) as error:
             reason = getattr(error, "reason", error)
             return f"does not respond ({reason})", False
@@ -175,4 +175,4 @@ def _delay_s(retry_after: str, now_s: float) -> float | None:
         delay_s = float(int(retry_after)) if date is None else mktime_tz(date) - now_s
     except (ValueError, OverflowError):
         return None
-    return min(max(delay_s, _SEND_S), _RETRY_S_MAX)
+    return min(max(delay_s, _SEND_INTERVAL_S), _RETRY_S_MAX)

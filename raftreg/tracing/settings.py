@@ -21,8 +21,8 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 _TIMEOUT_MS: Final = 10_000.0
 _TIMEOUT_MS_MAX: Final = 2**31 - 1  # used for a timeout of 0, which means no limit
-_ROOTS: Final = ("always_on", "always_off", "traceidratio")
-_SAMPLERS: Final = (*_ROOTS, *(f"parentbased_{root}" for root in _ROOTS))
+_ROOT_SAMPLERS: Final = ("always_on", "always_off", "traceidratio")
+_SAMPLERS: Final = (*_ROOT_SAMPLERS, *(f"parentbased_{root}" for root in _ROOT_SAMPLERS))
 _HEADER_NAME: Final = r"[A-Za-z0-9!#$%&'*+.^_`|~-]+"
 
 
@@ -150,12 +150,12 @@ def _share(text: str) -> float:
     return _number(text, 1, "a number from 0 to 1")
 
 
-def _number(text: str, most: float, expected: str) -> float:
+def _number(text: str, maximum: float, expected: str) -> float:
     try:
         number = float(text)
     except ValueError:
         number = -1
-    if not 0 <= number <= most:
+    if not 0 <= number <= maximum:
         raise ConfigError(f"write {expected}")
     return number
 
@@ -178,19 +178,19 @@ def _headers(text: str) -> dict[str, str]:
 
 
 def _tls(environ: Mapping[str, str]) -> ssl.SSLContext:
-    def trusting(file: str) -> ssl.SSLContext:
+    def load_ca(file: str) -> ssl.SSLContext:
         try:
             return ssl.create_default_context(cafile=file)
         except OSError as error:
             raise ConfigError(f"{file} cannot be read: {error}") from None
 
-    def load_own(file: str) -> None:
+    def load_client_cert(file: str) -> None:
         try:
             # The empty passphrase keeps OpenSSL from prompting for one.
             context.load_cert_chain(file, _read(environ, _option("CLIENT_KEY"), str, None), "")
         except OSError as error:
             raise ConfigError(f"{file} or its key cannot be read: {error}") from None
 
-    context = _read(environ, _option("CERTIFICATE"), trusting, None) or ssl.create_default_context()
-    _read(environ, _option("CLIENT_CERTIFICATE"), load_own, None)
+    context = _read(environ, _option("CERTIFICATE"), load_ca, None) or ssl.create_default_context()
+    _read(environ, _option("CLIENT_CERTIFICATE"), load_client_cert, None)
     return context

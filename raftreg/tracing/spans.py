@@ -114,10 +114,10 @@ class Span:
         self._tracer.ended.append(self)
 
     def spans(self) -> Iterator[EndedSpan]:
-        above = self.context()
-        if above.is_recorded:
+        parent_context = self.context()
+        if parent_context.is_recorded:
             for write in self.writes:
-                yield from write.spans(self._tracer, above, self.ended)
+                yield from write.spans(self._tracer, parent_context, self.ended)
 
     def _place(self) -> Context:
         trace, identifier, is_recorded = _parse(self.caller)

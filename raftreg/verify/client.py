@@ -60,7 +60,7 @@ class NodeResponse:
         return int(given) if given.isdigit() else None
 
 
-def _why(error: OSError) -> str:
+def _describe_error(error: OSError) -> str:
     """Describe a connection error. A host with several addresses can have several reasons."""
     if isinstance(error, ssl.SSLError):
         return why_refused(error)
@@ -90,7 +90,7 @@ class NodeConnection:
             await self._connect()
         except (OSError, TimeoutError) as error:
             self.close()
-            raise NotSent(self._address, _why(error)) from None
+            raise NotSent(self._address, _describe_error(error)) from None
         try:
             async with asyncio.timeout(self._timeout_s):
                 return await self._exchange(method, path, body)
@@ -216,7 +216,7 @@ class RecordingClient:
         self._period_s, self._next_s = period_s, world.clock.now() + period_s * chance.random()
         self.number = next(world.numbers)
         self._counts = itertools.count(1)
-        self._move()
+        self._switch_node()
         self._connections = {node: world.connect(node, world.timeout_s) for node in world.nodes}
 
     def close(self) -> None:
@@ -230,10 +230,10 @@ class RecordingClient:
     def _choose_node(self) -> str:
         """Return the node to use. Clients are sticky, or one unresponsive node would soon block all of them."""
         if self.chance.random() < MOVES_SHARE:
-            self._move()
+            self._switch_node()
         return self._node
 
-    def _move(self) -> None:
+    def _switch_node(self) -> None:
         self._node = self.chance.choice(list(self.world.nodes))
 
     async def read(self, path: str, node: str | None = None) -> CallOutcome:
@@ -272,7 +272,7 @@ class RecordingClient:
             ok = None
         returned = world.clock.now()
         if response is None:
-            self._move()
+            self._switch_node()
         world.record.calls.append(RecordedCall(self.workload, node, is_write, invoked, returned, ok))
         if ok is None and is_write:
             world.record.unknown += 1

@@ -64,15 +64,16 @@ class LocalCluster:
     async def open(self) -> None:
         self._proxies = transport = FaultProxies()
         transport.__enter__()
-        every = [*self._names, SPARE]
+        all_names = [*self._names, SPARE]
         https, rafts, dnss = (
-            self._ports[first : first + len(every)] for first in range(0, 3 * len(every), len(every))
+            self._ports[first : first + len(all_names)]
+            for first in range(0, 3 * len(all_names), len(all_names))
         )
-        raft = dict(zip(every, rafts, strict=True))
+        raft = dict(zip(all_names, rafts, strict=True))
         key = self._folder / "cluster.key"  # encrypt traffic, as in production
         key.touch(mode=0o600)
         key.write_text(base64.b64encode(SystemClock().token(32)).decode("ascii"), encoding="ascii")
-        for name, http, dns in zip(every, https, dnss, strict=True):
+        for name, http, dns in zip(all_names, https, dnss, strict=True):
             # The spare node lists the others as peers, but they do not list it.
             reached = {
                 other: transport.lead(name, other, port) if self._proxied and other != name else port

@@ -246,7 +246,7 @@ def _on_victims(action: str, words: str) -> Begin:
     return begin
 
 
-def _cut(shapes: tuple[ShapeMaker, ...], words: str, *, silently: bool | None = None) -> Begin:
+def _partition(shapes: tuple[ShapeMaker, ...], words: str, *, silently: bool | None = None) -> Begin:
     async def begin(stage: FaultStage, rng: Stream) -> tuple[str, tuple[str, ...]]:
         shape, quiet = rng.choice(shapes), rng.random() < 0.5
         victim = stage.victim(rng)
@@ -259,7 +259,7 @@ def _cut(shapes: tuple[ShapeMaker, ...], words: str, *, silently: bool | None = 
     return begin
 
 
-async def _slow(stage: FaultStage, rng: Stream) -> tuple[str, tuple[str, ...]]:
+async def _delay_node(stage: FaultStage, rng: Stream) -> tuple[str, tuple[str, ...]]:
     """Delay all data from and to a node."""
     delay_s, victim = rng.uniform(*SLOW_S), stage.victim(rng)
     pairs = [pair for node in stage.names if node != victim for pair in ((victim, node), (node, victim))]
@@ -300,9 +300,9 @@ KINDS: dict[str, FaultKind] = {
         FaultKind("kill", KILL, _on_victims(KILL, "kill -9")),
         FaultKind("stop", STOP, _on_victims(STOP, "SIGTERM")),
         FaultKind("pause", PAUSE, _on_victims(PAUSE, "pause")),
-        FaultKind("partition", CUT, _cut(PARTITIONS, "partition"), True),
-        FaultKind("one-way", CUT, _cut(ONE_WAY, "one-way:", silently=True), True),
-        FaultKind("slow", SLOW, _slow, True),
+        FaultKind("partition", CUT, _partition(PARTITIONS, "partition"), True),
+        FaultKind("one-way", CUT, _partition(ONE_WAY, "one-way:", silently=True), True),
+        FaultKind("slow", SLOW, _delay_node, True),
         FaultKind("restart-all", KILL, _restart_all),
         FaultKind("wipe", MEMBERS, _on_one(WIPE, "lost disk of {}")),
         FaultKind("remove", MEMBERS, _on_one(REMOVE, "removal of {}")),
@@ -340,7 +340,7 @@ class Nemesis:
         self._stage, self._rng, self._report = stage, chance, tell
         self._kinds = [KINDS[name] for name in kinds if KINDS[name].needs in stage.target.abilities]
         done = {kind.name for kind in self._kinds}
-        self._left_out = tuple(name for name in kinds if name not in done)
+        self._skipped_kinds = tuple(name for name in kinds if name not in done)
         # In the first round each kind has a time slot, so that even a short run covers all of them.
         self._slot_s = seconds / (len(self._kinds) + 0.5)
         self._pace = min(1.0, self._slot_s / SECONDS_PER_FAULT)
@@ -350,7 +350,7 @@ class Nemesis:
     @property
     def left_out(self) -> tuple[str, ...]:
         """The requested kinds that the target does not support."""
-        return self._left_out
+        return self._skipped_kinds
 
     def end(self) -> None:
         """Make `run` heal the active faults and return."""
@@ -364,13 +364,13 @@ class Nemesis:
                 continue
             rng = self._rng.stream("fault", number)
             first_round = number < len(self._kinds)
-            rest_s = rng.uniform(*PAUSE_S) * self._pace
+            pause_s = rng.uniform(*PAUSE_S) * self._pace
             is_long = not first_round and rng.random() < LONG_SHARE
             lasts_s = rng.uniform(*(LONG_S if is_long else LASTS_S)) * self._pace
             others = [other for other in self._kinds if other.is_of_network != kind.is_of_network]
             is_pair = not first_round and rng.random() < PAIR_SHARE and others
             pair = [kind, rng.choice(others)] if is_pair else [kind]
-            if await self._is_over_after(rest_s):
+            if await self._is_over_after(pause_s):
                 return
             for each in pair:
                 await self._begin(each, rng)
@@ -383,9 +383,9 @@ class Nemesis:
 
     def _order(self) -> Iterator[FaultKind]:
         """Yield the kinds in shuffled rounds, for as long as there are any."""
-        decks = self._rng.stream("order of faults")
+        order_rng = self._rng.stream("order of faults")
         while self._kinds:
-            yield from decks.sample(self._kinds, len(self._kinds))
+            yield from order_rng.sample(self._kinds, len(self._kinds))
 
     async def _begin(self, kind: FaultKind, rng: Stream) -> None:
         stage = self._stage
@@ -398,7 +398,7 @@ class Nemesis:
         except CannotAct as error:
             event.problem = str(error)
             self._kinds = [each for each in self._kinds if each is not kind]
-            self._left_out = (*self._left_out, kind.name)
+            self._skipped_kinds = (*self._skipped_kinds, kind.name)
         self._report(event.text)
 
     async def _undo(self) -> None:

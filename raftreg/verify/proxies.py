@@ -68,23 +68,23 @@ class FaultProxies:
 
     def hold(self, pairs: Iterable[Pair]) -> None:
         """Hold traffic in these directions until `heal`. Connections stay open."""
-        self._each(pairs, lambda pair: self._gates[pair].set_open(False))
+        self._for_each_pair(pairs, lambda pair: self._gates[pair].set_open(False))
 
     def close(self, pairs: Iterable[Pair]) -> None:
         """Close connections from the first to the second node, and refuse new ones until `heal`."""
-        self._each(pairs, self._close)
+        self._for_each_pair(pairs, self._close)
 
     def slow(self, pairs: Iterable[Pair], delay_s: float) -> None:
         """Delay all data in these directions by this time until `heal`."""
-        self._each(pairs, lambda pair: setattr(self._gates[pair], "delay_s", delay_s))
+        self._for_each_pair(pairs, lambda pair: setattr(self._gates[pair], "delay_s", delay_s))
 
     def heal(self) -> None:
         """Remove all faults, and deliver held traffic."""
-        self._each(list(self._gates), self._heal)
+        self._for_each_pair(list(self._gates), self._heal)
 
     # On the loop.
 
-    def _each(self, pairs: Iterable[Pair], act: Callable[[Pair], None]) -> None:
+    def _for_each_pair(self, pairs: Iterable[Pair], act: Callable[[Pair], None]) -> None:
         async def act_on_all() -> None:
             for pair in pairs:
                 act(pair)
@@ -110,7 +110,7 @@ class FaultProxies:
             assert task is not None
             self._tasks.add(task)
             try:
-                await self._carry(pair, port, reader, writer)
+                await self._forward(pair, port, reader, writer)
             except asyncio.CancelledError:
                 # `_stop` cancelled this task. Python 3.11's streams would report a cancelled task as a bug.
                 if not self._stopping:
@@ -124,7 +124,7 @@ class FaultProxies:
         chosen: int = server.sockets[0].getsockname()[1]
         return chosen
 
-    async def _carry(
+    async def _forward(
         self, pair: Pair, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         """Forward one connection, until either side closes it or a fault cuts it."""

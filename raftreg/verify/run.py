@@ -130,17 +130,17 @@ async def _why_absent(world: SharedRun, target: VerifyTarget, node: str, may_be_
     """Return why the node is down, or "" once it is ready."""
     address, clock = world.nodes[node], world.clock
     began = clock.now()
-    connection, is_there, message = world.connect(node, PATIENT_S), not may_be_absent, ""
+    connection, is_present, message = world.connect(node, PATIENT_S), not may_be_absent, ""
     try:
         while clock.now() < began + START_TIMEOUT_S:
             try:
                 response = await connection.request("GET", PROBE)
             except NotSent as error:
                 message = error.why
-                if not is_there and clock.now() > began + ABSENT_S:
+                if not is_present and clock.now() > began + ABSENT_S:
                     return f"{NOBODY if message == REFUSED else UNREACHED} {address.url} ({message})"
             except NoResponse as error:
-                is_there, message = True, str(error)
+                is_present, message = True, str(error)
             else:
                 if response.status in (200, 404):
                     return ""
@@ -148,7 +148,7 @@ async def _why_absent(world: SharedRun, target: VerifyTarget, node: str, may_be_
                     raise CannotVerify(
                         f"{address.url} rejected the request: {response.text[:200]}; {TOKEN_NEEDED}"
                     )
-                is_there, message = True, f"it returns {response.status}: {response.text[:200]}"
+                is_present, message = True, f"it returns {response.status}: {response.text[:200]}"
             if dead := target.deaths():
                 raise CannotVerify(dead[0])
             await asyncio.sleep(READY_POLL_S)
@@ -279,9 +279,9 @@ class _Driver:
         self._fault = ""
 
     async def run(self) -> None:
-        async with aclosing(_SetupClient(self._world, self._rng.stream("patient"))) as patient:
+        async with aclosing(_SetupClient(self._world, self._rng.stream("patient"))) as setup_client:
             for workload in self._run.workloads:
-                await workload.prepare(patient.caller)
+                await workload.prepare(setup_client.caller)
             await self._monitor.look()
             monitoring = asyncio.create_task(self._monitor.run())
             try:
@@ -289,7 +289,9 @@ class _Driver:
                 await self._recover()
             except asyncio.CancelledError:
                 if self._options.urls and not self._options.keep:
-                    await asyncio.wait([asyncio.create_task(self._clean(patient.caller))], timeout=PATIENT_S)
+                    await asyncio.wait(
+                        [asyncio.create_task(self._clean_up(setup_client.caller))], timeout=PATIENT_S
+                    )
                 raise
             finally:
                 monitoring.cancel()
@@ -297,14 +299,14 @@ class _Driver:
                     await monitoring
             self._report(RunProgress("final reads", calls=len(self._record.calls)))
             for workload in self._ready():
-                await workload.finish(patient.caller)
+                await workload.finish(setup_client.caller)
             self._report(RunProgress("comparing the nodes", calls=len(self._record.calls)))
             copies = [path for workload in self._ready() for path in workload.copies()]
             if self._world.is_raftreg and not self._options.urls:
                 copies.append(DIGEST)  # The digest never settles in a cluster that has other clients.
-            await compare(self._world, patient.caller, copies, self._options.settle_s)
+            await compare(self._world, setup_client.caller, copies, self._options.settle_s)
             if self._options.urls and not self._options.keep:
-                await self._clean(patient.caller)
+                await self._clean_up(setup_client.caller)
 
     def _ready(self) -> list[Workload]:
         return [workload for workload in self._run.workloads if not workload.missing]
@@ -325,26 +327,26 @@ class _Driver:
             if isinstance(workload, Registers) and self._options.stale_rate
             for node in self._world.nodes
         ]
-        disturbing = asyncio.create_task(nemesis.run())
+        nemesis_task = asyncio.create_task(nemesis.run())
         try:
             until = self._record.began_s + self._options.seconds
             while (now := self._clock.now()) < until:
                 self._progress(1 - (until - now) / self._options.seconds)
                 await asyncio.sleep(min(PROGRESS_S, until - now))
-                for task in (*clients, disturbing, monitoring):
+                for task in (*clients, nemesis_task, monitoring):
                     if task.done():
                         task.result()  # These tasks only end early with an error.
             nemesis.end()
-            await disturbing
+            await nemesis_task
             self._run.left_out = nemesis.left_out
             self._is_over = True
             # Let requests finish: a checker cannot explain a write that is missing from the history.
             await asyncio.gather(*clients)
             self._record.ended_s = self._clock.now()
         finally:
-            for task in (*clients, disturbing):
+            for task in (*clients, nemesis_task):
                 task.cancel()
-            await asyncio.gather(*clients, disturbing, return_exceptions=True)
+            await asyncio.gather(*clients, nemesis_task, return_exceptions=True)
             if self._options.urls and self._fault:
                 # After Ctrl-C, no node of an existing cluster may stay paused or partitioned.
                 await stage.heal()
@@ -396,7 +398,7 @@ class _Driver:
         finally:
             connection.close()
 
-    async def _clean(self, caller: RecordingClient) -> None:
+    async def _clean_up(self, caller: RecordingClient) -> None:
         """Delete what the run wrote to an existing cluster."""
         self._report(RunProgress("cleaning up", calls=len(self._record.calls)))
         for workload in self._ready():
@@ -415,8 +417,8 @@ class _SetupClient:
     """A client with a long timeout, for setup, final reads and cleanup."""
 
     def __init__(self, world: SharedRun, rng: Stream) -> None:
-        patient = replace(world, record=RunRecord(), timeout_s=PATIENT_S)
-        self.caller = RecordingClient(patient, "last reads", rng)
+        setup_world = replace(world, record=RunRecord(), timeout_s=PATIENT_S)
+        self.caller = RecordingClient(setup_world, "last reads", rng)
 
     async def aclose(self) -> None:
         self.caller.close()
@@ -439,10 +441,10 @@ def run_checks(run: Run, tell: Callable[[str], None]) -> list[Verdict]:
             [empty(verdict.check, workload.missing) for verdict in found] if workload.missing else found
         )
         if isinstance(workload, Registers):
-            verdicts.append(_monotonic(workload.sightings))
+            verdicts.append(_monotonic_verdict(workload.sightings))
     if len(run.nodes) > 1:
         verdicts.append(convergence_verdict(run.record))
-    verdicts.append(_recovery(run))
+    verdicts.append(_recovery_verdict(run))
     if not run.options.urls:
         verdicts.append(_crash_verdict(run))
     return verdicts
@@ -456,7 +458,7 @@ def staleness(run: Run) -> Staleness | None:
     return None
 
 
-def _monotonic(sightings: list[ObservedRead]) -> Verdict:
+def _monotonic_verdict(sightings: list[ObservedRead]) -> Verdict:
     if not sightings:
         return empty(MONOTONIC, "no read completed")
     faults = monotonic.check(sightings)
@@ -470,21 +472,21 @@ def _monotonic(sightings: list[ObservedRead]) -> Verdict:
     return failed(MONOTONIC, f"{len(faults)} times, first: {fault.later.key}: {fault.why}", proof)
 
 
-def _read_operation(client: int, sighting: ObservedRead) -> Operation:
-    result = f"index {sighting.index}: {sighting.value}"
+def _read_operation(client: int, read: ObservedRead) -> Operation:
+    result = f"index {read.index}: {read.value}"
     return Operation(
         client,
-        f"read at {sighting.node}",
-        sighting.key,
+        f"read at {read.node}",
+        read.key,
         None,
         result,
-        sighting.invoked_s,
-        sighting.returned_s,
+        read.invoked_s,
+        read.returned_s,
         True,
     )
 
 
-def _recovery(run: Run) -> Verdict:
+def _recovery_verdict(run: Run) -> Verdict:
     if run.recovered_s is None:
         return failed(
             RECOVERY, "some node served no write or consistent read within a minute of the last fault"

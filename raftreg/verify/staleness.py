@@ -28,8 +28,8 @@ class Staleness:
         marks = ", ".join(
             f"p{share:g} {self.quantile(share / 100) * 1000:.1f} ms" for share in (50, 90, 99, 99.9)
         )
-        most = self.ages_s[-1] * 1000
-        return f"{len(self.ages_s):,} reads, {fresh:.1%} up to date, age {marks}, max {most:.1f} ms"
+        maximum = self.ages_s[-1] * 1000
+        return f"{len(self.ages_s):,} reads, {fresh:.1%} up to date, age {marks}, max {maximum:.1f} ms"
 
 
 def measure(changes: Sequence[Operation], reads: Mapping[str, Sequence[Operation]]) -> Staleness:

@@ -48,7 +48,7 @@ HOLD_S_MAX: Final = 3.0
 SETTLE_S: Final = 0.25
 
 
-class _Move(MutableStruct):
+class _RouteChange(MutableStruct):
     """A pending route change of a listener, and when it takes effect."""
 
     host: ServiceRoutes
@@ -64,12 +64,12 @@ class ListenerWarming:
 
     def __init__(self) -> None:
         self._active: dict[str, ServiceRoutes] = {}
-        self._moves: dict[str, _Move] = {}
+        self._route_changes: dict[str, _RouteChange] = {}
 
     @property
     def due(self) -> float:
         """When `staged` has to be called again."""
-        return min((move.due for move in self._moves.values()), default=math.inf)
+        return min((move.due for move in self._route_changes.values()), default=math.inf)
 
     def staged(
         self,
@@ -84,21 +84,21 @@ class ListenerWarming:
             latest = resources.host(name)
             if latest is None:
                 continue
-            host, move = self._active.get(name, latest), self._moves.get(name)
+            host, move = self._active.get(name, latest), self._route_changes.get(name)
             # One change completes before the next begins, so frequent changes cannot postpone them all.
             if move is not None and now >= move.due:
                 host, move = move.host, None
             if move is None and latest.clusters <= host.clusters:
                 host = latest
             else:
-                move = moves[name] = move or _Move(latest, now + HOLD_S_MAX)
+                move = moves[name] = move or _RouteChange(latest, now + HOLD_S_MAX)
                 standby = move.host.clusters - host.clusters
                 if has_loaded(standby):
                     move.due = min(move.due, now + SETTLE_S)
                 replaced[name] = yield from resources.listener(name, host, standby)
             active[name] = host
             yield
-        self._active, self._moves = active, moves
+        self._active, self._route_changes = active, moves
         return Selection({**found.resources, **replaced}) if replaced else found
 
 
@@ -111,7 +111,7 @@ ORDER: Final[tuple[Kind, ...]] = ("clusters", "endpoints", "listeners", "routes"
 
 
 _VERSION: Final = b"\x0a"  # the tags of these two fields of a DiscoveryRequest
-_NONCE: Final = b"\x2a"
+_NONCE_TAG: Final = b"\x2a"
 
 
 class RequestedNames(NamedTuple):
@@ -145,7 +145,7 @@ class Subscription(MutableStruct):
         return (
             len(request) == len(self.asked.encoded) + 2 * size
             and request.startswith(_VERSION + nonce)
-            and request.endswith(_NONCE + nonce)
+            and request.endswith(_NONCE_TAG + nonce)
             and request[size:-size] == self.asked.encoded
         )
 
@@ -299,18 +299,18 @@ class _Gate:
 
     def __init__(self, access: AclResolver) -> None:
         self._access = access
-        self._until: dict[str, float] = {}
+        self._reject_until: dict[str, float] = {}
         self._hang_ups: dict[str, int] = {}
 
-    def send_away(self, host: str, *, was_served: bool) -> None:
+    def reject_host(self, host: str, *, was_served: bool) -> None:
         """Close the host's next connections: for a fixed time if the client was served, else a fixed number.
 
         Clients that were served reconnect soon and all at once; the others after a backoff of unknown length.
         """
-        if len(self._until) + len(self._hang_ups) >= _HOSTS_MAX:
-            self._until, self._hang_ups = {}, {}
+        if len(self._reject_until) + len(self._hang_ups) >= _HOSTS_MAX:
+            self._reject_until, self._hang_ups = {}, {}
         if was_served:
-            self._until[host] = asyncio.get_running_loop().time() + _REJECT_FOR_S
+            self._reject_until[host] = asyncio.get_running_loop().time() + _REJECT_FOR_S
         else:
             self._hang_ups[host] = min(self._hang_ups.get(host, 0) + 1, _HANG_UPS_MAX)
 
@@ -323,7 +323,7 @@ class _Gate:
         hang_ups = self._hang_ups.pop(host, 0)
         if hang_ups > 1:
             self._hang_ups[host] = hang_ups - 1
-        return not hang_ups and asyncio.get_running_loop().time() >= self._until.get(host, 0.0)
+        return not hang_ups and asyncio.get_running_loop().time() >= self._reject_until.get(host, 0.0)
 
 
 class _Client:
@@ -425,7 +425,7 @@ class AdsServer:
                 code = Status.INVALID_ARGUMENT if status == 400 else Status.PERMISSION_DENIED
                 raise GRPCError(code, str(error)) from None
             if not client.is_envoy:  # Envoy picks a node for each new stream by itself.
-                self._gate.send_away(stream.peer, was_served=bool(client.wanted.responses))
+                self._gate.reject_host(stream.peer, was_served=bool(client.wanted.responses))
             asyncio.get_running_loop().call_later(_HANG_UP_S, stream.transport.close)
             raise GRPCError(Status.UNAVAILABLE, str(error)) from None
 

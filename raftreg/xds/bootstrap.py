@@ -60,7 +60,7 @@ def sidecar(
     }
 
 
-_SENDS_TOKEN: Final[Sequence[Json]] = (
+_TOKEN_FILTERS: Final[Sequence[Json]] = (
     {
         "name": "envoy.filters.http.credential_injector",
         "typed_config": typed(
@@ -99,7 +99,7 @@ def _registry(
     protocol: Json = {"http2_protocol_options": pings} if by_grpc else {"http_protocol_options": {}}
     options = typed("upstreams.http.v3.HttpProtocolOptions", explicit_http_config=protocol)
     if has_token:
-        options["http_filters"] = _SENDS_TOKEN
+        options["http_filters"] = _TOKEN_FILTERS
     cluster["typed_extension_protocol_options"] = {envoy.HTTP2_OPTIONS: options}
     if not by_grpc:
         cluster["close_connections_on_host_health_failure"] = True

@@ -38,13 +38,13 @@ _POLL_S: Final = 1.0
 _LINGER_S: Final = 90.0
 _FAULTS_AT_ONCE: Final = 50
 _PAUSE_FACTOR: Final = 10.0  # pause after a rebuild, as a multiple of its duration
-_EACH_S: Final = 0.003  # pause per notified client, so that further changes are coalesced
+_CLIENT_PAUSE_S: Final = 0.003  # pause per notified client, so that further changes are coalesced
 _PAUSE_S_MAX: Final = 0.3
 _STREAMS_AT_ONCE: Final = 4  # streams woken per event loop iteration
 _VIEWS_MAX: Final = 64  # distinct permission sets whose resources are cached
 
 
-class _Held(MutableStruct):
+class _LongPolls(MutableStruct):
     """The REST long polls that wait for a response to differ from `version`."""
 
     version: str
@@ -57,7 +57,7 @@ class _View(MutableStruct):
 
     resources: Resources | None = None
     making: asyncio.Lock = field(default_factory=asyncio.Lock)
-    held: dict[ResourceRequest, _Held] = field(default_factory=dict)  # REST long polls
+    held: dict[ResourceRequest, _LongPolls] = field(default_factory=dict)  # REST long polls
     streams: dict[asyncio.Event, None] = field(default_factory=dict)  # set on any change
     following: asyncio.Task[None] | None = None
     polled_at: float = -math.inf  # when a REST client last began to wait
@@ -235,7 +235,7 @@ class Discovery:
             self._wake(view, wanted)
             held = None
         if held is None:
-            held = view.held[wanted] = _Held(version, asyncio.get_running_loop().create_future())
+            held = view.held[wanted] = _LongPolls(version, asyncio.get_running_loop().create_future())
         held.clients += 1
         try:
             await asyncio.wait((held.changed,), timeout=wait_s)
@@ -266,7 +266,7 @@ class Discovery:
                 previous = resources
                 if seen != (seen := _admission_state(registry)):
                     self._wake_all(view)
-                await asyncio.sleep(min(max(_PAUSE_FACTOR * took_s, woken * _EACH_S), _PAUSE_S_MAX))
+                await asyncio.sleep(min(max(_PAUSE_FACTOR * took_s, woken * _CLIENT_PAUSE_S), _PAUSE_S_MAX))
                 wait_s = max(0.0, min(_POLL_S, resources.until - clock.wall()))
                 after = ReadOptions("stale", index=resources.index, wait_s=wait_s)
                 await _next_change(view, registry, after)

@@ -19,7 +19,7 @@ from raftreg.xds.resources import rules_of, services_of
 from raftreg.xds.routing import Problem
 
 _LISTED_MAX: Final = 20
-_HIDDEN: Final = "the client's message needs operator:read"
+_REDACTED_TEXT: Final = "the client's message needs operator:read"
 
 
 async def diagnose(discovery: Discovery, registry: Registry, service: str = "") -> Json:
@@ -30,7 +30,7 @@ async def diagnose(discovery: Discovery, registry: Registry, service: str = "") 
     rows = (await registry.read(ServiceOverview((service,) if service else ()), ReadOptions("stale"))).value
     entries = registry.whole.local(ConfigList("")).value
     problems = dict.fromkeys(
-        (*await steps.run(_survey(rows, entries, service)), *_of_clients(discovery, registry))
+        (*await steps.run(_find_problems(rows, entries, service)), *_client_problems(discovery, registry))
     )
     skipped = (
         {"Service": one.service[:NAME_MAX], "Problem": visible_text(one, registry)}
@@ -40,7 +40,7 @@ async def diagnose(discovery: Discovery, registry: Registry, service: str = "") 
     # A client's message may quote any resource.
     is_operator = registry.may("operator", "read")
     rejected = (
-        {"Client": one.client, "Type": one.kind, "Message": one.message if is_operator else _HIDDEN}
+        {"Client": one.client, "Type": one.kind, "Message": one.message if is_operator else _REDACTED_TEXT}
         for one in discovery.rejections.current()
         if not service or _concerns(one, service.lower())
     )
@@ -54,7 +54,7 @@ def visible_text(problem: Problem, registry: Registry) -> str:
     return "conflicts with the config entry of a service that this token may not read"
 
 
-def _survey(
+def _find_problems(
     rows: Sequence[ServiceRow], entries: Sequence[ConfigEntry], service: str
 ) -> steps.Steps[list[Problem]]:
     """Find the problems without encoding anything, so that a node reports them before a client connects."""
@@ -81,12 +81,12 @@ def _concerns(rejection: Rejection, service: str) -> bool:
     return any(f"\n{cluster_name(service).lower()}{end}" in names for end in "\n/:")
 
 
-def _of_clients(discovery: Discovery, registry: Registry) -> dict[Problem, None]:
+def _client_problems(discovery: Discovery, registry: Registry) -> dict[Problem, None]:
     return dict.fromkeys(discovery.problems(registry.whole.local(TrafficChange()).index))
 
 
 def add_metrics(metrics: Metrics, discovery: Discovery, registry: Registry) -> None:
     text = "Instances and parts of config entries that the xDS clients of this node do not get."
-    metrics.add_gauge("xds_skipped", text, lambda: len(_of_clients(discovery, registry)))
+    metrics.add_gauge("xds_skipped", text, lambda: len(_client_problems(discovery, registry)))
     text = "Updates that xDS clients have rejected (NACKs)."
     metrics.add_counter("xds_rejections", text, lambda: discovery.rejections.count)

@@ -22,13 +22,13 @@ Json = dict[str, object]
 Kind = Literal["clusters", "endpoints", "routes", "listeners"]
 
 _TYPE: Final = "@type"
-_TYPES: Final = "type.googleapis.com/envoy."
-_EXTENSIONS: Final = _TYPES + "extensions."
+_TYPE_URL_PREFIX: Final = "type.googleapis.com/envoy."
+_EXTENSIONS: Final = _TYPE_URL_PREFIX + "extensions."
 TYPE_URLS: Final[Mapping[Kind, str]] = {
-    "clusters": _TYPES + "config.cluster.v3.Cluster",
-    "endpoints": _TYPES + "config.endpoint.v3.ClusterLoadAssignment",
-    "routes": _TYPES + "config.route.v3.RouteConfiguration",
-    "listeners": _TYPES + "config.listener.v3.Listener",
+    "clusters": _TYPE_URL_PREFIX + "config.cluster.v3.Cluster",
+    "endpoints": _TYPE_URL_PREFIX + "config.endpoint.v3.ClusterLoadAssignment",
+    "routes": _TYPE_URL_PREFIX + "config.route.v3.RouteConfiguration",
+    "listeners": _TYPE_URL_PREFIX + "config.listener.v3.Listener",
 }
 HTTP2_OPTIONS: Final = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 ROUTES: Final = "services"  # name of the route configuration, and of the listener
@@ -42,11 +42,11 @@ CONNECT_TIMEOUT_S: Final = 1.0
 # Envoy polls again this long after a response. Requests are long polls, so this only limits retries on a dead node.
 _REFRESH_DELAY: Final = "0.05s"
 REQUEST_TIMEOUT: Final = "30s"
-_AT_ONCE_MAX: Final = 65_536  # circuit breaker limit for requests, connections and retries per service
+_CONCURRENCY_MAX: Final = 65_536  # circuit breaker limit for requests, connections and retries per service
 # retry conditions under which the instance never saw the request
-_REFUSED: Final = "connect-failure,refused-stream"
+_CONNECT_FAILURES: Final = "connect-failure,refused-stream"
 _TRIES: Final = 3
-_GONE: Final = "unavailable"  # the gRPC status when a server is gone, even in the middle of a call
+_UNAVAILABLE: Final = "unavailable"  # the gRPC status when a server is gone, even in the middle of a call
 _GRPC_RETRIES_MAX: Final = 4  # gRPC makes at most five attempts
 _HOST_NAME: Final = lazy_pattern(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,253}")
 _RESERVED: Final = frozenset("%/:")  # the escape character, and the separators of subsets and xdstp: URIs
@@ -194,7 +194,7 @@ POLICIES: Final = HASH_POLICIES | {"least_request", "round_robin", "random"}
 def cluster(name: str, source: Source, named: Json | None, options: ClusterOptions) -> Json:
     """Return a service's Cluster: STRICT_DNS with the load assignment `named` if that is given, else EDS."""
     limits = dict.fromkeys(
-        ("max_connections", "max_pending_requests", "max_requests", "max_retries"), _AT_ONCE_MAX
+        ("max_connections", "max_pending_requests", "max_requests", "max_retries"), _CONCURRENCY_MAX
     )
     found: Json = {
         "name": name,
@@ -261,8 +261,8 @@ def _retries(on: str, times: int = _TRIES) -> Json:
 
 
 _IS_READ: Final[Json] = {"name": ":method", "string_match": {"safe_regex": {"regex": "GET|HEAD"}}}
-_RETRIED_READS: Final = _retries(f"{_REFUSED},reset")
-_RETRIED_WRITES: Final = _retries(_REFUSED)
+_RETRIED_READS: Final = _retries(f"{_CONNECT_FAILURES},reset")
+_RETRIED_WRITES: Final = _retries(_CONNECT_FAILURES)
 
 
 def routes_of(action: Action) -> Iterator[Json]:
@@ -270,8 +270,12 @@ def routes_of(action: Action) -> Iterator[Json]:
     to, edits = _destination(action), fields_of(action.edits)
     if action.retries is not None:
         times, connect_failure, statuses, conditions = action.retries
-        on = [_REFUSED] * connect_failure + ["retriable-status-codes"] * bool(statuses) + list(conditions)
-        retries = _retries(",".join(on) or _REFUSED, times)
+        on = (
+            [_CONNECT_FAILURES] * connect_failure
+            + ["retriable-status-codes"] * bool(statuses)
+            + list(conditions)
+        )
+        retries = _retries(",".join(on) or _CONNECT_FAILURES, times)
         if statuses:
             retries["retriable_status_codes"] = statuses
         yield {"match": action.match, "route": to | {"retry_policy": retries}, **edits}
@@ -374,19 +378,19 @@ def grpc_routes_of(action: Action) -> Iterator[Json]:
     if action.hashed:
         to["hash_policy"] = action.hashed
     times = _TRIES if action.retries is None else min(action.retries.times, _GRPC_RETRIES_MAX)
-    on = _GONE if action.retries is None else _grpc_conditions(action.retries)
-    retried = reads_of(match) if action.retries is None else match if on else None
-    if retried is not None:
-        yield {"match": retried, "route": to | {"retry_policy": {"retry_on": on, "num_retries": times}}}
-    if retried != match:
+    on = _UNAVAILABLE if action.retries is None else _grpc_conditions(action.retries)
+    retry_match = reads_of(match) if action.retries is None else match if on else None
+    if retry_match is not None:
+        yield {"match": retry_match, "route": to | {"retry_policy": {"retry_on": on, "num_retries": times}}}
+    if retry_match != match:
         yield {"match": match, "route": to}
 
 
 def _grpc_conditions(retries: Retries) -> str:
     """Return the status codes on which gRPC retries (gRFC A44)."""
-    on = {_GONE if one in UNAVAILABLE_RETRY_ON else one for one in retries.conditions}
+    on = {_UNAVAILABLE if one in UNAVAILABLE_RETRY_ON else one for one in retries.conditions}
     if retries.connect_failure or retries.statuses or not on:
-        on.add(_GONE)
+        on.add(_UNAVAILABLE)
     return ",".join(one for one in GRPC_RETRY_ON if one in on)
 
 

@@ -13,7 +13,9 @@ _READ: Final = f"({'|'.join(_VERBS)}){_NAME_TAIL}"
 _ANY_METHOD: Final = lazy_pattern(r"(.*/)(?:\.|\[\^/\]|\\w)[*+]")
 # A wildcard after the verb needs two slashes before it, or the verb could be the start of the service name.
 _READ_METHOD: Final = lazy_pattern(rf".*/{_READ}|/[^?*{{].*/{_READ}\.[*+]")
-_INERT: Final = lazy_pattern(r"\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*\]")  # escapes and character classes
+_ESCAPE_OR_CLASS: Final = lazy_pattern(
+    r"\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*\]"
+)  # escapes and character classes
 
 
 def for_grpc(match: Match) -> Match | None:
@@ -87,7 +89,7 @@ def _reads_within(regex: str) -> str | None:
 def _has_alternatives(regex: str) -> bool:
     """Return whether there is a | outside of all groups."""
     depth = 0
-    for character in _INERT.sub("", regex):
+    for character in _ESCAPE_OR_CLASS.sub("", regex):
         depth += (character == "(") - (character == ")")
         if character == "|" and depth <= 0:
             return True

@@ -45,7 +45,7 @@ class Selection:
         self.resources = resources
         self._is_variant = is_variant
         self._deltas: WeakKeyDictionary[Selection, tuple[Collection[str], bytes]] = WeakKeyDictionary()
-        self._without: dict[tuple[str, ...], Selection] = {}
+        self._variants: dict[tuple[str, ...], Selection] = {}
 
     @cached_property
     def whole(self) -> bytes:
@@ -64,16 +64,16 @@ class Selection:
         key = tuple(name for name in names if name in self.resources)
         if not key:
             return self
-        found = self._without.get(key)
+        found = self._variants.get(key)
         if found is None:
             left = dict(self.resources)
             for name in key:
                 left.pop(name, None)
             found = Selection(left, is_variant=True)
-            if len(self._without) >= _VARIANTS_MAX:
-                self._without.clear()
+            if len(self._variants) >= _VARIANTS_MAX:
+                self._variants.clear()
             if not self._is_variant:
-                self._without[key] = found
+                self._variants[key] = found
         return found
 
 
@@ -185,9 +185,9 @@ class Resources:
         self.encoded = encoded
         self.problems: Collection[Problem] = ()
         self.hosts: Mapping[str, ServiceRoutes] = {}
-        # Cached JSON responses with their versions: for all resources of a type, and (`_named`) by name.
+        # Cached JSON responses with their versions: for all resources of a type, and (`_cache_by_name`) by name.
         self.answers: dict[ResourceRequest, tuple[str, bytes]] = {}
-        self._named: dict[Kind, SizedCache[ResourceRequest, tuple[str, bytes]]] = {
+        self._cache_by_name: dict[Kind, SizedCache[ResourceRequest, tuple[str, bytes]]] = {
             kind: SizedCache(_CACHED_BYTES_MAX) for kind in envoy.TYPE_URLS
         }
         # The next five fields are inputs for the next `make`.
@@ -195,8 +195,8 @@ class Resources:
         self.services: Services = {}
         self.pieces: dict[str, tuple[object, clusters.Encoded]] = {}  # by cluster, with its inputs
         self.draining: dict[Target, tuple[Rules, float]] = {}  # deleted subsets: their rules and expiry time
-        self.grown_at = 0.0  # when a cluster was last added
-        self._form = traffic.form
+        self.cluster_added_at = 0.0  # when a cluster was last added
+        self._encoding = traffic.form
         # Weak, so that a selection lives only while a client refers to it.
         self._selections: WeakValueDictionary[ResourceRequest, Selection] = WeakValueDictionary()
         self._previous_selections: WeakValueDictionary[ResourceRequest, Selection] = self._selections
@@ -214,7 +214,7 @@ class Resources:
             for resource_request, cached in former.answers.items()
             if resource_request.kind in same
         }
-        self._named |= {kind: former._named[kind] for kind in same}
+        self._cache_by_name |= {kind: former._cache_by_name[kind] for kind in same}
         self._previous_selections = former._selections
         for request, cached in former._selections.items():
             if request.kind in same:
@@ -240,13 +240,15 @@ class Resources:
         )
         if kind != "listeners":
             resource_request = ResourceRequest(kind, () if is_all else names)
-        found = self.answers.get(resource_request) if is_all else self._named[kind].get(resource_request)
+        found = (
+            self.answers.get(resource_request) if is_all else self._cache_by_name[kind].get(resource_request)
+        )
         if found is None:
             found = yield from _response(kind, (yield from self._choose(resource_request)).values())
             if is_all:
                 self.answers[resource_request] = found
             else:
-                self._named[kind].put(resource_request, found, len(found[1]) + size_of(names))
+                self._cache_by_name[kind].put(resource_request, found, len(found[1]) + size_of(names))
         return found
 
     def select(self, wanted: ResourceRequest) -> Selection:
@@ -278,7 +280,7 @@ class Resources:
             for name in islice(
                 (name for name in resource_request.names if name not in encoded), _UNKNOWN_MAX
             ):
-                found[name] = self._form.resource("endpoints", envoy.assignment(name, {}, ""))
+                found[name] = self._encoding.resource("endpoints", envoy.assignment(name, {}, ""))
                 yield
         return found
 
@@ -288,10 +290,10 @@ class Resources:
         for name in resource_request.names:
             if host := self.host(name):
                 found[name] = yield from self.listener(name, host)
-        is_named = envoy.ROUTES in resource_request.names and not found and self._form.source != "grpc"
+        is_named = envoy.ROUTES in resource_request.names and not found and self._encoding.source != "grpc"
         if not resource_request.names or WILDCARD in resource_request.names or is_named:
-            sidecar = envoy.listener(resource_request.listen, self._form.source)
-            found[envoy.ROUTES] = self._form.resource("listeners", sidecar)
+            sidecar = envoy.listener(resource_request.listen, self._encoding.source)
+            found[envoy.ROUTES] = self._encoding.resource("listeners", sidecar)
         return found
 
     def host(self, target: str) -> ServiceRoutes | None:
@@ -300,7 +302,7 @@ class Resources:
 
     def listener(self, name: str, host: ServiceRoutes, standby: Collection[str] = ()) -> Steps[bytes]:
         """Encode the listener of a gRPC client. The client also loads the `standby` clusters, without using them."""
-        form = self._form
+        form = self._encoding
         parts = [host.encoded if form.source == "grpc" else (yield from _grpc_routes(form, host.actions))]
         yield
         for batch in batches(sorted(standby), SPLITS_MAX):
@@ -353,10 +355,12 @@ def make(traffic: Traffic, former: Resources | None = None) -> Generator[None, N
     yield from _make_clusters(traffic, routing.rules, made, before)
     made.problems = [*made.problems, *map(clusters.unroutable, skipped)]
     yield
-    made.grown_at = before.grown_at if made.pieces.keys() <= before.pieces.keys() else traffic.now
+    made.cluster_added_at = (
+        before.cluster_added_at if made.pieces.keys() <= before.pieces.keys() else traffic.now
+    )
     # Only config entries can move requests from a working cluster to a new one.
     is_rerouted = routing.entries != (before.routing.entries if before.routing else ())
-    made.routes_at = made.grown_at + WARM_UP_S if is_rerouted else before.routes_at
+    made.routes_at = made.cluster_added_at + WARM_UP_S if is_rerouted else before.routes_at
     if former is not None:
         made.follows(former)
     return made
@@ -478,6 +482,6 @@ def _hosts(names: Sequence[str], domains: Sequence[str]) -> Iterator[tuple[str, 
     taken = {name.lower() for name in names}
     for name in names:
         plain = name.lower()
-        longer = dict.fromkeys(f"{plain}.service.{domain.lower()}" for domain in domains)
-        yield name, (plain, *(host for host in longer if host not in taken)) if _HOST.fullmatch(plain) else ()
-        taken.update(longer)
+        fqdns = dict.fromkeys(f"{plain}.service.{domain.lower()}" for domain in domains)
+        yield name, (plain, *(host for host in fqdns if host not in taken)) if _HOST.fullmatch(plain) else ()
+        taken.update(fqdns)

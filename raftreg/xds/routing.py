@@ -30,8 +30,8 @@ Body = Mapping[str, Any]
 Services = Mapping[str, Sequence[Instance]]
 Remote = Callable[[str, str], Sequence[Instance]]  # takes another datacenter and a service
 ROUTING: Final = ("service-router", "service-splitter", "service-resolver")
-_ALL: Final[Json] = {"prefix": "/"}
-_WHOLE: Final = 1_000_000  # total weight of a splitter
+_MATCH_ALL: Final[Json] = {"prefix": "/"}
+_TOTAL_WEIGHT: Final = 1_000_000  # total weight of a splitter
 _HTTP2: Final = frozenset({"http2", "grpc"})
 _EDITS_SIZE_MAX: Final = 32 * 1024  # of a splitter, including nested ones
 _EDIT_SIZE: Final = 100  # size overhead per header change
@@ -110,7 +110,7 @@ class Rules:
         self._defined_names = frozenset(name for _, name in self._bodies)
         self._routed = dict.fromkeys(name for kind, name in self._bodies if kind in ROUTING)
         shared = self._bodies.get(("proxy-defaults", "global"), {}).get("Config") or {}
-        self._usual = ClusterOptions(str(shared.get("protocol", "")).lower() in _HTTP2)
+        self._default_options = ClusterOptions(str(shared.get("protocol", "")).lower() in _HTTP2)
         self._splits: dict[str, _Split] = {}
         self.targets: dict[Target, None] = {}  # those that entries define or route to
         self.problems: dict[Problem, None] = {}
@@ -129,11 +129,11 @@ class Rules:
     def options(self, service: str) -> ClusterOptions:
         """Return the connection and load balancing options of a service."""
         if service.lower() not in self._defined_names:
-            return self._usual
+            return self._default_options
         protocol = self._body("defaults", service).get("Protocol")
         resolver = self._body("resolver", service)
         return ClusterOptions(
-            protocol.lower() in _HTTP2 if protocol else self._usual.speaks_http2,
+            protocol.lower() in _HTTP2 if protocol else self._default_options.speaks_http2,
             _seconds(resolver.get("ConnectTimeout", "")),
             str((resolver.get("LoadBalancer") or {}).get("Policy", "")),
         )
@@ -302,12 +302,14 @@ class Rules:
     def _destination(self, owner: str, service: str, subset: str = "") -> Steps[Action]:
         split = yield from self._split(owner, service, subset)
         self.targets |= dict.fromkeys(target for target, _ in split.shares)
-        shares = {key: weight for key, share in split.shares.items() if (weight := round(share * _WHOLE))}
+        shares = {
+            key: weight for key, share in split.shares.items() if (weight := round(share * _TOTAL_WEIGHT))
+        }
         edits = tuple(edits for _, edits in shares)
         # A route has one timeout. Unless the service has its own, it is the longest that a destination needs.
         timeouts = [self._timeout(name) for name in {target.service for target, _ in shares}]
         return Action(
-            _ALL,
+            _MATCH_ALL,
             tuple((str(target), share) for (target, _), share in shares.items()),
             self._timeout(service) or (max(timeouts) if all(timeouts) else 0.0),
             hashed=self._hash_policies(service),
@@ -324,7 +326,7 @@ class Rules:
     def compile(self, service: str) -> Steps[list[Action]]:
         """Like `actions`, in steps."""
         if service.lower() not in self._routed:
-            return [Action(_ALL, ((cluster_name(service), _WHOLE),))]
+            return [Action(_MATCH_ALL, ((cluster_name(service), _TOTAL_WEIGHT),))]
         yield from self._visit_resolver(service)
         found: list[Action] = []
         destinations = size = 0

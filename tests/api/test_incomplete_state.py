@@ -24,7 +24,7 @@ FOLLOWED = [("POST", "/v3/discovery:clusters"), ("GET", "/v1/raftreg/targets"), 
 
 @pytest.fixture(autouse=True)
 def short_attempts(monkeypatch):
-    monkeypatch.setattr(reads, "_ATTEMPT_S", 0.1)
+    monkeypatch.setattr(reads, "_CATCH_UP_WAIT_S", 0.1)
 
 
 class Follower:

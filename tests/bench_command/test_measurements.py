@@ -144,7 +144,7 @@ def test_the_fault_hits_a_leader_that_changed_during_the_warm_up():
     """On a busy machine, leadership can move between the start of a round and its fault."""
 
     async def run():
-        asyncio.get_running_loop().call_later(election.BEFORE_S / 2, setattr, cluster, "leader", "n3")
+        asyncio.get_running_loop().call_later(election.BEFORE_FAULT_S / 2, setattr, cluster, "leader", "n3")
         return await election.failover(cluster, "pause")
 
     cluster = Scripted()

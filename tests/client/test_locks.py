@@ -139,9 +139,9 @@ def test_a_lock_that_is_not_renewed_in_time_is_lost(node):
     async def run():
         async with AsyncClient(node.address) as registry, registry.lock("lock/late") as lock:
             lock._valid_until = lock._clock.now() + 0.1
-            lock._renewing.cancel()
+            lock._renew_task.cancel()
             lock._requests._token = lambda: "unknown"
-            lock._renewing = asyncio.create_task(lock._renew())
+            lock._renew_task = asyncio.create_task(lock._renew())
             await asyncio.sleep(20)
 
     with pytest.raises(LockLost):

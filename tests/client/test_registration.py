@@ -56,7 +56,7 @@ def test_registration_waits_until_the_port_listens(node, monkeypatch, caplog):
                     await asyncio.sleep(0.01)
         return before
 
-    monkeypatch.setattr(registration, "_STARTS_S", 0.1)
+    monkeypatch.setattr(registration, "_STARTUP_WAIT_S", 0.1)
     assert 0 == asyncio.run(run())
     assert 1 == caplog.text.count("late is not registered yet: nothing listens on its port")
 

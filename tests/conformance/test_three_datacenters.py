@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftreg.datacenters.link import EQUALLY_NEAR_S
+from raftreg.datacenters.link import RTT_TOLERANCE_S
 from tests.conformance.corpus import load
 from tests.conformance.replay import Replay, Target
 from tests.datacenters.processes import flag, link_states, linked_nodes
@@ -17,7 +17,7 @@ def has_equal_distances(node):
     links = node.get("/v1/raftreg/datacenters").json() if node.is_ready() else []
     if not links or any(link["Error"] or link["State"] != "up" for link in links):
         return False
-    is_near = all(link["RoundTripMs"] < EQUALLY_NEAR_S * 1000 for link in links)
+    is_near = all(link["RoundTripMs"] < RTT_TOLERANCE_S * 1000 for link in links)
     if not is_near:
         node.kill()
         node.start()

@@ -356,7 +356,7 @@ def test_feature_level_5_serves_only_tls(tmp_path: Path) -> None:
         node = RaftNode(settings, machine, SystemClock(), lambda error: None)
         await node.start()
         await node.stop()
-        return node.cluster_keys.plain_served
+        return node.cluster_keys.allows_plaintext
 
     async def scenario() -> None:
         assert [True, False, False] == [await serves_plain("a", bytes(32), level) for level in (4, 5, 1)]

@@ -138,8 +138,8 @@ class Observer:
 @pytest.mark.parametrize("rights", [None, LIMITED], ids=["all", "limited"])
 @pytest.mark.parametrize("partial", [True, False], ids=["partial", "older receiver"])
 def test_copy_converges_wherever_the_stream_is_cut(monkeypatch, rights, partial):
-    monkeypatch.setattr("raftreg.datacenters.export._CHANGES_AT_ONCE", 5)
-    monkeypatch.setattr("raftreg.datacenters.export._BYTES_AT_ONCE", 1500)
+    monkeypatch.setattr("raftreg.datacenters.export._CHANGES_BATCH", 5)
+    monkeypatch.setattr("raftreg.datacenters.export._FRAME_BYTES", 1500)
     monkeypatch.setattr("raftreg.datacenters.export.UNITS_MAX", 2)
     for seed in range(40):
         chance, origin, observer = random.Random(seed), Origin(partial), Observer()
@@ -232,7 +232,7 @@ def test_a_copy_has_no_index_by_id():
     origin, copy = Origin(), new_copy()
     origin.apply(registration("web"))
     origin.send(copy)
-    assert [bool(one.state.catalog.service_places.of("web")) for one in (origin, copy)] == [True, False]
+    assert [bool(one.state.catalog.service_nodes.of("web")) for one in (origin, copy)] == [True, False]
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from raftreg.eureka import reads
-from raftreg.eureka.mirror import DELTA_S
+from raftreg.eureka.mirror import DELTA_RETENTION_S
 from raftreg.http.large_json import ConcatenatedBody
 from raftreg.model import Check, Node, Service
 from raftreg.state.commands import Deregister, KVSet, Register, Rehome
@@ -18,13 +18,13 @@ async def test_the_delta_has_each_recent_change_once():
     async with serving() as server:
         for name in "abcd":
             await server.register("shop", name, hostName="vm")
-        await server.wait_s(DELTA_S + 1)
+        await server.wait_s(DELTA_RETENTION_S + 1)
         assert ("UP_4_", {}) == await server.fetch("apps/delta")
         await server.register("shop", "a", status="DOWN")
         await server.register("shop", "a")
         await server.call("DELETE", "/eureka/apps/SHOP/b")
         await server.expire("shop/c")
-        await server.wait_s(DELTA_S)
+        await server.wait_s(DELTA_RETENTION_S)
         assert {"SHOP/a": "MODIFIED", "SHOP/b": "DELETED", "SHOP/c": "MODIFIED"} == await server.delta()
         code, listed = await server.fetch("apps/delta")
         assert ("DOWN_1_UP_2_", "vm") == (code, listed["SHOP/b"]["hostName"])
@@ -37,7 +37,7 @@ async def test_time_without_a_leader_does_not_count():
         await server.register()
         await server.wait_s(10)
         server.cluster.elect(None)
-        for _ in range(2 * DELTA_S):
+        for _ in range(2 * DELTA_RETENTION_S):
             server.mirror.tick()
         server.cluster.elect("leader")
         assert {"SHOP/a": "MODIFIED"} == await server.delta()
@@ -67,7 +67,7 @@ async def test_a_node_that_missed_changes_sends_all_instances():
     async with serving() as server:
         for name in "ab":
             await server.register("shop", name)
-        await server.wait_s(DELTA_S + 1)
+        await server.wait_s(DELTA_RETENTION_S + 1)
         await server.call("DELETE", "/eureka/apps/SHOP/b")
         server.registry.recent.begin(server.registry.state.index)
         assert {"SHOP/a": "MODIFIED", "SHOP/b": "DELETED"} == await server.delta()
@@ -132,7 +132,7 @@ async def test_a_client_that_applies_deltas_has_the_full_list(seed):
                     del copy[key]
             counts = sorted(Counter(one["status"] for one in copy.values()).items())
             assert code == "".join(f"{status}_{count}_" for status, count in counts)
-            await server.wait_s(DELTA_S + 1)
+            await server.wait_s(DELTA_RETENTION_S + 1)
             following = server.mirror, server.answer
             server.serve()
             assert (code, copy) == await server.fetch()
@@ -140,7 +140,7 @@ async def test_a_client_that_applies_deltas_has_the_full_list(seed):
 
 
 async def test_fetches_that_arrive_while_a_large_list_is_encoded_share_the_next_one(monkeypatch):
-    monkeypatch.setattr(reads, "_SMALL_MAX", 0)
+    monkeypatch.setattr(reads, "_SMALL_LIST_MAX", 0)
     may_encode, bodies, complete = asyncio.Event(), [], ConcatenatedBody.complete
 
     async def slowly(body, *arguments, **options):

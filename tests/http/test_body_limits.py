@@ -19,7 +19,7 @@ async def another(client: Client) -> Client:
 
 def test_a_trickling_body_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
     """No single pause is too long."""
-    monkeypatch.setattr(body_limits, "BODY_S", 0.2)
+    monkeypatch.setattr(body_limits, "BODY_TIMEOUT_S", 0.2)
 
     async def scenario(client: Client) -> None:
         client.send(put("/v1/kv/a", b"x" * 1000)[:-1000])

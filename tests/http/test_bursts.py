@@ -86,7 +86,7 @@ async def test_dns_queries_on_many_connections_are_answered_in_batches(monkeypat
     ids=["long target", "metrics"],
 )
 async def test_expensive_http_requests_are_handled_one_by_one(monkeypatch, target, owner, name):
-    monkeypatch.setattr("raftreg.runtime.event_loop._REQUESTS_S", 60.0)
+    monkeypatch.setattr("raftreg.runtime.event_loop._ADMIT_BUDGET_S", 60.0)
     with ExitStack() as stack, counted(monkeypatch, owner, name) as calls:
         async with nacos_node() as node:
             await connect(stack, node.server.http_port, 10, get(target))

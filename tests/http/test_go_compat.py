@@ -32,7 +32,9 @@ def test_the_result_does_not_depend_on_the_chunks() -> None:
     renamed = data.replace(b"type: b\r\nUser-Agent: v", b"type-Repeated: b\r\nUser-Agent-Repeated: v")
     for size in range(1, len(data)):
         headers = RepeatedHeaders()
-        chunks = [headers.rename(data[at : at + size], may_begin=not at) for at in range(0, len(data), size)]
+        chunks = [
+            headers.rename(data[at : at + size], may_start_head=not at) for at in range(0, len(data), size)
+        ]
         assert renamed == b"".join(chunks), size
 
 

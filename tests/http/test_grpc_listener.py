@@ -91,20 +91,20 @@ async def test_an_unfinished_request_costs_its_size_until_its_connection_closes(
 
 async def test_connections_share_a_budget_and_stalled_requests_make_room(monkeypatch):
     monkeypatch.setattr(body_limits, "IN_FLIGHT_MAX", MIB)
-    monkeypatch.setattr("raftreg.http.budgets._UNFINISHED_S", 60.0)
+    monkeypatch.setattr("raftreg.http.budgets._UPLOAD_GRACE_S", 60.0)
     async with listening() as port:
         await port.raw(unfinished(MIB))
         await until(lambda: port.pending() > MIB)
         assert b"small" == await port.ask(b"small")
         with pytest.raises(GRPCError, match="too many large requests"):
             await port.ask(bytes(MIB // 2))
-        monkeypatch.setattr("raftreg.http.budgets._UNFINISHED_S", 0.0)
+        monkeypatch.setattr("raftreg.http.budgets._UPLOAD_GRACE_S", 0.0)
         assert MIB // 2 == len(await port.ask(bytes(MIB // 2)))
         await until(lambda: port.pending() == 0 == port.budgets.grpc_requests.used)
 
 
 async def test_a_call_without_its_message_and_then_its_connection_time_out(monkeypatch):
-    monkeypatch.setattr(body_limits, "BODY_S", 0.05)
+    monkeypatch.setattr(body_limits, "BODY_TIMEOUT_S", 0.05)
     async with listening() as port:
         client = await port.raw(h2.call(1, "/repeat"))
         await until(port.pending)
@@ -163,7 +163,7 @@ async def test_a_flood_of_frames_is_parsed_over_many_iterations():
 
 
 async def test_a_client_that_withholds_its_window_is_disconnected(monkeypatch):
-    monkeypatch.setattr(send_budget, "MEASURED_S", 0.05)
+    monkeypatch.setattr(send_budget, "SPEED_WINDOW_S", 0.05)
     async with listening() as port:
         port.budgets.responses.limit = MIB
         await port.raw(b"".join(h2.call(n, "/repeat") + h2.data(n, h2.prefix(0)) for n in (1, 3, 5)))

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.real_time
 async def test_burst_of_clients_is_served_over_several_loop_iterations(monkeypatch) -> None:
     """Otherwise heartbeats and writes would wait for all of them."""
     # Only the count limits an iteration here, however slow the machine is.
-    monkeypatch.setattr("raftreg.runtime.event_loop._REQUESTS_S", 60.0)
+    monkeypatch.setattr("raftreg.runtime.event_loop._ADMIT_BUDGET_S", 60.0)
     listener = await listening(EVERYTHING)
     wires = [await known(listener, USUAL[0]) for _ in range(REQUESTS * 2 + 1)]
     await turns()
@@ -43,7 +43,7 @@ def test_waiting_connections_are_accepted_together() -> None:
                 stack.enter_context(socket.create_connection(("127.0.0.1", listener.port)))
             for _ in range(16):
                 await asyncio.sleep(0)
-            assert 32 == len(listener._web.open)
+            assert 32 == len(listener._http_connections.open)
         await listener.stop(1.0)
 
     uvloop.run(main())

@@ -51,7 +51,7 @@ def test_a_large_response_waits_for_room(
 ) -> None:
     """A small one does not wait, and a client that never reads cannot keep the memory."""
     rows = Rows()
-    monkeypatch.setattr(send_budget, "MEASURED_S", 60.0)
+    monkeypatch.setattr(send_budget, "SPEED_WINDOW_S", 60.0)
 
     async def scenario(client: Client) -> None:
         second, third = await another(client), await another(client)
@@ -69,7 +69,7 @@ def test_a_large_response_waits_for_room(
         elif first == "disconnects":
             client.writer.transport.abort()
         else:
-            monkeypatch.setattr(send_budget, "MEASURED_S", 0.1)
+            monkeypatch.setattr(send_budget, "SPEED_WINDOW_S", 0.1)
         assert 4 * 16 == len(json.loads((await second.answer())[2]))
         second.writer.close()
         third.writer.close()
@@ -92,7 +92,7 @@ def test_a_response_that_would_exhaust_the_memory_is_rejected() -> None:
 @asynccontextmanager
 async def listening(answer, monkeypatch, **options):
     """Yield the budget of a listener, and a function that sends a request on a connection with a small buffer."""
-    monkeypatch.setattr(send_budget, "MEASURED_S", 0.2)
+    monkeypatch.setattr(send_budget, "SPEED_WINDOW_S", 0.2)
     shared = budgets.ClientBudgets()
     listener = Listener(answer, lambda path: (0, ""), "127.0.0.1", 0, budgets=shared, **options)
     async with AsyncExitStack() as stack:
@@ -183,11 +183,11 @@ async def test_streams_that_nobody_reads_are_disconnected(monkeypatch, clients):
 @pytest.mark.slow
 async def test_the_oldest_request_in_a_full_queue_is_rejected(monkeypatch):
     async with listening(Rows(), monkeypatch) as (budget, request):
-        monkeypatch.setattr(send_budget, "MEASURED_S", 60.0)
+        monkeypatch.setattr(send_budget, "SPEED_WINDOW_S", 60.0)
         await request("/20")
         await until(lambda: budget.used > budget.limit)
         responses = [asyncio.create_task((await request("/2")).answer()) for _ in range(18)]
         [first], _ = await asyncio.wait(responses, timeout=10, return_when=asyncio.FIRST_COMPLETED)
         assert 503 == first.result()[0]
-        monkeypatch.setattr(send_budget, "MEASURED_S", 0.5)
+        monkeypatch.setattr(send_budget, "SPEED_WINDOW_S", 0.5)
         assert 17 == [status for status, _, _ in await asyncio.gather(*responses)].count(200)

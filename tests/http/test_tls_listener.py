@@ -170,7 +170,7 @@ def test_clients_beyond_the_pending_handshakes_wait_and_are_served(tmp_path, mon
 
 def test_silent_connections_make_room_for_waiting_clients(tmp_path, monkeypatch):
     monkeypatch.setattr(tls_listener, "PENDING_TLS_MAX", 3)
-    monkeypatch.setattr(tls_listener, "BACKLOGGED_S", 0.0)
+    monkeypatch.setattr(tls_listener, "BACKLOG_WAIT_S", 0.0)
     monkeypatch.setattr(tls_listener, "HANDSHAKE_S", 60.0)
 
     async def scenario(ports):
@@ -213,12 +213,12 @@ def test_an_unread_response_is_counted_and_arrives_whole_before_the_close(run, t
 
 
 def test_a_closing_connection_does_not_wait_forever_for_its_client(tmp_path, monkeypatch):
-    monkeypatch.setattr(send_budget, "SENDING_S", 0.0)
+    monkeypatch.setattr(send_budget, "SEND_TIMEOUT_S", 0.0)
 
     async def scenario(ports):
         with await asyncio.to_thread(_request_large, ports) as client:
             await until(lambda: ports.budgets.responses.used)
-            for connection in ports._listener._web.open:
+            for connection in ports._listener._http_connections.open:
                 connection._close()
             await until(lambda: not ports.budgets.connections.used)
             with client.makefile("rb") as response:

@@ -143,7 +143,7 @@ async def test_instance_expires_when_its_token_loses_the_permission(monkeypatch)
 
 
 async def test_client_rate_applies_to_each_token_but_not_to_health_checks(monkeypatch):
-    monkeypatch.setattr("raftreg.nacos.requests._HOLD_S", 0)
+    monkeypatch.setattr("raftreg.nacos.requests._THROTTLE_S_MAX", 0)
     async with nacos_node(acl="deny", client_rate=0.001) as node:
         await node.api("GET", "acl/token/self")  # Wait until the management token exists.
         for token, code in ((MANAGEMENT, 0), (MANAGEMENT, 429), ("", 403), ("invented", 429)):

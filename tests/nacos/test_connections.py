@@ -65,7 +65,7 @@ async def test_silent_client_is_probed_and_then_deregistered(monkeypatch):
         assert 3 == len({(await client.push("ClientDetectionRequest"))["requestId"] for _ in range(3)})
         assert await node.checks("web")
         client.replies = False
-        monkeypatch.setattr("raftreg.nacos.server.REPLY_S", 0.05)
+        monkeypatch.setattr("raftreg.nacos.server.REPLY_TIMEOUT_S", 0.05)
         await asyncio.wait_for(client.reading, PATIENCE_S)
 
         async def is_gone():
@@ -137,7 +137,7 @@ async def test_stopping_node_resets_connections_and_leaves_their_instances():
 
 async def test_node_without_a_quorum_sends_its_clients_away(monkeypatch):
     monkeypatch.setattr("raftreg.nacos.server.TICK_S", 0.02)
-    monkeypatch.setattr("raftreg.nacos.server.RESET_S", 0.1)
+    monkeypatch.setattr("raftreg.nacos.server.RESET_TIMEOUT_S", 0.1)
     async with nacos_node() as node:
         client = await node.connect()
         await client.register("web", 1)

@@ -73,7 +73,7 @@ async def test_drained_instance_is_out_for_all_protocols_and_stays_out_after_a_r
 
 @pytest.mark.slow
 async def test_changes_end_with_a_deregistration_or_when_the_client_stays_away(monkeypatch):
-    monkeypatch.setattr("raftreg.nacos.overrides._REMEMBERED_S", 0.2)
+    monkeypatch.setattr("raftreg.nacos.overrides._OVERRIDE_TTL_S", 0.2)
 
     async def is_gone():
         return not await node.api("GET", "health/service/web")

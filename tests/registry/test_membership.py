@@ -78,7 +78,7 @@ async def test_add_and_promote_are_idempotent(
 
 
 def test_uncommitted_change_is_not_reported_as_done(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftreg.registry.membership._SETTLE_S", 0.05)
+    monkeypatch.setattr("raftreg.registry.membership._COMMIT_WAIT_S", 0.05)
 
     async def scenario(cluster: MemberCluster, registries: dict[str, Registry]) -> None:
         cluster.is_committed = False

@@ -27,7 +27,7 @@ HISTORIES = {
 
 @pytest.fixture(autouse=True)
 def _short_interval(monkeypatch):
-    monkeypatch.setattr(watch, "BESIDE_INTERVAL_S", 0.001)
+    monkeypatch.setattr(watch, "SIBLING_INTERVAL_S", 0.001)
 
 
 async def _block(registry, query):
@@ -78,16 +78,16 @@ async def test_sibling_waiters_are_woken_in_batches_by_a_timer(monkeypatch):
         return watches.register(((watch.UNDER, f"config/{number}/"), (watch.BESIDE, "config/")))
 
     async def woken(waiters):
-        for _ in range(watch.BESIDE_BATCH):
+        for _ in range(watch.SIBLING_BATCH):
             await asyncio.sleep(0)
         return sum(waiter.future.done() for waiter in waiters)
 
-    old = [register(number) for number in range(2 * watch.BESIDE_BATCH)]
+    old = [register(number) for number in range(2 * watch.SIBLING_BATCH)]
     watches.notify([(watch.KEY, "config/order/a")])
     new = [register("new"), register("created")]
     watches.notify([(watch.KEY, "config/created/a")])
     assert (0, 1) == (await woken(old), await woken(new))
-    for expected in ((watch.BESIDE_BATCH, 1), (len(old), 1), (len(old), 2)):
+    for expected in ((watch.SIBLING_BATCH, 1), (len(old), 1), (len(old), 2)):
         assert 1 == len(timers)
         timers.pop()()
         assert expected == (await woken(old), await woken(new))

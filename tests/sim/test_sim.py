@@ -14,7 +14,7 @@ from raftreg.sim.run import RunOutcome, run, shrink
 
 SEEDS = (1,)
 SECONDS = 8.0
-FRESH_S = 60 if os.environ.get("CI") else 3
+KEYS_TTL_S = 60 if os.environ.get("CI") else 3
 
 
 def command(*arguments: str) -> "subprocess.CompletedProcess[str]":
@@ -52,7 +52,7 @@ def test_a_seed_replays_exactly(profile: str) -> None:
 
 def test_random_seeds_violate_nothing() -> None:
     seed = int.from_bytes(os.urandom(4))
-    told = command("--seed", str(seed), "--seeds", "1000000", "--within", str(FRESH_S), "--no-shrink")
+    told = command("--seed", str(seed), "--seeds", "1000000", "--within", str(KEYS_TTL_S), "--no-shrink")
     print(f"fresh seeds from {seed}: {told.stdout.splitlines()[0] if told.stdout else told.stderr}")
     assert 0 == told.returncode, told.stdout + told.stderr
 

@@ -21,7 +21,7 @@ STEPS = st.tuples(
 @given(st.integers(0, 10), st.integers(0, 3), st.integers(1, 3), st.lists(STEPS, max_size=12))
 def test_bulk_deletion_equals_deleting_one_by_one(size_max, few, runs_max, steps):
     table, rows, floor, index = Tombstones(size_max), [], 0, 1
-    with mock.patch.multiple(tombstones, _HASHED_MAX=few, _RECENT=few, _RUNS_MAX=runs_max):
+    with mock.patch.multiple(tombstones, _HASHED_MAX=few, _RECENT_COUNT=few, _RUNS_MAX=runs_max):
         for verb, names, later in steps:
             index += later
             held, before = table.hold(), rows

@@ -163,7 +163,7 @@ def test_empty_variables_are_unset_and_case_is_ignored(caplog):
 @pytest.mark.real_time
 @pytest.mark.parametrize("retry_after", ["600", "Fri, 01 Jan 2100 00:00:00 GMT"])
 def test_exporter_backs_off_as_the_collector_requests(retry_after, monkeypatch):
-    monkeypatch.setattr(exporter, "_SEND_S", 0.001)
+    monkeypatch.setattr(exporter, "_SEND_INTERVAL_S", 0.001)
     monkeypatch.setattr(exporter, "_RETRY_S", 0.001)
 
     def use(tracer):

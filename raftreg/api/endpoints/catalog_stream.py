@@ -22,7 +22,7 @@ _HEADERS: Final = {
 }
 _BATCH_S: Final = 0.02  # how long changes are collected while they keep coming
 # Per heartbeat, to notice writes without a change, and the loss of the leader or of a permission.
-_POLLS: Final = 5
+_POLLS_PER_HEARTBEAT: Final = 5
 
 
 async def get_catalog(context: ApiContext, request: Request) -> Response:
@@ -82,7 +82,7 @@ async def _stream(
     relaying: AbstractContextManager[None],
 ) -> AsyncGenerator[bytes]:
     recent, scheduler, now = context.registry.recent, context.exports, asyncio.get_running_loop().time
-    poll_s, due = frames.HEARTBEAT_S / _POLLS, 0.0
+    poll_s, due = frames.HEARTBEAT_S / _POLLS_PER_HEARTBEAT, 0.0
     with recent.reading(request.connection) as reading, relaying:
         while may_continue():
             if export.is_behind or now() >= due:

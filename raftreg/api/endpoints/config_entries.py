@@ -35,12 +35,12 @@ from raftreg.xds.routing import ROUTING, Body
 
 # --- Fields that have no effect in raftreg, such as those for gateways
 
-_IDLE_KINDS: Final = frozenset({"ingress-gateway", "terminating-gateway", "mesh"})
+_IGNORED_KINDS: Final = frozenset({"ingress-gateway", "terminating-gateway", "mesh"})
 # In these kinds, only the given field takes effect.
-_ACTIVE: Final = {"service-defaults": "Protocol", "proxy-defaults": "Config"}
+_EFFECTIVE_FIELD: Final = {"service-defaults": "Protocol", "proxy-defaults": "Config"}
 # Maps with user-defined keys.
-_FREE_KEYS: Final = frozenset({"Subsets", "RequestHeaders", "ResponseHeaders", "Meta"})
-_IDLE_FIELDS: Final = frozenset(
+_FREE_FORM_MAPS: Final = frozenset({"Subsets", "RequestHeaders", "ResponseHeaders", "Meta"})
+_IGNORED_FIELDS: Final = frozenset(
     {
         "CookieConfig",
         "Datacenter",
@@ -55,11 +55,13 @@ _IDLE_FIELDS: Final = frozenset(
 
 def warnings_of(kind: str, body: Mapping[str, Any]) -> list[str]:
     """Return a warning for each part that has no effect. The warnings contain no user input."""
-    if kind in _IDLE_KINDS:
+    if kind in _IGNORED_KINDS:
         return [f"{kind} has no effect"]
-    if kind in _ACTIVE:
+    if kind in _EFFECTIVE_FIELD:
         names = [
-            name for name, value in body.items() if name not in (_ACTIVE[kind], "Meta") and _is_set(value)
+            name
+            for name, value in body.items()
+            if name not in (_EFFECTIVE_FIELD[kind], "Meta") and _is_set(value)
         ]
     else:
         failovers = list((body.get("Failover") or {}).values())
@@ -81,10 +83,10 @@ def _is_set(value: object) -> bool:
 
 def _idle(name: str, value: object) -> Iterator[str]:
     """Recursively yield the names of fields that are set but have no effect."""
-    if name in _IDLE_FIELDS:
+    if name in _IGNORED_FIELDS:
         if value and value != "default":
             yield name
-    elif isinstance(value, Mapping) and name not in _FREE_KEYS:
+    elif isinstance(value, Mapping) and name not in _FREE_FORM_MAPS:
         for inner, one in value.items():
             yield from _idle(str(inner), one)
     elif isinstance(value, list):
@@ -116,7 +118,7 @@ _FILTER_KINDS: Final = {
     "count": INT,
     "nanoseconds": INT,
 }
-_SINGLE_NAMES: Final = {"proxy-defaults": "global", "mesh": "mesh"}
+_SINGLETON_NAMES: Final = {"proxy-defaults": "global", "mesh": "mesh"}
 _INLINE_BYTES: Final = 512  # Larger entries may have many regular expressions, and are validated in a thread.
 
 
@@ -173,18 +175,18 @@ def _entry(body: bytes) -> ConfigEntry:
     try:
         value = plain_json(parse_json(body))
     except DecodeError as error:
-        raise _undecodable(str(error)) from None
+        raise _decode_error(str(error)) from None
     if value is None:
         value = {}
     if not isinstance(value, dict):
-        raise _undecodable(f"'' expected a map, got '{'slice' if isinstance(value, list) else 'string'}'")
+        raise _decode_error(f"'' expected a map, got '{'slice' if isinstance(value, list) else 'string'}'")
     kind = value.get("Kind", value.get("kind"))
     if "Kind" not in value and "kind" not in value:
-        raise _undecodable("Payload does not contain a kind/Kind key at the top level")
+        raise _decode_error("Payload does not contain a kind/Kind key at the top level")
     if not isinstance(kind, str):
-        raise _undecodable("Kind value in payload is not a string")
+        raise _decode_error("Kind value in payload is not a string")
     if kind not in KINDS:
-        raise _undecodable(_invalid_kind(kind))
+        raise _decode_error(_invalid_kind(kind))
     name = next(
         (str(given) for key, given in value.items() if plain_name(key) == "name" and given is not None), ""
     )
@@ -199,9 +201,9 @@ def _entry(body: bytes) -> ConfigEntry:
     try:
         taken = take(rest, KINDS[kind], "", unknown)
     except ShapeError as error:
-        raise _undecodable(f"1 error(s) decoding:\n\n* {error}") from None
+        raise _decode_error(f"1 error(s) decoding:\n\n* {error}") from None
     if unknown:
-        raise _undecodable(_unknown_keys(unknown))
+        raise _decode_error(_unknown_keys(unknown))
     assert isinstance(taken, dict)
     return ConfigEntry(kind, *normalized(kind, name, taken))
 
@@ -211,7 +213,7 @@ def _invalid_kind(kind: str) -> str:
     return f"invalid config entry kind: {kind}{reason}"
 
 
-def _undecodable(why: str) -> Refused:
+def _decode_error(why: str) -> Refused:
     return Refused(400, f"Bad request: Request decoding failed: {why}")
 
 
@@ -275,7 +277,7 @@ async def delete(context: ApiContext, request: Request) -> Response:
         raise Refused(404, "Must provide both a kind and name to delete")
     if kind not in KINDS:
         raise Refused(400, _invalid_kind(kind))
-    command = ConfigDelete(kind, _SINGLE_NAMES.get(kind, name), _parse_cas(request))
+    command = ConfigDelete(kind, _SINGLETON_NAMES.get(kind, name), _parse_cas(request))
     await _check_routing(context, command, kind, name, None)
     written = await write_in_body_datacenter(context, request, command)
     return json_response({} if command.cas is None else written.value)

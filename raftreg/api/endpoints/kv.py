@@ -21,7 +21,7 @@ from raftreg.state.commands import KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlo
 from raftreg.state.locks import lookup_error
 from raftreg.state.queries import KVGet, KVKeys, KVList
 
-_SHORT = 4096  # keys up to this many characters skip the length check
+_SHORT_KEY_MAX = 4096  # keys up to this many characters skip the length check
 # A value may contain HTML with scripts, which a browser must not run in the API's origin.
 RAW_HEADERS = {
     "Content-Type": "text/plain",
@@ -33,7 +33,7 @@ RAW_HEADERS = {
 async def get_key(context: ApiContext, request: Request) -> Response:
     """GET /v1/kv/KEY: return an entry, its bare value (`raw`), or a prefix's entries (`recurse`) or `keys`."""
     options = parse_options(context, request)
-    if len(request.rest) > _SHORT:
+    if len(request.rest) > _SHORT_KEY_MAX:
         _check_key(context, request.rest)
     if "keys" in request.query:
         return await _get_keys(context, request, options)
@@ -74,7 +74,7 @@ async def put_key(context: ApiContext, request: Request) -> Response:
     """PUT /v1/kv/KEY: store the body. `cas` makes it a check-and-set; `acquire` and `release` lock and unlock."""
     if not request.rest:
         raise Refused(400, "Missing key name")
-    if len(request.rest) > _SHORT:
+    if len(request.rest) > _SHORT_KEY_MAX:
         check_length(request.rest)
     query = request.query
     if not query:

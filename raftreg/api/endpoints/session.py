@@ -61,15 +61,15 @@ async def create(context: ApiContext, request: Request) -> Response:
     lock_delay_ns = _lock_delay_ns(body.get("LockDelay"))
     check_datacenter(context, request.query.get("dc"))
     session = _session(context, body, lock_delay_ns)
-    written = await _create(context, request, session, is_placed="Node" in body)
+    written = await _create(context, request, session, has_node="Node" in body)
     return written_response(Ok(written.index, {"ID": written.value}))
 
 
-async def _create(context: ApiContext, request: Request, session: Session, *, is_placed: bool) -> Ok:
+async def _create(context: ApiContext, request: Request, session: Session, *, has_node: bool) -> Ok:
     """Create the session on the node that has its checks, retrying if they move concurrently."""
     before = None
     while True:
-        placed = session if is_placed else await _on_node_of_checks(context, request, session)
+        placed = session if has_node else await _on_node_of_checks(context, request, session)
         try:
             return await write(context, request, SessionCreate(placed))
         except Refused:

@@ -35,7 +35,7 @@ BODY_MAX: Final = 512 * 1024 * 1024
 CONTENT_TYPE: Final = "application/x-gzip"
 # A chunk is applied in one event loop iteration: about 256 keys, or 64 catalog records.
 CHUNK_BYTES: Final = 8 * 1024
-_CATALOG: Final = frozenset({2, 3, 4})  # section numbers of nodes, services and checks
+_CATALOG_SECTIONS: Final = frozenset({2, 3, 4})  # section numbers of nodes, services and checks
 _CATALOG_ROWS: Final = 64
 _CATALOG_WEIGHT: Final = 4  # cost of a catalog byte relative to other sections
 _OBJECT_BYTES: Final = 32 * 1024  # larger msgpack objects are split, so they do not delay writes
@@ -166,7 +166,7 @@ def chunks_of(dump: Iterable[bytes]) -> Iterator[bytes]:
     part: list[bytes] = []
     weight = 0
     for packed in objects(dump):
-        is_of_catalog = packed[0] == _PAIR and packed[1] in _CATALOG
+        is_of_catalog = packed[0] == _PAIR and packed[1] in _CATALOG_SECTIONS
         rows_max = _CATALOG_ROWS if is_of_catalog else 0
         if len(packed) > _OBJECT_BYTES:
             rows_max = max(1, (rows_max or _ROWS) * _OBJECT_BYTES // len(packed))

@@ -15,22 +15,24 @@ VIEWS = frozenset(
 )
 _FOLDER = Path(__file__).resolve().parents[2] / "ui"
 _FILE_NAME = re.compile(r"(\w+/)?\w+\.(css|html|js)", re.ASCII)  # prevents path traversal
-_TYPES = {
+_CONTENT_TYPES = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
 }
-_POLICY = (
+_CSP = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 )
-_FORWARD = f'<!doctype html><meta http-equiv="refresh" content="0; url={HOME}"><a href="{HOME}">raftreg</a>\n'.encode()
+_REDIRECT = f'<!doctype html><meta http-equiv="refresh" content="0; url={HOME}"><a href="{HOME}">raftreg</a>\n'.encode()
 
 
 async def get_root(context: ApiContext, request: Request) -> Response:
     """GET / and GET /ui: send browsers to the web UI. `/` returns 200, because load balancers probe it."""
     if request.raw_path == "/":
-        return Response(200, {"Content-Type": _TYPES[".html"], "Content-Security-Policy": _POLICY}, _FORWARD)
+        return Response(
+            200, {"Content-Type": _CONTENT_TYPES[".html"], "Content-Security-Policy": _CSP}, _REDIRECT
+        )
     return _redirect(HOME)
 
 
@@ -78,8 +80,8 @@ def _file(name: str, request: Request) -> Response:
     path = _FOLDER / name
     body, tag = _read(path, path.stat().st_mtime_ns)
     headers = {
-        "Content-Type": _TYPES[path.suffix],
-        "Content-Security-Policy": _POLICY,
+        "Content-Type": _CONTENT_TYPES[path.suffix],
+        "Content-Security-Policy": _CSP,
         "X-Content-Type-Options": "nosniff",
         "Referrer-Policy": "no-referrer",
         "Cache-Control": "no-cache",  # revalidate with the ETag

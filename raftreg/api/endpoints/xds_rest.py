@@ -22,7 +22,7 @@ from raftreg.xds.cache import check_connected
 from raftreg.xds.envoy import TYPE_URLS, Kind
 from raftreg.xds.resources import LISTEN, WARM_UP_S, ResourceRequest, check_names, parse_listen
 
-_EXPECTED: Final = "x-envoy-expected-rq-timeout-ms"  # Envoy's request timeout
+_TIMEOUT_HEADER: Final = "x-envoy-expected-rq-timeout-ms"  # Envoy's request timeout
 _MARGIN: Final = 0.1  # respond this fraction of the timeout early
 _MARGIN_S_MAX: Final = 1.0
 _WAIT_S_MAX: Final = 600.0
@@ -63,7 +63,7 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
     discovery_request, wait_s = _parse(request), _parse_wait(request)
     check_names(kind, discovery_request.resource_names or ())
     resource_request = ResourceRequest(
-        kind, tuple(dict.fromkeys(discovery_request.resource_names or ())), _listen_of(discovery_request)
+        kind, tuple(dict.fromkeys(discovery_request.resource_names or ())), _listen_address(discovery_request)
     )
     registry, loop = context.registry, asyncio.get_running_loop()
     deadline = loop.time() + wait_s
@@ -112,16 +112,16 @@ def _parse(request: Request) -> _DiscoveryRequest:
 
 def _parse_wait(request: Request) -> float:
     """Return how many seconds the request may be held, or 0 if the client sent no timeout."""
-    text = request.headers.get(_EXPECTED, "")
+    text = request.headers.get(_TIMEOUT_HEADER, "")
     if not text:
         return 0.0
     if not text.isascii() or not text.isdigit():
-        raise Refused(400, f'Bad request: {_EXPECTED} "{text[:40]}" is not a number of milliseconds')
+        raise Refused(400, f'Bad request: {_TIMEOUT_HEADER} "{text[:40]}" is not a number of milliseconds')
     expected_s = min(int(text[:12]) / 1000, _WAIT_S_MAX)
     return expected_s - min(expected_s * _MARGIN, _MARGIN_S_MAX)
 
 
-def _listen_of(discovery_request: _DiscoveryRequest) -> Address:
+def _listen_address(discovery_request: _DiscoveryRequest) -> Address:
     """Return the sidecar's listen address, from the node metadata in its bootstrap configuration."""
     metadata = (discovery_request.node and discovery_request.node.metadata) or {}
     text = metadata.get("listen")

@@ -150,7 +150,7 @@ def _compile_match(match: Match, schema: Struct, cost: FilterCost) -> Predicate:
     if match.operator not in operators_of(kind):
         raise FilterError(f"Invalid match operator {_quote(match.operator)} for selector {_quote(name)}")
     test = _test(match, kind, name, cost)
-    return _at(match.selector, schema, test, match.operator in _TRUE_WHEN_ABSENT, cost)
+    return _at_selector(match.selector, schema, test, match.operator in _TRUE_WHEN_ABSENT, cost)
 
 
 def _resolve(selector: tuple[str, ...], schema: Struct) -> Kind:
@@ -163,38 +163,38 @@ def _resolve(selector: tuple[str, ...], schema: Struct) -> Kind:
     return kind
 
 
-def _at(
+def _at_selector(
     selector: tuple[str, ...], kind: Kind, test: Predicate, when_absent: bool, cost: FilterCost
 ) -> Predicate:
     """Return a predicate that applies `test` to the selected part of a value of `kind`."""
     if not selector:
         return test
     if isinstance(kind, ListField):
-        each = _at(selector, kind.element, test, when_absent, cost)
+        each = _at_selector(selector, kind.element, test, when_absent, cost)
 
-        def of_any(value: object) -> bool:
+        def test_any(value: object) -> bool:
             rows = _list(value)
             cost.add(len(rows) * _STEP_COST)
             return any(map(each, rows))
 
-        return of_any
+        return test_any
     inner = subfield(kind, selector[0])
     if inner is None:
         raise FilterError(f"Selector {_quote('.'.join(selector))} is not valid")
-    nested = _at(selector[1:], inner, test, when_absent, cost)
+    nested = _at_selector(selector[1:], inner, test, when_absent, cost)
     return _field(selector[0], nested, isinstance(kind, MapField), when_absent)
 
 
 def _field(name: str, inner: Predicate, in_map: bool, when_absent: bool) -> Predicate:
     """Return a predicate that applies `inner` to the entry `name` of a mapping."""
 
-    def of_map(row: object) -> bool:
+    def test_map(row: object) -> bool:
         return inner(row[name]) if isinstance(row, Mapping) and name in row else when_absent
 
-    def of_struct(row: object) -> bool:
+    def test_struct(row: object) -> bool:
         return inner(row.get(name) if isinstance(row, Mapping) else None)
 
-    return of_map if in_map else of_struct
+    return test_map if in_map else test_struct
 
 
 def _test(match: Match, kind: Kind, name: str, cost: FilterCost) -> Predicate:

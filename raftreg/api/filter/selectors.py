@@ -34,18 +34,18 @@ def _fields(shape: Object) -> dict[str, Kind]:
 
 _TEXT_MAP = MapField(STRING)
 _COMMON: dict[str, Kind] = {"Namespace": STRING, "Partition": STRING, "CreateIndex": INT, "ModifyIndex": INT}
-_OF_NODES: dict[str, Kind] = {
+_NODE_FIELDS: dict[str, Kind] = {
     **dict.fromkeys(("ID", "Node", "Address", "Datacenter", "PeerName"), STRING),
     "TaggedAddresses": _TEXT_MAP,
     **_COMMON,
 }
 
-NODE = Struct({**_OF_NODES, "Meta": _TEXT_MAP, "Locality": _kind(catalog.LOCALITY)})
+NODE = Struct({**_NODE_FIELDS, "Meta": _TEXT_MAP, "Locality": _kind(catalog.LOCALITY)})
 SERVICE = Struct(_fields(catalog.NODE_SERVICE))
 CHECK = Struct(_fields(catalog.HEALTH_CHECK))
 FLAT_SERVICE = Struct(
     {
-        **_OF_NODES,
+        **_NODE_FIELDS,
         "NodeMeta": _TEXT_MAP,
         **{
             f"Service{name}": kind

@@ -283,10 +283,10 @@ def _unescape(text: str) -> str | None:
     parts: list[str] = []
     end = 0
     for match in _ESCAPE.finditer(text):
-        short, byte, octal, little, big, unknown = match.groups()
+        short, byte, octal, hex4, hex8, unknown = match.groups()
         if unknown is not None:
             return None
-        code = int(byte or little or big or "0", 16) if octal is None else int(octal, 8)
+        code = int(byte or hex4 or hex8 or "0", 16) if octal is None else int(octal, 8)
         if (octal is not None and code > 0xFF) or code > 0x10FFFF or 0xD800 <= code < 0xE000:
             return None
         parts.append(text[end : match.start()])

@@ -15,8 +15,8 @@ ALGORITHMS: Final = (
 _LEEWAY_S: Final = 150.0
 _SKEW_S: Final = 60.0
 # Each URL field, and the field with its CA certificate.
-_REMOTE: Final = {"JWKSURL": "JWKSCACert", "OIDCDiscoveryURL": "OIDCDiscoveryCACert"}
-_BY_BROWSER: Final = (
+_KEY_URL_FIELDS: Final = {"JWKSURL": "JWKSCACert", "OIDCDiscoveryURL": "OIDCDiscoveryCACert"}
+_OIDC_LOGIN_FIELDS: Final = (
     *("OIDCClientID", "OIDCClientSecret", "OIDCScopes", "OIDCACRValues", "AllowedRedirectURIs"),
     *("OIDCClientAssertion", "OIDCClientUsePKCE", "VerboseOIDCLogging"),
 )
@@ -32,11 +32,11 @@ _CONFIG: Final = Object(
         "ExpirationLeeway": DURATION,
         "NotBeforeLeeway": DURATION,
         "ClockSkewLeeway": DURATION,
-        **dict.fromkeys((*_REMOTE, *_REMOTE.values(), *_BY_BROWSER), ANY),
+        **dict.fromkeys((*_KEY_URL_FIELDS, *_KEY_URL_FIELDS.values(), *_OIDC_LOGIN_FIELDS), ANY),
     },
 )
 # Consul's other auth method types, and why they are not supported.
-_TYPES: Final = {
+_UNSUPPORTED_TYPES: Final = {
     "kubernetes": "calls the Kubernetes API at each login",
     "oidc": "calls an OIDC provider at each login",
     "aws-iam": "calls AWS at each login",
@@ -72,8 +72,10 @@ class JwtConfig(FrozenStruct, frozen=True):
 
 def check_type(given: str) -> None:
     """Raise Refused for any auth method type other than `jwt`."""
-    if given in _TYPES:
-        raise Refused(501, f'Invalid Auth Method: the type "{given}" {_TYPES[given]}, and {_USE_JWT}')
+    if given in _UNSUPPORTED_TYPES:
+        raise Refused(
+            501, f'Invalid Auth Method: the type "{given}" {_UNSUPPORTED_TYPES[given]}, and {_USE_JWT}'
+        )
     if given != "jwt":
         raise Refused(500, "Invalid Auth Method: Type should be one of: [jwt]")
 
@@ -90,10 +92,10 @@ def parse_config(config: Mapping[str, object]) -> JwtConfig:
         fields: dict[str, Any] = decode_parsed(whole, _CONFIG)
     except DecodeError as error:
         raise _invalid(f"error decoding config: {error}") from None
-    for name in _BY_BROWSER:
+    for name in _OIDC_LOGIN_FIELDS:
         if fields.get(name):
             raise Refused(501, f"Invalid Auth Method: {name} is for logins by a browser, and {_USE_JWT}")
-    if sum(bool(fields.get(name)) for name in ("JWTValidationPubKeys", *_REMOTE)) != 1:
+    if sum(bool(fields.get(name)) for name in ("JWTValidationPubKeys", *_KEY_URL_FIELDS)) != 1:
         names = "'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL'"
         raise _invalid(f'exactly one of {names} must be set for type "jwt"')
     algorithms = fields.get("JWTSupportedAlgs", ())
@@ -101,9 +103,9 @@ def parse_config(config: Mapping[str, object]) -> JwtConfig:
         if one not in ALGORITHMS:
             raise _invalid(f"Invalid supported algorithm: {one}")
     for name in ("ClaimMappings", "ListClaimMappings"):
-        twin = _duplicate(fields.get(name, {}).values())
-        if twin is not None:
-            raise _invalid(f'{name} contains multiple mappings for key "{twin}"')
+        duplicate = _duplicate(fields.get(name, {}).values())
+        if duplicate is not None:
+            raise _invalid(f'{name} contains multiple mappings for key "{duplicate}"')
     return JwtConfig(
         keys=tuple(fields.get("JWTValidationPubKeys", ())),
         algorithms=tuple(algorithms) or ALGORITHMS,
@@ -119,7 +121,7 @@ def parse_config(config: Mapping[str, object]) -> JwtConfig:
 
 
 def _source(fields: Mapping[str, Any]) -> KeySource | None:
-    for name, ca_name in _REMOTE.items():
+    for name, ca_name in _KEY_URL_FIELDS.items():
         url, ca = fields.get(name), fields.get(ca_name) or ""
         if url:
             if not _is_url(url):

@@ -26,7 +26,7 @@ from raftreg.structs import FrozenStruct
 # --- The identity of a login
 
 _ANY_NAME: Final = Struct({"value": MapField(STRING), "list": MapField(ListField(STRING))})
-_PLACE: Final = lazy_pattern(r"\$\$\{|\$\{\s*([^\s{}]*)\s*(\}?)")  # an escaped `${`, or a variable
+_PLACEHOLDER: Final = lazy_pattern(r"\$\$\{|\$\{\s*([^\s{}]*)\s*(\}?)")  # an escaped `${`, or a variable
 _LISTED_MAX: Final = 5
 
 
@@ -150,11 +150,11 @@ def fill(template: str, variables: Mapping[str, str], adapt: Callable[[str], str
             )
         return adapt(variables[found[1]])
 
-    return _PLACE.sub(value, template)
+    return _PLACEHOLDER.sub(value, template)
 
 
 _IDENTITY: Final = re.compile(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
-_NAMES: Final[Mapping[BindType, re.Pattern[str]]] = {
+_NAME_PATTERNS: Final[Mapping[BindType, re.Pattern[str]]] = {
     "service": _IDENTITY,
     "node": _IDENTITY,
     "role": re.compile("[A-Za-z0-9_-]{1,256}"),
@@ -183,7 +183,7 @@ def bound_name(rule: BindingRule, login: LoginIdentity) -> str:
 
 def is_valid_name(rule: BindingRule, name: str) -> bool:
     """Return whether a rule may bind to that name. A templated policy checks its variable itself."""
-    return rule.type == "templated-policy" or _NAMES[rule.type].fullmatch(name) is not None
+    return rule.type == "templated-policy" or _NAME_PATTERNS[rule.type].fullmatch(name) is not None
 
 
 def bind(acl: AclTable, rules: Iterable[BindingRule], login: LoginIdentity, datacenter: str) -> Bindings:

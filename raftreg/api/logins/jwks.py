@@ -39,7 +39,7 @@ _HEADERS: Final = {"Accept": "application/json, */*", "Accept-Encoding": "identi
 async def download(source: KeySource) -> tuple[str, tuple["SigningKey", ...]]:
     """Return the issuer that discovery names, or "", and the keys. Raises ValueError with the reason."""
     try:
-        connector = TCPConnector(ssl=await asyncio.to_thread(_trust, source.ca))
+        connector = TCPConnector(ssl=await asyncio.to_thread(_ssl_context, source.ca))
         async with (
             ClientSession(
                 connector=connector, headers=_HEADERS, cookie_jar=DummyCookieJar(), auto_decompress=False
@@ -64,7 +64,7 @@ def _parse(document: bytes) -> tuple["SigningKey", ...]:
     return parse_key_set(document)
 
 
-def _trust(ca: str) -> ssl.SSLContext:
+def _ssl_context(ca: str) -> ssl.SSLContext:
     context = ssl.create_default_context(cadata=ca or None)
     trust_like_go(context)
     return context
@@ -111,8 +111,8 @@ def _resolve_link(base: URL, reference: str) -> URL:
     return url
 
 
-FRESH_S: Final = 300.0  # after that, the next login downloads the keys again
-USABLE_S: Final = 3600.0  # how long keys are used while the issuer is unreachable
+KEYS_TTL_S: Final = 300.0  # after that, the next login downloads the keys again
+KEYS_MAX_AGE_S: Final = 3600.0  # how long keys are used while the issuer is unreachable
 INTERVAL_S: Final = 5.0  # between two downloads, once the burst is used up
 BURST: Final = 3
 _SOURCES_MAX: Final = 256
@@ -167,9 +167,9 @@ class KeyCache:
             return await asyncio.to_thread(verified_claims, config, token, now_s)
         kid = await asyncio.to_thread(key_id, config, token)
         cached = self._cached_keys(config.source, clock)
-        if cached.age_s > USABLE_S or (kid and all(key.id not in (kid, "") for key in cached.keys)):
+        if cached.age_s > KEYS_MAX_AGE_S or (kid and all(key.id not in (kid, "") for key in cached.keys)):
             await cached.refresh()
-        elif cached.age_s > FRESH_S:
+        elif cached.age_s > KEYS_TTL_S:
             # While the issuer is down, logins do not wait for each new attempt.
             await cached.refresh(wait=not cached.failure)
         elif not kid or all(key.id != kid for key in cached.keys):
@@ -189,7 +189,7 @@ class KeyCache:
 async def _verify(
     cached: _CachedKeys, config: JwtConfig, token: str, kid: str, now_s: float
 ) -> dict[str, Any]:
-    if cached.age_s > USABLE_S:
+    if cached.age_s > KEYS_MAX_AGE_S:
         raise Refused(503, _UNAVAILABLE)
     issuer = cached.issuer
     keys = tuple(key.pem for key in cached.keys if not kid or key.id in (kid, ""))

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 JWT_MAX: Final = 32 * 1024  # characters
 _RSA_BITS_MIN: Final = 2048
 _TIME_MAX: Final = 1e12  # seconds since the epoch
-_UNSIGNED: Final = "no known key successfully validated the token signature"
-_KEY: Final = "error parsing public key JWTValidationPubKeys"
+_BAD_SIGNATURE: Final = "no known key successfully validated the token signature"
+_KEY_ERROR: Final = "error parsing public key JWTValidationPubKeys"
 
 
 class BadSignature(Refused):
@@ -45,7 +45,7 @@ def _load_key(number: int, text: str) -> "PublicKeyTypes":
     from cryptography.hazmat.primitives.serialization import load_pem_public_key
     from cryptography.x509 import load_pem_x509_certificate
 
-    data, message = text.encode("utf-8", "replace"), f"Invalid Auth Method: {_KEY}[{number}]"
+    data, message = text.encode("utf-8", "replace"), f"Invalid Auth Method: {_KEY_ERROR}[{number}]"
     if "PRIVATE KEY" in text:
         raise Refused(
             500, f"{message}: this is a private key, which only the issuer may have: give the public one"
@@ -93,7 +93,7 @@ def _header(config: JwtConfig, token: str) -> dict[str, Any]:
     if algorithm not in config.algorithms:
         accepted = ", ".join(config.algorithms)
         text = f"it is signed with {quoted(str(algorithm))}, and this auth method accepts {accepted}"
-        raise Refused(403, f"{_UNSIGNED}: {text}")
+        raise Refused(403, f"{_BAD_SIGNATURE}: {text}")
     return header
 
 
@@ -110,7 +110,7 @@ def _signed_claims(config: JwtConfig, token: str) -> dict[str, Any]:
         except (jwt.PyJWTError, TypeError, ValueError, RecursionError):
             continue
         return claims
-    raise BadSignature(403, _UNSIGNED)
+    raise BadSignature(403, _BAD_SIGNATURE)
 
 
 def _check_claims(config: JwtConfig, claims: dict[str, Any], now_s: float) -> None:

@@ -65,7 +65,7 @@ def listener_calls(
     prefixes = tuple(f"/{protocol.name}/" for protocol in protocols)
     has_proxies = bool(context.proxies)
 
-    def identified(request: Request) -> Request:
+    def with_identity(request: Request) -> Request:
         context.proxies.identify(request)
         for protocol in protocols:
             if protocol.serves(request):
@@ -76,11 +76,11 @@ def listener_calls(
         return request
 
     def handle_with_identity(request: Request) -> Awaitable[Response]:
-        is_special = has_proxies or request.path.startswith(prefixes) or FORWARDED in request.headers
-        return handler(identified(request) if is_special else request)
+        needs_identity = has_proxies or request.path.startswith(prefixes) or FORWARDED in request.headers
+        return handler(with_identity(request) if needs_identity else request)
 
     def refused(request: Request, response: Response) -> None:
-        context.hints.refused(identified(request), response)
+        context.hints.refused(with_identity(request), response)
         if auditor is not None:
             auditor.note_refusal(request, response)
 
@@ -96,7 +96,7 @@ def listener_calls(
         refused,
         cache,
         writes=None if is_recorded or limits.rate is not None else DirectWrites(context, metrics),
-        admit=lambda request, size: admit(identified(request), size),
+        admit=lambda request, size: admit(with_identity(request), size),
         needs_all_headers=lambda: is_recorded or has_proxies or bool(links or relays),
     )
 

@@ -15,13 +15,13 @@ from raftreg.http.message import REQUEST_ID, Request, Response, encode_path
 from raftreg.runtime.audit_log import AuditEvent, AuditFile
 
 _ACL: Final = ("/v1/acl/", "/v1/raftreg/acl")
-_GONE: Final = 499  # nginx's status for a client that disconnected before the response
+_CLIENT_CLOSED: Final = 499  # nginx's status for a client that disconnected before the response
 _LABEL_MAX: Final = 63  # characters of a datacenter's name
 _DENIALS: Final = frozenset({401, 403, 429})
 _UNKNOWN_TOKEN: Final = UNKNOWN.encode()
 
 
-class _Facts(NamedTuple):
+class _RequestFields(NamedTuple):
     """The request fields of an audit event."""
 
     id: str
@@ -43,25 +43,30 @@ class Auditor:
         async def handle_and_audit(request: Request) -> Response:
             verdict = AccessVerdict()
             VERDICT.set(verdict)
-            is_certain = (
+            always_audited = (
                 self._file.has_reads
                 or not request.is_read
                 or request.path.startswith(_ACL)
                 or FORWARDED in request.headers
             )
             # Resolve tokens first, because the request may delete its own token or the one in its path.
-            facts = self._facts(request) if is_certain else None
-            if is_certain:
+            facts = self._request_fields(request) if always_audited else None
+            if always_audited:
                 request.shared = None
             try:
                 response = await answer(request)
             except asyncio.CancelledError:
                 if facts is not None or request.forwarded_to:
-                    self._note(request, facts or self._facts(request), ", ".join(verdict.needs), _GONE)
+                    self._note(
+                        request,
+                        facts or self._request_fields(request),
+                        ", ".join(verdict.needs),
+                        _CLIENT_CLOSED,
+                    )
                 raise
             is_denied = verdict.hides or _is_denial(response)
             if facts is not None or is_denied or _is_refusal(response) or request.forwarded_to:
-                facts = facts or self._facts(request)
+                facts = facts or self._request_fields(request)
                 missing = response.headers.get(MISSING, "")
                 needs = missing if missing and HIDDEN not in missing else ", ".join(verdict.needs) or missing
                 self._note(request, facts, needs, response.status, is_denied=is_denied)
@@ -73,21 +78,21 @@ class Auditor:
 
     def note_refusal(self, request: Request, response: Response) -> None:
         """Record a request that was rejected before it reached a handler, for example for its body size."""
-        facts = self._facts(request)
+        facts = self._request_fields(request)
         self._note(request, facts, "", response.status, is_denied=_is_denial(response))
         response.headers[REQUEST_ID] = facts.id
 
-    def _facts(self, request: Request) -> _Facts:
+    def _request_fields(self, request: Request) -> _RequestFields:
         context, given, secret = self._context, request.id, request.secret
         state, access = context.registry.state, context.access
         if not given or masked(given, secret, state) != given:
             given = next(self._ids)
         accessor = "" if access is None else access.accessor_of(secret)
         path = masked_path(request.path, secret, state)
-        return _Facts(given, accessor, encode_path(path) if "%" in request.raw_path else path)
+        return _RequestFields(given, accessor, encode_path(path) if "%" in request.raw_path else path)
 
     def _note(
-        self, request: Request, facts: _Facts, needs: str, status: int, *, is_denied: bool = False
+        self, request: Request, facts: _RequestFields, needs: str, status: int, *, is_denied: bool = False
     ) -> None:
         forwarded = {"forwarded_to": request.forwarded_to} if request.forwarded_to else {}
         if FORWARDED in request.headers:

@@ -11,7 +11,7 @@ from raftreg.runtime.metrics import Metrics
 
 OTHER = "other"
 _METHODS = frozenset({"GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS"})
-_START_MAX = 32  # characters; more than any label has
+_PATH_PREFIX_MAX = 32  # characters; more than any label has
 # Clients can send any path and method, but label cardinality must stay bounded.
 _FAMILIES = frozenset(route.path.split("/")[2] for route in ROUTES if route.path[:4] == "/v1/")
 
@@ -39,8 +39,8 @@ def measured(
             response = await answer(request)
         finally:
             metrics.waiting -= waits
-        end = path.find("/", 4, _START_MAX)
-        count = counter(request.method, path[: end if end > 0 else _START_MAX], response.status, waits)
+        end = path.find("/", 4, _PATH_PREFIX_MAX)
+        count = counter(request.method, path[: end if end > 0 else _PATH_PREFIX_MAX], response.status, waits)
         count(now() - began)
         if (repeat := response.repeat) is not None:
             response.count = count if repeat.note is None else partial(_count_and_note, count, repeat.note)

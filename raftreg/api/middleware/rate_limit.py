@@ -17,7 +17,7 @@ from raftreg.model.acl import ANONYMOUS_SECRET
 CLIENTS_MAX: Final = 10_000  # clients to track
 _BURST_S: Final = 1.0
 # Exempt from the limit: liveness and readiness probes, heartbeats and session renewals.
-_FREE: Final = (
+_EXEMPT_PATHS: Final = (
     "/livez",
     "/readyz",
     "/v1/agent/check/fail/",
@@ -35,24 +35,24 @@ class RateLimiter:
         """`rate` is in requests per second."""
         self._cost_s = 1 / rate
         self._burst_s = max(_BURST_S, self._cost_s)
-        self._used: dict[str, float] = {}
+        self._used_until: dict[str, float] = {}
 
     def take(self, client: str, now: float) -> float:
         """Admit a request and return 0, or return the seconds until one would be admitted."""
-        used = max(self._used.get(client, now), now) + self._cost_s
+        used = max(self._used_until.get(client, now), now) + self._cost_s
         wait_s = used - now - self._burst_s
         if wait_s > 1e-9:  # Allow for rounding errors.
             return wait_s
-        if client not in self._used and len(self._used) >= CLIENTS_MAX:
+        if client not in self._used_until and len(self._used_until) >= CLIENTS_MAX:
             self._forget(now)
-        self._used[client] = used
+        self._used_until[client] = used
         return 0.0
 
     def _forget(self, now: float) -> None:
         """Evict clients whose burst has refilled. If there are none, evict all."""
-        self._used = {client: used for client, used in self._used.items() if used > now}
-        if len(self._used) >= CLIENTS_MAX:
-            self._used.clear()
+        self._used_until = {client: used for client, used in self._used_until.items() if used > now}
+        if len(self._used_until) >= CLIENTS_MAX:
+            self._used_until.clear()
 
 
 def limited(
@@ -74,17 +74,17 @@ def limited(
 
     async def handle_within_rate(request: Request) -> Response:
         is_probe = request.path == STREAM_PATH and request.query.get("since") == PROBE
-        is_free = (
+        is_exempt = (
             is_probe
-            or request.path.startswith(_FREE)
+            or request.path.startswith(_EXEMPT_PATHS)
             or any(protocol.serves(request) and protocol.is_heartbeat(request) for protocol in protocols)
         )
-        wait_s = 0.0 if is_free else rates.take(client_of(request), now())
+        wait_s = 0.0 if is_exempt else rates.take(client_of(request), now())
         if not wait_s:
             request.shared = None
-            admitted = await answer(request)
-            admitted.repeat = None  # A cached response would bypass the limit.
-            return admitted
+            handler_response = await answer(request)
+            handler_response.repeat = None  # A cached response would bypass the limit.
+            return handler_response
         response = text_response(429, text)
         response.headers["Retry-After"] = str(ceil(wait_s))
         return context.hints.refused(request, response)

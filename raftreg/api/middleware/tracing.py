@@ -11,7 +11,7 @@ from raftreg.http.message import Request, Response
 from raftreg.http.router import Router
 from raftreg.tracing import ServerSpan, Tracer
 
-_CALLER: Final = istr("traceparent")
+_TRACEPARENT: Final = istr("traceparent")
 
 
 def traced(answer: HttpHandler, tracer: Tracer, routes: Iterable[Route] = ROUTES) -> HttpHandler:
@@ -19,7 +19,7 @@ def traced(answer: HttpHandler, tracer: Tracer, routes: Iterable[Route] = ROUTES
     find = Router(routes).find
 
     async def handle_traced(request: Request) -> Response:
-        span = request.span = ServerSpan(tracer, request.headers.get(_CALLER, ""))
+        span = request.span = ServerSpan(tracer, request.headers.get(_TRACEPARENT, ""))
         request.shared = None  # A shared wait would hide requests from tracing.
         try:
             response = await answer(request)

@@ -192,7 +192,7 @@ def token_json(acl: AclTable, token: AclToken, *, listed: bool = False) -> Json:
         body["AuthMethod"] = token.auth_method
     if token.expires_ns:
         body["ExpirationTime"] = time_text(token.expires_ns)
-    return body | {"CreateTime": time_text(token.created_ns), **_end_json(token)}
+    return body | {"CreateTime": time_text(token.created_ns), **_hash_and_indexes(token)}
 
 
 def policy_json(policy: AclPolicy, *, listed: bool = False) -> Json:
@@ -202,12 +202,14 @@ def policy_json(policy: AclPolicy, *, listed: bool = False) -> Json:
         body["Rules"] = policy.rules
     if policy.datacenters or listed:
         body["Datacenters"] = list(policy.datacenters) or None
-    return body | _end_json(policy)
+    return body | _hash_and_indexes(policy)
 
 
 def role_json(acl: AclTable, role: AclRole) -> Json:
     body: Json = {"ID": role.id, "Name": role.name, "Description": role.description}
-    return body | _links_json(acl, role.policies) | _identities_json(role.identities) | _end_json(role)
+    return (
+        body | _links_json(acl, role.policies) | _identities_json(role.identities) | _hash_and_indexes(role)
+    )
 
 
 def _links_json(acl: AclTable, policies: Iterable[str]) -> Json:
@@ -232,7 +234,7 @@ def _identities_json(identities: Sequence[AclIdentity]) -> Json:
     return {name: rows for name, rows in body.items() if rows}
 
 
-def _end_json(record: AclToken | AclPolicy | AclRole) -> Json:
+def _hash_and_indexes(record: AclToken | AclPolicy | AclRole) -> Json:
     digest = hashlib.blake2b(repr(record).encode("utf-8", "surrogateescape"), digest_size=32).digest()
     return {
         "Hash": b64encode(digest).decode("ascii"),

@@ -159,12 +159,12 @@ def service_of(body: Body, node: str, foreign: Service | None = None) -> tuple[S
     if is_any_address(body.get("Address", "")):
         raise Refused(400, "Invalid service address")
     _check_weights(body.get("Weights"))
-    wrong = service_meta_error(body, foreign)
-    if wrong:
-        raise Refused(400, f"Invalid Service Meta: {wrong}")
-    wrong = proxy_error(body)
-    if wrong:
-        raise Refused(400, wrong)
+    error = service_meta_error(body, foreign)
+    if error:
+        raise Refused(400, f"Invalid Service Meta: {error}")
+    error = proxy_error(body)
+    if error:
+        raise Refused(400, error)
     checks = _checks_of(body)
     tags = body.get("Tags")
     check_tags(tags)

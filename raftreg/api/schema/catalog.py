@@ -173,7 +173,7 @@ NODE_SIZE_MAX: Final = 64 * 1024  # characters of the addresses and metadata of 
 COPIES_SIZE_MAX: Final = 1024 * 1024  # characters that the checks of one registration repeat
 _ENTRY_SIZE: Final = 8  # counted for each tag, so that empty ones count too
 
-_OBJECTS: Final = frozenset({"Proxy", "Connect", "MeshGateway", "Expose", "Locality"})
+_NESTED_OBJECTS: Final = frozenset({"Proxy", "Connect", "MeshGateway", "Expose", "Locality"})
 _SERVICE_EXTRAS: Final = dict.fromkeys(
     ("Kind", "Proxy", "Connect", "SocketPath", "Ports", "Locality", "Datacenter")
 )
@@ -312,7 +312,7 @@ def main_port(body: Body) -> int:
 def _without_empty(fields: Body) -> Body:
     """Remove empty fields, recursing into the known nested objects."""
     retained = {
-        name: _without_empty(value) if name in _OBJECTS and isinstance(value, dict) else value
+        name: _without_empty(value) if name in _NESTED_OBJECTS and isinstance(value, dict) else value
         for name, value in fields.items()
     }
     return {name: value for name, value in retained.items() if value}
@@ -338,14 +338,14 @@ def service_record(node_name: str, body: Body, find_foreign: FindForeign | None 
         raise Refused(500, "failed inserting service: failed inserting service: object missing primary index")
     check_length(service_id)
     check_length(name)
-    wrong = proxy_error(body)
-    if wrong:
-        raise Refused(500, wrong)
+    error = proxy_error(body)
+    if error:
+        raise Refused(500, error)
     foreign = None if find_foreign is None else find_foreign(node_name, body)
-    wrong = service_meta_error(body, foreign)
-    if wrong:
+    error = service_meta_error(body, foreign)
+    if error:
         where = f"node {node_name} and serviceID {service_id or name}"
-        raise Refused(500, f"failed inserting service: Invalid Service Meta for {where}: {wrong}")
+        raise Refused(500, f"failed inserting service: Invalid Service Meta for {where}: {error}")
     tags = body.get("Tags")
     check_tags(tags)
     return Service(
@@ -471,7 +471,7 @@ def proxy_error(body: Mapping[str, Any]) -> str:
 
 
 _FIELDS: Final = (("GRPC", "grpc"), ("HTTP", "http"), ("TTL", "ttl"), ("TCP", "tcp"), ("UDP", "udp"))
-_AT_INTERVALS: Final = frozenset({"grpc", "http", "tcp", "udp", "script", "docker", "h2ping", "os_service"})
+_INTERVAL_TYPES: Final = frozenset({"grpc", "http", "tcp", "udp", "script", "docker", "h2ping", "os_service"})
 
 
 def probe_kind(body: Mapping[str, Any]) -> str:
@@ -489,4 +489,4 @@ def probe_kind(body: Mapping[str, Any]) -> str:
 def check_type(body: Mapping[str, Any]) -> str:
     """Return the Type that Consul shows for a check with this definition. Probes without an interval have none."""
     kind = probe_kind(body)
-    return "" if kind in _AT_INTERVALS and not body.get("Interval") else kind
+    return "" if kind in _INTERVAL_TYPES and not body.get("Interval") else kind

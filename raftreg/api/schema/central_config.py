@@ -84,14 +84,21 @@ def _merge_defaults(entries: ConfigEntries, budget: _Budget, service: Service) -
         return service
     own = _object(extra.get("Proxy"))
     name = own.get("DestinationServiceName", "") if kind == "connect-proxy" else service.name
-    of_all, of_service = _body(entries, "proxy-defaults", "global"), _body(entries, "service-defaults", name)
-    proxy = _overlay(_pick(of_all, *_INHERITED), _pick(of_service, *_INHERITED), own)
-    proxy["Config"] = _object(of_all.get("Config")) | _config(of_service) | _object(own.get("Config"))
+    proxy_defaults, service_defaults = (
+        _body(entries, "proxy-defaults", "global"),
+        _body(entries, "service-defaults", name),
+    )
+    proxy = _overlay(_pick(proxy_defaults, *_INHERITED), _pick(service_defaults, *_INHERITED), own)
+    proxy["Config"] = (
+        _object(proxy_defaults.get("Config")) | _config(service_defaults) | _object(own.get("Config"))
+    )
     proxy["EnvoyExtensions"] = [
-        extension for body in (of_all, of_service) for extension in body.get("EnvoyExtensions") or ()
+        extension
+        for body in (proxy_defaults, service_defaults)
+        for extension in body.get("EnvoyExtensions") or ()
     ] or own.get("EnvoyExtensions")
     if kind == "connect-proxy":
-        upstreams = _upstreams(entries, proxy, own, _object(of_service.get("UpstreamConfig")))
+        upstreams = _upstreams(entries, proxy, own, _object(service_defaults.get("UpstreamConfig")))
         budget.charge([proxy | {"Upstreams": None}, *upstreams])
         proxy["Upstreams"] = upstreams
     else:

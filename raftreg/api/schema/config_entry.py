@@ -117,19 +117,19 @@ _HASH_POLICY = Fields(
 )
 _FAILOVER_POLICY = Fields({"Mode": _TEXT, "Regions": _TEXTS})
 _LOCALITY = Fields({"Mode": _TEXT})
-_REMOTE: dict[str, FieldShape] = {**_TARGET, "Datacenter": _TEXT, "Peer": _TEXT}
+_REMOTE_TARGET: dict[str, FieldShape] = {**_TARGET, "Datacenter": _TEXT, "Peer": _TEXT}
 _FAILOVER = Fields(
     {
         **_TARGET,
         "Datacenters": _TEXTS,
-        "Targets": ListShape(Fields(_REMOTE)),
+        "Targets": ListShape(Fields(_REMOTE_TARGET)),
         "Policy": _FAILOVER_POLICY,
         "SamenessGroup": _TEXT,
     }
 )
 
 
-def _each(shape: FieldShape, *names: str) -> dict[str, FieldShape]:
+def _same_shape(shape: FieldShape, *names: str) -> dict[str, FieldShape]:
     return dict.fromkeys(names, shape)
 
 
@@ -137,26 +137,33 @@ _PASSIVE_CHECK = Fields(
     {
         "Interval": ScalarShape("nanoseconds"),
         "MaxFailures": ScalarShape("count"),
-        **_each(_OPTIONAL_COUNT, "EnforcingConsecutive5xx", "EnforcingConsecutiveGatewayFailure"),
-        **_each(_OPTIONAL_COUNT, "Consecutive5xx", "ConsecutiveGatewayFailure", "MaxEjectionPercent"),
+        **_same_shape(_OPTIONAL_COUNT, "EnforcingConsecutive5xx", "EnforcingConsecutiveGatewayFailure"),
+        **_same_shape(_OPTIONAL_COUNT, "Consecutive5xx", "ConsecutiveGatewayFailure", "MaxEjectionPercent"),
         "BaseEjectionTime": ScalarShape("nanoseconds", is_optional=True),
     }
 )
-_LIMITS = _each(_OPTIONAL_COUNT, "MaxConnections", "MaxPendingRequests", "MaxConcurrentRequests")
+_LIMITS = _same_shape(_OPTIONAL_COUNT, "MaxConnections", "MaxPendingRequests", "MaxConcurrentRequests")
 _UPSTREAM = Fields(
     {
-        **_each(_TEXT, "Name", "Partition", "Namespace", "Peer", "EnvoyListenerJSON", "EnvoyClusterJSON"),
-        **_each(_TEXT, "Protocol", "BalanceOutboundConnections"),
+        **_same_shape(
+            _TEXT, "Name", "Partition", "Namespace", "Peer", "EnvoyListenerJSON", "EnvoyClusterJSON"
+        ),
+        **_same_shape(_TEXT, "Protocol", "BalanceOutboundConnections"),
         "ConnectTimeoutMs": _INT,
         "Limits": Fields({**_LIMITS, "PassiveHealthCheck": _PASSIVE_CHECK}),
         "PassiveHealthCheck": _PASSIVE_CHECK,
         "MeshGateway": _GATEWAY,
     }
 )
-_RATE = _each(_INT, "RequestsPerSecond", "RequestsMaxBurst")
-_ROUTE_RATE = Fields({**_each(_TEXT, "PathExact", "PathPrefix", "PathRegex"), **_RATE})
+_RATE = _same_shape(_INT, "RequestsPerSecond", "RequestsMaxBurst")
+_ROUTE_RATE = Fields({**_same_shape(_TEXT, "PathExact", "PathPrefix", "PathRegex"), **_RATE})
 _EXTENSION = Fields(
-    {"Name": _TEXT, "Required": _FLAG, "Arguments": _ANY_MAP, **_each(_TEXT, "ConsulVersion", "EnvoyVersion")}
+    {
+        "Name": _TEXT,
+        "Required": _FLAG,
+        "Arguments": _ANY_MAP,
+        **_same_shape(_TEXT, "ConsulVersion", "EnvoyVersion"),
+    }
 )
 _PROXY_FIELDS: dict[str, FieldShape] = {
     "Mode": _TEXT,
@@ -168,17 +175,17 @@ _PROXY_FIELDS: dict[str, FieldShape] = {
 }
 _ACCESS_LOGS = Fields(
     {
-        **_each(_FLAG, "Enabled", "DisableListenerLogs"),
-        **_each(_TEXT, "Type", "Path", "JSONFormat", "TextFormat"),
+        **_same_shape(_FLAG, "Enabled", "DisableListenerLogs"),
+        **_same_shape(_TEXT, "Type", "Path", "JSONFormat", "TextFormat"),
     }
 )
 _MESH_TLS = Fields({"TLSMinVersion": _TEXT, "TLSMaxVersion": _TEXT, "CipherSuites": _TEXTS})
-_SDS = Fields(_each(_TEXT, "ClusterName", "CertResource"))
+_SDS = Fields(_same_shape(_TEXT, "ClusterName", "CertResource"))
 _GATEWAY_TLS = Fields({"Enabled": _FLAG, "SDS": _SDS, **_MESH_TLS.fields}, {"Enabled": False})
 _INGRESS_LIMITS = Fields({**_LIMITS, "PassiveHealthCheck": _PASSIVE_CHECK})
 _INGRESS_SERVICE = Fields(
     {
-        **_each(_TEXT, "Name", "Namespace", "Partition"),
+        **_same_shape(_TEXT, "Name", "Namespace", "Partition"),
         "Hosts": _TEXTS,
         "TLS": Fields({"SDS": _SDS}),
         **_HEADER_CHANGES,
@@ -192,15 +199,15 @@ _LISTENER = Fields(
 )
 _LINKED_SERVICE = Fields(
     {
-        **_each(_TEXT, "Name", "Namespace", "CAFile", "CertFile", "KeyFile", "SNI"),
+        **_same_shape(_TEXT, "Name", "Namespace", "CAFile", "CertFile", "KeyFile", "SNI"),
         "DisableAutoHostRewrite": _FLAG,
     },
     {"Name": ""},
 )
 _NORMALIZATION = Fields(
     {
-        **_each(_FLAG, "InsecureDisablePathNormalization", "MergeSlashes"),
-        **_each(_TEXT, "PathWithEscapedSlashesAction", "HeadersWithUnderscoresAction"),
+        **_same_shape(_FLAG, "InsecureDisablePathNormalization", "MergeSlashes"),
+        **_same_shape(_TEXT, "PathWithEscapedSlashesAction", "HeadersWithUnderscoresAction"),
     }
 )
 
@@ -212,7 +219,7 @@ _OWN_FIELDS: Final[Mapping[str, Fields]] = {
             "ExternalSNI": _TEXT,
             "UpstreamConfig": Fields({"Overrides": ListShape(_UPSTREAM), "Defaults": _UPSTREAM}),
             "Destination": Fields({"Addresses": _TEXTS, "Port": _INT}),
-            **_each(_INT, "MaxInboundConnections", "LocalConnectTimeoutMs", "LocalRequestTimeoutMs"),
+            **_same_shape(_INT, "MaxInboundConnections", "LocalConnectTimeoutMs", "LocalRequestTimeoutMs"),
             "BalanceInboundConnections": _TEXT,
             "RateLimits": Fields({"InstanceLevel": Fields({**_RATE, "Routes": ListShape(_ROUTE_RATE)})}),
             "MaxRequestHeadersKB": _OPTIONAL_COUNT,
@@ -232,8 +239,8 @@ _OWN_FIELDS: Final[Mapping[str, Fields]] = {
     "mesh": Fields(
         {
             "TransparentProxy": Fields({"MeshDestinationsOnly": _FLAG}, {"MeshDestinationsOnly": False}),
-            **_each(_FLAG, "AllowEnablingPermissiveMutualTLS", "ValidateClusters"),
-            "TLS": Fields(_each(_MESH_TLS, "Incoming", "Outgoing")),
+            **_same_shape(_FLAG, "AllowEnablingPermissiveMutualTLS", "ValidateClusters"),
+            "TLS": Fields(_same_shape(_MESH_TLS, "Incoming", "Outgoing")),
             "HTTP": Fields(
                 {
                     "SanitizeXForwardedClientCert": _FLAG,
@@ -251,7 +258,7 @@ _OWN_FIELDS: Final[Mapping[str, Fields]] = {
         {
             "DefaultSubset": _TEXT,
             "Subsets": MapShape(Fields({"Filter": _TEXT, "OnlyPassing": _FLAG})),
-            "Redirect": Fields({**_REMOTE, "SamenessGroup": _TEXT}),
+            "Redirect": Fields({**_REMOTE_TARGET, "SamenessGroup": _TEXT}),
             "Failover": MapShape(_FAILOVER),
             "ConnectTimeout": _DURATION,
             "RequestTimeout": _DURATION,
@@ -289,16 +296,18 @@ def take(value: object, shape: FieldShape, path: str, unknown: list[str]) -> obj
     """
     match shape:
         case ScalarShape():
-            return _one(value, shape, path)
+            return _decode_scalar(value, shape, path)
         case ListShape(element):
             if value is None:
                 return None
             rows = value if isinstance(value, list) else [value] if value != {} else []
-            return [_row(row, element, f"{path}[{place}]", unknown) for place, row in enumerate(rows)]
+            return [
+                _decode_element(row, element, f"{path}[{place}]", unknown) for place, row in enumerate(rows)
+            ]
         case MapShape(inner):
             given = _map(value, path)
             return given and {
-                str(key): _row(row, inner, f"{path}[{key}]", unknown) for key, row in given.items()
+                str(key): _decode_element(row, inner, f"{path}[{key}]", unknown) for key, row in given.items()
             }
         case Fields() if value is None:
             return None
@@ -306,7 +315,7 @@ def take(value: object, shape: FieldShape, path: str, unknown: list[str]) -> obj
             return _fields(value, shape, path, unknown)
 
 
-def _row(value: object, shape: FieldShape, path: str, unknown: list[str]) -> object:
+def _decode_element(value: object, shape: FieldShape, path: str, unknown: list[str]) -> object:
     return take({} if value is None and isinstance(shape, Fields) else value, shape, path, unknown)
 
 
@@ -348,7 +357,7 @@ def _fields(value: object, shape: Fields, path: str, unknown: list[str]) -> Json
 _EMPTY: Final[tuple[object, ...]] = (None, "", False, 0, 0.0, {}, [])
 
 
-def _one(value: object, shape: ScalarShape, path: str) -> object:
+def _decode_scalar(value: object, shape: ScalarShape, path: str) -> object:
     if isinstance(value, list) and len(value) == 1 and shape.kind != "any map":
         value = value[0]
     if value is None and shape.is_optional:

@@ -175,7 +175,7 @@ def _object(value: object, shape: Object) -> dict[str, object]:
         name = given if expected is not None else shape.find(given)
         if name is None:
             if shape.strict:
-                raise DecodeError(f'json: unknown field "{_clean(given)}"')
+                raise DecodeError(f'json: unknown field "{_fix_surrogates(given)}"')
         elif inner is not None:
             expected = fields[name]
             if type(expected) is Scalar and expected.kind == "unsupported" and inner:
@@ -231,7 +231,7 @@ def _value(value: object, shape: Shape) -> object:
         return [_value(inner, shape.element) for inner in value or ()]
     if not isinstance(value, dict):
         raise _Mismatch(_type_name(value), shape.name)
-    return {_clean(key): _value(inner, shape.value) for key, inner in value.items()}
+    return {_fix_surrogates(key): _value(inner, shape.value) for key, inner in value.items()}
 
 
 _ZEROS: Mapping[str, object] = {
@@ -250,7 +250,7 @@ def _scalar(value: object, shape: Scalar) -> object:
         case _ if value is None:
             return _ZEROS.get(shape.kind)
         case "string" if isinstance(value, str):
-            return _clean(value)
+            return _fix_surrogates(value)
         case "bool" if isinstance(value, bool):
             return value
         case "int" if isinstance(value, int) and not isinstance(value, bool):
@@ -298,8 +298,8 @@ def _base64(text: str) -> bytes:
     try:
         return binascii.a2b_base64(text, strict_mode=True)
     except ValueError:
-        wrong = _NOT_BASE64.search(text)
-        at = len(text) // 4 * 4 if wrong is None or text[wrong.start()] == "=" else wrong.start()
+        bad_match = _NOT_BASE64.search(text)
+        at = len(text) // 4 * 4 if bad_match is None or text[bad_match.start()] == "=" else bad_match.start()
         raise DecodeError(f"illegal base64 data at input byte {at}") from None
 
 
@@ -311,7 +311,7 @@ def _duration(value: object) -> float:
         try:
             return parse_duration(value)
         except ValueError as error:
-            raise DecodeError(_clean(str(error))) from None
+            raise DecodeError(_fix_surrogates(str(error))) from None
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise _Mismatch(_type_name(value), "time.Duration")
     if not abs(value) <= _INT64_MAX:
@@ -325,21 +325,21 @@ def plain_json(value: object, depth: int = DEPTH_MAX) -> object:
         raise DecodeError(TOO_DEEP)
     match value:
         case str():
-            return _clean(value)
+            return _fix_surrogates(value)
         case Number():
             return float(value) if math.isfinite(value) else 0.0
         case int() if abs(value) > _INT64_MAX:
             number = as_float(value)
             return number if math.isfinite(number) else 0.0
         case dict():
-            return {_clean(key): plain_json(inner, depth - 1) for key, inner in value.items()}
+            return {_fix_surrogates(key): plain_json(inner, depth - 1) for key, inner in value.items()}
         case list():
             return [plain_json(inner, depth - 1) for inner in value]
         case _:
             return value
 
 
-def _clean(text: str) -> str:
+def _fix_surrogates(text: str) -> str:
     """Replace lone surrogates, which JSON escapes can produce."""
     if text.isascii():  # Python knows this without a scan.
         return text

@@ -13,9 +13,9 @@ from raftreg.model import BESIDE_DEFINITION, Check, Node, PreparedQuery, RemoteN
 from raftreg.model.instances import fair_weights
 
 Json = dict[str, object]
-_NOTHING: Mapping[str, object] = {}
+_NO_EXTRA: Mapping[str, object] = {}
 # Service fields that responses include only if they were registered.
-_WHEN_GIVEN = ("SocketPath", "Ports", "PeerName", "Locality", "Datacenter")
+_OPTIONAL_FIELDS = ("SocketPath", "Ports", "PeerName", "Locality", "Datacenter")
 # Fields of a check definition that are stored as they came.
 _UNTYPED_DURATIONS = ("IntervalDuration", "TimeoutDuration", "DeregisterCriticalServiceAfterDuration")
 
@@ -29,7 +29,7 @@ def node_json(node: Node, datacenter: str) -> Json:
         "Datacenter": node.datacenter if type(node) is RemoteNode else datacenter,
         "TaggedAddresses": _copy(node.tagged_addresses),
         "Meta": _copy(node.meta),
-        **(node.extra or _NOTHING),
+        **(node.extra or _NO_EXTRA),
         "CreateIndex": node.create_index,
         "ModifyIndex": node.modify_index,
     }
@@ -37,7 +37,7 @@ def node_json(node: Node, datacenter: str) -> Json:
 
 def service_json(service: Service) -> Json:
     """Encode an instance for catalog/node, catalog/node-services and health/service."""
-    extra = service.extra or _NOTHING
+    extra = service.extra or _NO_EXTRA
     body: Json = {
         "ID": service.id,
         "Service": service.name,
@@ -55,7 +55,7 @@ def service_json(service: Service) -> Json:
         "EnableTagOverride": service.enable_tag_override,
         "Proxy": _proxy_json(extra),
         "Connect": _connect_json(extra),
-        **_pick_fields(extra, _WHEN_GIVEN),
+        **_pick_fields(extra, _OPTIONAL_FIELDS),
         "CreateIndex": service.create_index,
         "ModifyIndex": service.modify_index,
     }
@@ -63,7 +63,7 @@ def service_json(service: Service) -> Json:
 
 def flat_service_json(node: Node, service: Service, datacenter: str) -> Json:
     """Return an instance and its node in one object: catalog/service, catalog/connect."""
-    extra = service.extra or _NOTHING
+    extra = service.extra or _NO_EXTRA
     body: Json = {
         "ID": node.id,
         "Node": node.name,
@@ -87,7 +87,7 @@ def flat_service_json(node: Node, service: Service, datacenter: str) -> Json:
         "ServiceEnableTagOverride": service.enable_tag_override,
         "ServiceProxy": _proxy_json(extra),
         "ServiceConnect": _connect_json(extra),
-        **_pick_fields(extra, _WHEN_GIVEN, "Service"),
+        **_pick_fields(extra, _OPTIONAL_FIELDS, "Service"),
         "CreateIndex": service.create_index,
         "ModifyIndex": service.modify_index,
     }
@@ -143,7 +143,7 @@ def health_json(node: Node, service: Service, checks: Sequence[Check], datacente
 
 
 def agent_service_json(service: Service, datacenter: str) -> Json:
-    extra = service.extra or _NOTHING
+    extra = service.extra or _NO_EXTRA
     body: Json = {
         "ID": service.id,
         "Service": service.name,
@@ -162,7 +162,7 @@ def agent_service_json(service: Service, datacenter: str) -> Json:
         body["Proxy"] = _proxy_json(extra)
     if connect := _connect_json(extra):
         body["Connect"] = connect
-    return body | {"Datacenter": datacenter, **_pick_fields(extra, _WHEN_GIVEN)}
+    return body | {"Datacenter": datacenter, **_pick_fields(extra, _OPTIONAL_FIELDS)}
 
 
 def agent_check_json(check: Check) -> Json:
@@ -210,13 +210,13 @@ def session_json(session: Session) -> Json:
 
 def weights_json(weights: Weights) -> Json:
     """Encode DNS weights. Invalid weights are reported as 1 and 1."""
-    fair = fair_weights(weights)
-    return {"Passing": fair.passing, "Warning": fair.warning}
+    effective = fair_weights(weights)
+    return {"Passing": effective.passing, "Warning": effective.warning}
 
 
 def prepared_query_json(query: PreparedQuery) -> Json:
     service, template = query.service, query.template
-    later = service.extra or _NOTHING
+    later = service.extra or _NO_EXTRA
     return {
         "ID": query.id,
         "Name": query.name,

@@ -32,9 +32,9 @@ _OVERHEAD_BYTES: Final = 16 << 20  # bytes of tombstones and headers, which the 
 UNPACKED_MAX: Final = 1024 * 1024 * 1024  # limit on the uncompressed archive
 MAGIC: Final = b"raftreg state\0"
 _VERSION: Final = 1
-_LEVEL: Final = 1
+_GZIP_LEVEL: Final = 1
 _CHUNK_BYTES: Final = 256 * 1024  # bytes per chunk; larger copies hold the GIL for too long
-_DEFLATED: Final = 64 * 1024  # bytes to compress between pauses, which leave CPU time for writes
+_DEFLATE_BYTES: Final = 64 * 1024  # bytes to compress between pauses, which leave CPU time for writes
 _GZIP_HEAD: Final = 10  # bytes
 _FLAGS, _EXTRA = 3, 0x04  # offset of the gzip flags byte, and its FEXTRA bit
 # Deflate, FEXTRA, no mtime, fastest level, unknown OS; then XLEN, and the ID and length of the subfield.
@@ -81,17 +81,17 @@ class _Gzip:
     def __init__(self) -> None:
         self._chunks: list[bytes] = []
         self._digest = hashlib.sha256()
-        self._deflate = zlib.compressobj(_LEVEL, zlib.DEFLATED, -zlib.MAX_WBITS)
+        self._deflate = zlib.compressobj(_GZIP_LEVEL, zlib.DEFLATED, -zlib.MAX_WBITS)
         self._crc = self._size = self._bytes_since_pause = 0
 
     def write(self, data: bytes) -> None:
         self._crc = zlib.crc32(data, self._crc)
         self._size += len(data)
-        for begin in range(0, len(data), _DEFLATED):
-            if self._bytes_since_pause >= _DEFLATED:
+        for begin in range(0, len(data), _DEFLATE_BYTES):
+            if self._bytes_since_pause >= _DEFLATE_BYTES:
                 self._bytes_since_pause = 0
                 rest()
-            part = memoryview(data)[begin : begin + _DEFLATED]
+            part = memoryview(data)[begin : begin + _DEFLATE_BYTES]
             self._bytes_since_pause += len(part)
             self._keep(self._deflate.compress(part))
 
@@ -108,10 +108,10 @@ class _Gzip:
 
 def _file_of(chunks: list[bytes]) -> io.BufferedReader:
     """Return a file object that reads the chunks once, sequentially. This empties the list."""
-    return io.BufferedReader(_Parts(chunks), _CHUNK_BYTES)
+    return io.BufferedReader(_ChunkReader(chunks), _CHUNK_BYTES)
 
 
-class _Parts(io.RawIOBase):
+class _ChunkReader(io.RawIOBase):
     def __init__(self, chunks: list[bytes]) -> None:
         self._chunks = deque(filter(None, chunks))
         chunks.clear()
@@ -171,7 +171,7 @@ def unpack(archive: list[bytes], quota: int | None = None) -> list[bytes]:
 
 def unpack_all(archive: list[bytes], quota: int | None = None) -> tuple[Meta, list[bytes]]:
     """Like `unpack`, but also return the metadata."""
-    is_whole = _is_whole(archive)
+    is_intact = _is_intact(archive)
     try:
         files = _files(_decompress(archive, quota))
     except tarfile.TarError:
@@ -183,12 +183,12 @@ def unpack_all(archive: list[bytes], quota: int | None = None) -> tuple[Meta, li
     begin = state.pieces[0] if state.pieces else b""
     if not begin.startswith(MAGIC):
         raise _unreadable("state.bin was not written by raftreg: only archives of raftreg can be restored")
-    if not is_whole:
+    if not is_intact:
         raise _unreadable("failed checking integrity of snapshot: hash check failed for the compressed file")
     return _parse_meta(meta), [begin[len(MAGIC) :], *state.pieces[1:]]
 
 
-def _is_whole(archive: list[bytes]) -> bool:
+def _is_intact(archive: list[bytes]) -> bool:
     """Verify the hash in the gzip header. A header without an extra field passes."""
     head, digest = b"", hashlib.sha256()
     for chunk in archive:

@@ -17,10 +17,10 @@ from raftreg.cli.transport import Client, CommandFailed, Forbidden, Unreachable
 from raftreg.client.environment import parse_node
 from raftreg.errors import ConfigError
 
-_SUMMARY: Final = "/v1/raftreg/acl"
-_MISSING: Final = "/v1/raftreg/acl/missing"
+_SUMMARY_PATH: Final = "/v1/raftreg/acl"
+_MISSING_PATH: Final = "/v1/raftreg/acl/missing"
 _RESET_FILE: Final = "acl-bootstrap-reset"
-_NEXT: Final = (
+_NEXT_STEPS: Final = (
     "\nStore the SecretID safely. Commands read it from RAFTREG_HTTP_TOKEN or --token-file FILE.\n"
     "Clients without a token still work. Give each one a token, check with raftreg acl missing, then run "
     "raftreg acl mode deny."
@@ -60,9 +60,9 @@ def bootstrap(client: Client, form: OutputFormat, reset: bool, data_dir: Path | 
         table.warn(f"saved the secret of the management token to {file}")
     else:
         form.show(TOKEN, create())
-    mode = client.get(_SUMMARY).table("Mode")["Mode"]
+    mode = client.get(_SUMMARY_PATH).table("Mode")["Mode"]
     if mode == "allow":
-        click.echo(_NEXT, err=True)
+        click.echo(_NEXT_STEPS, err=True)
 
 
 def _save_token(file: Path, create: Callable[[], dict[str, Any]]) -> dict[str, Any]:
@@ -103,7 +103,7 @@ def _bootstrap(client: Client) -> dict[str, Any]:
 def _reset(client: Client, folder: Path) -> dict[str, Any]:
     """Bootstrap again. Writing the reset file proves that the user has access to the node's data directory."""
     file = folder / _RESET_FILE
-    index = client.get(_SUMMARY).table("ResetIndex")["ResetIndex"]
+    index = client.get(_SUMMARY_PATH).table("ResetIndex")["ResetIndex"]
     try:
         file.write_text(f"{index}\n", encoding="ascii")
     except OSError as error:
@@ -136,9 +136,11 @@ def mode(client: Client, wanted: str | None, as_json: bool) -> None:
     The mode cannot be lower than the acl setting of any node.
     """
     try:
-        response = client.put(f"{_SUMMARY}/mode", {"Mode": wanted}) if wanted else client.get(_SUMMARY)
+        response = (
+            client.put(f"{_SUMMARY_PATH}/mode", {"Mode": wanted}) if wanted else client.get(_SUMMARY_PATH)
+        )
     except Forbidden:
-        if client.get(_SUMMARY).table("Bootstrapped")["Bootstrapped"]:
+        if client.get(_SUMMARY_PATH).table("Bootstrapped")["Bootstrapped"]:
             raise
         raise CommandFailed("there is no management token yet; run `raftreg acl bootstrap` first") from None
     found = response.table("Mode")
@@ -158,7 +160,7 @@ def missing(client: Client, clear: bool, as_json: bool) -> None:
     Clients are identified by their token, or by their address if they send none. Grant these permissions before you
     switch to deny mode. In deny mode, the list shows rejected requests.
     """
-    if client.get(_SUMMARY).table("Mode")["Mode"] == "off":
+    if client.get(_SUMMARY_PATH).table("Mode")["Mode"] == "off":
         raise CommandFailed("ACLs are disabled, so nothing is counted; run `raftreg acl bootstrap` first")
     own = client.get("/v1/raftreg/status").table("Node", "Peers")
     with ThreadPoolExecutor() as pool:  # Query in parallel, so that the timeouts of failed hosts overlap.
@@ -180,9 +182,9 @@ def _fetch_from(
         client = client.beside(parse_node(peer["HTTP"]))
     try:
         if clear:
-            client.call("DELETE", _MISSING)
+            client.call("DELETE", _MISSING_PATH)
             return []
-        return client.get(_MISSING).rows()
+        return client.get(_MISSING_PATH).rows()
     except Unreachable:
         return None
 

@@ -24,7 +24,7 @@ from raftreg.model.acl_rules import NAMED, PLAIN, unknown_words
 
 # --- Warnings about unknown keywords, because the API accepts and ignores misspelled rules
 
-_WORDS: Final = [*PLAIN, *NAMED, *(f"{word}_prefix" for word in NAMED)]
+_RULE_KEYWORDS: Final = [*PLAIN, *NAMED, *(f"{word}_prefix" for word in NAMED)]
 
 
 def warn_unknown_keywords(rules: str) -> None:
@@ -35,9 +35,9 @@ def warn_unknown_keywords(rules: str) -> None:
         output.warn(f"this release cannot parse the rules: {error}")
         return
     for word in words:
-        close = difflib.get_close_matches(word, _WORDS, n=1)
-        meant = f": did you mean {close[0]}?" if close else ""
-        output.warn(f'the rules for "{word}" have no effect{meant}')
+        close = difflib.get_close_matches(word, _RULE_KEYWORDS, n=1)
+        suggestion = f": did you mean {close[0]}?" if close else ""
+        output.warn(f'the rules for "{word}" have no effect{suggestion}')
 
 
 description = click.option("--description", "Description", metavar="TEXT", help="Free-form description.")
@@ -111,9 +111,9 @@ def with_output(function: Callable[..., None]) -> Callable[..., None]:
 
     @functools.wraps(function)
     def run(form: str, is_json: bool, with_meta: bool, **named: Any) -> None:
-        is_chosen = click.get_current_context().get_parameter_source("form") is ParameterSource.COMMANDLINE
+        is_explicit = click.get_current_context().get_parameter_source("form") is ParameterSource.COMMANDLINE
         function(
-            form=OutputFormat(is_json or form == "json", with_meta, not (is_chosen or with_meta)), **named
+            form=OutputFormat(is_json or form == "json", with_meta, not (is_explicit or with_meta)), **named
         )
 
     forms = click.Choice(["pretty", "json"])

@@ -37,8 +37,8 @@ _GRANTS: Final = (
     ("TemplatedPolicies", "TemplateName", ""),
 )
 _WIDTHS: Final = {TOKEN: 18, AUTH_METHOD: 15}
-_ALWAYS: Final = frozenset({"Datacenters", "Description"})  # shown even if the API omits them
-_NOT_LISTED: Final = frozenset({"MaxTokenTTL", "TokenLocality", "TokenNameFormat"})
+_ALWAYS_PRINTED: Final = frozenset({"Datacenters", "Description"})  # shown even if the API omits them
+_DETAIL_FIELDS: Final = frozenset({"MaxTokenTTL", "TokenLocality", "TokenNameFormat"})
 _META: Final = ("Hash", "CreateIndex", "ModifyIndex")
 
 
@@ -74,7 +74,7 @@ def _grants(one: dict[str, Any]) -> str:
 def _lines(kind: ObjectKind, one: dict[str, Any], with_meta: bool, heading: str = "") -> Iterator[str]:
     width = 14 if heading else _WIDTHS.get(kind, 14)
     for field in (*_FIELDS[kind], *(_META if with_meta else ())):
-        is_here = field in _ALWAYS or (field in one and not (heading and field in _NOT_LISTED))
+        is_here = field in _ALWAYS_PRINTED or (field in one and not (heading and field in _DETAIL_FIELDS))
         if is_here and field != heading:
             is_spaced = field in _META or (kind is TOKEN and not field.endswith("ID"))
             label = re.sub("(?<=[a-z])(?=[A-Z])", " ", field) if is_spaced else field

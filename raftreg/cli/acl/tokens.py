@@ -24,7 +24,7 @@ from raftreg.cli.acl.options import (
 from raftreg.cli.options import CommandGroup, seconds
 from raftreg.cli.transport import Client
 
-_MERGES: Final = {
+_MERGE_FIELDS: Final = {
     "merge_policies": ("Policies", "TemplatedPolicies"),
     "merge_roles": ("Roles",),
     "merge_service_identities": ("ServiceIdentities",),
@@ -91,7 +91,7 @@ def read(client: Client, form: OutputFormat, begin: str | None, is_self: bool) -
 @link_options(POLICY, ROLE)
 @with_options(
     click.option(f"--{name.replace('_', '-')}", is_flag=True, help="Keep the existing links of this kind.")
-    for name in _MERGES
+    for name in _MERGE_FIELDS
 )
 @with_output
 def update(
@@ -107,7 +107,7 @@ def update(
     old = TOKEN.read(client, key)
     new = rights(client)
     if new:
-        fields = [field for name, is_set in merges.items() if is_set for field in _MERGES[name]]
+        fields = [field for name, is_set in merges.items() if is_set for field in _MERGE_FIELDS[name]]
         preserved = {name: value for name, value in old.items() if name not in FIELDS}
         old = preserved | merged(old, new, fields)
     form.show(TOKEN, TOKEN.put(client, old | given({"Description": Description}), key))

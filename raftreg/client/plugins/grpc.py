@@ -57,7 +57,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         registry: AsyncClient | None,
         open_channel: Callable[[str], Any],
     ) -> None:
-        self._service, self._choice, self._open = service, choice, open_channel
+        self._service, self._pick_options, self._open = service, choice, open_channel
         self._registry, self._owns_registry = registry or AsyncClient(), registry is None
         self._channels: dict[str, Any] = {}
         self._closing: set[asyncio.Task[None]] = set()
@@ -164,7 +164,7 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
     async def _choose(self) -> Any:
         """Return the channel of an instance, preferring one whose connection has not failed."""
         for _ in range(_TRIES):
-            place = str(await self._registry.pick(self._service, **self._choice))
+            place = str(await self._registry.pick(self._service, **self._pick_options))
             self._keep_only({str(one) for one in await self._registry.lookup(self._service)})
             chosen = self._channels.get(place) or self._open(place)
             self._channels[place] = chosen

@@ -19,8 +19,8 @@ from raftreg.client.client import AsyncClient
 from raftreg.client.registration import AfterWorkerExit, InstanceSpec, stopping
 from raftreg.clock import SystemClock
 
-_LISTENS: Final = "0A"  # the LISTEN state in /proc/net/tcp
-_SUCCESSOR_S: Final = 0.7  # how long to wait for a replacement worker while the port is open
+_TCP_LISTEN: Final = "0A"  # the LISTEN state in /proc/net/tcp
+_SUCCESSOR_WAIT_S: Final = 0.7  # how long to wait for a replacement worker while the port is open
 _POLL_S: Final = 0.05
 
 
@@ -53,9 +53,9 @@ class Worker:
     async def leave(self, *, told: bool) -> AfterWorkerExit:
         """Leave the workers and report what remains. If this was the last one, none can join until `close`."""
         clock = SystemClock()
-        deadline = clock.now() + _SUCCESSOR_S
+        deadline = clock.now() + _SUCCESSOR_WAIT_S
         while self._is_alone():
-            match _parent_has(self._port):
+            match _parent_listens(self._port):
                 case False:
                     return AfterWorkerExit.NOTHING
                 case True if multiprocessing.parent_process() is None:
@@ -106,7 +106,7 @@ def _accepts(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def _parent_has(port: int) -> bool | None:
+def _parent_listens(port: int) -> bool | None:
     """Return whether the parent process listens on the port, or None if this cannot be found out."""
     if os.getppid() == 0:  # PID 1 of a container
         return False
@@ -115,7 +115,7 @@ def _parent_has(port: int) -> bool | None:
         for table in ("tcp", "tcp6"):
             for line in Path("/proc/net", table).read_text("ascii").splitlines()[1:]:
                 fields = line.split()
-                if fields[3] == _LISTENS and int(fields[1].rpartition(":")[2], 16) == port:
+                if fields[3] == _TCP_LISTEN and int(fields[1].rpartition(":")[2], 16) == port:
                     inodes.add(f"socket:[{fields[9]}]")
         folder = f"/proc/{os.getppid()}/fd"
         return any(os.readlink(f"{folder}/{name}") in inodes for name in os.listdir(folder))

@@ -21,8 +21,8 @@ def registered(
 
     With gunicorn's `--preload` this runs in the master process, otherwise in each worker.
     """
-    behind = None if registry is None else registry._wrapped()
-    worker = registered_worker(behind, service, port, options)
+    async_client = None if registry is None else registry._wrapped()
+    worker = registered_worker(async_client, service, port, options)
     shared_loop_thread().run(worker.__aenter__())
     stopping.come_first(without_handler=True)
     # With `--preload`, gunicorn has installed its signal handlers by the first fork.

@@ -25,11 +25,11 @@ class AddressBook:
         self, given: Mapping[str, tuple[str, int]], remembered: Mapping[str, str] | None = None
     ) -> None:
         """`given`: by name, from the operator. `remembered`: by id, from hellos before this start."""
-        self._given = {name.lower(): address for name, address in given.items()}
+        self._configured = {name.lower(): address for name, address in given.items()}
         self._from_peers: dict[str, Address] = {}
-        self._remembered: dict[str, Address] = {}
+        self._persisted: dict[str, Address] = {}
         for member, text in (remembered or {}).items():
-            self._note(self._remembered, member, text)
+            self._note(self._persisted, member, text)
         self._hints: dict[str, Address] = {}
         self._announced: dict[str, Address] = {}
 
@@ -47,21 +47,21 @@ class AddressBook:
         """Record the addresses at which another node reaches members."""
         for member, text in addresses.items():
             self._note(self._announced, member, text)
-            if member in self._remembered:
-                self._note(self._remembered, member, text)
+            if member in self._persisted:
+                self._note(self._persisted, member, text)
 
     def keep(self, members: Iterable[str]) -> None:
         """Forget all other members."""
         member_set = set(members)
-        for table in (self._from_peers, self._remembered, self._announced):
+        for table in (self._from_peers, self._persisted, self._announced):
             for member in set(table) - member_set:
                 del table[member]
 
     def of(self, member: str) -> tuple[str, int] | None:
         """Return the address of a member, or None if it is unknown."""
-        if (given := self._given.get(name_of(member).lower())) is not None:
+        if (given := self._configured.get(name_of(member).lower())) is not None:
             return given
-        tables = (self._from_peers, self._remembered, self._hints, self._announced)
+        tables = (self._from_peers, self._persisted, self._hints, self._announced)
         return next((table[member] for table in tables if member in table), None)
 
     def text(self, member: str) -> str:

@@ -66,20 +66,20 @@ class Admission:
         """
         self.member_id = member_id
         self.acts = False
-        self.was_let_in = False  # by any peer, since the start
+        self.was_admitted = False  # by any peer, since the start
         self._members, self._send = members, send
         self._count_start, self._on_admitted, self._call_later = count_start, up, later
         self._is_new, self._others = is_new, others
         self._connected: dict[str, Hello] = {}  # connected peers; each side has admitted the other
         self._synced_peers: set[str] = set()  # peers that have sent their newest configuration
-        self._joined: set[str] = set()  # peers that are active
+        self._active_peers: set[str] = set()  # peers that are active
         self._waiting = False
 
     def met(self, hello: Hello) -> None:
         """Record a new connection to a peer, and forget what the peer sent on earlier ones."""
         self._connected[hello.member_id] = hello
-        self.was_let_in = True
-        self._joined.discard(hello.member_id)
+        self.was_admitted = True
+        self._active_peers.discard(hello.member_id)
         self._synced_peers.discard(hello.member_id)
         if self.acts:
             self._send(hello.member_id, [m.JOIN])
@@ -94,7 +94,7 @@ class Admission:
         """Remove a peer whose connection is gone."""
         self._connected.pop(member_id, None)
         self._synced_peers.discard(member_id)
-        self._joined.discard(member_id)
+        self._active_peers.discard(member_id)
 
     def hello_of(self, member_id: str) -> Hello | None:
         """Return the hello of a connected peer."""
@@ -102,7 +102,7 @@ class Admission:
 
     def joins(self, member_id: str) -> None:
         """Record that the peer is now active."""
-        self._joined.add(member_id)
+        self._active_peers.add(member_id)
         if self.acts:
             self._on_admitted(member_id)
 
@@ -112,11 +112,11 @@ class Admission:
         Also called when there is no peer, and when the configuration changes.
         """
         members = self._members()
-        in_with = {self.member_id, *self._synced_peers}
-        if self.acts or not any(each.majority(in_with) for each in (members, *self._others())):
+        synced_members = {self.member_id, *self._synced_peers}
+        if self.acts or not any(each.majority(synced_members) for each in (members, *self._others())):
             return
         is_sole_voter = members.voters == {self.member_id} and not self._is_new
-        if not in_time or (members.voters <= in_with and not is_sole_voter):
+        if not in_time or (members.voters <= synced_members and not is_sole_voter):
             self._start_participating()
         elif not self._waiting:
             self._waiting = True
@@ -131,7 +131,7 @@ class Admission:
         self.acts = True
         for member in list(self._connected):
             self._send(member, [m.JOIN])
-        for member in list(self._joined):
+        for member in list(self._active_peers):
             self._on_admitted(member)
 
 

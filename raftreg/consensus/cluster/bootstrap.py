@@ -57,7 +57,9 @@ class Bootstrap:
         names = {peer.lower(): peer for peer in peers}
         self.named = names.pop(name.lower(), None) is not None  # otherwise this node only waits for a genesis
         self.others = names  # lower-case name -> name as configured
-        self._empty: dict[str, str] = {}  # connected peers without a cluster: lower-case name -> member ID
+        self._empty_peers: dict[
+            str, str
+        ] = {}  # connected peers without a cluster: lower-case name -> member ID
         self._cluster_exists = False
 
     def met(self, hello: PeerIdentity) -> None:
@@ -65,16 +67,18 @@ class Bootstrap:
         if hello.cluster_id is not None:
             self._cluster_exists = True
         else:
-            self._empty[hello.name.lower()] = hello.member_id
+            self._empty_peers[hello.name.lower()] = hello.member_id
 
     def lost(self, member_id: str) -> None:
         """Forget a peer whose connection is gone. It has to say hello again."""
-        self._empty = {name: member for name, member in self._empty.items() if member != member_id}
+        self._empty_peers = {
+            name: member for name, member in self._empty_peers.items() if member != member_id
+        }
 
     @property
     def missing(self) -> list[str]:
         """The names of the peers that this node waits for."""
-        return sorted(peer for name, peer in self.others.items() if name not in self._empty)
+        return sorted(peer for name, peer in self.others.items() if name not in self._empty_peers)
 
     def genesis(self) -> bytes | None:
         """Return the genesis entry if this node should create it now, else None."""
@@ -82,7 +86,7 @@ class Bootstrap:
         first = self.named and own == min([own, *self.others])
         if not first or self._cluster_exists or self.missing:
             return None
-        ids = [self._empty[name] for name in self.others]
+        ids = [self._empty_peers[name] for name in self.others]
         return Members.genesis([self.member_id, *ids]).encode()
 
 

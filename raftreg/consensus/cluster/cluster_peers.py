@@ -100,28 +100,36 @@ class ClusterPeers:
         clocks: PeerClocks | None = None,
     ) -> None:
         self.runner, self._clocks = runner, clocks
-        self._settings, self._data_dir, self._address_book, self._outside = settings, data_dir, book, outside
+        self._settings, self._data_dir, self._address_book, self._callbacks = (
+            settings,
+            data_dir,
+            book,
+            outside,
+        )
         self._own_id = data_dir.identity.member_id
         self._connected_peers: dict[str, tuple[Hello, float]] = {}  # connected peers, and since when
         self._processes: dict[str, str] = {}  # member -> nonce of its last active process
-        self._served: dict[str, str] = {}  # the same, for processes that were members
+        self._member_nonces: dict[str, str] = {}  # the same, for processes that were members
         self._began = runner.raft.election.leader_contact  # changes when a leader contacts this process
         # The configurations that connected peers use, where those are not known to be committed.
-        self._in_use: dict[str, MembersEntry] = {}
+        self._peer_configs: dict[str, MembersEntry] = {}
         # The notice that was last sent to all connected peers.
-        self._announced: tuple[tuple[int, int], MembersEntry | None] | None = None
+        self._last_notice: tuple[tuple[int, int], MembersEntry | None] | None = None
         self._logged_status: str | None = None  # the membership status that was logged last
-        objections_s = OBJECTIONS_ELECTIONS * settings.election_timeout_max_s
+        admit_wait_s = OBJECTIONS_ELECTIONS * settings.election_timeout_max_s
         self.admission = Admission(
             self._own_id,
             lambda: self.newest.members,
             outside.send,
             data_dir.count_start,
             runner.peer_up,
-            lambda work: outside.later(objections_s, work),
+            lambda work: outside.later(admit_wait_s, work),
             is_new=data_dir.identity.starts == 1,
             others=lambda: others_in_force(
-                self.newest, runner.raft.member.log, runner.raft.member.commit_index, self._in_use.values()
+                self.newest,
+                runner.raft.member.log,
+                runner.raft.member.commit_index,
+                self._peer_configs.values(),
             ),
         )
 
@@ -165,14 +173,14 @@ class ClusterPeers:
 
     def strangers(self) -> tuple[PendingNodeStatus, ...]:
         """Return the pending nodes (connected, but not members), sorted by name."""
-        members, now = self.shown.all, self._outside.now()
+        members, now = self.shown.all, self._callbacks.now()
         return tuple(
             PendingNodeStatus(
                 member,
                 name_of(member),
                 self._address_book.text(member),
                 now - since,
-                was_removed=REMOVED in hello.advertise or self._served.get(member) == hello.nonce,
+                was_removed=REMOVED in hello.advertise or self._member_nonces.get(member) == hello.nonce,
             )
             for member, (hello, since) in sorted(self._connected_peers.items())
             if member not in members
@@ -188,9 +196,9 @@ class ClusterPeers:
         why = refusal(self.runner.raft.member.members.cluster_id, self._settings.name, hello)
         if why is None and hello.member_id not in self.known:
             why = pending_node_rejection(hello, {*self._connected_peers, self._own_id}, self.known)
-        return why or self._mismatch(hello) or self._lost_state_rejection(hello)
+        return why or self._level_rejection(hello) or self._lost_state_rejection(hello)
 
-    def _mismatch(self, hello: Hello) -> str | None:
+    def _level_rejection(self, hello: Hello) -> str | None:
         """Return a rejection if a process does not support the cluster's feature level."""
         level = self.runner.raft.machine.level()
         why = versions.level_mismatch_text(hello.name, hello.levels, level)
@@ -218,11 +226,11 @@ class ClusterPeers:
             or self._processes.get(hello.member_id) == hello.nonce
         ):
             return None
-        promised = min(raft.progress.acked_index(hello.member_id), raft.member.commit_index)
-        if int(end) >= promised:
+        acked_commit = min(raft.progress.acked_index(hello.member_id), raft.member.commit_index)
+        if int(end) >= acked_commit:
             return None
         return (
-            f"the log of {hello.member_id} ends at entry {end}, but it had acknowledged entry {promised}: its data "
+            f"the log of {hello.member_id} ends at entry {end}, but it had acknowledged entry {acked_commit}: its data "
             "directory is an old copy, or its disk lost what it had synced. Restore the newest data directory"
         )
 
@@ -230,12 +238,12 @@ class ClusterPeers:
     def met(self, hello: Hello) -> None:
         """Register a peer after both sides have accepted each other."""
         member = hello.member_id
-        self._connected_peers[member] = hello, self._outside.now()
+        self._connected_peers[member] = hello, self._callbacks.now()
         self._address_book.heard(hello)
         if hello.cluster_id is None:
-            self._outside.send(member, [m.GENESIS, self._data_dir.identity.genesis])
+            self._callbacks.send(member, [m.GENESIS, self._data_dir.identity.genesis])
         else:
-            self._outside.send(member, self._notice())
+            self._callbacks.send(member, self._members_notice())
             if self._clocks is not None:
                 self._clocks.met(hello)
             self.admission.met(hello)
@@ -244,7 +252,7 @@ class ClusterPeers:
     def lost(self, member: str) -> None:
         """Remove a peer whose connection ended."""
         self._connected_peers.pop(member, None)
-        self._in_use.pop(member, None)
+        self._peer_configs.pop(member, None)
         self.admission.lost(member)
         if self._clocks is not None:
             self._clocks.lost(member)
@@ -262,52 +270,56 @@ class ClusterPeers:
         elif self.runner.raft.progress.is_connected(member):
             self.runner.receive(member, message)
         elif kind == m.JOIN:
-            self._joins(member)
+            self._on_join(member)
 
-    def _joins(self, member: str) -> None:
+    def _on_join(self, member: str) -> None:
         """Handle a peer's `JOIN`. It is checked again, because the cluster may have changed since it connected."""
         hello = self.admission.hello_of(member)
         if (
             hello is None
-            or self._mismatch(hello) is not None
+            or self._level_rejection(hello) is not None
             or self._lost_state_rejection(hello) is not None
         ):
-            self._outside.reset(member)  # It gets the rejection when it reconnects.
+            self._callbacks.reset(member)  # It gets the rejection when it reconnects.
             return
         self._data_dir.peer_book.note(hello)
         self._processes[member] = hello.nonce
-        self._note_served()
+        self._note_member_nonces()
         self.admission.joins(member)
 
-    def _note_served(self) -> None:
+    def _note_member_nonces(self) -> None:
         members = self.newest.members.all
-        self._served |= {member: nonce for member, nonce in self._processes.items() if member in members}
+        self._member_nonces |= {
+            member: nonce for member, nonce in self._processes.items() if member in members
+        }
 
     # -- exchanging configurations --
-    def _notice(self) -> list[Any]:
+    def _members_notice(self) -> list[Any]:
         committed = self.committed  # This may come from a peer: each node passes it on, member or not.
         return notice(
-            MembersNotice(committed, self._address_book.texts(committed.members.all), self._later_in_use)
+            MembersNotice(
+                committed, self._address_book.texts(committed.members.all), self._uncommitted_config
+            )
         )
 
     @property
-    def _later_in_use(self) -> MembersEntry | None:
+    def _uncommitted_config(self) -> MembersEntry | None:
         """The active configuration, if it is newer than the newest one known to be committed."""
         in_use = self.runner.raft.member.log.latest
         return in_use if in_use.place > self.committed.place else None
 
     def tell(self, member: str) -> None:
         """Send a peer the newest committed configuration, so that a removed node stops campaigning."""
-        self._outside.send(member, self._notice())
+        self._callbacks.send(member, self._members_notice())
 
     def _on_notice(self, member: str, message: list[Any]) -> None:
         notice = read_notice(message)
         raft = self.runner.raft
         if notice is not None and notice.committed.members.cluster_id == raft.member.members.cluster_id:
             self._address_book.told(notice.addresses)
-            self._in_use.pop(member, None)
+            self._peer_configs.pop(member, None)
             if notice.in_use is not None and member in self._connected_peers:
-                self._in_use[member] = notice.in_use
+                self._peer_configs[member] = notice.in_use
             raft.member.receive_members(notice.committed)
             self.changed()
         self.admission.spoke(member)
@@ -322,16 +334,18 @@ class ClusterPeers:
         self._address_book.keep(retained)
         self._data_dir.peer_book.keep(retained)
         self._processes = {member: nonce for member, nonce in self._processes.items() if member in retained}
-        self._note_served()
-        announced = self.committed.place, self._later_in_use
-        if announced != self._announced:
-            self._announced = announced
+        self._note_member_nonces()
+        announced = self.committed.place, self._uncommitted_config
+        if announced != self._last_notice:
+            self._last_notice = announced
             for member, (hello, _) in list(self._connected_peers.items()):
                 if hello.cluster_id is not None:
                     self.tell(member)
         for member, (hello, _) in list(self._connected_peers.items()):
-            if self._mismatch(hello) is not None:
-                self._outside.reset(member)  # The level was raised; it gets the rejection when it reconnects.
+            if self._level_rejection(hello) is not None:
+                self._callbacks.reset(
+                    member
+                )  # The level was raised; it gets the rejection when it reconnects.
         self.admission.look()
         self.take_aim()
         if self._logged_status is not None:
@@ -352,7 +366,7 @@ class ClusterPeers:
             names = {target.name.lower() for target in targets}
             targets += [DialTarget(*peer) for peer in settings.peers.items() if peer[0].lower() not in names]
             targets += [DialTarget("", address) for address in settings.join]
-        self._outside.aim(target for target in targets if not same_name(target.name, settings.name))
+        self._callbacks.aim(target for target in targets if not same_name(target.name, settings.name))
 
     # -- logging --
     def _log_membership(self) -> None:

@@ -41,8 +41,8 @@ class Peers:
         self.settings, self.data_dir = settings, data_dir
         self.cluster_peers: ClusterPeers | None = None
         self.book = AddressBook(settings.peers, data_dir.peer_book.addresses)
-        self._outside, self._adopt, self._clocks = outside, adopt, clocks
-        self._guarded, self._on_fatal = guarded, on_fatal
+        self._callbacks, self._adopt, self._clocks = outside, adopt, clocks
+        self._run_or_exit, self._on_fatal = guarded, on_fatal
         self._bootstrap = Bootstrap(settings.name, data_dir.identity.member_id, settings.peers)
         self.waiting = JoinStatus(self._bootstrap, outside.now)
         self._refused_by: set[str] = set()
@@ -55,7 +55,7 @@ class Peers:
         node.
         """
         self.cluster_peers = ClusterPeers(
-            self.settings, self.data_dir, runner, self.book, self._outside, self._clocks
+            self.settings, self.data_dir, runner, self.book, self._callbacks, self._clocks
         )
         self.cluster_peers.changed()
 
@@ -72,7 +72,7 @@ class Peers:
             self.cluster_peers.take_aim()
             return
         targets = [DialTarget(name, address) for name, address in self.settings.peers.items()]
-        self._outside.aim([*targets, *(DialTarget("", address) for address in self.settings.join)])
+        self._callbacks.aim([*targets, *(DialTarget("", address) for address in self.settings.join)])
 
     def try_genesis(self) -> None:
         """Bootstrap the cluster if this node's name sorts first and all peers are connected."""
@@ -98,7 +98,7 @@ class Peers:
     def judge(self, hello: Hello) -> str | None:
         """Return the reason to reject a peer, or None to accept it."""
         verdict: list[str | None] = [f"{self.settings.name} is shutting down"]
-        self._guarded(lambda: verdict.append(self._rejection_for(hello)))
+        self._run_or_exit(lambda: verdict.append(self._rejection_for(hello)))
         return verdict[-1]
 
     def _rejection_for(self, hello: Hello) -> str | None:
@@ -115,7 +115,7 @@ class Peers:
     def connected(self, hello: Hello) -> None:
         """Register a peer after both sides have accepted each other."""
         self.too_old = ""
-        self._guarded(lambda: self._on_connect(hello))
+        self._run_or_exit(lambda: self._on_connect(hello))
 
     def _on_connect(self, hello: Hello) -> None:
         if self.cluster_peers is None:
@@ -126,7 +126,7 @@ class Peers:
 
     def disconnected(self, member_id: str, refused_by_kernel: bool) -> None:
         """Remove a peer whose connection ended."""
-        self._guarded(lambda: self._on_disconnect(member_id))
+        self._run_or_exit(lambda: self._on_disconnect(member_id))
 
     def _on_disconnect(self, member_id: str) -> None:
         self._bootstrap.lost(member_id)
@@ -135,7 +135,7 @@ class Peers:
 
     def received(self, member_id: str, message: list[object]) -> None:
         """Handle a message of a peer whose hello was accepted."""
-        try:  # `_guarded`, inlined because this runs for every message.
+        try:  # `_run_or_exit`, inlined because this runs for every message.
             if message[0] == m.GENESIS:
                 self._take_genesis(member_id, message)
             elif self.cluster_peers is not None:
@@ -148,7 +148,7 @@ class Peers:
             self._adopt(message[1], False)
         else:
             # The peer connected before this node had the genesis, so the handshake must be repeated.
-            self._outside.reset(member_id)
+            self._callbacks.reset(member_id)
 
     def turn_done(self) -> None:
         """Let Raft process the messages that arrived in one socket read."""
@@ -184,7 +184,9 @@ class Peers:
             # Only peers that were to make a cluster with this node count. Others may still have one to join.
             return self._bootstrap.named and any(same_name(name, peer) for peer in self.settings.peers)
         voters, identity = self.cluster_peers.newest.members.voters, self.data_dir.identity
-        if self.cluster_peers.admission.was_let_in or (identity.recovered and voters == {identity.member_id}):
+        if self.cluster_peers.admission.was_admitted or (
+            identity.recovered and voters == {identity.member_id}
+        ):
             return False
         self._refused_by.add(name.lower())
         named = {one.lower() for one in (*map(name_of, voters), *self.settings.peers)}

@@ -17,7 +17,7 @@ from raftreg.consensus.core.member import Member
 from raftreg.consensus.core.progress import Progress
 
 HANGS_S = 2.0  # a leader transfers leadership if its fsync takes this much longer than those of a quorum
-HELPED_S = 10.0  # a transfer has helped once the new leader has had no hung fsync for this long
+BACKOFF_RESET_S = 10.0  # a transfer has helped once the new leader has had no hung fsync for this long
 BACKOFF_S = 15.0  # duration of the backoff after one transfer
 TRANSFERS_MAX = 4  # the backoff stops growing at 32 s per fsync, for 2 minutes
 # Latency varies, so a follower's counts twice, up to this much extra.
@@ -29,36 +29,36 @@ class DiskHealth:
 
     def __init__(self, member: Member) -> None:
         self._member = member
-        self._moved_at = member.now()  # time of the last fsync, or when nothing was last pending
+        self._progress_at = member.now()  # time of the last fsync, or when nothing was last pending
 
     @property
-    def _waits(self) -> bool:
+    def _is_sync_pending(self) -> bool:
         wal = self._member.log.wal
         return wal.synced < wal.seq
 
     def moved(self) -> None:
         """Record that an fsync completed."""
-        self._moved_at = self._member.now()
+        self._progress_at = self._member.now()
 
     def look(self) -> None:
         """Reset the timer if no record is pending. Call before appending to the log."""
-        if not self._waits:
+        if not self._is_sync_pending:
             self.moved()
 
     @property
     def waited_s(self) -> float:
         """How long the current fsync has taken so far."""
-        return self._member.now() - self._moved_at
+        return self._member.now() - self._progress_at
 
     @property
     def hangs(self) -> bool:
         """Whether a record has been waiting for longer than HANGS_S."""
-        return self._waits and self.waited_s > HANGS_S
+        return self._is_sync_pending and self.waited_s > HANGS_S
 
     @property
     def is_slow(self) -> bool:
         """Whether a record has been waiting for longer than a heartbeat interval."""
-        return self._waits and self.waited_s > self._member.timing.heartbeat_s
+        return self._is_sync_pending and self.waited_s > self._member.timing.heartbeat_s
 
 
 class DiskComparison:
@@ -91,7 +91,7 @@ class DiskComparison:
         self._sampled_at = now
         if self._disk.hangs:
             self._hung_at = now
-        elif now - self._hung_at > HELPED_S:
+        elif now - self._hung_at > BACKOFF_RESET_S:
             self.transfers = 0
         for voter in member.members.voters if samples else ():
             if acked := self._count_acked(voter):

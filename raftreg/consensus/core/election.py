@@ -29,9 +29,11 @@ from raftreg.consensus.core.newer_formats import NewerFormats
 from raftreg.consensus.core.progress import Progress
 from raftreg.structs import MutableStruct
 
-_SPREAD_S = (0.001, 0.015)  # jitter, so that voters that lose the leader together do not split the vote
+_JITTER_S = (0.001, 0.015)  # jitter, so that voters that lose the leader together do not split the vote
 _RETRIES_QUICK = 4
-_LATENESS = 0.7  # allowed delay of the leader's next message, as a fraction of the minimum election timeout
+_LATENESS_RATIO = (
+    0.7  # allowed delay of the leader's next message, as a fraction of the minimum election timeout
+)
 # Fraction of the timeout during which a voter rejects pre-votes. Below 1, because it may have heard from the leader
 # slightly later than the candidate.
 _LEADER_STICKINESS = 0.8
@@ -65,7 +67,7 @@ class Election:
         self._vote_seq = 0  # WAL sequence number of a vote that is not durable yet; 0 if none
         self._timeout_s = self.deadline = 0.0
         # How long the leader may be silent after its last message.
-        self._silence_s = member.timing.election_min_s
+        self._leader_timeout_s = member.timing.election_min_s
         self._reset_timer()
 
     def _reset_timer(self, seconds: float | None = None) -> None:
@@ -87,7 +89,7 @@ class Election:
         """
         timing = self.member.timing
         due_s = timing.follow_up_s if had_entries else timing.heartbeat_s
-        self._silence_s = due_s + _LATENESS * timing.election_min_s
+        self._leader_timeout_s = due_s + _LATENESS_RATIO * timing.election_min_s
         self.heard_leader()
 
     def heard_leader(self) -> None:
@@ -97,7 +99,7 @@ class Election:
         self.granted = None
         self.member.cancel_election()
         self._tries = self._vote_seq = 0
-        self._reset_timer(self._silence_s)
+        self._reset_timer(self._leader_timeout_s)
 
     def held_up(self, late_s: float) -> None:
         """Extend the timeouts after this process stalled for `late_s`, since the other members may have stalled too."""
@@ -106,13 +108,15 @@ class Election:
             member.excuse_silence(late_s)
         elif not self.leader_lost and member.now() >= self.deadline:
             self.leader_lost = True  # Extend only once.
-            spread_s = member.callbacks.clock.uniform(*_SPREAD_S)
+            spread_s = member.callbacks.clock.uniform(*_JITTER_S)
             self.deadline = member.now() + member.timing.heartbeat_s + spread_s
 
     def sticky(self) -> bool:
         """Return whether this member heard from a leader too recently to vote for another candidate."""
-        loyal_s = self.member.timing.lease_s if self.leader_lost else _LEADER_STICKINESS * self._silence_s
-        return self.member.now() - self.leader_contact < loyal_s
+        sticky_s = (
+            self.member.timing.lease_s if self.leader_lost else _LEADER_STICKINESS * self._leader_timeout_s
+        )
+        return self.member.now() - self.leader_contact < sticky_s
 
     def peer_up(self) -> None:
         """Campaign early if a majority is now connected and no leader was heard since the start."""
@@ -133,7 +137,7 @@ class Election:
         """Campaign as soon as the leader's lease has expired, plus jitter."""
         member = self.member
         soonest = max(member.now(), self.leader_contact + member.timing.lease_s)
-        self.deadline = min(self.deadline, soonest + member.callbacks.clock.uniform(*_SPREAD_S))
+        self.deadline = min(self.deadline, soonest + member.callbacks.clock.uniform(*_JITTER_S))
         member.want_tick()
 
     def won(self) -> None:
@@ -182,7 +186,7 @@ class Election:
             return
         if not self.leader_lost:
             self.leader_lost = True
-            self.deadline += member.callbacks.clock.uniform(*_SPREAD_S)
+            self.deadline += member.callbacks.clock.uniform(*_JITTER_S)
             if member.now() < self.deadline:
                 return
         self._reset_timer()

@@ -32,7 +32,9 @@ class Member(SyncObjCore):
         self.overrides_leader = False
         self.applying_s = 0.0  # time spent applying entries in this event loop iteration
         self.broadcast_last = self.commit_sent = -1  # last entry and commit index sent to all followers
-        self._received: MembersEntry | None = None  # newest committed configuration received from a peer
+        self._received_config: MembersEntry | None = (
+            None  # newest committed configuration received from a peer
+        )
         self._held: deque[tuple[int, str | None, Any]] = deque()  # (WAL sequence number, recipient, message)
         super().__init__(
             member_id,
@@ -86,7 +88,7 @@ class Member(SyncObjCore):
         wal = self.log.wal
         if wal.synced >= wal.seq and not self._held and member is not None:
             return self.send(member, message)
-        if self._held and _repeats(self._held[-1], (wal.seq, member, message)):
+        if self._held and _supersedes(self._held[-1], (wal.seq, member, message)):
             self._held.pop()
         self._held.append((wal.seq, member, message))
         self.want_sync()
@@ -114,26 +116,26 @@ class Member(SyncObjCore):
 
     def receive_members(self, entry: MembersEntry) -> None:
         """Record a committed configuration from a peer. It is only used to detect that this member was removed."""
-        if self._received is None or self._received.place < entry.place:
-            self._received = entry
+        if self._received_config is None or self._received_config.place < entry.place:
+            self._received_config = entry
             self.want_tick()
 
     @property
     def received_members(self) -> MembersEntry | None:
         """The newest committed configuration received from a peer, if it is newer than the latest in the local log."""
-        received = self._received
+        received = self._received_config
         return received if received is not None and received.place > self.log.latest.place else None
 
     @property
     def removed(self) -> bool:
         """Whether a newer committed configuration excludes this member, which then stops campaigning."""
-        received = self._received
+        received = self._received_config
         if received is None or self.id in received.members.all:
             return False
         return received.place > self.log.latest.place
 
 
-def _repeats(held: tuple[int, str | None, Any], fresh: tuple[int, str | None, Any]) -> bool:
+def _supersedes(held: tuple[int, str | None, Any], fresh: tuple[int, str | None, Any]) -> bool:
     """Return whether a new ack supersedes a held one. On a full disk, one ack per heartbeat would otherwise pile up."""
     (_, _, before), (_, _, after) = held, fresh
     if held[:2] != fresh[:2] or not isinstance(before, list) or before[:2] != after[:2]:

@@ -54,7 +54,7 @@ class MemberChanges:
         Raises NotLeader, HandingOver or Refused without appending anything.
         """
         member = self.member
-        self._check_moment()
+        self._check_can_change()
         if change.standby and (level := self.machine.level()) < versions.STANDBYS:
             raise Refused(_CONFLICT, versions.level_required_text("a standby", versions.STANDBYS, level))
         if change.kind != "remove":
@@ -73,7 +73,7 @@ class MemberChanges:
             _warn(member.id, len(members.voters))
         return index
 
-    def _check_moment(self) -> None:
+    def _check_can_change(self) -> None:
         member = self.member
         if not member.leading:
             raise NotLeader("this node is not the leader")
@@ -111,9 +111,13 @@ class MemberChanges:
         progress = self.progress
         if not progress.caught_up(learner):
             acked, last = progress.acked_index(learner), self.member.log.last
-            how_far = f"it acknowledged entry {acked} of {last}" if acked else "it acknowledged nothing yet"
+            progress_text = (
+                f"it acknowledged entry {acked} of {last}" if acked else "it acknowledged nothing yet"
+            )
             where = "" if progress.is_connected(learner) else ", and it is not connected: start it first"
-            raise Refused(_CONFLICT, f"{learner} has not caught up: {how_far}{where}; try again when it has")
+            raise Refused(
+                _CONFLICT, f"{learner} has not caught up: {progress_text}{where}; try again when it has"
+            )
 
     def _check_alive(self, members: Members) -> None:
         within_s = self.member.timing.election_max_s
@@ -154,5 +158,7 @@ def _warn(leader: str, voters: int) -> None:
         text = "with 2 voters both are needed for every write: promote a third soon (leader: %s)"
         _log.warning(text, name_of(leader))
     elif voters % 2 == 0:
-        spare = voters // 2 - 1
-        _log.warning("%d voters tolerate the loss of %d, the same as %d voters", voters, spare, voters - 1)
+        tolerance = voters // 2 - 1
+        _log.warning(
+            "%d voters tolerate the loss of %d, the same as %d voters", voters, tolerance, voters - 1
+        )

@@ -32,13 +32,13 @@ class NewerFormats:
     @property
     def text(self) -> str:
         """A message that names the unreadable data and the fix, or "" if there is none."""
-        unread = self.member.log.newer
-        if not self.stopped and not unread and self._snapshot is None:
+        newer_entries = self.member.log.newer
+        if not self.stopped and not newer_entries and self._snapshot is None:
             return ""
         if self.stopped:
             return self.stopped
-        if unread:
-            return _entry_text(*unread[0])
+        if newer_entries:
+            return _entry_text(*newer_entries[0])
         return self._snapshot_text
 
     def guarded(self, apply: Callable[[], None]) -> None:
@@ -65,8 +65,8 @@ class NewerFormats:
 
     def check_members(self, index: int) -> None:
         """Raise NewerFormat if the configuration in this entry cannot be read."""
-        for unread, text in self.member.log.newer:
-            if unread == index:
+        for newer_index, text in self.member.log.newer:
+            if newer_index == index:
                 raise NewerFormat(text)
 
     def refuses(self, index: int, term: int) -> bool:

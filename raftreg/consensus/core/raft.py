@@ -68,7 +68,7 @@ class Raft:
         self.pending_bytes = 0
         self.is_called: Callable[[], bool] = bool  # whether a peer is waiting for an RPC response
         self._level = machine.level()  # as last reported to the callbacks
-        self._prepared = 0  # index of the last large entry that was decoded ahead
+        self._predecoded = 0  # index of the last large entry that was decoded ahead
         self._reported_leader: str | None = None  # as last reported to the callbacks
         store.clear()
         snapshot, damages = store.newest_whole()
@@ -182,20 +182,20 @@ class Raft:
         ends = member.now() + (BEHIND_S if is_behind else APPLIED_S)
         for _ in range(BEHIND_SLICES if is_behind else 1):
             for command, _, _ in member.committed_entries():
-                if len(command) >= LARGE_BYTES and self._prepares(command):
+                if len(command) >= LARGE_BYTES and self._decode_ahead(command):
                     return
                 self._apply(command)
                 member.note_applied()
                 if member.now() >= ends:
                     return
 
-    def _prepares(self, command: bytes) -> bool:
+    def _decode_ahead(self, command: bytes) -> bool:
         """Decode the next entry ahead of applying it. Return False if that is done already or does not apply."""
         index = self.member.applied_index + 1
-        if command[:2] != APP or self._prepared == index:
+        if command[:2] != APP or self._predecoded == index:
             return False
         self.machine.prepare(index, memoryview(command)[2:])
-        self._prepared = index
+        self._predecoded = index
         return True
 
     def _apply(self, command: bytes) -> None:

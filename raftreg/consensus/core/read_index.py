@@ -15,7 +15,7 @@ from raftreg.consensus.core.election import Election
 from raftreg.consensus.core.member import Member, Message
 from raftreg.consensus.core.progress import MICRO, Progress
 
-_TRUST = 0.8  # fraction of the lease that the leader relies on
+_LEASE_RATIO = 0.8  # fraction of the lease that the leader relies on
 
 ReadIndexCallback = Callable[[int | None], None]
 
@@ -48,8 +48,8 @@ class ReadIndex:
         """Return whether the leader's lease is valid, so that no other leader can exist."""
         if self.progress.lease_distrusted or not self.member.settled:
             return False
-        trusted = self.progress.quorum_stamp() / MICRO + self.member.timing.lease_s * _TRUST
-        return self.member.now() < trusted
+        lease_end = self.progress.quorum_stamp() / MICRO + self.member.timing.lease_s * _LEASE_RATIO
+        return self.member.now() < lease_end
 
     def ask(self, answer: ReadIndexCallback, confirm: bool) -> None:
         """Call `answer` with the current commit index once leadership is confirmed, or with None if it is not."""

@@ -173,7 +173,7 @@ class Replication:
         term, vote = message[1], (message[1], peer)
         if term != self.member.term or vote in self.votes or peer not in self.member.members.voters:
             return
-        self.votes = {cast for cast in self.votes if cast[0] == term} | {vote}
+        self.votes = {ballot for ballot in self.votes if ballot[0] == term} | {vote}
         self.member.deliver(peer, {"type": "response_vote", "term": term})
 
     # -- acks, on the leader --
@@ -241,8 +241,10 @@ class Replication:
             "prevLogTerm": prev_term,
         }
         if log.term_at(prev_index) == prev_term:
-            entries = [(data, prev_index + 1 + offset, its) for offset, (data, its) in enumerate(body)]
-            self._narrow(append, entries, min(commit, prev_index + len(entries)))
+            entries = [
+                (data, prev_index + 1 + offset, entry_term) for offset, (data, entry_term) in enumerate(body)
+            ]
+            self._trim_entries(append, entries, min(commit, prev_index + len(entries)))
             self._verified = (term, max(prev_index + len(entries), self._verified_in(term)))
         else:
             self._retry_at = self._retry_index(prev_index)
@@ -252,7 +254,7 @@ class Replication:
     def _verified_in(self, term: int) -> int:
         return self._verified[1] if self._verified[0] == term else 0
 
-    def _narrow(self, append: dict[str, Any], entries: list[Entry], commit: int) -> None:
+    def _trim_entries(self, append: dict[str, Any], entries: list[Entry], commit: int) -> None:
         """Drop known entries from an AppendEntries, so that no matching suffix is truncated."""
         log, committed = self.member.log, self.member.commit_index
         prev = append["prevLogIdx"]

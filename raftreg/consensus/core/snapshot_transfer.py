@@ -73,7 +73,7 @@ class SnapshotTransfer:
         self.member, self.progress, self.election, self.newer = member, progress, election, newer
         self.snapshotter, self.store, self.install = snapshotter, snapshotter.store, install
         self.receiving: IncomingSnapshot | None = None
-        self._examining = False
+        self._is_verifying = False
         snapshotter.send_snapshot = self.begin
 
     # Leader side.
@@ -106,7 +106,7 @@ class SnapshotTransfer:
         self.progress.of(peer).snapshot_retry_at = self.member.now() + RETRY_S
         _log.error("cannot send a snapshot to %s, retrying in %.0f s: %s", peer, RETRY_S, error)
         if isinstance(error, Damaged) or error.errno not in NO_HANDLE_ERRNOS:
-            self._examine()
+            self._verify_newest()
 
     def serves(self, peer: str) -> bool:
         """Return whether a transfer to the member is in progress or scheduled, so that it needs no entries."""
@@ -188,7 +188,7 @@ class SnapshotTransfer:
             # The member discarded the file or restarted. Start over, possibly with a newer snapshot.
             self.forget(peer)
             member.want_broadcast()
-            self._examine()
+            self._verify_newest()
             return
         if have != sending.acked:
             sending.progress_at = member.now()
@@ -197,14 +197,14 @@ class SnapshotTransfer:
             sending.probed, sending.sent = True, have
         self._pump(peer, sending)
 
-    def _examine(self) -> None:
+    def _verify_newest(self) -> None:
         """Verify this member's newest snapshot in the worker thread."""
-        if not self._examining:
-            self._examining = True
-            self.member.callbacks.jobs(self.store.check_newest, self._on_examined)
+        if not self._is_verifying:
+            self._is_verifying = True
+            self.member.callbacks.jobs(self.store.check_newest, self._on_newest_verified)
 
-    def _on_examined(self, outcome: object) -> None:
-        self._examining = False
+    def _on_newest_verified(self, outcome: object) -> None:
+        self._is_verifying = False
         if isinstance(outcome, Damaged):
             what = f"{outcome.path}: {outcome.what} at offset {outcome.offset}"
             _log.error("%s, so a member could not use it: rewriting it from memory", what)
@@ -230,7 +230,7 @@ class SnapshotTransfer:
             return
         if self.newer.refuses(index, index_term):
             return  # The leader retries periodically, and may later offer a snapshot in a known format.
-        receiving = self._receiving_of(index, index_term, size)
+        receiving = self._incoming_for(index, index_term, size)
         if receiving is None:
             return
         if data and offset == receiving.have and not receiving.complete and crc32c(data) == checksum:
@@ -244,7 +244,7 @@ class SnapshotTransfer:
     def _needs_snapshot(self, index: int, term: int) -> bool:
         return index > self.member.applied_index and self.member.log.term_at(index) != term
 
-    def _receiving_of(self, index: int, term: int, size: int) -> IncomingSnapshot | None:
+    def _incoming_for(self, index: int, term: int, size: int) -> IncomingSnapshot | None:
         current = self.receiving
         if current is not None and current.is_for(index, term, size):
             return current
@@ -269,7 +269,7 @@ class SnapshotTransfer:
         receiving.have += len(data)
         if receiving.have >= receiving.size:
             receiving.complete = True
-            self.member.callbacks.jobs(self._adopt, self._on_checked)
+            self.member.callbacks.jobs(self._adopt, self._on_adopted)
 
     def _adopt(self) -> ReceivedSnapshot:
         """Verify, sync and decode the received file. Runs in the worker thread."""
@@ -289,7 +289,7 @@ class SnapshotTransfer:
                 yield chunk[begin : begin + DECODED_BYTES]
                 self.member.callbacks.rest()
 
-    def _on_checked(self, outcome: object) -> None:
+    def _on_adopted(self, outcome: object) -> None:
         member, receiving = self.member, self.receiving
         self._discard()
         if isinstance(outcome, NewerFormat):

@@ -49,14 +49,14 @@ class Snapshotter:
         self.log_bytes: int | None = None  # a lower limit than LOG_BYTES, for a node with little memory
         self.durable_index = 0  # of the newest snapshot that is on disk
         # The state machine's effort counter and the state's size at that snapshot.
-        self._effort, self._size_bytes = self.machine.effort(), 0
+        self._applied_count, self._size_bytes = self.machine.effort(), 0
         # Newest and previous entry of the snapshot being loaded.
         self.loading: tuple[Entry, Entry] | None = None
         self.failure = ""  # why the last snapshot was not written
         self._running: int | None = None
         self._finished: tuple[Any, int] | None = None
-        self._quiet_until = 0.0
-        self._postponed = 0  # ticks
+        self._retry_at = 0.0
+        self._postponed_ticks = 0  # ticks
         self._members, self._slot_offset = 1, 0.0  # member count, and this member's rank in [0, 1)
 
     @property
@@ -70,7 +70,7 @@ class Snapshotter:
 
     def stands_for(self, size_bytes: int) -> None:
         """Record that the state machine was loaded from a snapshot of this size."""
-        self._effort, self._size_bytes = self.machine.effort(), size_bytes
+        self._applied_count, self._size_bytes = self.machine.effort(), size_bytes
 
     @property
     def has_ended(self) -> bool:
@@ -86,9 +86,9 @@ class Snapshotter:
         """Return whether to start a snapshot now: one is due, and this tick is short or it cannot wait longer."""
         if not self.is_due():
             return False
-        if self.member.applying_s <= LITTLE_S or self._postponed == POSTPONED:
+        if self.member.applying_s <= LITTLE_S or self._postponed_ticks == POSTPONED:
             return True
-        self._postponed += 1
+        self._postponed_ticks += 1
         self.member.want_tick()
         return False
 
@@ -110,7 +110,7 @@ class Snapshotter:
         if applied > many + _shift(self.durable_index, many, self._slot_offset):
             return True
         effort = self.machine.effort()
-        if effort - self._effort <= many + _shift(self._effort, many, self._slot_offset):
+        if effort - self._applied_count <= many + _shift(self._applied_count, many, self._slot_offset):
             return False
         return 2 * member.log.size_bytes >= self._size_bytes and self._is_in_own_slot(effort, many)
 
@@ -135,7 +135,7 @@ class Snapshotter:
         if self._finished is not None:
             finished, self._finished = self._finished, None
             return finished
-        if self.member.now() < self._quiet_until:
+        if self.member.now() < self._retry_at:
             return SERIALIZER_STATE.SERIALIZING, None
         return SERIALIZER_STATE.NOT_SERIALIZING, None
 
@@ -158,7 +158,7 @@ class Snapshotter:
         newest, previous = data[1], data[2]
         state, level = self.machine.freeze(), self.machine.level()
         placed = self.member.log.members_at(newest[1])
-        self._running, self._postponed = id_, 0
+        self._running, self._postponed_ticks = id_, 0
         effort = self.machine.effort()
 
         def chunks() -> Iterator[bytes]:
@@ -186,13 +186,13 @@ class Snapshotter:
         if isinstance(outcome, (OSError, StartRefused)):
             _log.error("snapshot not written, retrying in %.0f s: %s", RETRY_S, outcome)
             self.failure = str(outcome)
-            self._quiet_until = self.member.now() + RETRY_S
+            self._retry_at = self.member.now() + RETRY_S
             self._finished = (SERIALIZER_STATE.FAILED, running or 0)
         elif isinstance(outcome, BaseException):
             raise outcome
         else:
             assert isinstance(outcome, tuple)
-            self._effort, self._size_bytes = outcome
+            self._applied_count, self._size_bytes = outcome
             self._finished = (SERIALIZER_STATE.SUCCESS, running or 0)
             self.became_durable()
         self.member.want_tick()

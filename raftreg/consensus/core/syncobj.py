@@ -89,7 +89,7 @@ class NullPoller:
         pass
 
 
-class _Outlet(PysyncobjTransport):  # type: ignore[misc]  # pysyncobj is untyped
+class _CoreTransport(PysyncobjTransport):  # type: ignore[misc]  # pysyncobj is untyped
     """A pysyncobj transport that passes each message to `SyncObjCore.outgoing`."""
 
     def __init__(self, core: "SyncObjCore", self_node: Node, other_nodes: Iterable[Node]) -> None:
@@ -173,16 +173,16 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
             entries=snapshot_entries,
             onStateChanged=self._role_changed,
         )
-        super().__init__(Peer(member_id), voters, conf, transportClass=self._make_outlet)
+        super().__init__(Peer(member_id), voters, conf, transportClass=self._make_transport)
         self._poller = NullPoller()
 
     def __dir__(self) -> list[str]:
         """Hide all attributes: pysyncobj scans them for replicated methods, which would evaluate properties."""
         return []
 
-    def _make_outlet(self, core: Any, self_node: Node, others: Iterable[Node]) -> _Outlet:
-        self._outlet = _Outlet(core, self_node, others)
-        return self._outlet
+    def _make_transport(self, core: Any, self_node: Node, others: Iterable[Node]) -> _CoreTransport:
+        self._core_transport = _CoreTransport(core, self_node, others)
+        return self._core_transport
 
     def _role_changed(self, old: int, new: int) -> None:
         self.role, self.leading = new, new == LEADER
@@ -254,10 +254,10 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
             table.pop(member, None)
 
     def show_connected(self, member: str) -> None:
-        self._outlet._onNodeConnected(self._peer(member))
+        self._core_transport._onNodeConnected(self._peer(member))
 
     def show_disconnected(self, member: str) -> None:
-        self._outlet._onNodeDisconnected(self._peer(member))
+        self._core_transport._onNodeDisconnected(self._peer(member))
 
     # -- messages to pysyncobj --
     def deliver(self, member: str, message: dict[str, Any]) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 
-class _InUse(NamedTuple):
+class _ActiveKeys(NamedTuple):
     keys: tuple[bytes, ...]
     dialing: ssl.SSLContext | None = None
     accepting: ssl.SSLContext | None = None
@@ -18,17 +18,17 @@ class _InUse(NamedTuple):
 class ClusterKeys:
     """The node authenticates with the first key and accepts peers with any of them. May be empty.
 
-    `plain_served` is True while the node still accepts releases that do not encrypt.
+    `allows_plaintext` is True while the node still accepts releases that do not encrypt.
     """
 
     def __init__(self, keys: Iterable[bytes] = ()) -> None:
-        self.plain_served = True
-        self._in_use = _prepare_keys(keys)
+        self.allows_plaintext = True
+        self._active_keys = _prepare_keys(keys)
 
     @property
     def accepted(self) -> tuple[bytes, ...]:
         """All keys, the primary key first."""
-        return self._in_use.keys
+        return self._active_keys.keys
 
     def replace(self, keys: Iterable[bytes]) -> bool:
         """Replace the keys and return whether they changed. Thread-safe.
@@ -41,20 +41,20 @@ class ClusterKeys:
             raise ValueError("cannot enable or disable the cluster key on a running node: restart all nodes")
         is_new = new.keys != self.accepted
         if is_new:
-            self._in_use = new
+            self._active_keys = new
         return is_new
 
     def context(self, *, accepts: bool) -> ssl.SSLContext:
         """Return the TLS context for an inbound (`accepts`) or outbound connection."""
-        context = self._in_use.accepting if accepts else self._in_use.dialing
+        context = self._active_keys.accepting if accepts else self._active_keys.dialing
         assert context is not None
         return context
 
 
-def _prepare_keys(keys: Iterable[bytes]) -> _InUse:
+def _prepare_keys(keys: Iterable[bytes]) -> _ActiveKeys:
     chosen = tuple(dict.fromkeys(key for key in keys if key))
     if not chosen:
-        return _InUse(())
+        return _ActiveKeys(())
     from raftreg.tls.derived_ca import (  # Imported lazily, so that a node without a key starts faster.
         NODES,
         derived_ca,
@@ -74,4 +74,4 @@ def _prepare_keys(keys: Iterable[bytes]) -> _InUse:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.load_verify_locations(cadata="".join(ca.certificate_pem for ca in authorities))
         load_pair(context, pair)
-    return _InUse(chosen, dialing, accepting)
+    return _ActiveKeys(chosen, dialing, accepting)

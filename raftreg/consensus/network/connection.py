@@ -168,7 +168,7 @@ class Connection(asyncio.Protocol):
                 self._deliver([message])
                 return
             self._decoder.feed(data)
-            if not self.live and not self._greet():
+            if not self.live and not self._run_handshake():
                 return
             if self._decoder.waiting_bytes >= LARGE_BYTES and self._transport is not None:
                 self._transport.pause_reading()
@@ -269,7 +269,7 @@ class Connection(asyncio.Protocol):
 
     # The handshake.
 
-    def _greet(self) -> bool:
+    def _run_handshake(self) -> bool:
         """Continue the handshake. Return True once the connection is live."""
         assert self._handshake is not None
         try:

@@ -46,16 +46,16 @@ class HandshakeLimit:
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._token_buckets: dict[str, tuple[float, float]] = {}  # address -> (tokens, last update)
-        self._all = ALL_BURST, now()
+        self._global_bucket = ALL_BURST, now()
 
     def take(self, host: str) -> bool:
         """Take a token for the address. Return False if it is rate-limited."""
         now = self._now()
         mine = _refill_bucket(self._token_buckets.pop(host, (BURST, now)), now, BURST, PER_SECOND)
-        every = _refill_bucket(self._all, now, ALL_BURST, ALL_PER_SECOND)
-        is_allowed = mine >= 1.0 and every >= 1.0
+        global_tokens = _refill_bucket(self._global_bucket, now, ALL_BURST, ALL_PER_SECOND)
+        is_allowed = mine >= 1.0 and global_tokens >= 1.0
         self._token_buckets[host] = mine - is_allowed, now
-        self._all = every - is_allowed, now
+        self._global_bucket = global_tokens - is_allowed, now
         if len(self._token_buckets) > ADDRESSES_MAX:
             del self._token_buckets[next(iter(self._token_buckets))]
         return is_allowed
@@ -65,7 +65,7 @@ class HandshakeLimit:
         if host in self._token_buckets:
             left, when = self._token_buckets[host]
             self._token_buckets[host] = left + 1.0, when
-        self._all = self._all[0] + 1.0, self._all[1]
+        self._global_bucket = self._global_bucket[0] + 1.0, self._global_bucket[1]
 
 
 def _refill_bucket(state: tuple[float, float], now: float, burst: float, per_second: float) -> float:
@@ -133,9 +133,9 @@ class Connections:
         # member id -> (nonce of a second process, first seen)
         self._duplicates: dict[str, tuple[str, float]] = {}
         self._unflushed: list[Connection] = []
-        self._large_ones: deque[Connection] = deque()  # connections with large pending writes
+        self._large_writers: deque[Connection] = deque()  # connections with large pending writes
         # The last large message of this loop iteration and its encoded chunks. Usually all members get the same one.
-        self._large: tuple[Sequence[Any], list[bytes]] | None = None
+        self._last_large_frame: tuple[Sequence[Any], list[bytes]] | None = None
         self._last_number = 0
         self._swept_at = clock.now()
 
@@ -144,12 +144,12 @@ class Connections:
     def send(self, member_id: str, message: Sequence[Any]) -> bool:
         if not self.has_room(member_id):
             return False
-        if self._large is not None and self._large[0] == message:
-            frame = self._large[1]
+        if self._last_large_frame is not None and self._last_large_frame[0] == message:
+            frame = self._last_large_frame[1]
         else:
             frame = frame_chunks(message)
             if len(frame) > 1:
-                self._large = message, frame
+                self._last_large_frame = message, frame
         connection = self.live[member_id]
         for chunk in frame:
             connection.send(chunk)
@@ -228,7 +228,7 @@ class Connections:
             if not self._limit.take(connection.remote_host):
                 raise PeerRefused("too many connections that did not prove the cluster key")
             return SecureChannel(self.keys.context(accepts=True), accepts=True)
-        if data[0] == 0 and self.keys.plain_served:
+        if data[0] == 0 and self.keys.allows_plaintext:
             return None
         if data != PLAINTEXT_PROBE:
             raise PeerRefused(NOT_ENCRYPTED)
@@ -290,13 +290,13 @@ class Connections:
         return None
 
     def connection_refused(self, connection: Connection, text: str) -> None:
-        who, label = self._who(connection)
-        self._notice(who, f"refused {label}: {text}")
+        who, label = self._peer_label(connection)
+        self._log_once(who, f"refused {label}: {text}")
 
     def connection_told(self, connection: Connection, text: str, *, authentic: bool) -> None:
         """Log the rejection and report it to the node, unless it came from an unauthenticated inbound connection."""
-        who, label = self._who(connection)
-        self._notice(who, f"{label} refused this node: {text}")
+        who, label = self._peer_label(connection)
+        self._log_once(who, f"{label} refused this node: {text}")
         if not self.stopping and (authentic or connection.role == DIALER):
             address = None if connection.target is None else connection.target.address
             self._delegate.told_refused(who, text if authentic else UNPROVED + text, address)
@@ -306,17 +306,17 @@ class Connections:
         address = str(Address(*target.address))
         who, label = (target.name, f"{target.name} ({address})") if target.name else (address, address)
         why = "no response; the cluster key may be missing or wrong"
-        self._notice(who, f"{label} refused this node: {why}")
+        self._log_once(who, f"{label} refused this node: {why}")
         if not self.stopping:
             self._delegate.told_refused(who, UNPROVED + why, target.address)
 
     def connection_failed(self, connection: Connection, text: str) -> None:
         """Log the failure. Without a known peer, log it once for each address."""
-        who, label = self._who(connection)
+        who, label = self._peer_label(connection)
         if connection.peer is not None or connection.target is not None:
-            self._notice(who, f"closed the connection with {label}: {text}")
+            self._log_once(who, f"closed the connection with {label}: {text}")
         else:
-            self._notice(
+            self._log_once(
                 who, f"closed a connection from {label}, which is not a raftreg node: {text}", same="stranger"
             )
 
@@ -346,18 +346,18 @@ class Connections:
     def flush(self) -> None:
         """Write all queued frames. Connections with large writes are flushed one per event loop iteration."""
         if self._unflushed:
-            connections, self._unflushed, self._large = self._unflushed, [], None
+            connections, self._unflushed, self._last_large_frame = self._unflushed, [], None
             for connection in connections:
                 if connection.queued_bytes < LARGE_BYTES:
                     connection.flush()
                 else:
-                    self._large_ones.append(connection)
-                    if len(self._large_ones) == 1:
+                    self._large_writers.append(connection)
+                    if len(self._large_writers) == 1:
                         asyncio.get_running_loop().call_soon(self._flush_large)
 
     def _flush_large(self) -> None:
-        self._large_ones.popleft().flush()
-        if self._large_ones:
+        self._large_writers.popleft().flush()
+        if self._large_writers:
             asyncio.get_running_loop().call_soon(self._flush_large)
 
     def _rejection_for(self, connection: Connection, own: Hello, hello: Hello) -> str | None:
@@ -380,22 +380,22 @@ class Connections:
             return None
         if self.now() - connection.heard > ALIVE_S:
             return None
-        nonce, came = self._duplicates.get(hello.member_id, ("", 0.0))
+        nonce, first_seen_at = self._duplicates.get(hello.member_id, ("", 0.0))
         if nonce != hello.nonce:
-            came = self.now()
-            put_bounded(self._duplicates, hello.member_id, (hello.nonce, came), REMEMBERED_MAX)
-        return (FORGETFUL if connection.heard - came > RIVALRY_S else "") + (
+            first_seen_at = self.now()
+            put_bounded(self._duplicates, hello.member_id, (hello.nonce, first_seen_at), REMEMBERED_MAX)
+        return (FORGETFUL if connection.heard - first_seen_at > RIVALRY_S else "") + (
             f"{hello.member_id} is connected already from {connection.remote}: two processes run on copies of one data "
             "directory. Stop the one that runs on the copy, and delete the copy"
         )
 
-    def _who(self, connection: Connection) -> tuple[str, str]:
+    def _peer_label(self, connection: Connection) -> tuple[str, str]:
         """Return the peer's key for log deduplication and its display name. Ephemeral ports are omitted."""
         name = (connection.target and connection.target.name) or (connection.peer and connection.peer.name)
         remote = connection.remote if connection.role == DIALER else connection.remote.rpartition(":")[0]
         return (name, f"{name} ({remote})") if name else (remote, remote)
 
-    def _notice(self, subject: str, text: str, *, same: str | None = None) -> None:
+    def _log_once(self, subject: str, text: str, *, same: str | None = None) -> None:
         if not self.stopping:
             self.notices.say(subject, text, same=same)
 

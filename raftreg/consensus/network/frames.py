@@ -20,8 +20,8 @@ MESSAGE_LIMIT_BYTES = 16 << 20
 
 _LENGTH = struct.Struct(">I")
 # HTTP on the Raft port. As lengths these are far above any limit.
-_HTTP_BEGINS = (b"HTTP", b"GET ", b"HEAD", b"PUT ", b"POST")
-_TLS_BEGINS = b"\x16\x03"
+_HTTP_PREFIXES = (b"HTTP", b"GET ", b"HEAD", b"PUT ", b"POST")
+_TLS_PREFIX = b"\x16\x03"
 _SHORT_BYTES = 1 << 16
 
 
@@ -87,23 +87,23 @@ class FrameDecoder:
         self._unparsed = bytearray()
         # The body of an incomplete large frame. mmap commits pages as they are filled; allocating 4 MB at once can take
         # 10 ms.
-        self._large: mmap.mmap | None = None
+        self._large_buffer: mmap.mmap | None = None
         self._filled = 0
 
     def whole(self, data: bytes) -> list[Any] | None:
         """Fast path: return the message if `data` is exactly one small frame. On None, call `feed`."""
         length = len(data) - _LENGTH.size
-        if self._unparsed or self._large is not None or not 0 < length <= _SHORT_BYTES:
+        if self._unparsed or self._large_buffer is not None or not 0 < length <= _SHORT_BYTES:
             return None
         if length > self.limit or _LENGTH.unpack_from(data)[0] != length:
             return None
         return decode_body(data[_LENGTH.size :])
 
     def feed(self, data: bytes) -> None:
-        if self._large is not None:
-            end = min(self._filled + len(data), len(self._large))
+        if self._large_buffer is not None:
+            end = min(self._filled + len(data), len(self._large_buffer))
             count = end - self._filled
-            self._large[self._filled : end] = data[:count]
+            self._large_buffer[self._filled : end] = data[:count]
             self._filled, data = end, data[count:]
         self._unparsed += data
 
@@ -120,10 +120,10 @@ class FrameDecoder:
     def take(self, count: int = 1 << 30) -> list[list[Any]]:
         """Return at most `count` complete messages. Raises as `next`."""
         messages: list[list[Any]] = []
-        if self._large is not None:
-            if self._filled < len(self._large):
+        if self._large_buffer is not None:
+            if self._filled < len(self._large_buffer):
                 return []
-            large, self._large, self._filled = self._large, None, 0
+            large, self._large_buffer, self._filled = self._large_buffer, None, 0
             with large, memoryview(large) as body:
                 messages.append(decode_body(body))
         rest = self._unparsed
@@ -133,17 +133,20 @@ class FrameDecoder:
             while len(messages) < count and size - offset >= 4:
                 (length,) = _LENGTH.unpack_from(view, offset)
                 if length > self.limit or not length:
-                    if rest[offset : offset + 4] in _HTTP_BEGINS:
+                    if rest[offset : offset + 4] in _HTTP_PREFIXES:
                         raise ProtocolError("received HTTP: the Raft port (--raft) is not the HTTP port")
-                    if rest.startswith(_TLS_BEGINS, offset):
+                    if rest.startswith(_TLS_PREFIX, offset):
                         raise ProtocolError(
                             "received TLS: the other node has a cluster key and this one has none"
                         )
                     raise ProtocolError(f"a frame of {length} bytes where at most {self.limit} are allowed")
                 if size - offset - 4 < length:
                     if length >= LARGE_BYTES:
-                        self._large, self._filled = mmap.mmap(-1, length, mmap.MAP_PRIVATE), size - offset - 4
-                        self._large[: self._filled] = view[offset + 4 :]
+                        self._large_buffer, self._filled = (
+                            mmap.mmap(-1, length, mmap.MAP_PRIVATE),
+                            size - offset - 4,
+                        )
+                        self._large_buffer[: self._filled] = view[offset + 4 :]
                         offset = size
                     break
                 with view[offset + 4 : offset + 4 + length] as body:

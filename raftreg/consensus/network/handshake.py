@@ -96,7 +96,7 @@ def decode_hello(fields: object) -> Hello:
     if not isinstance(fields, list) or len(fields) != 7:
         raise ProtocolError("a malformed hello")
     version, cluster_id, name, incarnation, nonce, starts, advertise = fields
-    good = (
+    is_valid = (
         type(version) is int
         and (cluster_id is None or _is_text(cluster_id, 128))
         and _is_text(name, 128)
@@ -108,7 +108,7 @@ def decode_hello(fields: object) -> Hello:
         and len(advertise) <= 16
         and all(_is_text(key, 32) and _is_text(text, 256, empty=True) for key, text in advertise.items())
     )
-    if not good:
+    if not is_valid:
         raise ProtocolError("a malformed hello")
     return Hello(version, cluster_id, name, incarnation, nonce, starts, advertise)
 
@@ -120,10 +120,10 @@ def common_protocol(name: str, theirs: versions.Range) -> int:
     if common >= max(mine[0], theirs[0]):
         return common
     peer_is_older = theirs[1] < mine[0]
-    whom = f"raftreg on {name}" if peer_is_older else f"the raftreg that does not talk to {name}"
+    upgrade_target = f"raftreg on {name}" if peer_is_older else f"the raftreg that does not talk to {name}"
     raise HandshakeRefused(
         f"{TOO_OLD if peer_is_older else ''}{name} speaks {_describe_range(theirs)}, "
-        f"this node {_describe_range(mine)}: upgrade {whom}"
+        f"this node {_describe_range(mine)}: upgrade {upgrade_target}"
     )
 
 
@@ -178,8 +178,8 @@ class Handshake:
     def receive(self, message: list[Any]) -> bytes:
         """Return the reply to a message. Raises HandshakeRefused or ProtocolError."""
         match message:
-            case ["hello", fields, bytes(challenge), bool(keyed)] if self.peer is None:
-                return self._on_hello(message, fields, challenge, keyed)
+            case ["hello", fields, bytes(challenge), bool(has_key)] if self.peer is None:
+                return self._on_hello(message, fields, challenge, has_key)
             case ["proof", bytes(proof)] if self.peer is not None and not self.proved:
                 return self._on_proof(self.peer, proof)
             case ["ready"] if self.proved and self._role == ACCEPTOR and not self.done:
@@ -205,7 +205,7 @@ class Handshake:
                 return "".join(letter if letter.isprintable() else " " for letter in excerpt), authentic
         raise ProtocolError("a malformed refusal")
 
-    def _on_hello(self, message: list[Any], fields: object, challenge: bytes, keyed: bool) -> bytes:
+    def _on_hello(self, message: list[Any], fields: object, challenge: bytes, has_key: bool) -> bytes:
         version = fields[0] if isinstance(fields, list) and fields else None
         try:
             hello = decode_hello(fields)
@@ -217,9 +217,9 @@ class Handshake:
         if len(challenge) != CHALLENGE_BYTES:
             raise ProtocolError("a malformed challenge")
         self.peer = hello
-        if keyed != bool(self.key):
-            mine, yours = ("a", "none") if self.key else ("no", "one")
-            raise HandshakeRefused(f"this node has {mine} cluster key and {hello.name} has {yours}")
+        if has_key != bool(self.key):
+            mine, peer_has = ("a", "none") if self.key else ("no", "one")
+            raise HandshakeRefused(f"this node has {mine} cluster key and {hello.name} has {peer_has}")
         peer_frame = encode_frame(message)
         dialer, acceptor = (
             (self._own_frame, peer_frame) if self._role == DIALER else (peer_frame, self._own_frame)

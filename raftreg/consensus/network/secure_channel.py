@@ -11,7 +11,7 @@ NO_CERTIFICATE = "it presented no certificate, so it does not hold the cluster k
 
 _RECORD_BYTES = 16 << 10
 # Suffixes of the peer's TLS alerts. The prefix depends on the OpenSSL version.
-_ABOUT_CERTIFICATES = ("ALERT_UNKNOWN_CA", "ALERT_DECRYPT_ERROR", "ALERT_BAD_CERTIFICATE")
+_CERTIFICATE_ALERTS = ("ALERT_UNKNOWN_CA", "ALERT_DECRYPT_ERROR", "ALERT_BAD_CERTIFICATE")
 
 
 class PeerRefused(ProtocolError):
@@ -62,7 +62,7 @@ class SecureChannel:
         reason = error.reason or ""
         if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
             return PeerRefused(NO_CERTIFICATE)
-        if isinstance(error, ssl.SSLCertVerificationError) or reason.endswith(_ABOUT_CERTIFICATES):
+        if isinstance(error, ssl.SSLCertVerificationError) or reason.endswith(_CERTIFICATE_ALERTS):
             return PeerRefused(KEYS_DIFFER)
         description = reason.lower().replace("_", " ") or str(error)
         if self.open:

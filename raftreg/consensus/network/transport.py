@@ -176,7 +176,7 @@ class TcpTransport:
     async def goes_plain(self, target: DialTarget) -> bool:
         """Return whether that peer runs a release that does not encrypt. Raises OSError if it cannot be reached."""
         keys = self._exchange.keys
-        return bool(keys.accepted) and keys.plain_served and await accepts_plaintext(target.address)
+        return bool(keys.accepted) and keys.allows_plaintext and await accepts_plaintext(target.address)
 
     def not_answered(self, target: DialTarget) -> None:
         self._exchange.not_answered(target)

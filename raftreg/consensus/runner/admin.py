@@ -23,24 +23,24 @@ class Admin:
     ) -> None:
         self.loop, self.raft, self.on_fatal = loop, raft, on_fatal
         self._timeout_s = raft.member.timing.election_max_s * 2
-        self._moved = asyncio.Event()
+        self._progress_event = asyncio.Event()
         self._closed = False
 
     def moved(self) -> None:
         """Called by the runner when the role or the leader changes."""
-        self._moved.set()
+        self._progress_event.set()
 
     def close(self) -> None:
         """Fail all waiters, because there will be no more ticks."""
         self._closed = True
-        self._moved.set()
+        self._progress_event.set()
 
     async def _poll(self) -> None:
         """Wait for a leadership change or a short poll interval: a transferee may disconnect without one."""
-        self._moved.clear()
+        self._progress_event.clear()
         with suppress(TimeoutError):
             async with asyncio.timeout(_POLL_S):
-                await self._moved.wait()
+                await self._progress_event.wait()
         if self._closed:
             raise NotLeader("this node is stopping")
 
@@ -88,13 +88,13 @@ class Admin:
         if transferee is None:
             raise Refused(_CONFLICT, f"no member can take over: {election.no_transferee(to)}")
         _log.info("handing leadership over to %s on request", name_of(transferee))
-        if not await self._handed_over():
+        if not await self._await_transfer():
             raise Refused(
                 _CONFLICT, f"{transferee} did not take over in time; this node is still the leader, try again"
             )
         return await self._next_leader(transferee, to)
 
-    async def _handed_over(self) -> bool:
+    async def _await_transfer(self) -> bool:
         """Wait until the transfer completes or is aborted. Return whether this node stepped down."""
         while self.raft.member.leading:
             if self.raft.election.transfer is None:

@@ -47,11 +47,11 @@ class LogCompaction:
         """
         member, wal = self._member, self._wal
         seq = wal.seq
-        await _on_written(lambda: wal.synced >= seq)
+        await _wait_durable(lambda: wal.synced >= seq)
         last_segment, index = wal.end_segment(), member.log.last + 2
         while member.applied_index < index:
             await append()
-        await _on_written(lambda: member.log.durable >= index)
+        await _wait_durable(lambda: member.log.durable >= index)
         await self._snapshot_at(index)
         if await self.drop_fallback() <= last_segment:
             raise Refused(500, "an old segment of the Raft log was not deleted")
@@ -62,20 +62,20 @@ class LogCompaction:
         while snapshotter.durable_index < index:
             snapshotter.write_now()
             await asyncio.sleep(_POLL_S)
-            await _until(lambda: not snapshotter.is_writing)
+            await _wait_until(lambda: not snapshotter.is_writing)
             if snapshotter.failure:
                 raise Refused(500, f"the snapshot was not written: {snapshotter.failure}")
 
 
-async def _on_written(is_durable: Callable[[], bool]) -> None:
+async def _wait_durable(is_durable: Callable[[], bool]) -> None:
     try:
         async with asyncio.timeout(_WRITE_S_MAX):
-            await _until(is_durable)
+            await _wait_until(is_durable)
     except TimeoutError:
         raise Refused(500, f"the Raft log was not written within {_WRITE_S_MAX:g} s") from None
 
 
-async def _until(is_done: Callable[[], bool]) -> None:
+async def _wait_until(is_done: Callable[[], bool]) -> None:
     while True:
         if is_done():
             return

@@ -19,7 +19,7 @@ from raftreg.consensus.members import name_of
 from raftreg.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded, RaftregError, Refused
 
 _log = logging.getLogger(__name__)
-_ROOM_POLL_S = 0.01
+_BUFFER_POLL_S = 0.01
 _NUMBER_BYTES = 7  # size of the random first request number; msgpack allows 8
 Handler = Callable[[str, bytes], Awaitable[bytes]]
 
@@ -116,12 +116,12 @@ class LeaderCalls:
         """Fail the requests to a member whose connection broke."""
         self._fail(lambda callee: callee == member, "the connection to the leader broke")
 
-    def _fail(self, concerned: Callable[[str], bool], why: str) -> None:
+    def _fail(self, is_affected: Callable[[str], bool], why: str) -> None:
         for callee, read in list(self._reads.values()):
-            if concerned(callee) and not read.done():
+            if is_affected(callee) and not read.done():
                 read.set_exception(NoLeader(why))
         for callee, call in list(self._calls.values()):
-            if concerned(callee) and not call.done():
+            if is_affected(callee) and not call.done():
                 call.set_exception(OutcomeUnknown(why))
 
     # Handling messages.
@@ -160,7 +160,7 @@ class LeaderCalls:
             while not self.raft.member.send(member, [m.RESPONSE, number, None, result]):
                 if not self.raft.progress.is_connected(member):
                     return
-                await asyncio.sleep(_ROOM_POLL_S)
+                await asyncio.sleep(_BUFFER_POLL_S)
         except RaftregError as error:
             self.raft.member.send(member, [m.RESPONSE, number, *_detail_of(error)])
         except Exception:  # For example, a reply too large for a frame. The caller must still get a response.

@@ -36,7 +36,7 @@ from raftreg.runtime.memory import LARGE_BYTES
 _log = logging.getLogger(__name__)
 BACKLOG_BYTES = 64 << 20
 _STALL_S = 0.02  # a timer this late means that the process was stalled
-_NO_HANDLES = (
+_NO_FDS_MESSAGE = (
     "out of file descriptors: %s acknowledges nothing until it can open the next file of its log in %s (%s); raise the "
     "limit (ulimit -n, LimitNOFILE= of systemd; fs.file-max if the whole machine has run out)"
 )
@@ -103,7 +103,7 @@ class RaftRunner:
         if members is None:
             raise Fatal("the genesis entry is not a member set")
         self.settings, self.callbacks, self.loop = settings, callbacks, loop
-        self._has_room, self._guarded, self._on_fatal = has_room, guarded, on_fatal
+        self._has_room, self._run_or_exit, self._on_fatal = has_room, guarded, on_fatal
         self.applied = AppliedWaiters()
         self.disk_full, self._write_error = False, ""  # `_write_error`: why writes fail, for error messages
         self._ticking = self._wants_tick = self._closed = False
@@ -112,7 +112,7 @@ class RaftRunner:
         self._seen: tuple[int, str | None] = (0, None)
         self._timer: asyncio.Handle | None = None
         self._timer_due_s = inf  # on the loop's clock
-        self._unknown: set[tuple[str, str]] = set()  # (member, message type) pairs already logged
+        self._unknown_types: set[tuple[str, str]] = set()  # (member, message type) pairs already logged
         self._jobs = DiskJobs(loop, environment.writer("raftreg-snapshot"), guarded)
         self.wal, self.raft = self._recover(members, member_id, genesis, machine, environment)
         wal, log = self.wal, self.raft.member.log
@@ -146,7 +146,7 @@ class RaftRunner:
         def open_wal() -> Wal:
             return Wal(directory / LOG_DIRECTORY, cluster_id, member_id, disk=environment.disk, writer=writer)
 
-        def raft_on(wal: Wal, records: Iterator[bytes], lost: Damaged | None) -> Raft:
+        def make_raft(wal: Wal, records: Iterator[bytes], lost: Damaged | None) -> Raft:
             callbacks = replace(
                 given,
                 on_change=lambda: later(self._notify_change),
@@ -162,10 +162,10 @@ class RaftRunner:
             raft.snapshotter.log_bytes = settings.log_bytes
             return raft
 
-        return recover(open_wal, raft_on)
+        return recover(open_wal, make_raft)
 
     def _call_soon(self, work: Callable[[], object]) -> None:
-        self.loop.call_soon(self._guarded, work)
+        self.loop.call_soon(self._run_or_exit, work)
 
     # Ticks.
     def want_tick(self) -> None:
@@ -182,12 +182,12 @@ class RaftRunner:
     def _schedule_step(self) -> None:
         if not self._ticking:
             self._ticking = True
-            self.loop.call_soon(self._guarded, self._run_step)
+            self.loop.call_soon(self._run_or_exit, self._run_step)
 
     def _run_step(self) -> None:
         if self._has_appended:
             self._has_appended = False
-            self.loop.call_soon(self._guarded, self._run_step)
+            self.loop.call_soon(self._run_or_exit, self._run_step)
             return
         self._ticking = False
         if self._closed:
@@ -226,7 +226,7 @@ class RaftRunner:
         self.want_tick()
 
     def _on_synced(self, seq: int) -> None:
-        self._guarded(partial(self.raft.synced, seq))
+        self._run_or_exit(partial(self.raft.synced, seq))
         self.go_on()
 
     def _notify_change(self) -> None:
@@ -249,11 +249,11 @@ class RaftRunner:
             return
         if error.errno in NO_HANDLE_ERRNOS:
             self._write_error = f"{name} is out of file descriptors"
-            _log.error(_NO_HANDLES, name, place, error.strerror)
+            _log.error(_NO_FDS_MESSAGE, name, place, error.strerror)
         else:
             self._write_error = f"the disk of {name} is full"
             _log.error("disk full: %s acknowledges nothing until there is free space in %s", name, place)
-        self._guarded(self.raft.election.transfer_leadership)
+        self._run_or_exit(self.raft.election.transfer_leadership)
 
     # -- from the peers --
     def receive(self, member: str, message: list[Any]) -> None:
@@ -264,8 +264,8 @@ class RaftRunner:
         handler = self._handlers.get(kind) if isinstance(kind, str) else None
         if handler is None:
             unknown = (member, str(kind)[:8])
-            if unknown not in self._unknown:
-                self._unknown.add(unknown)
+            if unknown not in self._unknown_types:
+                self._unknown_types.add(unknown)
                 _log.warning("%s sent a message of unknown kind %s; is it a newer raftreg?", *unknown)
         elif kind == m.APPEND_ENTRIES and self.wal.backlog_bytes > BACKLOG_BYTES:
             self.raft.election.heard_leader()  # The disk is behind. The leader resends dropped entries.

@@ -15,11 +15,11 @@ from raftreg.consensus.storage.disk import Disk
 
 PREPARED = "recovering"
 PREVIOUS_PREFIX = "former-"
-_MARK = "recovery"
+_MARKER_FILE = "recovery"
 _MAGIC = b"RAFTRCVY"
 _VERSION = 1
 _REMEDY = "Keep the directory as it is: its recovery was interrupted, and this file recorded the progress"
-_NOT_MOVED = frozenset({"lock", _MARK, _MARK + ".new", PREPARED, LOST_AND_FOUND})
+_NOT_MOVED = frozenset({"lock", _MARKER_FILE, _MARKER_FILE + ".new", PREPARED, LOST_AND_FOUND})
 
 
 def begin(path: Path, former: str, disk: Disk) -> None:
@@ -34,7 +34,7 @@ def begin(path: Path, former: str, disk: Disk) -> None:
 def finish(path: Path, disk: Disk) -> bool:
     """Complete an interrupted swap. Return False if there is none."""
     try:
-        value = read_checked(path / _MARK, _MAGIC, _VERSION, _REMEDY, disk=disk)
+        value = read_checked(path / _MARKER_FILE, _MAGIC, _VERSION, _REMEDY, disk=disk)
     except FileNotFoundError:
         return False
     previous, is_empty = value if isinstance(value, list) else ("", False)
@@ -46,7 +46,7 @@ def finish(path: Path, disk: Disk) -> bool:
             disk.rename(path / PREPARED / name, path / name)
         disk.sync_directory(path)
         disk.sync_directory(path / PREPARED)
-        disk.unlink(path / _MARK)
+        disk.unlink(path / _MARKER_FILE)
         disk.sync_directory(path)
         with suppress(OSError):  # An empty directory does no harm.
             (path / PREPARED).rmdir()
@@ -64,4 +64,4 @@ def _move_aside(path: Path, aside: Path, disk: Disk) -> None:
 
 
 def _write(path: Path, value: list[object], disk: Disk) -> None:
-    write_checked(path / _MARK, _MAGIC, _VERSION, value, disk=disk)
+    write_checked(path / _MARKER_FILE, _MAGIC, _VERSION, value, disk=disk)

@@ -32,7 +32,7 @@ class RealDiskThread:
     def __init__(self, name: str) -> None:
         self._name = name
         self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._never = threading.Event()
+        self._sleep_event = threading.Event()
         self._stopped: asyncio.Future[None] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -49,7 +49,7 @@ class RealDiskThread:
     def rest(self) -> None:
         """Sleep briefly, unless another job or `stop` is queued."""
         if self._jobs.empty():
-            self._never.wait(PAUSE_S)
+            self._sleep_event.wait(PAUSE_S)
 
     async def stop(self) -> None:
         if self._stopped is None or self._thread is None:
@@ -80,7 +80,7 @@ class DiskJobs:
         """`guarded` runs each callback on the loop, and handles its exceptions."""
         self._loop = loop
         self._writer = writer
-        self._guarded = guarded
+        self._run_or_exit = guarded
         self._stopped = False
         writer.start(loop)
 
@@ -93,7 +93,7 @@ class DiskJobs:
             except BaseException as error:
                 outcome = error
             if not self._stopped:
-                self._loop.call_soon_threadsafe(self._guarded, lambda: done(outcome))
+                self._loop.call_soon_threadsafe(self._run_or_exit, lambda: done(outcome))
 
         self._writer.submit(job)
 

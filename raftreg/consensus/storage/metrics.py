@@ -10,7 +10,7 @@ from raftreg.runtime.metrics import Metrics
 
 def add_disk_gauges(metrics: Metrics, snapshots: Path, log: Path) -> None:
     def measure() -> tuple[int, float, int]:
-        return sum(state.st_size for state in _states(log, "")), *_newest_snapshot(snapshots)
+        return sum(state.st_size for state in _stat_files(log, "")), *_newest_snapshot(snapshots)
 
     files = BlockingMeasurement(measure, (0, 0.0, 0))
     metrics.before_scrape.append(files.update)
@@ -24,11 +24,11 @@ def add_disk_gauges(metrics: Metrics, snapshots: Path, log: Path) -> None:
 
 
 def _newest_snapshot(directory: Path) -> tuple[float, int]:
-    found = [(state.st_mtime, state.st_size) for state in _states(directory, "snapshot-")]
+    found = [(state.st_mtime, state.st_size) for state in _stat_files(directory, "snapshot-")]
     return max(found, default=(0.0, 0))
 
 
-def _states(directory: Path, prefix: str) -> list[os.stat_result]:
+def _stat_files(directory: Path, prefix: str) -> list[os.stat_result]:
     found = []
     with suppress(FileNotFoundError), os.scandir(directory) as entries:
         for entry in entries:

@@ -33,9 +33,9 @@ APPLIED_BYTES = 32 << 10
 Entry = tuple[bytes, int, int]  # data, index, term: pysyncobj's order
 
 _ADD, _TRUNCATE, _CLEAR, _META = 0, 1, 2, 3
-_FREED = 64  # entries freed per event loop iteration; each may be 512 KiB
-_REPLAYED = 1024  # entries that recovery keeps in memory although a snapshot covers them
-_REPLAYED_BYTES = 8 << 20  # the same in bytes
+_FREE_BATCH = 64  # entries freed per event loop iteration; each may be 512 KiB
+_REPLAY_KEEP = 1024  # entries that recovery keeps in memory although a snapshot covers them
+_REPLAY_KEEP_BYTES = 8 << 20  # the same in bytes
 
 
 def _size(entries: Iterable[Entry]) -> int:
@@ -94,7 +94,7 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         # (index, error) of configuration entries in a newer release's format.
         self.newer: list[tuple[int, str]] = []
         self._members: list[MembersEntry] = []
-        self._undurable: deque[tuple[int, int]] = deque()  # (record number, entry index)
+        self._unsynced: deque[tuple[int, int]] = deque()  # (record number, entry index)
         self._term = 0
         self._vote: str | None = None
         self._replay(records, covered)
@@ -110,7 +110,9 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
             if kind == _ADD:
                 entries.append((fields[3], fields[1], fields[2]))
                 unpruned += len(record)
-                if (len(entries) >= _REPLAYED or unpruned > _REPLAYED_BYTES) and entries[0][1] < covered:
+                if (len(entries) >= _REPLAY_KEEP or unpruned > _REPLAY_KEEP_BYTES) and entries[0][
+                    1
+                ] < covered:
                     unpruned = 0
                     del entries[: min(covered - entries[0][1], len(entries) - 1)]
             elif kind == _META:
@@ -188,7 +190,7 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         record = (_ADD, idx, term, command)
         is_large = len(command) >= LARGE_BYTES
         seq = self.wal.append(LargeRecord(pack_chunks(record)) if is_large else msgpack.packb(record), idx)
-        self._undurable.append((seq, idx))
+        self._unsynced.append((seq, idx))
         self._note_members(command, idx, term)
 
     def clear(self) -> None:
@@ -196,7 +198,7 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         self._keep([])
         self.newer.clear()
         self._members.clear()
-        self._undurable.clear()
+        self._unsynced.clear()
         self.durable = 0
         self.wal.append(msgpack.packb((_CLEAR,)))
 
@@ -208,8 +210,8 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         self.size_bytes -= _size(self.entries[entryFrom:])
         del self.entries[entryFrom:]
         self.wal.append(msgpack.packb((_TRUNCATE, index)))
-        while self._undurable and self._undurable[-1][1] >= index:
-            self._undurable.pop()
+        while self._unsynced and self._unsynced[-1][1] >= index:
+            self._unsynced.pop()
         self.durable = min(self.durable, index - 1)
         while self.newer and self.newer[-1][0] >= index:
             self.newer.pop()
@@ -238,7 +240,7 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
     def free_some(self) -> bool:
         """Free a batch of dropped entries and return whether more remain. Freeing all could block the loop."""
         if self._dropped:
-            del self._dropped[-1][-_FREED:]
+            del self._dropped[-1][-_FREE_BATCH:]
             if not self._dropped[-1]:
                 self._dropped.pop()
         return bool(self._dropped)
@@ -298,9 +300,9 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
     # -- beyond pysyncobj's interface --
     def on_synced(self, seq: int) -> None:
         """Note that the records up to number `seq` are durable."""
-        undurable = self._undurable
-        while undurable and undurable[0][0] <= seq:
-            self.durable = undurable.popleft()[1]
+        unsynced = self._unsynced
+        while unsynced and unsynced[0][0] <= seq:
+            self.durable = unsynced.popleft()[1]
 
     @property
     def first(self) -> int:

@@ -42,7 +42,7 @@ MAX_BATCH_BYTES = MAX_RECORD_BYTES + (16 << 20)
 
 _HEADER = struct.Struct("<8sIII")
 _BATCH = struct.Struct("<4sIQQIII")
-_UNSUMMED = 32  # bytes of a batch header before its own checksum
+_CHECKSUM_OFFSET = 32  # bytes of a batch header before its own checksum
 _OFFSET = struct.Struct("<Q")
 _LENGTH = struct.Struct("<I")
 BATCH_HEADER_BYTES = _BATCH.size
@@ -137,7 +137,7 @@ def batch_chunks(
     size, checksum = len(first), crc32c(first)
     for chunk in others:
         size, checksum = size + len(chunk), crc32c(chunk, checksum)
-    fields = _BATCH.pack(BATCH_MAGIC, size, batch, top, len(records), checksum, 0)[:_UNSUMMED]
+    fields = _BATCH.pack(BATCH_MAGIC, size, batch, top, len(records), checksum, 0)[:_CHECKSUM_OFFSET]
     return [fields + _LENGTH.pack(crc32c(_OFFSET.pack(offset) + fields, seed)) + first, *others]
 
 
@@ -165,7 +165,7 @@ class SegmentReader:
             magic, length, batch, top, count, payload_sum, header_sum = unpack(data, offset)
             if magic != BATCH_MAGIC or batch != self.next_batch or not count:
                 return
-            if crc32c(pack_offset(offset) + data[offset : offset + _UNSUMMED], seed) != header_sum:
+            if crc32c(pack_offset(offset) + data[offset : offset + _CHECKSUM_OFFSET], seed) != header_sum:
                 return
             start = offset + header
             payload = data[start : start + length] if length <= MAX_BATCH_BYTES else b""
@@ -207,8 +207,8 @@ class SegmentReader:
         data = self._data
         if len(data) - offset < BATCH_HEADER_BYTES:
             return None
-        fields = data[offset : offset + _UNSUMMED]
-        (checksum,) = _LENGTH.unpack_from(data, offset + _UNSUMMED)
+        fields = data[offset : offset + _CHECKSUM_OFFSET]
+        (checksum,) = _LENGTH.unpack_from(data, offset + _CHECKSUM_OFFSET)
         if crc32c(_OFFSET.pack(offset) + fields, self._seed) != checksum:
             return None
         number: int = _BATCH.unpack_from(data, offset)[2]

@@ -35,7 +35,7 @@ ASIDE = "damaged-"
 REMEDY = f"Do not truncate the file: acknowledged writes are in it. {RESTORE_FILES_HINT}"
 
 
-class _Closed(MutableStruct):
+class _ClosedSegment(MutableStruct):
     """A segment that is complete. `top` is the highest entry index in it."""
 
     number: int
@@ -57,13 +57,13 @@ class Segments:
         self._member_id = member_id
         self._segment_bytes = segment_bytes
         self._disk = disk
-        self._older: list[_Closed] = []
+        self._older_segments: list[_ClosedSegment] = []
         self._handle: int | None = None
         self._number = 0
         self._seed = 0
         self._next_batch = 1
         self._batches = 0  # in the newest segment
-        self._top = 0  # the highest entry index in the newest segment
+        self._max_index = 0  # the highest entry index in the newest segment
         self._end = 0
         self._allocated = 0
         self._preallocates = True
@@ -162,12 +162,12 @@ class Segments:
     def _adopt(self, number: int, header: SegmentHeader, reader: SegmentReader) -> None:
         """Make the recovered segment the active one."""
         if self._number:
-            self._older.append(_Closed(self._number, self._top))
+            self._older_segments.append(_ClosedSegment(self._number, self._max_index))
         self._number = number
         self._seed = header.seed()
         self._batches = reader.next_batch - header.first_batch
         self._next_batch = reader.next_batch
-        self._top = reader.top
+        self._max_index = reader.top
         self._end = self._allocated = reader.end
         self._unconfirmed_batch = reader.unproved()
 
@@ -202,7 +202,7 @@ class Segments:
 
         Also true if a crash left a new segment empty, because it still needs its preamble.
         """
-        return self._end + size > self._segment_bytes if self._batches else bool(self._older)
+        return self._end + size > self._segment_bytes if self._batches else bool(self._older_segments)
 
     @property
     def last_written(self) -> int:
@@ -211,7 +211,7 @@ class Segments:
 
     @property
     def oldest(self) -> int:
-        return self._older[0].number if self._older else self._number
+        return self._older_segments[0].number if self._older_segments else self._number
 
     def begin(self, first_entry_index: int) -> bool:
         """Start a new segment. Return False, and reuse the newest one, if that is still empty."""
@@ -240,9 +240,9 @@ class Segments:
             self._disk.close(handle)
             raise
         if self._number:
-            self._older.append(_Closed(self._number, self._top))
+            self._older_segments.append(_ClosedSegment(self._number, self._max_index))
         self._handle, self._number, self._seed = handle, number, header.seed()
-        self._batches = self._top = 0
+        self._batches = self._max_index = 0
         self._end = self._allocated = len(encoded)
         self._marked = False
 
@@ -260,8 +260,8 @@ class Segments:
         self._end = end
         self._next_batch += 1
         self._batches += 1
-        if top > self._top:
-            self._top = top
+        if top > self._max_index:
+            self._max_index = top
 
     def _allocate(self, end: int) -> None:
         """Allocate up to `end`, and further ahead if the disk has space."""
@@ -301,11 +301,11 @@ class Segments:
 
     def drop_through(self, entry_index: int) -> None:
         """Delete segments up to `entry_index`. The last closed one stays until the active one has a durable batch."""
-        while self._older and self._older[0].top <= entry_index:
-            if len(self._older) == 1 and not self._batches:
+        while self._older_segments and self._older_segments[0].top <= entry_index:
+            if len(self._older_segments) == 1 and not self._batches:
                 return
-            self._disk.unlink(self.directory / segment_name(self._older[0].number))
-            del self._older[0]
+            self._disk.unlink(self.directory / segment_name(self._older_segments[0].number))
+            del self._older_segments[0]
             self._disk.sync_directory(self.directory)
 
     def close(self, *, trim: bool) -> None:

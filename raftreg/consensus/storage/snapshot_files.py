@@ -41,13 +41,13 @@ _CHUNK_HEADER = struct.Struct("<II")
 _CHUNK_BYTES = 1 << 18  # Copying a chunk holds the GIL, which blocks the event loop.
 _HEAD_BYTES_MAX = 16 << 20  # two log entries and a configuration
 # Format versions. The second adds the feature level and is written if that is not 1.
-_PLAIN, _WITH_LEVEL = 1, 2
+_BASE_FORMAT, _LEVEL_FORMAT = 1, 2
 _PREFIX = "snapshot-"
 _DAMAGED_PREFIX = "damaged-snapshot-"
 RETAINED_COUNT = 2
 # Errors that mean that a file's contents are lost.
 _LOST_ERRNOS = frozenset({errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO)})
-_UPGRADE = "Start the newer raftreg that wrote it; nothing in the data directory was changed"
+_UPGRADE_HINT = "Start the newer raftreg that wrote it; nothing in the data directory was changed"
 
 
 Read = Callable[[int, int], bytes]  # (offset, size) -> bytes, fewer at the end of the file
@@ -82,7 +82,7 @@ def encode(cluster_id: str, snapshot: Snapshot) -> Iterator[bytes]:
     """Yield the bytes of a snapshot file, a chunk at a time."""
     entry = snapshot.members_entry
     head: list[object] = [
-        _PLAIN if snapshot.level == 1 else _WITH_LEVEL,
+        _BASE_FORMAT if snapshot.level == 1 else _LEVEL_FORMAT,
         cluster_id,
         list(snapshot.newest),
         list(snapshot.previous),
@@ -128,13 +128,13 @@ def _decode(path: str, cluster_id: str, read: Read, size: int) -> Snapshot:
         version, *fields = msgpack.unpackb(head)
         _check_version(path, version)
         cluster, newest, previous, (term, index, members), *more = fields
-        (level,) = more if version == _WITH_LEVEL else (1, *more)
+        (level,) = more if version == _LEVEL_FORMAT else (1, *more)
         _check_level(path, level)
         decoded = Members.decode(members)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise Damaged(path, len(_MAGIC), f"an unreadable head ({error})", RESTORE_FILES_HINT) from error
     except NewerFormat as newer:
-        raise NewerFormat(f"{path}: {newer}. {_UPGRADE}") from None
+        raise NewerFormat(f"{path}: {newer}. {_UPGRADE_HINT}") from None
     if decoded is None:
         raise Damaged(path, len(_MAGIC), "a head without a member set", RESTORE_FILES_HINT)
     if cluster != cluster_id:
@@ -147,8 +147,8 @@ def _decode(path: str, cluster_id: str, read: Read, size: int) -> Snapshot:
 def _check_version(path: str, version: object) -> None:
     if type(version) is not int or version < 1:
         raise Damaged(path, len(_MAGIC), f"a head of format {version}", RESTORE_FILES_HINT)
-    if version > _WITH_LEVEL:
-        raise NewerFormat(f"format version {version} is newer than this raftreg knows ({_WITH_LEVEL})")
+    if version > _LEVEL_FORMAT:
+        raise NewerFormat(f"format version {version} is newer than this raftreg knows ({_LEVEL_FORMAT})")
 
 
 def _check_level(path: str, level: object) -> None:
@@ -244,13 +244,13 @@ class SnapshotStore:
             raise Damaged(str(path), len(_MAGIC), f"holds snapshot {snapshot.index}", RESTORE_FILES_HINT)
         return snapshot
 
-    def _decode(self, path: Path, then: Callable[[int], None] = lambda handle: None) -> Snapshot:
-        """Read a snapshot file. If it is valid, call `then` with the open handle."""
+    def _decode(self, path: Path, on_valid: Callable[[int], None] = lambda handle: None) -> Snapshot:
+        """Read a snapshot file. If it is valid, call `on_valid` with the open handle."""
         handle = self.disk.open(path)
         try:
             read = partial(self.disk.read, handle)
             snapshot = _decode(str(path), self.cluster_id, read, self.disk.size(handle))
-            then(handle)
+            on_valid(handle)
             return snapshot
         finally:
             self.disk.close(handle)

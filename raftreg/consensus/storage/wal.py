@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 BATCH_BYTES = 8 << 20
 FULL_RETRY_S = 0.2
-_WAITED_FOR = FULL_ERRNOS | NO_HANDLE_ERRNOS
+_RETRY_ERRNOS = FULL_ERRNOS | NO_HANDLE_ERRNOS
 
 
 class _Batch(MutableStruct):
@@ -189,11 +189,11 @@ class Wal:
         records: list[bytes | LargeRecord] = []
         size = first = top = 0
         for record, index in self._buffer:
-            longer = size + len(record) + RECORD_OVERHEAD_BYTES
-            if longer > BATCH_BYTES and records:
+            new_size = size + len(record) + RECORD_OVERHEAD_BYTES
+            if new_size > BATCH_BYTES and records:
                 break
             records.append(record)
-            size, first, top = longer, first or index, max(top, index)
+            size, first, top = new_size, first or index, max(top, index)
         del self._buffer[: len(records)]
         begins_segment = self._ends_segment or self._segments.is_full(size + BATCH_HEADER_BYTES)
         self._ends_segment = False
@@ -216,7 +216,7 @@ class Wal:
         assert self._loop is not None
         if self._failed:
             return
-        if isinstance(error, OSError) and error.errno in _WAITED_FOR:
+        if isinstance(error, OSError) and error.errno in _RETRY_ERRNOS:
             self._wait_for_room(error)
             return
         if error is not None:
@@ -289,7 +289,7 @@ class Wal:
             segments.write(batch.records, batch.top)
         except BaseException as error:  # Report any error: the process may have to stop.
             failure: BaseException | None = error
-            if isinstance(error, OSError) and error.errno in _WAITED_FOR:
+            if isinstance(error, OSError) and error.errno in _RETRY_ERRNOS:
                 failure = segments.cut_back() or error
             self._loop.call_soon_threadsafe(self._on_batch_done, failure)
             return

@@ -44,7 +44,7 @@ _OVERSHOOT_BYTES: Final = 4 << 20  # Nodes admit concurrent writes without knowi
 _SMALL_BYTES: Final = 1024  # A smaller command is not examined while the state is well below the quota.
 _SAFE_USAGE: Final = 0.9
 _TRACKED_BYTES: Final = 4096  # Growth above this counts while its write is in flight.
-_IN_FLIGHT_S: Final = 10.0
+_IN_FLIGHT_TTL_S: Final = 10.0
 _DISK_MARGIN_BYTES: Final = 64 << 20  # one segment of the Raft log
 _REFRESH_EVERY_BYTES: Final = 1 << 20
 _EVICTED_SHARE: Final = 0.01  # of the quota, which an eviction frees beyond what its write needs
@@ -78,17 +78,17 @@ class Quota:
         self._silent_voters: list[str] = []
         self._disk = BlockingMeasurement(lambda: measure_disk(self._data_dir), None)
         # Bytes admitted since the disk was measured, and how many of them `refresh` has seen.
-        self._unmeasured = self._refreshed_at_bytes = 0
+        self._unmeasured_bytes = self._refreshed_at_bytes = 0
         self._in_flight: OrderedDict[bytes, tuple[int, float]] = OrderedDict()  # by request id: growth, time
         self._in_flight_bytes = 0
         self._warned_at = float("-inf")
-        self._used, self._used_index = 0, -1  # the size of the state at an index
+        self._used_bytes, self._used_index = 0, -1  # the size of the state at an index
 
     def configure(self, setting: int, data_dir: Path | None = None) -> None:
         """Apply the setting `max-state-bytes`, and watch the free space of the data directory. Blocks."""
         self._own_limit = limit_for(setting)
         self._data_dir = data_dir
-        self._disk.value, self._unmeasured = measure_disk(data_dir), 0
+        self._disk.value, self._unmeasured_bytes = measure_disk(data_dir), 0
         self._file = None if data_dir is None else MemberQuotas(data_dir)
         for name, limit in self._file.saved.items() if self._file else ():
             self._members.setdefault(name, (limit, False, self._now() - _SAVED_AGE_S))
@@ -104,9 +104,9 @@ class Quota:
     def used(self) -> int:
         """The estimated bytes of the state."""
         if self._used_index != self._state.index:
-            self._used, self._used_index = size_of(self._state), self._state.index
-            self.peak = max(self.peak, self._used)
-        return self._used
+            self._used_bytes, self._used_index = size_of(self._state), self._state.index
+            self.peak = max(self.peak, self._used_bytes)
+        return self._used_bytes
 
     @property
     def restore_limit(self) -> int | None:
@@ -125,10 +125,14 @@ class Quota:
             if kind is RestoreBegin and self._low_disks:
                 raise self._rejection(0)
             return command
-        if kind is not KVSet and not self._is_of_member(command) and not self._state.remembers(request_id):
+        if (
+            kind is not KVSet
+            and not self._is_own_registration(command)
+            and not self._state.remembers(request_id)
+        ):
             check_limits(self._state, unwrapped(command))
-        self._unmeasured += size
-        if self._unmeasured - self._refreshed_at_bytes > _REFRESH_EVERY_BYTES:
+        self._unmeasured_bytes += size
+        if self._unmeasured_bytes - self._refreshed_at_bytes > _REFRESH_EVERY_BYTES:
             self.refresh()
         limit = self.limit
         surely_fits = limit is None or (size < _SMALL_BYTES and self.used < limit * _SAFE_USAGE)
@@ -143,7 +147,7 @@ class Quota:
             if isinstance(command, CheckUpdate):
                 output = _truncate_output(command.output)
                 return command if output == command.output else replace(command, output=output)
-            if not self._is_of_member(command):
+            if not self._is_own_registration(command):
                 raise self._rejection(growth)
         if growth > _TRACKED_BYTES and request_id not in self._in_flight:
             self._in_flight[request_id] = growth, self._now()
@@ -157,7 +161,7 @@ class Quota:
         if (
             self._low_disks
             and not is_maintenance
-            and (growth > 0 or (size > _TRACKED_BYTES and _stores(unwrapped(command))))
+            and (growth > 0 or (size > _TRACKED_BYTES and _stores_values(unwrapped(command))))
         ):
             return False
         if growth <= 0 or self.limit is None:
@@ -179,12 +183,12 @@ class Quota:
     def _forget_finished(self) -> None:
         while self._in_flight:
             request_id, (growth, since) = next(iter(self._in_flight.items()))
-            if not self._state.remembers(request_id) and self._now() - since < _IN_FLIGHT_S:
+            if not self._state.remembers(request_id) and self._now() - since < _IN_FLIGHT_TTL_S:
                 return
             del self._in_flight[request_id]
             self._in_flight_bytes -= growth
 
-    def _is_of_member(self, command: Command) -> bool:
+    def _is_own_registration(self, command: Command) -> bool:
         """Return whether the command is this node's self-registration, which must succeed even over quota."""
         return (
             isinstance(command, Register)
@@ -216,7 +220,7 @@ class Quota:
     async def measure(self) -> None:
         """Measure this node's disk in a thread, and `refresh`."""
         if self._data_dir is not None and await self._disk.update():
-            self._unmeasured = 0
+            self._unmeasured_bytes = 0
         self.refresh()
 
     @property
@@ -238,8 +242,8 @@ class Quota:
 
     def refresh(self) -> None:
         """Derive the limits of the cluster again. Writes since the last `measure` count as used disk space."""
-        now, self._refreshed_at_bytes = self._now(), self._unmeasured
-        self._members[self._name] = self._own_limit, self._is_low(), now
+        now, self._refreshed_at_bytes = self._now(), self._unmeasured_bytes
+        self._members[self._name] = self._own_limit, self._is_disk_low(), now
         voters = {peer.name: peer.voter for peer in self._consensus.status().peers} or {self._name: True}
         # Rows of other nodes are kept, because the list of members is incomplete until the Raft log is loaded.
         limits = [
@@ -249,26 +253,26 @@ class Quota:
         ]
         self.limit, self.limited_by = min(limits, default=(None, self._name))
         recent = {
-            name: is_low
-            for name, (_, is_low, at) in self._members.items()
+            name: is_disk_low
+            for name, (_, is_disk_low, at) in self._members.items()
             if voters.get(name) and now - at < _REPORT_VALID_S
         }
-        low, count = sorted(name for name, is_low in recent.items() if is_low), sum(voters.values())
+        low, count = sorted(name for name, is_disk_low in recent.items() if is_disk_low), sum(voters.values())
         # A node with a full disk only falls behind. Writes go on as long as a quorum is reachable and can store them.
         # If too few voters have reported, this node may be cut off, and its clients should try another one.
-        is_decisive = 2 * len(recent) > count or 2 * len(low) >= count
+        has_enough_reports = 2 * len(recent) > count or 2 * len(low) >= count
         self._silent_voters = sorted(
             name for name, is_voter in voters.items() if is_voter and name not in recent
         )
-        self._low_disks = low if is_decisive and 2 * (len(recent) - len(low)) <= count else []
+        self._low_disks = low if has_enough_reports and 2 * (len(recent) - len(low)) <= count else []
 
-    def _is_low(self) -> bool:
+    def _is_disk_low(self) -> bool:
         space = self._disk.value
         if space is None:
             return False
         if space.free_inodes is not None and space.free_inodes < INODE_RESERVE:
             return True
-        return space.total > 0 and space.free - self._unmeasured < self.disk_reserve(space)
+        return space.total > 0 and space.free - self._unmeasured_bytes < self.disk_reserve(space)
 
     def reports(self) -> dict[str, list[Any]]:
         """Return [quota, low disk, age in seconds] for each member, to send to other nodes."""
@@ -291,10 +295,10 @@ class Quota:
     def learn(self, reports: Mapping[str, Any]) -> None:
         """Merge the `reports` of another node, keeping the newer entry for each member."""
         now = self._now()
-        for name, (limit, is_low, age_s, *_) in reports.items():
+        for name, (limit, is_disk_low, age_s, *_) in reports.items():
             existing = self._members.get(name)
             if existing is None or existing[2] < now - age_s:
-                self._members[name] = limit, is_low, now - age_s
+                self._members[name] = limit, is_disk_low, now - age_s
         self.refresh()
 
     def disk_usage(self) -> float | None:
@@ -344,7 +348,7 @@ def _runs_elsewhere(state: State, service_id: str, address: str) -> bool:
     )
 
 
-def _stores(command: Command) -> bool:
+def _stores_values(command: Command) -> bool:
     """Return False for a transaction without values, such as one that deletes many keys."""
     if isinstance(command, Transaction):
         return any(step.kv is not None and step.kv.value for step in command.operations)

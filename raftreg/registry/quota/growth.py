@@ -108,7 +108,7 @@ def _register(state: State, command: Register) -> int:
     return growth + (0 if service is None else _service(host, service))
 
 
-def _check_update(state: State, command: CheckUpdate) -> int:
+def _check_update_growth(state: State, command: CheckUpdate) -> int:
     host = state.catalog.host(command.node)
     old = None if host is None else host.checks.get(command.check_id)
     if old is None:
@@ -117,16 +117,16 @@ def _check_update(state: State, command: CheckUpdate) -> int:
     return text_size(command.status) + text_size(command.output) - before
 
 
-def _transaction(state: State, command: Transaction) -> int:
+def _transaction_growth(state: State, command: Transaction) -> int:
     """Count only operations that add something: the same record may be named many times."""
     services = [step.service for step in command.operations if step.service is not None]
     # A check may get the tags of any service that the transaction sets.
-    widest = max(services, key=lambda one: label_size(one.name, one.tags), default=None)
+    largest_service = max(services, key=lambda one: label_size(one.name, one.tags), default=None)
     storing = (step for step in command.operations if step.verb in _STORING_VERBS)
-    return sum(max(0, _operation(state, step, widest)) for step in storing)
+    return sum(max(0, _operation_growth(state, step, largest_service)) for step in storing)
 
 
-def _operation(state: State, step: TxnOperation, widest: Service | None) -> int:
+def _operation_growth(state: State, step: TxnOperation, largest_service: Service | None) -> int:
     if step.kv is not None:
         return _key(state, step.kv)
     if step.node is not None:
@@ -134,7 +134,7 @@ def _operation(state: State, step: TxnOperation, widest: Service | None) -> int:
     if step.service is not None:
         return _service(state.catalog.host(step.service.node), step.service)
     if step.check is not None:
-        return _check(state.catalog.host(step.check.node), step.check, widest)
+        return _check(state.catalog.host(step.check.node), step.check, largest_service)
     return 0
 
 
@@ -163,7 +163,7 @@ def _ruled_write_growth(state: State, command: RuledWrite) -> int:
     return growth_of(state, command.command) + sum(_version(state, one.key, one.value) for one in stored)
 
 
-def _rollback(state: State, command: KVRollback) -> int:
+def _rollback_growth(state: State, command: KVRollback) -> int:
     stored = [KVSet(change.key, change.value) for change in command.changes if change.value is not None]
     return sum(_key(state, one) + _version(state, one.key, one.value) for one in stored)
 
@@ -174,13 +174,13 @@ _GROWTH: Final[dict[type, Callable[[State, Any], int]]] = {
     KVLock: _key,
     KVUnlock: _key,
     Register: _register,
-    CheckUpdate: _check_update,
-    Transaction: _transaction,
+    CheckUpdate: _check_update_growth,
+    Transaction: _transaction_growth,
     RuleSet: lambda state, put: replacement_growth(
         put.rule, state.kv_rules.rules.get(as_name(put.rule.prefix))
     ),
     RuledWrite: _ruled_write_growth,
-    KVRollback: _rollback,
+    KVRollback: _rollback_growth,
     # A promotion stores each value twice: as the entry, and as a version.
     RolloutStart: lambda state, start: 2 * record_size(start.rollout),
     SessionCreate: lambda state, put: record_size(put.session),

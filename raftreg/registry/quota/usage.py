@@ -14,11 +14,11 @@ from raftreg.state.sizes import KEY_BYTES, check_size, entry_size, service_size
 from raftreg.state.tombstones import as_name
 from raftreg.structs import FrozenStruct
 
-_TRACKED_MAX: Final = 3  # of each kind
+_TOP_CONSUMERS: Final = 3  # of each kind
 _LISTED_MAX: Final = 5
 _AT_ONCE: Final = 500  # records per event loop iteration
 _DEPTH_MAX: Final = 4
-_DOMINANT: Final = 0.8  # A subfolder with this share of a folder is named instead.
+_DOMINANT_SHARE: Final = 0.8  # A subfolder with this share of a folder is named instead.
 _NAME_MAX: Final = 80
 _VALID_S: Final = 60.0
 _CHANGE_MAX: Final = 0.02  # of the state's size, while a result is reused
@@ -98,7 +98,7 @@ async def _prefixes(
             if not largest.name.endswith("/"):
                 break
             children = await _folders(under(largest.name), len(largest.name), size_of)
-            if not children or children[0][0] < size * _DOMINANT:
+            if not children or children[0][0] < size * _DOMINANT_SHARE:
                 break
             largest = Consumer(kind, children[0][1], children[0][0])
         found.append(largest)
@@ -112,12 +112,12 @@ async def _folders(rows: Iterable[Row], skip: int, size_of: Callable[[Row], int]
     for count, row in enumerate(rows, 1):
         folder = row.key[: row.key.find("/", skip) + 1] or row.key
         if folder != name:
-            (heappush if len(heap) < _TRACKED_MAX else heappushpop)(heap, (size, name))
+            (heappush if len(heap) < _TOP_CONSUMERS else heappushpop)(heap, (size, name))
             name, size = folder, 0
         size += size_of(row)
         if count % _AT_ONCE == 0:
             await asyncio.sleep(0)
-    return [group for group in sorted([*heap, (size, name)], reverse=True)[:_TRACKED_MAX] if group[0]]
+    return [group for group in sorted([*heap, (size, name)], reverse=True)[:_TOP_CONSUMERS] if group[0]]
 
 
 async def _services(state: State) -> list[Consumer]:
@@ -134,4 +134,4 @@ async def _services(state: State) -> list[Consumer]:
             count += 1
             if count % _AT_ONCE == 0:
                 await asyncio.sleep(0)
-    return [Consumer("service", name, size) for name, size in sizes.most_common(_TRACKED_MAX) if size]
+    return [Consumer("service", name, size) for name, size in sizes.most_common(_TOP_CONSUMERS) if size]

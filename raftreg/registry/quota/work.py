@@ -65,10 +65,10 @@ def _check_counts(catalog: Catalog, checks: Iterable[tuple[str, Check]]) -> None
         if old is not None and old.service_id == check.service_id:
             continue
         count = added[node, check.service_id] = added.get((node, check.service_id), 0) + 1
-        is_of_node = check.service_id == NODE_LEVEL
-        limit = NODE_CHECKS_MAX if is_of_node else SERVICE_CHECKS_MAX
+        is_node_check = check.service_id == NODE_LEVEL
+        limit = NODE_CHECKS_MAX if is_node_check else SERVICE_CHECKS_MAX
         if len(host.checks_of(check.service_id)) + count > limit:
-            owner = "node" if is_of_node else "service"
+            owner = "node" if is_node_check else "service"
             raise Refused(413, f"Too many checks for one {owner} (limit: {limit}). Deregister some first.")
 
 

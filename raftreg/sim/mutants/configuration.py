@@ -30,7 +30,7 @@ def _deposed_leader_promotes(patches: Patches) -> None:
     def forward(registry: Registry, *what: Any, **more: Any) -> Any:
         return write(registry, *what, **{**more, "as_leader": False})
 
-    patches.put(RolloutDuty, "_leads", leads)
+    patches.put(RolloutDuty, "_is_leader", leads)
     patches.put(Registry, "write", forward)
 
 

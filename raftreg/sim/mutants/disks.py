@@ -77,7 +77,7 @@ def _nothing_synced(patches: Patches) -> None:
 
 
 @mutant("names-not-synced", "power")
-def _names_not_synced(patches: Patches) -> None:
+def _dirs_not_synced(patches: Patches) -> None:
     """Directories are changed and never synced."""
     patches.put(SimDisk, "sync_directory", _count_sync)
 

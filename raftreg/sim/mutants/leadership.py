@@ -123,7 +123,7 @@ def _full_disk_leads_on(patches: Patches) -> None:
 
 
 @mutant("promise-not-repeated", "started-within-lease")
-def _promise_not_repeated(patches: Patches) -> None:
+def _lease_lost_on_restart(patches: Patches) -> None:
     """A restarted member votes at once, ignoring the lease that it granted before the restart."""
     original = Election.__init__
 
@@ -187,7 +187,7 @@ def _cluster_without_all(patches: Patches) -> None:
 
     def genesis(bootstrap: Bootstrap) -> bytes | None:
         first = bootstrap.name == min([bootstrap.name, *bootstrap.others.values()])
-        ids = sorted(bootstrap._empty.values())
+        ids = sorted(bootstrap._empty_peers.values())
         if not first or bootstrap._cluster_exists or 2 * len(ids) < len(bootstrap.others):
             return None
         return Members.genesis([bootstrap.member_id, *ids]).encode()

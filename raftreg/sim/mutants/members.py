@@ -30,7 +30,7 @@ from raftreg.sim.patches import Patches
 
 
 @mutant("set-forgotten-at-restart", "members-three")
-def _set_forgotten(patches: Patches) -> None:
+def _config_not_replayed(patches: Patches) -> None:
     """On restart, a node ignores configuration changes in its log and uses the snapshot's or the initial one."""
     original = RaftLog._replay
 
@@ -42,7 +42,7 @@ def _set_forgotten(patches: Patches) -> None:
 
 
 @mutant("set-not-in-snapshot", "members-few")
-def _set_not_in_snapshot(patches: Patches) -> None:
+def _config_not_in_snapshot(patches: Patches) -> None:
     """A node that installs a snapshot keeps its old configuration."""
     original = Raft._load
 
@@ -53,7 +53,7 @@ def _set_not_in_snapshot(patches: Patches) -> None:
 
 
 @mutant("set-not-taken-back", "members-three")
-def _set_not_taken_back(patches: Patches) -> None:
+def _config_not_reverted(patches: Patches) -> None:
     """A configuration stays in use after its log entry is truncated."""
     original = RaftLog.deleteEntriesFrom
 
@@ -92,7 +92,7 @@ def _learner_votes_counted(patches: Patches) -> None:
     def on_vote_granted(replication: Replication, peer: str, message: list[Any]) -> None:
         term, vote = message[1], (message[1], peer)
         if term == replication.member.term and vote not in replication.votes:
-            replication.votes = {cast for cast in replication.votes if cast[0] == term} | {vote}
+            replication.votes = {ballot for ballot in replication.votes if ballot[0] == term} | {vote}
             replication.member.deliver(peer, {"type": "response_vote", "term": term})
 
     patches.put(Replication, "send", send)
@@ -126,7 +126,7 @@ def _leader_writes_itself_out(patches: Patches) -> None:
         member = changes.member
         if change.kind == "promote" or member.id not in (change.member, change.old):
             return begin(changes, change, committed)
-        changes._check_moment()
+        changes._check_can_change()
         members = member.members.step(change)
         changes._check_alive(members)
         return changes.append(members, committed)
@@ -150,7 +150,7 @@ def _two_changes_at_once(patches: Patches) -> None:
         if not changes.member.settled:
             raise Refused(409, "not yet")
 
-    patches.put(MemberChanges, "_check_moment", check_moment)
+    patches.put(MemberChanges, "_check_can_change", check_moment)
 
 
 @mutant("voters-swapped", "swapped-at-once")
@@ -176,7 +176,7 @@ def _change_before_first_commit(patches: Patches) -> None:
         if not changes.member.leading:
             raise NotLeader("this node is not the leader")
 
-    patches.put(MemberChanges, "_check_moment", check_moment)
+    patches.put(MemberChanges, "_check_can_change", check_moment)
     patches.put(MemberChanges, "_check_alive", lambda changes, members: None)
     patches.put(Member, "settled", property(lambda member: member.leading))
 
@@ -232,16 +232,16 @@ def _old_notice_believed(patches: Patches) -> None:
     """A node believes any notice of its removal, however old, and no later message corrects it."""
 
     def receive_members(member: Member, entry: Any) -> None:
-        member._received = entry
+        member._received_config = entry
 
     patches.put(Member, "receive_members", receive_members)
-    patches.put(Member, "received_members", property(lambda member: member._received))
+    patches.put(Member, "received_members", property(lambda member: member._received_config))
     patches.put(Member, "removed", property(_is_left_out))
     _peer_configurations_not_relayed(patches)
 
 
 def _is_left_out(member: Member) -> bool:
-    return member._received is not None and member.id not in member._received.members.all
+    return member._received_config is not None and member.id not in member._received_config.members.all
 
 
 @mutant("acts-at-once", "members-copies")
@@ -276,7 +276,7 @@ def _cluster_made_again(patches: Patches) -> None:
 
 
 @mutant("member-without-memory", "members-slow")
-def _member_without_memory(patches: Patches) -> None:
+def _wiped_member_rejoins(patches: Patches) -> None:
     """A member that lost its disk rejoins under its old id, and no peer notices the lost state."""
     original = identity._read_or_make
 
@@ -300,11 +300,11 @@ def _peer_configurations_not_relayed(patches: Patches) -> None:
 @mutant("set-in-use-kept-quiet", "known-to-one")
 def _configuration_in_use_not_announced(patches: Patches) -> None:
     """A node passes on only configurations that it knows to be committed."""
-    patches.put(ClusterPeers, "_later_in_use", None)
+    patches.put(ClusterPeers, "_uncommitted_config", None)
 
 
 @mutant("latest-set-or-none", "came-to-nothing")
-def _latest_set_or_none(patches: Patches) -> None:
+def _only_latest_config_admits(patches: Patches) -> None:
     """A starting process can be admitted only by a majority of the latest configuration that it knows."""
     patches.put(cluster_peers, "others_in_force", lambda newest, journal, commit, reported: [])
 

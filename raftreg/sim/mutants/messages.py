@@ -57,19 +57,19 @@ def _whole_append(replication: Replication, append: dict[str, Any], entries: lis
 @mutant("matching-tail-truncated", "narrow")
 def _matching_tail(patches: Patches) -> None:
     """An append that overlaps matching entries truncates them and appends them again."""
-    patches.put(Replication, "_narrow", _whole_append)
+    patches.put(Replication, "_trim_entries", _whole_append)
 
 
 @mutant("ack-cap", "long-tail")
 def _ack_cap(patches: Patches) -> None:
     """An ack covers the follower's whole log, not only the entries that the append verified."""
-    original = Replication._narrow
+    original = Replication._trim_entries
 
     def narrow(replication: Replication, append: dict[str, Any], entries: list[Any], commit: int) -> None:
         original(replication, append, entries, commit)
         replication._ack_cap = None
 
-    patches.put(Replication, "_narrow", narrow)
+    patches.put(Replication, "_trim_entries", narrow)
 
 
 @mutant("commit-cap", "tails")
@@ -101,7 +101,7 @@ def _rejection_filter(patches: Patches) -> None:
 
 
 @mutant("questions-counted-from-one", "answer-to-the-dead")
-def _questions_counted_from_one(patches: Patches) -> None:
+def _request_numbers_reused(patches: Patches) -> None:
     """Request numbers restart with each process, which then accepts replies meant for its predecessor."""
     original = LeaderCalls.__init__
 

@@ -98,7 +98,7 @@ def _new_id_for_each_attempt(patches: Patches) -> None:
 
 
 @mutant("woken-for-nothing", "calm")
-def _woken_for_nothing(patches: Patches) -> None:
+def _spurious_wakeups(patches: Patches) -> None:
     """Any change ends every blocking query."""
 
     async def woken(reader: Reader, waiter: Waiter, deadline: float) -> bool:
@@ -167,7 +167,7 @@ def _deletions_forgotten(patches: Patches) -> None:
 
 
 @mutant("minimum-ignored", "partition")
-def _minimum_ignored(patches: Patches) -> None:
+def _min_index_ignored(patches: Patches) -> None:
     """A stale read does not wait for the client's `min_index`."""
 
     async def at_once(reader: Reader, index: int) -> None:

@@ -47,13 +47,13 @@ _ANONYMOUS: Final = AclToken(ANONYMOUS, ANONYMOUS_SECRET, "Anonymous Token", cre
 _MANAGEMENT: Final = AclPolicy(
     MANAGEMENT, MANAGEMENT_NAME, "Grants everything", MANAGEMENT_RULES, create_index=1, modify_index=1
 )
-_LAST: Final = (
+_LAST_TOKEN_ERROR: Final = (
     "this is the last management token, and without one no token can be changed: create another, or force it"
 )
-_LAST_ROLE: Final = (
+_LAST_ROLE_ERROR: Final = (
     "the last management token has its rights by this role: create another, or no token can be changed"
 )
-_LOCKED_OUT: Final = (
+_LOCKOUT_ERROR: Final = (
     "there is no management token, so that this would lock everybody out: run raftreg acl bootstrap first"
 )
 
@@ -377,10 +377,10 @@ class AclTable:
     def _log_in(self, changes: Changes, token: AclToken) -> str:
         if token.auth_method not in self.logins.methods:
             raise Refused(403, "ACL not found")
-        is_useful = (
+        has_permissions = (
             token.identities or self.policies.keys() & token.policies or self.roles.keys() & token.roles
         )
-        if not is_useful:
+        if not has_permissions:
             raise Refused(403, "Permission denied")
         return self._put_token(changes, TokenPut(token, is_new=True))
 
@@ -404,10 +404,10 @@ class AclTable:
             )
             if not command.force and not self.is_management(token):
                 self._refuse_last(old)
-        self._keep_token(changes, token)
+        self._store_token(changes, token)
         return token.accessor
 
-    def _keep_token(self, changes: Changes, token: AclToken) -> None:
+    def _store_token(self, changes: Changes, token: AclToken) -> None:
         old = self.tokens.get(token.accessor)
         created = changes.index if old is None else old.create_index
         self.tokens[token.accessor] = replace(token, create_index=created, modify_index=changes.index)
@@ -426,7 +426,7 @@ class AclTable:
         if self.is_management(token) and not any(
             other is not token and self.is_management(other) for other in self.tokens.values()
         ):
-            raise Refused(409, _LAST)
+            raise Refused(409, _LAST_TOKEN_ERROR)
 
     def _refuse_last_role(self, role: str) -> None:
         """Raise Refused if every management token gets its permissions from this role."""
@@ -434,7 +434,7 @@ class AclTable:
             return
         managers = [token for token in self.tokens.values() if self.is_management(token)]
         if managers and not any(self.is_management(token, without=role) for token in managers):
-            raise Refused(409, _LAST_ROLE)
+            raise Refused(409, _LAST_ROLE_ERROR)
 
     def _check_id_and_name(
         self,
@@ -474,7 +474,7 @@ class AclTable:
             self.mode = stricter(self.mode, command.mode)
             return self.mode
         if command.mode == "deny" and not any(map(self.is_management, self.tokens.values())):
-            raise Refused(409, _LOCKED_OUT)
+            raise Refused(409, _LOCKOUT_ERROR)
         self.mode = command.mode
         return self.mode
 
@@ -485,7 +485,7 @@ class AclTable:
         token = command.token
         if token.accessor in self.tokens or token.secret in self.accessors:
             raise Refused(500, "Invalid Token: SecretID is already in use")
-        self._keep_token(changes, token)
+        self._store_token(changes, token)
         self.bootstrapped = changes.index
         self.mode = stricter(self.mode, command.mode)
         return token.accessor
@@ -535,7 +535,7 @@ def restored(current: AclTable, archived: AclTable, keeps: str | None) -> AclTab
     replaced = archived.tokens.get(token.accessor)
     if replaced is not None:
         del archived.accessors[replaced.secret]
-    archived._keep_token(changes, token)
+    archived._store_token(changes, token)
     return archived
 
 

@@ -217,7 +217,9 @@ class RolloutTable:
             )
         else:
             candidates = _candidates(tables.catalog, rollout.service)
-            chosen = _named(rollout, candidates) or _more_instances(candidates, set(), rollout.percent)
+            chosen = _named_instances(rollout, candidates) or _more_instances(
+                candidates, set(), rollout.percent
+            )
             targets = _new_targets(changes, replace(rollout, instances=()), chosen, tables.catalog)
             rollout = replace(rollout, instances=tuple(sorted({target.name for target in targets})))
         if not rollout.instances:
@@ -304,7 +306,7 @@ def _candidates(catalog: Catalog, service: str) -> _Candidates:
     return found
 
 
-def _named(rollout: Rollout, candidates: _Candidates) -> list[tuple[str, str]]:
+def _named_instances(rollout: Rollout, candidates: _Candidates) -> list[tuple[str, str]]:
     """Return the instances that a new rollout names. Raises Refused (400) unless each name means exactly one."""
     places: dict[str, list[str]] = {}
     for instance_id, place in candidates if rollout.instances else ():
@@ -339,7 +341,7 @@ def _new_targets(
 ) -> list[RolloutTarget]:
     targets = []
     for instance_id, place in instances:
-        is_unique = catalog.service_places.only_place(instance_id) and not rollout.includes(instance_id)
+        is_unique = catalog.service_nodes.unique_node(instance_id) and not rollout.includes(instance_id)
         name = instance_id if is_unique else f"{instance_id}{MARK}{place}"
         targets.append(RolloutTarget(rollout.id, name, instance_id, place, modify_index=changes.index))
     return targets

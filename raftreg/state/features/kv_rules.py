@@ -86,24 +86,24 @@ class RuleIndex:
 
     def covered(self, prefix: bytes) -> list[bytes]:
         """Return sorted, disjoint prefixes that hold exactly the keys under `prefix` that have a rule."""
-        return [prefix] if self.find(prefix) else outermost(self._below(prefix))
+        return [prefix] if self.find(prefix) else outermost(self._prefixes_under(prefix))
 
     def recorded_since(self, prefix: bytes) -> int:
         """Return the highest `since` of the rules that apply to keys under the prefix, or 0."""
-        rules = [self.find(prefix), *(self._rules[name] for name in self._below(prefix))]
+        rules = [self.find(prefix), *(self._rules[name] for name in self._prefixes_under(prefix))]
         return max((rule.since for rule in rules if rule is not None), default=0)
 
     def own_ranges(self, prefix: bytes) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield the ranges of names under the prefix to which no longer rule applies. None is the end of all names."""
         begin = prefix
-        for inner in outermost(self._below(prefix)):
+        for inner in outermost(self._prefixes_under(prefix)):
             yield begin, inner
             if (after := end_of(inner)) is None:
                 return
             begin = after
         yield begin, end_of(prefix)
 
-    def _below(self, prefix: bytes) -> list[bytes]:
+    def _prefixes_under(self, prefix: bytes) -> list[bytes]:
         return [name for name in self._rules if name.startswith(prefix) and name != prefix]
 
 
@@ -128,13 +128,13 @@ class RuleTable:
         self.rules.put_all((as_name(rule.prefix), rule) for rule in rules)
         self.index = RuleIndex(dict(self.rules))
 
-    def set(self, changes: Changes, command: RuleSet, unrecorded: int) -> bool:
-        """`unrecorded` is at least the index of the last change to a key under the prefix that has no rule yet."""
+    def set(self, changes: Changes, command: RuleSet, unrecorded_index: int) -> bool:
+        """`unrecorded_index` is at least the index of the last change to a key under the prefix without a rule."""
         rule = command.rule
         if as_name(rule.prefix) not in self.rules and len(self.rules) >= RULES_MAX:
             raise Refused(413, f"Too many rules (limit: {RULES_MAX}). Use shorter prefixes.")
         previous = self.index.find(as_name(rule.prefix))
-        since = unrecorded if previous is None else previous.since
+        since = unrecorded_index if previous is None else previous.since
         self.restore([replace(rule, since=since, modify_index=changes.index)])
         self._touch(changes, SET, rule.prefix, command.author)
         return True

@@ -114,9 +114,9 @@ class PreparedTable:
         folded = fold(name)
         query_id = self._id_of_name.get(folded)
         if query_id is None and self._id_of_prefix:
-            fitting = (folded[:end] for end in range(len(folded), -1, -1))
+            prefixes = (folded[:end] for end in range(len(folded), -1, -1))
             query_id = next(
-                (self._id_of_prefix[part] for part in fitting if part in self._id_of_prefix), None
+                (self._id_of_prefix[part] for part in prefixes if part in self._id_of_prefix), None
             )
         return None if query_id is None else self.queries[query_id]
 

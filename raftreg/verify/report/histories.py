@@ -15,11 +15,11 @@ WORDS_MAX = 96
 
 def words(operation: Operation) -> str:
     """Describe an operation and its result. Long descriptions are truncated; the JSON has them in full."""
-    full = _in_full(operation)
+    full = _describe(operation)
     return full if len(full) <= WORDS_MAX else f"{full[: WORDS_MAX - 2]} …"
 
 
-def _in_full(operation: Operation) -> str:
+def _describe(operation: Operation) -> str:
     argument = "" if operation.argument is None else f" {_plain(operation.argument)}"
     if operation.ok is None:
         return f"{operation.kind}{argument} → ?"
@@ -86,7 +86,7 @@ def _rows(operations: Sequence[Operation], x: Scale) -> list[tuple[int, list[Ope
     rows: list[tuple[int, list[Operation]]] = []
     taken: list[float] = []
     for call in operations:
-        begin, reach = _words_at(call, x)
+        begin, reach = _label_span(call, x)
         begin, reach = min(begin, x(call.invoked_s)), max(reach, x(call.returned_s or call.invoked_s))
         for number, (client, calls) in enumerate(rows):
             if client == call.client and taken[number] < begin:
@@ -100,7 +100,7 @@ def _rows(operations: Sequence[Operation], x: Scale) -> list[tuple[int, list[Ope
     return sorted(rows, key=lambda row: order[row[0]])
 
 
-def _words_at(call: Operation, x: Scale) -> tuple[float, float]:
+def _label_span(call: Operation, x: Scale) -> tuple[float, float]:
     """Return the label's start and end: at the bar, shifted left if it would overflow."""
     width = len(words(call)) * CHARACTER + 6.0
     begin = max(LEFT + 2.0, min(x(call.invoked_s), WIDTH - RIGHT - width))
@@ -112,8 +112,8 @@ def _bar(call: Operation, x: Scale, y: float, *, is_culprit: bool) -> list[str]:
     end = x(call.returned_s) if call.returned_s is not None else WIDTH - RIGHT
     kind = "call" if call.ok else "call-open" if call.ok is None else "call-refused"
     span = "no response" if call.returned_s is None else seconds(call.returned_s - call.invoked_s)
-    hint = f"{_in_full(call)}, {span}"
-    begin, _ = _words_at(call, x)
+    hint = f"{_describe(call)}, {span}"
+    begin, _ = _label_span(call, x)
     return [
         box(
             start, y + 14.0, max(2.5, end - start), BAR - 6.0, f"{kind} culprit" if is_culprit else kind, hint

@@ -26,8 +26,8 @@ LIMITS = (
 def page(run: Run, verdicts: Sequence[Verdict], staleness: Staleness | None) -> str:
     word = verdict_word(verdicts)
     parts = [
-        f'<header class="{word}"><div class="word">{word}</div><div><h1>{_safe(headline(run, verdicts))}</h1>'
-        f'<div class="soft">{_safe(_about(run))}</div></div></header>',
+        f'<header class="{word}"><div class="word">{word}</div><div><h1>{_escape(headline(run, verdicts))}</h1>'
+        f'<div class="soft">{_escape(_run_details(run))}</div></div></header>',
         _cards(run),
         "<h2>Checks</h2>",
         checks_table(verdicts),
@@ -39,8 +39,8 @@ def page(run: Run, verdicts: Sequence[Verdict], staleness: Staleness | None) -> 
         _latencies(run),
         *_staleness(staleness),
         "<h2>Limitations</h2>",
-        "<ul>" + "".join(f"<li>{_safe(limit)}</li>" for limit in LIMITS) + "</ul>",
-        f"<p>Repeat these faults with <code>{_safe(replay_command(run.options))}</code></p>",
+        "<ul>" + "".join(f"<li>{_escape(limit)}</li>" for limit in LIMITS) + "</ul>",
+        f"<p>Repeat these faults with <code>{_escape(replay_command(run.options))}</code></p>",
     ]
     return html_document(f"{word}: raftreg verify", parts)
 
@@ -54,11 +54,11 @@ def html_document(title: str, parts: Iterable[str]) -> str:
     return f'<!doctype html><html lang="en"><head>{head}{view}</head><body>{body}</body></html>\n'
 
 
-def _safe(words: object) -> str:
+def _escape(words: object) -> str:
     return html.escape(str(words))
 
 
-def _about(run: Run) -> str:
+def _run_details(run: Run) -> str:
     where = ", ".join(map(str, run.options.urls.values())) or "started for this run"
     machine = f"Python {platform.python_version()} on {platform.system()} {platform.machine()}"
     return f"{run.product}, {len(run.nodes)} nodes, {where}; raftreg verify {__version__}, {machine}"
@@ -66,7 +66,7 @@ def _about(run: Run) -> str:
 
 def _cards(run: Run) -> str:
     cards = "".join(
-        f'<div class="card"><b>{_safe(value)}</b><span>{_safe(meaning)}</span></div>'
+        f'<div class="card"><b>{_escape(value)}</b><span>{_escape(meaning)}</span></div>'
         for value, meaning in tried(run)
     )
     return f'<div class="cards">{cards}</div>'
@@ -87,7 +87,7 @@ def html_table(
 
 def checks_table(verdicts: Sequence[Verdict]) -> str:
     rows = [
-        (f'<span class="badge {each.outcome}">{each.outcome}</span>', _safe(each.title), _safe(each.text))
+        (f'<span class="badge {each.outcome}">{each.outcome}</span>', _escape(each.title), _escape(each.text))
         for each in verdicts
     ]
     return html_table(("Result", "Check", "Evidence"), rows)
@@ -100,7 +100,7 @@ def violations(run: Run, verdicts: Sequence[Verdict]) -> list[str]:
         return []
     parts = ["<h2>Violations</h2>"]
     for verdict in broken:
-        parts.append(f"<h3>{_safe(verdict.title)}</h3><p>{_safe(verdict.text)}</p>")
+        parts.append(f"<h3>{_escape(verdict.title)}</h3><p>{_escape(verdict.text)}</p>")
         if verdict.proof:
             parts.append(history(verdict.proof, run.record.began_s))
     return parts
@@ -115,9 +115,9 @@ def _faults(run: Run) -> list[str]:
             str(number),
             f"{fault.since_s - began:.1f}",
             f"{(fault.until_s or run.record.ended_s) - fault.since_s:.1f}",
-            _safe(fault.kind),
-            _safe(fault.text)
-            + (f' <span class="soft">({_safe(fault.problem)})</span>' if fault.problem else ""),
+            _escape(fault.kind),
+            _escape(fault.text)
+            + (f' <span class="soft">({_escape(fault.problem)})</span>' if fault.problem else ""),
         )
         for number, fault in enumerate(run.record.faults, 1)
     ]
@@ -139,7 +139,7 @@ def _latencies(run: Run) -> str:
         found = sorted(spans[key])
         marks = [seconds(quantile(found, share)) if found else "-" for share in (0.5, 0.9, 0.99, 1.0)]
         kind = "write" if key[1] else "read"
-        rows.append((_safe(key[0]), kind, f"{len(found):,}", *marks, f"{unanswered[key]:,}"))
+        rows.append((_escape(key[0]), kind, f"{len(found):,}", *marks, f"{unanswered[key]:,}"))
     heads = ("Workload", "Kind", "Completed", "p50", "p90", "p99", "Max", "Failed")
     return html_table(heads, rows, frozenset({2, 3, 4, 5, 6, 7}))
 
@@ -149,7 +149,7 @@ def _staleness(staleness: Staleness | None) -> list[str]:
         return []
     message = f"The time since a newer write had been acknowledged when the read was sent: {staleness}."
     plot = age_chart(staleness)
-    return ["<h2>Age of ?stale reads</h2>", f"<p>{_safe(message)}</p>", f'<div class="pair">{plot}</div>']
+    return ["<h2>Age of ?stale reads</h2>", f"<p>{_escape(message)}</p>", f'<div class="pair">{plot}</div>']
 
 
 def age_chart(staleness: Staleness) -> str:

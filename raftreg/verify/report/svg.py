@@ -172,8 +172,8 @@ def chart(x_axis: Axis, y_axis: Axis, series: Sequence[Series], notes: Annotatio
         parts.append(text(LEFT - 7.0, y(tick) + 4.0, f"{tick:,g}", "tick", "end"))
     parts.append(line(LEFT, floor, WIDTH - RIGHT, floor, "axis"))
     parts.append(text((LEFT + WIDTH - RIGHT) / 2, HEIGHT - 7.0, _title(x_axis), "caption", "middle"))
-    sideways = text(-(top + floor) / 2, 14.0, _title(y_axis), "caption", "middle")
-    parts.append(tag("g", sideways, transform="rotate(-90)"))
+    y_title = text(-(top + floor) / 2, 14.0, _title(y_axis), "caption", "middle")
+    parts.append(tag("g", y_title, transform="rotate(-90)"))
     for each in series:
         parts.append(_marks(each, [(x(across), y(up)) for across, up in each.points]))
     for row, (name, at) in enumerate(notes.lines.items()):

@@ -52,7 +52,7 @@ class Timeline:
             WIDTH, bottom + 36.0, self._parts, "Throughput, latency, node roles and faults over time"
         )
 
-    def _at(self, moment_s: float) -> float:
+    def _x_at(self, moment_s: float) -> float:
         return self._x(moment_s - self._record.began_s)
 
     def _end(self, fault: FaultEvent) -> float:
@@ -62,7 +62,7 @@ class Timeline:
 
     def _bands(self, top: float, bottom: float) -> None:
         for fault in self._done:
-            start, end = self._at(fault.since_s), self._at(self._end(fault))
+            start, end = self._x_at(fault.since_s), self._x_at(self._end(fault))
             self._parts.append(box(start, top, max(1.5, end - start), bottom - top, "fault", fault.text))
 
     def _fault_labels(self) -> tuple[list[str], int]:
@@ -73,7 +73,7 @@ class Timeline:
             if fault.problem:
                 continue
             words = f"{number} {fault.kind}"
-            start = min(self._at(fault.since_s), WIDTH - RIGHT - len(words) * 5.6)
+            start = min(self._x_at(fault.since_s), WIDTH - RIGHT - len(words) * 5.6)
             row = next((row for row, taken in enumerate(free) if taken < start), len(free))
             free[row : row + 1] = [start + len(words) * 5.6 + 6.0]
             labels.append(text(start, 10.0 + row * LABEL_ROW, words, "label faulty", hint=fault.text))
@@ -94,8 +94,8 @@ class Timeline:
             [sum(1 for call in bucket if call.ok is ok) / self._width_s for ok in (True, False, None)]
             for bucket in self._buckets
         ]
-        most = max((sum(rate) for rate in rates), default=1.0) or 1.0
-        y = Scale(0.0, most * 1.05, top + CALLS_HEIGHT, top)
+        maximum = max((sum(rate) for rate in rates), default=1.0) or 1.0
+        y = Scale(0.0, maximum * 1.05, top + CALLS_HEIGHT, top)
         self._title(
             top,
             "Operations per second",
@@ -144,15 +144,15 @@ class Timeline:
 
     def _role_row(self, y: float, samples: list[NodeSample]) -> None:
         """Draw a box for each period of one role. The box of a leader shows its term."""
-        inside = [each for each in samples if each.at_s <= self._record.ended_s]
+        run_samples = [each for each in samples if each.at_s <= self._record.ended_s]
         runs: list[tuple[NodeSample, float]] = []
-        for before, after in pairwise([*inside, None]):
+        for before, after in pairwise([*run_samples, None]):
             assert before is not None
             end = after.at_s if after is not None else self._record.ended_s
             same = runs and (runs[-1][0].role, runs[-1][0].term) == (before.role, before.term)
             runs[-1:] = [(runs[-1][0], end)] if same else [*runs[-1:], (before, end)]
         for sample, until_s in runs:
-            start, end = self._at(sample.at_s), self._at(until_s)
+            start, end = self._x_at(sample.at_s), self._x_at(until_s)
             hint = f"{sample.node}: {sample.role}, term {sample.term}"
             role_name = sample.role if sample.role in ("leader", "follower", "candidate") else "silent"
             self._parts.append(box(start, y, end - start, NODE_HEIGHT, role_name, hint))

@@ -45,7 +45,7 @@ class Bank(Workload):
         mode = caller.chance.choices(MODES, WEIGHTS)[0]
         rows = await self._read(caller, mode)
         if rows and caller.chance.random() < 0.6:
-            await self._move(caller, rows)
+            await self._transfer(caller, rows)
 
     async def finish(self, caller: RecordingClient) -> None:
         """Read all accounts a few times in the default and consistent modes."""
@@ -65,7 +65,7 @@ class Bank(Workload):
         self.snapshots.append(AccountsRead(call, versions, amounts, mode == "stale"))
         return rows
 
-    async def _move(self, caller: RecordingClient, rows: dict[str, Any]) -> None:
+    async def _transfer(self, caller: RecordingClient, rows: dict[str, Any]) -> None:
         payer, payee = caller.chance.sample(sorted(rows), 2)
         amount, mark = caller.chance.randint(1, 9), caller.value()
         replaced = {account: base64.b64decode(rows[account]["Value"]).decode() for account in (payer, payee)}

@@ -76,12 +76,14 @@ def linear_verdict(check: str, operations: Sequence[Operation]) -> Verdict:
     )
 
 
-def _proof(faulty: Sequence[Operation], of_key: Sequence[Operation]) -> list[Operation]:
+def _proof(faulty: Sequence[Operation], key_history: Sequence[Operation]) -> list[Operation]:
     """Return a minimized counterexample, plus any rejected writes whose values were read in it."""
-    proof = shrink(faulty, of_key)
+    proof = shrink(faulty, key_history)
     observed = {each.result[0] for each in proof if each.kind == "read" and isinstance(each.result, tuple)}
     refused = [
-        each for each in of_key if each.ok is False and each.kind != "read" and value_of(each) in observed
+        each
+        for each in key_history
+        if each.ok is False and each.kind != "read" and value_of(each) in observed
     ]
     # The operation that completes last is the one that cannot be linearized.
     return [*refused, *sorted(proof, key=lambda each: each.ended_s if each.known else 0.0)]
@@ -103,7 +105,7 @@ def set_verdict(check: str, operations: Sequence[Operation], what: str) -> Verdi
     ):
         if values:
             text = f"{len(values)} {what}, first: {values[0]} is {kind}"
-            return failed(check, text, _about(values[0], operations))
+            return failed(check, text, _value_history(values[0], operations))
     unknown = sum(1 for each in [*adds, *removals] if each.ok is None)
     return passed(
         check,
@@ -111,7 +113,7 @@ def set_verdict(check: str, operations: Sequence[Operation], what: str) -> Verdi
     )
 
 
-def _about(value: Hashable, operations: Sequence[Operation]) -> list[Operation]:
+def _value_history(value: Hashable, operations: Sequence[Operation]) -> list[Operation]:
     """Return the changes of one value, the first read that showed it, and the first wrong read."""
     changes = [each for each in operations if each.kind != "read" and each.argument == value]
     keys = {each.key for each in changes}

@@ -38,7 +38,7 @@ class Locks(Workload):
         # Sessions have no checks and belong to a node that survives membership changes, so only a request or the TTL
         # invalidates them. Without a lock delay, the next client gets the lock immediately.
         shape = {"Node": self._node, "TTL": f"{TTL_S:g}s", "LockDelay": "0s", "NodeChecks": [], "Checks": []}
-        self._shape = json.dumps(shape).encode()
+        self._session_body = json.dumps(shape).encode()
         self._sessions: dict[int, _Session] = {}
         self._sessions_to_destroy: list[str] = []  # sessions still to be destroyed
         self.holds: list[Hold] = []
@@ -49,7 +49,7 @@ class Locks(Workload):
         """Check that the cluster supports sessions."""
         node = json.dumps({"Node": self._node, "Address": "192.0.2.2"}).encode()
         await caller.write("PUT", "/v1/catalog/register", node)
-        reply = await caller.write("PUT", "/v1/session/create", self._shape)
+        reply = await caller.write("PUT", "/v1/session/create", self._session_body)
         if reply.answer is None or reply.answer.status != 200:
             outcome = "no response" if reply.answer is None else str(reply.answer.status)
             self.missing = f"the server does not create sessions ({outcome})"
@@ -68,7 +68,7 @@ class Locks(Workload):
         path = f"{self._path(lock)}?acquire={session.id}"
         reply = await caller.write("PUT", path, session.id.encode())
         if reply.ok is None:
-            await self._leave(caller, reply.client, session)
+            await self._abandon(caller, reply.client, session)
         elif reply.answer is None or reply.answer.text != "true":
             self.refusals += reply.answer is not None
             await asyncio.sleep(PAUSE_S)
@@ -98,15 +98,15 @@ class Locks(Workload):
             if reply.answer is not None and reply.answer.status == 200:
                 session.sure_until_s = reply.invoked_s + TTL_S
                 return session
-            await self._leave(caller, reply.client, session)
-        reply = await caller.write("PUT", "/v1/session/create", self._shape)
+            await self._abandon(caller, reply.client, session)
+        reply = await caller.write("PUT", "/v1/session/create", self._session_body)
         if reply.answer is None or reply.answer.status != 200:
             return None
         session = _Session(json.loads(reply.answer.body)["ID"], reply.invoked_s + TTL_S)
         self._sessions[caller.number] = session
         return session
 
-    async def _leave(self, caller: RecordingClient, client: int, session: _Session) -> None:
+    async def _abandon(self, caller: RecordingClient, client: int, session: _Session) -> None:
         """Abandon a session after an unknown outcome: the client no longer knows which locks it holds."""
         self._sessions.pop(client, None)
         await self._end(caller, session.id)
@@ -130,7 +130,7 @@ class Locks(Workload):
             self._sessions.pop(client, None)
         reply = await caller.write("PUT", path)
         if reply.ok is not True:
-            await self._leave(caller, client, session)
+            await self._abandon(caller, client, session)
         # A rejected release has no effect, but destroying the session then releases the lock.
         until = min(session.sure_until_s, reply.invoked_s)
         released = reply.operation("release", lock, session.id)

@@ -32,7 +32,7 @@ class Services(Workload):
         self._counts = itertools.count()
         self._changes = itertools.count()
         # By client: service and instance.
-        self._own: defaultdict[int, list[tuple[str, str]]] = defaultdict(list)
+        self._own_instances: defaultdict[int, list[tuple[str, str]]] = defaultdict(list)
         self.instances: list[Operation] = []
         self.checks: list[Operation] = []
 
@@ -44,7 +44,7 @@ class Services(Workload):
 
     async def step(self, caller: RecordingClient) -> None:
         kind = caller.chance.choices(KINDS, WEIGHTS)[0]
-        if kind == "deregister" and self._own[caller.number]:
+        if kind == "deregister" and self._own_instances[caller.number]:
             await self._deregister(caller)
         elif kind == "list":
             await self._list(caller, self._service(), caller.chance.choice(FRESH_MODES))
@@ -94,10 +94,10 @@ class Services(Workload):
         reply = await caller.write("PUT", "/v1/catalog/register", body)
         self.instances.append(reply.operation("add", service, instance))
         if reply.ok:
-            self._own[client].append((service, instance))
+            self._own_instances[client].append((service, instance))
 
     async def _deregister(self, caller: RecordingClient) -> None:
-        service, instance = self._own[caller.number].pop(0)
+        service, instance = self._own_instances[caller.number].pop(0)
         body = json.dumps({"Node": service, "ServiceID": instance}).encode()
         reply = await caller.write("PUT", "/v1/catalog/deregister", body)
         self.instances.append(reply.operation("remove", service, instance))

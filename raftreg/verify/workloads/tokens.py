@@ -26,10 +26,10 @@ class Tokens(Workload):
         super().__init__(world)
         self._admin = ""  # the secret of the management token, if this workload created it
         self._policy = ""
-        self._live: list[tuple[str, str]] = []  # accessor and secret
+        self._live_tokens: list[tuple[str, str]] = []  # accessor and secret
         self._deleted: list[tuple[str, Operation]] = []  # secret, and the acknowledged deletion
         self._leftovers: set[str] = set()  # accessors of tokens that may exist
-        self._worked = self._rejected = 0
+        self._succeeded = self._rejected = 0
         self._violations: list[tuple[Operation, Operation]] = []
 
     async def prepare(self, caller: RecordingClient) -> None:
@@ -38,30 +38,30 @@ class Tokens(Workload):
             self._admin = _field(await caller.write("PUT", "/v1/acl/bootstrap?mode=allow"), "SecretID")
         rules = f'key_prefix "{self.world.prefix}/tokens/" {{ policy = "write" }}'
         policy = {"Name": self.world.prefix.replace("/", "-"), "Rules": rules}
-        self._policy = _field(await self._manage(caller, "PUT", "policy", policy), "ID")
+        self._policy = _field(await self._acl_request(caller, "PUT", "policy", policy), "ID")
         if not self._policy:
             self.missing = "cannot create a policy: this workload needs ACLs and a token with acl write"
 
     async def step(self, caller: RecordingClient) -> None:
         """Create, use or delete a token, or try a deleted one."""
         choice = caller.chance.random()
-        if not self._live or (choice < 0.1 and len(self._live) < LIVE_MAX):
+        if not self._live_tokens or (choice < 0.1 and len(self._live_tokens) < LIVE_MAX):
             await self._create(caller)
         elif choice < 0.2:
             await self._delete(caller)
         elif choice < 0.4 or not self._deleted:
-            _, reply = await self._use_token(caller, caller.chance.choice(self._live)[1])
-            self._worked += reply.ok is True
+            _, reply = await self._use_token(caller, caller.chance.choice(self._live_tokens)[1])
+            self._succeeded += reply.ok is True
         else:
             await self._try_deleted(caller, *caller.chance.choice(self._deleted[-RECENT:]))
 
     async def clean(self, caller: RecordingClient) -> None:
         """Delete the remaining tokens and the policy."""
         for accessor in sorted(self._leftovers):
-            await self._manage(caller, "DELETE", f"token/{accessor}")
-        await self._manage(caller, "DELETE", f"policy/{self._policy}")
+            await self._acl_request(caller, "DELETE", f"token/{accessor}")
+        await self._acl_request(caller, "DELETE", f"policy/{self._policy}")
 
-    async def _manage(
+    async def _acl_request(
         self, caller: RecordingClient, method: str, path: str, body: object = None
     ) -> CallOutcome:
         query = f"?token={self._admin}" if self._admin else ""
@@ -73,12 +73,12 @@ class Tokens(Workload):
         accessor = self.world.clock.uuid()
         self._leftovers.add(accessor)
         token = {"AccessorID": accessor, "Description": self.world.prefix, "Policies": [{"ID": self._policy}]}
-        if secret := _field(await self._manage(caller, "PUT", "token", token), "SecretID"):
-            self._live.append((accessor, secret))
+        if secret := _field(await self._acl_request(caller, "PUT", "token", token), "SecretID"):
+            self._live_tokens.append((accessor, secret))
 
     async def _delete(self, caller: RecordingClient) -> None:
-        accessor, secret = self._live.pop(0)
-        reply = await self._manage(caller, "DELETE", f"token/{accessor}")
+        accessor, secret = self._live_tokens.pop(0)
+        reply = await self._acl_request(caller, "DELETE", f"token/{accessor}")
         if reply.answer is not None and reply.answer.status == 200:
             self._leftovers.discard(accessor)
             deletion = reply.operation("delete token", accessor)
@@ -106,8 +106,8 @@ class Tokens(Workload):
             deletion, use = self._violations[0]
             text = f"{len(self._violations)} times, first: a {use.kind} succeeded with the deleted token {use.key}"
             return [failed(CHECK, text, (deletion, use))]
-        text = f"{self._worked:,} requests succeeded before a deletion, {self._rejected:,} were rejected after one"
-        return [passed(CHECK, text) if self._worked and self._rejected else empty(CHECK, text)]
+        text = f"{self._succeeded:,} requests succeeded before a deletion, {self._rejected:,} were rejected after one"
+        return [passed(CHECK, text) if self._succeeded and self._rejected else empty(CHECK, text)]
 
 
 def _field(reply: CallOutcome, name: str) -> str:

@@ -25,14 +25,16 @@ class UniqueKeys(Workload):
         super().__init__(world)
         self._added = itertools.count()
         self._group = 0
-        self._own: defaultdict[int, list[tuple[str, str]]] = defaultdict(list)  # by client: group and key
+        self._own_keys: defaultdict[int, list[tuple[str, str]]] = defaultdict(
+            list
+        )  # by client: group and key
         self.operations: list[Operation] = []
         self.refused: list[Operation] = []  # creations that found their unique key already present
 
     async def step(self, caller: RecordingClient) -> None:
         """Add a key, remove one, or list a group."""
         kind = caller.chance.choices(KINDS, WEIGHTS)[0]
-        if kind == "remove" and self._own[caller.number]:
+        if kind == "remove" and self._own_keys[caller.number]:
             await self._remove(caller)
         elif kind == "read":
             # Sometimes read a group that gets no more keys.
@@ -62,11 +64,11 @@ class UniqueKeys(Workload):
         if was_refused:
             self.refused.append(operation)
         elif reply.ok:
-            self._own[client].append((group, key))
+            self._own_keys[client].append((group, key))
         self.operations.append(operation)
 
     async def _remove(self, caller: RecordingClient) -> None:
-        group, key = self._own[caller.number].pop(0)
+        group, key = self._own_keys[caller.number].pop(0)
         reply = await caller.write("DELETE", self._path(group + key))
         self.operations.append(reply.operation("remove", group, key))
 
@@ -81,9 +83,12 @@ class UniqueKeys(Workload):
 
     def verdicts(self) -> list[Verdict]:
         """Check that no key is lost, resurrected or created twice."""
-        return [set_verdict("set: lost and resurrected keys", self.operations, "keys"), self._once()]
+        return [
+            set_verdict("set: lost and resurrected keys", self.operations, "keys"),
+            self._write_once_verdict(),
+        ]
 
-    def _once(self) -> Verdict:
+    def _write_once_verdict(self) -> Verdict:
         check = "set: written once"
         adds = [each for each in self.operations if each.kind == "add" and each.known]
         if self.refused:

@@ -112,12 +112,12 @@ def test_downloads_are_rate_limited_and_old_keys_expire():
             assert {403} == {await status(_token(STRANGER, f"k{number}")) for number in range(20)}
             assert jwks.BURST == site.requests
             site.publish(b=STRANGER)
-            clock.time += jwks.FRESH_S + 1
+            clock.time += jwks.KEYS_TTL_S + 1
             assert [403, 200] == [await status(_token(ISSUER, "a")), await status(_token(STRANGER, "b"))]
             site.pages.clear()
-            clock.time += jwks.FRESH_S + 1
+            clock.time += jwks.KEYS_TTL_S + 1
             assert 200 == await status(_token(STRANGER, "b"))
-            clock.time += jwks.USABLE_S
+            clock.time += jwks.KEYS_MAX_AGE_S
             assert 503 == await status(_token(STRANGER, "b"))
 
     asyncio.run(scenario())

@@ -26,7 +26,7 @@ KEY, OTHER = b"k" * 32, b"o" * 32
 def encrypted(name: str, known: Addresses, *keys: bytes) -> tuple[Wire, ClusterKeys]:
     """A node of a cluster in which all know TLS, and its keys."""
     held = ClusterKeys(keys or [KEY])
-    held.plain_served = False
+    held.allows_plaintext = False
     return Wire(name, known, key=held), held
 
 
@@ -54,16 +54,16 @@ async def relay(to: tuple[str, int], seen: bytearray) -> AsyncIterator[tuple[str
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-@pytest.mark.parametrize("plain_served", [True, False])
+@pytest.mark.parametrize("allows_plaintext", [True, False])
 @on_loop
-async def test_messages_names_and_key_never_appear_in_plaintext(plain_served: bool) -> None:
+async def test_messages_names_and_key_never_appear_in_plaintext(allows_plaintext: bool) -> None:
     seen = bytearray()
     known = addresses("alpha", "omega")
     alpha, keys = encrypted("alpha", known)
-    keys.plain_served = plain_served
+    keys.allows_plaintext = allows_plaintext
     async with relay(known["alpha"], seen) as through, running(alpha):
         omega, keys = encrypted("omega", {**known, "alpha": through})
-        keys.plain_served = plain_served
+        keys.allows_plaintext = allows_plaintext
         alpha.transport.aim([])
         async with running(omega):
             await omega.until_connected(alpha)

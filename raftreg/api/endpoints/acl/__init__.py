@@ -6,7 +6,7 @@ from raftreg.api.context import Handler
 from raftreg.api.endpoints.acl import auth_methods, binding_rules, bootstrap, login, policies, roles, tokens
 from raftreg.api.endpoints.acl.validation import on, refuse
 
-_GONE = on(bootstrap.refuse_legacy)
+_LEGACY_HANDLER = on(bootstrap.refuse_legacy)
 _TOKEN: Mapping[str, Handler] = {
     "GET": on(tokens.get_one),
     "PUT": on(tokens.put),
@@ -53,14 +53,14 @@ PATHS: Mapping[str, tuple[str, Mapping[str, Handler]]] = {
     "token/self": ("open", {"GET": on(tokens.get_self)}),
     "token/{id...}": ("registry", _TOKEN),
     "token/{id...}/clone": ("registry", {"PUT": on(tokens.clone)}),
-    "create": ("open", {"PUT": _GONE}),
-    "update": ("open", {"PUT": _GONE}),
-    "destroy/{id...}": ("open", {"PUT": _GONE}),
-    "info/{id...}": ("open", {"GET": _GONE}),
-    "clone/{id...}": ("open", {"PUT": _GONE}),
-    "list": ("open", {"GET": _GONE}),
-    "rules/translate": ("open", {"POST": _GONE}),
-    "rules/translate/{id...}": ("open", {"GET": _GONE}),
+    "create": ("open", {"PUT": _LEGACY_HANDLER}),
+    "update": ("open", {"PUT": _LEGACY_HANDLER}),
+    "destroy/{id...}": ("open", {"PUT": _LEGACY_HANDLER}),
+    "info/{id...}": ("open", {"GET": _LEGACY_HANDLER}),
+    "clone/{id...}": ("open", {"PUT": _LEGACY_HANDLER}),
+    "list": ("open", {"GET": _LEGACY_HANDLER}),
+    "rules/translate": ("open", {"POST": _LEGACY_HANDLER}),
+    "rules/translate/{id...}": ("open", {"GET": _LEGACY_HANDLER}),
 }
 
 __all__ = ["PATHS", "refuse"]

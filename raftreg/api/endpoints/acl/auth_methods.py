@@ -29,7 +29,7 @@ from raftreg.model.acl import AuthMethod
 from raftreg.state.features.acl import AuthMethodDelete, AuthMethodPut
 
 _NAME: Final = re.compile("[A-Za-z0-9_-]{1,128}")
-_UNNAMED: Final = "Bad request: Missing auth method name"
+_MISSING_NAME: Final = "Bad request: Missing auth method name"
 
 
 async def get_list(context: ApiContext, request: Request) -> Response:
@@ -43,7 +43,7 @@ async def get_list(context: ApiContext, request: Request) -> Response:
 async def get_one(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/auth-method/NAME: return an auth method. 404 for an unknown one."""
     if not request.rest:
-        raise Refused(400, _UNNAMED)
+        raise Refused(400, _MISSING_NAME)
     options = parse_options(context, request)
     result = await found(context, options, "methods", request.rest, AuthMethod)
     method = result.value
@@ -128,7 +128,7 @@ def described(method: AuthMethod, variables: dict[str, str]) -> str:
 async def delete(context: ApiContext, request: Request) -> Response:
     """DELETE /v1/acl/auth-method/NAME: delete an auth method, its binding rules and the tokens it issued."""
     if not request.rest:
-        raise Refused(400, _UNNAMED)
+        raise Refused(400, _MISSING_NAME)
     await begin_change(context)
     written = await write(context, request, AuthMethodDelete(request.rest))
     return json_response(written.value)

@@ -27,8 +27,8 @@ from raftreg.http.message import Request, Response
 from raftreg.model.acl import BIND_TYPES, BindingRule
 from raftreg.state.features.acl import BindingRuleDelete, BindingRulePut
 
-_UNNAMED: Final = "Bad request: Missing binding rule ID"
-_LOOKUP: Final = f"failed acl binding rule lookup: {MALFORMED}"
+_MISSING_ID: Final = "Bad request: Missing binding rule ID"
+_LOOKUP_ERROR: Final = f"failed acl binding rule lookup: {MALFORMED}"
 
 
 async def get_list(context: ApiContext, request: Request) -> Response:
@@ -52,9 +52,9 @@ async def get_one(context: ApiContext, request: Request) -> Response:
 
 def _checked_id(request: Request) -> str:
     if not request.rest:
-        raise Refused(400, _UNNAMED)
+        raise Refused(400, _MISSING_ID)
     if len(request.rest) != UUID_LENGTH:
-        raise Refused(500, _LOOKUP)
+        raise Refused(500, _LOOKUP_ERROR)
     return request.rest.lower()
 
 
@@ -82,14 +82,14 @@ async def put(context: ApiContext, request: Request) -> Response:
     if method_name not in logins.methods:
         raise Refused(500, f'cannot find auth method with name "{method_name}"')
     login = blank(parse_config(logins.methods[method_name].config), "fake")
-    rule, useless = _checked_rule(rule_id or context.clock.uuid(), method_name, body, login)
+    rule, selector_error = _checked_rule(rule_id or context.clock.uuid(), method_name, body, login)
     written = await write(context, request, BindingRulePut(rule, is_new=not rule_id))
     now = context.registry.state.acl.logins.rules.get(str(written.value))
     if now is None:
         raise Refused(403, NOT_FOUND)  # deleted concurrently
     response = json_response(rule_json(now), pretty="pretty" in request.query)
-    if useless is not None:
-        text = f"the selector matches no login, because it uses a name that no claim is mapped to: {useless}"
+    if selector_error is not None:
+        text = f"the selector matches no login, because it uses a name that no claim is mapped to: {selector_error}"
         context.hints.give(request, response, "selector", text)
     return response
 
@@ -103,7 +103,7 @@ def _checked_rule(
     """
     selector, kind = str(body.get("Selector", "")), str(body.get("BindType", ""))
     try:
-        useless = login.check_selector(selector)
+        selector_error = login.check_selector(selector)
     except FilterError as error:
         text = str(error).removeprefix(FILTER_REFUSED)
         raise Refused(500, f"invalid Binding Rule: Selector is invalid: {text}") from None
@@ -131,7 +131,7 @@ def _checked_rule(
         check_template(rule.name, bound)
     elif not is_valid_name(rule, bound):
         raise Refused(500, "Invalid Binding Rule: invalid BindName")
-    return rule, useless
+    return rule, selector_error
 
 
 async def delete(context: ApiContext, request: Request) -> Response:

@@ -41,21 +41,23 @@ async def put_bootstrap(context: ApiContext, request: Request) -> Response:
         policies=(MANAGEMENT,),
         created_ns=round(context.clock.wall() * 1e9),
     )
-    reset = await asyncio.to_thread(_take_reset, access)
+    reset = await asyncio.to_thread(_read_reset_index, access)
     await access.catch_up()
-    done_at = context.registry.state.acl.bootstrapped
+    bootstrap_index = context.registry.state.acl.bootstrapped
     # Reject it here, so that clients without a token cannot fill the Raft log.
-    if done_at and reset != done_at:
-        raise Refused(403, f"Permission denied: ACL bootstrap no longer allowed (reset index: {done_at})")
+    if bootstrap_index and reset != bootstrap_index:
+        raise Refused(
+            403, f"Permission denied: ACL bootstrap no longer allowed (reset index: {bootstrap_index})"
+        )
     command = AclBootstrap(token, reset, "allow" if requested_mode == "allow" else "off")
     written = await context.registry.whole.write(command)
-    await asyncio.to_thread(_drop_reset, access)
+    await asyncio.to_thread(_delete_reset_file, access)
     acl = context.registry.state.acl
     body = {"ID": token.secret, **token_json(acl, acl.tokens[str(written.value)])}
     return json_response(body, pretty="pretty" in request.query)
 
 
-def _take_reset(access: AclResolver) -> int:
+def _read_reset_index(access: AclResolver) -> int:
     """Return the reset index from the bootstrap reset file in the data directory, or 0."""
     if access.directory is None:
         return 0
@@ -66,7 +68,7 @@ def _take_reset(access: AclResolver) -> int:
     return int(text) if text.isdigit() and len(text) < 20 else 0
 
 
-def _drop_reset(access: AclResolver) -> None:
+def _delete_reset_file(access: AclResolver) -> None:
     if access.directory is not None:
         (access.directory / _RESET_FILE).unlink(missing_ok=True)
 

@@ -40,7 +40,7 @@ from raftreg.state.features.acl import PolicyDelete, PolicyPut
 RULES_MAX: Final = 16 * 1024  # bytes; parsed in one event loop iteration
 _NAME: Final = re.compile("[A-Za-z0-9_-]{1,128}")
 _BUILT_IN: Final = {MANAGEMENT: MANAGEMENT_NAME, READ_ONLY: READ_ONLY_NAME}
-_LOOKUP: Final = f"failed acl policy lookup: {MALFORMED}"
+_LOOKUP_ERROR: Final = f"failed acl policy lookup: {MALFORMED}"
 
 
 async def get_list(context: ApiContext, request: Request) -> Response:
@@ -57,7 +57,7 @@ async def get_one(context: ApiContext, request: Request) -> Response:
     if not request.rest:
         raise Refused(400, "Bad request: Missing policy ID")
     if len(request.rest) != UUID_LENGTH:
-        raise Refused(500, _LOOKUP)
+        raise Refused(500, _LOOKUP_ERROR)
     return await _get_policy(context, request, request.rest.lower())
 
 
@@ -136,7 +136,7 @@ async def delete(context: ApiContext, request: Request) -> Response:
     """DELETE /v1/acl/policy/ID: delete a policy."""
     await begin_change(context)
     if len(request.rest) != UUID_LENGTH:
-        raise Refused(500, _LOOKUP)
+        raise Refused(500, _LOOKUP_ERROR)
     if request.rest == READ_ONLY:
         raise Refused(500, f"Delete operation not permitted on the builtin {READ_ONLY_NAME} policy")
     written = await write(context, request, PolicyDelete(request.rest.lower()))

@@ -23,7 +23,7 @@ from raftreg.model.acl import AclRole
 from raftreg.state.features.acl import RoleDelete, RolePut
 
 _NAME: Final = re.compile("[A-Za-z0-9_-]{1,256}")
-_LOOKUP: Final = f"failed acl role lookup: {MALFORMED}"
+_LOOKUP_ERROR: Final = f"failed acl role lookup: {MALFORMED}"
 
 
 async def get_list(context: ApiContext, request: Request) -> Response:
@@ -38,7 +38,7 @@ async def get_list(context: ApiContext, request: Request) -> Response:
 async def get_one(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/role/ID: return a role. 404 for an unknown one."""
     if len(request.rest) != UUID_LENGTH:
-        raise Refused(500, _LOOKUP)
+        raise Refused(500, _LOOKUP_ERROR)
     return await _get_role(context, request, request.rest.lower())
 
 
@@ -93,6 +93,6 @@ async def delete(context: ApiContext, request: Request) -> Response:
     """DELETE /v1/acl/role/ID: delete a role."""
     await begin_change(context)
     if len(request.rest) != UUID_LENGTH:
-        raise Refused(500, _LOOKUP)
+        raise Refused(500, _LOOKUP_ERROR)
     written = await write(context, request, RoleDelete(request.rest.lower()))
     return json_response(written.value)

@@ -43,7 +43,7 @@ from raftreg.state.queries import Nothing
 TTL_S_MIN: Final = 60
 TTL_S_MAX: Final = 100 * 365 * 24 * 3600  # keeps the expiry time within 64 bits of nanoseconds
 _NS: Final = 10**9
-_LOOKUP: Final = f"failed acl token lookup: {MALFORMED}"
+_LOOKUP_ERROR: Final = f"failed acl token lookup: {MALFORMED}"
 
 
 async def get_list(context: ApiContext, request: Request) -> Response:
@@ -94,7 +94,7 @@ def _check_accessor(accessor: str) -> None:
     if not accessor:
         raise Refused(400, "Bad request: Missing token AccessorID")
     if len(accessor) != UUID_LENGTH:
-        raise Refused(500, _LOOKUP)
+        raise Refused(500, _LOOKUP_ERROR)
 
 
 def _expanded_json(context: ApiContext, acl: AclTable, token: AclToken) -> Json:
@@ -146,10 +146,10 @@ async def put(context: ApiContext, request: Request) -> Response:
         raise Refused(400, "Bad request: Token Accessor ID in URL and payload do not match")
     await begin_change(context)
     if len(accessor or given or context.node_id) != UUID_LENGTH:
-        raise Refused(500, f"Failed acl token lookup by accessor: {_LOOKUP}")
+        raise Refused(500, f"Failed acl token lookup by accessor: {_LOOKUP_ERROR}")
     acl = context.registry.state.acl
     if not accessor:
-        return await _write(context, request, _new(context, acl, body, given), is_new=True)
+        return await _write(context, request, _new_token(context, acl, body, given), is_new=True)
     old = acl.tokens.get(accessor)
     if old is None or (context.access is not None and context.access.is_over(old.expires_ns)):
         raise Refused(500, f'Cannot find token "{accessor}"')
@@ -157,7 +157,7 @@ async def put(context: ApiContext, request: Request) -> Response:
     return await _write(context, request, _token_from_body(acl, old, body), is_new=False)
 
 
-def _new(context: ApiContext, acl: AclTable, body: Body, accessor: str) -> AclToken:
+def _new_token(context: ApiContext, acl: AclTable, body: Body, accessor: str) -> AclToken:
     """Build a new token from a request body. Raises Refused (500) if it is invalid."""
     secret = str(body.get("SecretID", ""))
     if secret and UUID.fullmatch(secret) is None:
@@ -199,11 +199,11 @@ def _expiry_ns(body: Body, now: int) -> int:
         return 0
     if end < now:
         raise Refused(500, "ExpirationTime cannot be before CreateTime")
-    was = f"in the future (was {format_duration((end - now) / _NS)})"
+    detail = f"in the future (was {format_duration((end - now) / _NS)})"
     if end - now > TTL_S_MAX * _NS:
-        raise Refused(500, f"ExpirationTime cannot be more than {format_duration(TTL_S_MAX)} {was}")
+        raise Refused(500, f"ExpirationTime cannot be more than {format_duration(TTL_S_MAX)} {detail}")
     if end - now < TTL_S_MIN * _NS:
-        raise Refused(500, f"ExpirationTime cannot be less than {format_duration(TTL_S_MIN)} {was}")
+        raise Refused(500, f"ExpirationTime cannot be less than {format_duration(TTL_S_MIN)} {detail}")
     return end
 
 

@@ -15,7 +15,7 @@ SCRIPTS_DISABLED: Final = (
     "to enable, configure 'enable_script_checks' to true"
 )
 # These checks must run on the service's host, where there may be no raftreg node.
-_ON_ITS_HOST: Final = {
+_UNSUPPORTED_TYPES: Final = {
     "docker": "Docker checks are not supported, because a node cannot run commands in containers of other hosts",
     "os_service": "OSService checks are not supported, because a node cannot query the service manager of other hosts",
 }
@@ -28,8 +28,8 @@ def refuse_unprobed(context: ApiContext, request: Request, checks: Iterable[Chec
             if request.is_proxied and context.scripts != "off":
                 request.advice = "Script checks are never accepted from an address in trusted-proxies."
             raise Refused(500, SCRIPTS_DISABLED)
-        if check.type in _ON_ITS_HOST:
-            raise Refused(400, f"Invalid check: {_ON_ITS_HOST[check.type]}")
+        if check.type in _UNSUPPORTED_TYPES:
+            raise Refused(400, f"Invalid check: {_UNSUPPORTED_TYPES[check.type]}")
         if check.type in ("grpc", "h2ping") and not grpc.is_available():
             raise Refused(400, f"Invalid check: {grpc.MISSING}")
 

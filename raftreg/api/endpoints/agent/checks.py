@@ -72,7 +72,7 @@ async def register(context: ApiContext, request: Request) -> Response:
     refuse_unprobed(context, request, (check,))
     if check.service_id:
         written = await agent.register_check(
-            HttpCaller(context, request), check.service_id, partial(_of, context, request, check)
+            HttpCaller(context, request), check.service_id, partial(_attach_check, context, request, check)
         )
         if written is None:
             raise Refused(404, f'ServiceID "{check.service_id}" does not exist')
@@ -103,7 +103,7 @@ def _registered_by(host: Host, check: Check) -> str:
     return check_source(check) or ("" if service is None else service_source(service))
 
 
-def _of(context: ApiContext, request: Request, check: Check, service: Service) -> Check:
+def _attach_check(context: ApiContext, request: Request, check: Check, service: Service) -> Check:
     """Attach the check to `service` and to that service's node."""
     there = replace(with_source(context, request, check, service), node=service.node, service_id=service.id)
     return adapt_to_client(registering_client(context, request), service, (there,))[1][0]

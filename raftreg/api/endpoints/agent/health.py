@@ -47,7 +47,7 @@ async def get_by_id(context: ApiContext, request: Request) -> Response:
     status = aggregated_status(checks)
     if _wants_text(request):
         return _with_reason(_text(_STATUS_CODES[status], status), status)
-    body = _health_json(context, found, as_given=MARK not in request.rest or service.id != request.rest)
+    body = _health_json(context, found, use_given_ids=MARK not in request.rest or service.id != request.rest)
     body["Service"] = agent_service_json(as_called(service, request.rest), context.datacenter)
     response = json_response(body, status=_STATUS_CODES[status], pretty="pretty" in request.query)
     return _with_reason(response, status)
@@ -71,7 +71,7 @@ async def get_by_name(context: ApiContext, request: Request) -> Response:
         return _with_reason(response, f"ServiceName {encode_path(request.rest)} Not Found")
     if _wants_text(request):
         return _with_reason(_text(_STATUS_CODES[worst], worst), worst)
-    rows = (_health_json(context, one, as_given=service_source(one[1]) == source != "") for one in found)
+    rows = (_health_json(context, one, use_given_ids=service_source(one[1]) == source != "") for one in found)
     response = local_rows_response(rows, pretty="pretty" in request.query)
     response.status = _STATUS_CODES[worst]
     return _with_reason(response, worst)
@@ -119,10 +119,10 @@ def aggregated_status(checks: Iterable[Check]) -> str:
     return _SEVERITY[worst]
 
 
-def _health_json(context: ApiContext, instance: Instance, *, as_given: bool) -> Json:
+def _health_json(context: ApiContext, instance: Instance, *, use_given_ids: bool) -> Json:
     node, service, checks = instance
     checks = tuple(map(context.check_outputs.newest, checks))
-    if as_given:
+    if use_given_ids:
         _, service, checks = with_given_ids(context, (node, service, checks))
     return {
         "AggregatedStatus": aggregated_status(checks),

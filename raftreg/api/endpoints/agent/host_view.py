@@ -111,10 +111,10 @@ def _entries(context: ApiContext, source: str, *, with_node: bool = True) -> Ite
     if node is not None:
         ids = node.ordered_services
         begin, end = bisect_left(ids, NOMAD_PREFIX), bisect_left(ids, _AFTER_NOMAD)
-        own_here = own.get(fold(node.node.name), frozenset())
+        own_ids = own.get(fold(node.node.name), frozenset())
         parts.append((node, chain(ids[:begin], ids[end:])))
         if begin < end:
-            parts.append((node, [one for one in own_here if one.startswith(NOMAD_PREFIX)]))
+            parts.append((node, [one for one in own_ids if one.startswith(NOMAD_PREFIX)]))
     parts += [(catalog.hosts[name], own[name]) for name in sorted(own) if catalog.hosts[name] is not node]
     return chain(*[zip(repeat(host), list(map(host.entries.__getitem__, part))) for host, part in parts])
 

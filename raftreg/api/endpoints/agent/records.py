@@ -100,7 +100,7 @@ def as_called(service: Service, name: str) -> Service:
 # would change the ID, so they could neither find nor remove what they registered.
 
 # Route prefix -> the query that looks up the name at the end of the path.
-_NAMED: Final[Mapping[str, Callable[[str], "StateQuery[Sized]"]]] = {
+_QUERY_BY_PATH: Final[Mapping[str, Callable[[str], "StateQuery[Sized]"]]] = {
     "/v1/agent/service/": ServicesCalled,
     "/v1/agent/check/": ChecksCalled,
     "/v1/agent/health/service/id/": ServicesCalled,
@@ -114,7 +114,7 @@ _NAMED: Final[Mapping[str, Callable[[str], "StateQuery[Sized]"]]] = {
 
 async def is_registered(context: ApiContext, route_path: str, name: str) -> bool:
     """Return whether a route takes the name of a service or check, and one has exactly this name."""
-    for prefix, query in _NAMED.items():
+    for prefix, query in _QUERY_BY_PATH.items():
         if route_path.startswith(prefix):
             await catch_up(context)
             return len(context.registry.whole.local(query(name)).value) > 0

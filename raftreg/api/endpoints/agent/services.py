@@ -144,8 +144,8 @@ async def register(context: ApiContext, request: Request) -> Response:
     elif not service.address:
         hint_at_unknown_host(context, request, response)
     for gone in replaced:
-        is_by_this = gone.node == context.node_name or service_source(gone) == service_source(service)
-        if is_by_this and readable(context, [gone]):
+        is_same_origin = gone.node == context.node_name or service_source(gone) == service_source(service)
+        if is_same_origin and readable(context, [gone]):
             hint_at_replaced(context, request, response, gone.address or context.advertise_address)
     hint_at_checks(context, request, response, definitions, checks)
     return response

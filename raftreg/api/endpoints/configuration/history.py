@@ -127,18 +127,18 @@ async def get_diff(context: ApiContext, request: Request) -> Response:
         old = await parse_recorded_point(context, timelines, query.get("from"), "from")
     else:
         old = await _last_change(timelines, new) - 1
-    sides = [HistoryGaps(registry.state, key, index, index) for index in (old, new)]
+    gaps_by_side = [HistoryGaps(registry.state, key, index, index) for index in (old, new)]
     differences, omitted = [], Omissions(registry, key)
     async for timeline in paced(timelines, AT_ONCE):
         if timeline.is_lock and not timeline.history:
             continue
-        if not all(gaps.covers(timeline) for gaps in sides):
+        if not all(gaps.covers(timeline) for gaps in gaps_by_side):
             if not recurse:
                 return gone_response([(key, NO_HISTORY)], timeline)
             omitted.add(timeline.key, NO_HISTORY if timeline.has_rule else NO_RULE)
         elif difference := Difference.of(timeline, old, new):
             differences.append(difference)
-    for gaps in sides if recurse else ():
+    for gaps in gaps_by_side if recurse else ():
         await omitted.add_gaps(gaps)
     fields = {"From": old, "To": new, **omitted.json("Incomplete")}
     return _object_response(options, result, fields, "Changes", map(Difference.json, differences))

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.configuration.rollouts import aborted_by, check_overruled, with_overruled
+from raftreg.api.endpoints.configuration.rollouts import aborted_by, check_rollout_aborts, with_rollout_aborts
 from raftreg.api.endpoints.configuration.timelines import (
     AT_ONCE,
     HELD,
@@ -74,7 +74,9 @@ class _Plan:
         is_allowed = self.scope.recurse and self.body.get("SkipMissing", False)
         self._missing = self.skipped if is_allowed else Omissions(self._registry, self.scope.key)
         self._first_missing: KeyTimeline | None = None
-        self._stale: list[str] = []  # keys that were written after the change to undo, or after the preview
+        self._changed_keys: list[
+            str
+        ] = []  # keys that were written after the change to undo, or after the preview
         self._error: Refused | None = None
 
     async def make(self) -> None:
@@ -92,7 +94,7 @@ class _Plan:
     async def rejection(self) -> Response | None:
         """Return the response or raise Refused if the rollback cannot be made."""
         # The response names keys, so it needs the same permissions as the rollback.
-        named = [*(change.key for change in self.changes), *self._stale]
+        named = [*(change.key for change in self.changes), *self._changed_keys]
         if self._first_missing is not None and self._missing is not self.skipped:
             named.append(self._first_missing.key)
         await self._registry.authorize(
@@ -105,8 +107,8 @@ class _Plan:
                 413,
                 f"The rollback is too large (limit: {limits}), so nothing was changed. Use longer prefixes.",
             )
-        if self._stale:
-            return json_response({"Stale": self._stale}, status=409)
+        if self._changed_keys:
+            return json_response({"Stale": self._changed_keys}, status=409)
         missing = self._missing
         if missing.listed and missing is not self.skipped:
             return gone_response(list(missing.listed.items()), self._first_missing, missing.count)
@@ -118,14 +120,14 @@ class _Plan:
         """Raises Refused if the rollback cannot abort the rollouts under its prefix."""
         command, registry = KVRollback(tuple(self.changes), self.force), self._registry
         if self.scope.recurse:
-            command = with_overruled(registry.state, command, self.scope.key)
+            command = with_rollout_aborts(registry.state, command, self.scope.key)
             await registry.authorize(command)
-            check_overruled(registry.state, command)
+            check_rollout_aborts(registry.state, command)
         return command
 
     @property
     def _is_too_large(self) -> bool:
-        return max(len(self.changes), len(self._stale)) > ROLLBACK_KEYS_MAX
+        return max(len(self.changes), len(self._changed_keys)) > ROLLBACK_KEYS_MAX
 
     async def _restore_all(self) -> None:
         key, recurse = self.scope.key, self.scope.recurse
@@ -177,7 +179,7 @@ class _Plan:
             self.changes.append(KeyChange(timeline.key, value, flags, cas))
             self.differences.append(difference)
             if timeline.versions[-1].index > unchanged_since:
-                self._stale.append(timeline.key)
+                self._changed_keys.append(timeline.key)
 
     def _add_missing(self, timeline: KeyTimeline) -> None:
         self._missing.add_lost(timeline.key, NO_HISTORY)
@@ -185,29 +187,29 @@ class _Plan:
 
     async def _undo(self, index: int) -> None:
         state, prefix = self._registry.state, self.scope.key
-        before, around = (
+        before, undo_gaps = (
             HistoryGaps(state, prefix, index - 1, index - 1),
             HistoryGaps(state, prefix, index - 1, index),
         )
         unchanged_since = min(self.body.get("UnchangedSince", NOW), NOW if self.force else index)
         found, together = 0, 1
-        too_short: list[KeyTimeline] = []
+        short_timelines: list[KeyTimeline] = []
         async for timeline in paced(self.timelines, AT_ONCE):
             version = next((one for one in timeline.history if one.index == index), None)
             if version is not None:
                 found, together = found + 1, version.together
                 self._restore(timeline, index - 1, before, unchanged_since)
             elif timeline.history and not timeline.reaches(index):
-                too_short.append(timeline)
+                short_timelines.append(timeline)
             if self._is_too_large:
                 return
         # The other keys of that change are outside the prefix, unless a history no longer shows them.
         if found < together:
             if found and self.force and not self._missing.listed:
                 self._missing = self.skipped
-            async for timeline in paced(too_short, AT_ONCE):
+            async for timeline in paced(short_timelines, AT_ONCE):
                 self._add_missing(timeline)
-            await self._missing.add_gaps(around)
+            await self._missing.add_gaps(undo_gaps)
         if not found:
             raise Refused(404, f'No key under "{prefix}" has a version with the index {index}')
 
@@ -234,7 +236,7 @@ async def post_rollback(context: ApiContext, request: Request) -> Response:
     await plan.make()
     first = registry.first_result(request_id(request, KVRollback(())))
     if isinstance(first, Ok) and first.value:
-        return _rolled_back(
+        return _rollback_response(
             registry, plan, first.index, await _changed_at(registry, plan.timelines, first.index)
         )
     if (rejection := await plan.rejection()) is not None:
@@ -242,7 +244,7 @@ async def post_rollback(context: ApiContext, request: Request) -> Response:
     written = await write(context, request, await plan.command(), author=author)
     if not written.value:
         return json_response({"Stale": stale_keys(registry.state, plan.changes)}, status=409)
-    return _rolled_back(registry, plan, written.index, [change.key for change in plan.changes])
+    return _rollback_response(registry, plan, written.index, [change.key for change in plan.changes])
 
 
 async def post_preview(context: ApiContext, request: Request) -> Response:
@@ -273,7 +275,7 @@ async def _changed_at(registry: Registry, timelines: Iterable[KeyTimeline], inde
     ]
 
 
-def _rolled_back(registry: Registry, plan: _Plan, index: int, keys: list[str]) -> Response:
+def _rollback_response(registry: Registry, plan: _Plan, index: int, keys: list[str]) -> Response:
     skipped = plan.skipped.json("Skipped") if plan.skipped.count else {}
     response = json_response(
         {"Index": index, "Keys": keys, "AbortedRollouts": aborted_by(registry.state, index), **skipped}

@@ -79,7 +79,7 @@ async def post_rollout(context: ApiContext, request: Request) -> Response:
                 409, level_required_text("a rollout with Steps", ROLLOUT_EVIDENCE, registry.state.level)
             )
     written = await write(context, request, command, author=parse_author(request, body))
-    return _written(context, str(written.value), written.index)
+    return _write_response(context, str(written.value), written.index)
 
 
 async def get_rollouts(context: ApiContext, request: Request) -> Response:
@@ -132,9 +132,9 @@ def _waiting(state: State, rollout: Rollout, progress: list[TargetProgress]) -> 
         return ""
     if state.level < ROLLOUT_EVIDENCE:
         return level_required_text("recording fetches", ROLLOUT_EVIDENCE, state.level)
-    if holding := [one for one in progress if one.problem]:
-        first = next((one for one in holding if one.health != "healthy"), holding[0])
-        return first.text + (f" ({len(holding)} of {len(progress)} are not ready)" if holding[1:] else "")
+    if not_ready := [one for one in progress if one.problem]:
+        first = next((one for one in not_ready if one.health != "healthy"), not_ready[0])
+        return first.text + (f" ({len(not_ready)} of {len(progress)} are not ready)" if not_ready[1:] else "")
     if not rollout.steps:
         return "all instances have the new values and are healthy; promote or abort the rollout"
     return f"all instances have the new values, and must stay healthy for {format_duration(rollout.wait_s)}"
@@ -184,7 +184,7 @@ async def read_as_instance(
     return options, result
 
 
-def with_overruled(state: State, command: KVRollback, prefix: str) -> KVRollback:
+def with_rollout_aborts(state: State, command: KVRollback, prefix: str) -> KVRollback:
     """Make the rollback of a prefix abort all rollouts below it, even those whose keys it leaves unchanged."""
     changed, keys = {change.key for change in command.changes}, []
     for rollout in state.kv_rollouts.running():
@@ -194,7 +194,7 @@ def with_overruled(state: State, command: KVRollback, prefix: str) -> KVRollback
     return replace(command, overruled=tuple(keys) or None)
 
 
-def check_overruled(state: State, command: KVRollback) -> None:
+def check_rollout_aborts(state: State, command: KVRollback) -> None:
     if command.overruled and state.level < ROLLOUT_EVIDENCE:
         rollout_id = state.kv_rollouts.staged.get(as_name(command.overruled[0]))
         raise Refused(
@@ -224,10 +224,10 @@ async def _end(context: ApiContext, request: Request, *, promote: bool) -> Respo
     if (await context.registry.whole.read(RolloutGet(request.rest))).value is None:
         raise Refused(404, f'There is no rollout "{request.rest}"')
     written = await write(context, request, RolloutEnd(request.rest, promote), author=author)
-    return _written(context, request.rest, written.index)
+    return _write_response(context, request.rest, written.index)
 
 
-def _written(context: ApiContext, rollout_id: str, index: int) -> Response:
+def _write_response(context: ApiContext, rollout_id: str, index: int) -> Response:
     rollout = context.registry.state.kv_rollouts.rollouts.get(rollout_id)
     response = json_response({"ID": rollout_id} if rollout is None else _rollout_json(rollout))
     response.headers["X-Consul-Index"] = str(index)

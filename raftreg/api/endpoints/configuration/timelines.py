@@ -28,7 +28,7 @@ HELD: Final = "held"  # a setting that a session holds, whereas a LOCKED key is 
 RESTORED: Final = "restored"  # The name is a prefix, whose changes between a backup and its restore are lost.
 _LISTED_MAX: Final = 1000
 _LISTED_CHARACTERS_MAX: Final = 256 * 1024
-_NAMED_IN_TEXT: Final = 10
+_KEYS_IN_ERROR_MAX: Final = 10
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _CLOCK_SKEW_MS: Final = 60_000  # A client's "now" may be this far ahead.
 _UNIX_TIMES: Final = range(10**9, 10**10)
@@ -182,7 +182,7 @@ def gone_response(missing: Sequence[tuple[str, str]], first: KeyTimeline | None,
     )
     names = [
         f'deleted keys under "{key}"' if reason == DELETED_KEYS else f'the key "{key}"'
-        for key, reason in missing[:_NAMED_IN_TEXT]
+        for key, reason in missing[:_KEYS_IN_ERROR_MAX]
     ]
     more = f" and {count - len(names)} more" if count > len(names) else ""
     text = f"The history of {', '.join(names)}{more} does not go back that far"

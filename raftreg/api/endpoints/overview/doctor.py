@@ -23,8 +23,8 @@ from raftreg.state.changes import SET
 from raftreg.state.queries import Nothing, StateChecks
 from raftreg.xds.diagnosis import diagnose
 
-_ROUNDS: Final = 5
-_ROUND_S_MAX: Final = 5.0
+_ROUND_TRIPS: Final = 5
+_ROUND_TRIPS_S_MAX: Final = 5.0
 _SCAN_S_MAX: Final = 3.0
 _FLAPPING_S: Final = 600.0
 _FLAPPING_MIN: Final = 5  # status changes within _FLAPPING_S
@@ -42,7 +42,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
     """
     view, setup, clock = context.registry.consensus.status(), context.setup, context.clock
     late_s = await self_checks.lateness_s(clock)
-    round_s = await _round_s(context, view)
+    round_trip_s = await _round_trip_s(context, view)
     # The measurements of the host are valid at any node, but an incomplete state would give false findings.
     has_caught_up = context.registry.standing.has_caught_up
     folder = setup.data_dir
@@ -59,7 +59,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "HasClusterKey": setup.has_cluster_key,
         "ElectionSeconds": setup.election_s,
         "LateSeconds": round(late_s, 4),
-        "RoundSeconds": round_s,
+        "RoundSeconds": round_trip_s,
         "SyncSeconds": None
         if folder is None
         else round(await asyncio.to_thread(self_checks.sync_s, clock, folder), 4),
@@ -78,7 +78,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "ClientConnectionsMax": setup.connections.limit,
         "Names": await _names(context, view),
         "DNS": await _dns(context),
-        "Critical": await _critical(context) if has_caught_up else [],
+        "Critical": await _critical_checks(context) if has_caught_up else [],
         "Flapping": await _flapping(context),
         "RemovalsHeld": None if (hold := context.removal_hold) is None else hold.json(),
         "XDS": await diagnose(context.discovery, context.registry) if has_caught_up else {},
@@ -94,14 +94,14 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
     return json_response(document, pretty="pretty" in request.query)
 
 
-async def _round_s(context: ApiContext, view: Status) -> float | None:
+async def _round_trip_s(context: ApiContext, view: Status) -> float | None:
     """Return the median latency of a consistent read, which is one round trip from the leader to a quorum."""
     if view.leader_name is None or sum(peer.voter for peer in view.peers) < 2:
         return None
     found = []
     try:
-        async with asyncio.timeout(_ROUND_S_MAX):
-            for _ in range(_ROUNDS):
+        async with asyncio.timeout(_ROUND_TRIPS_S_MAX):
+            for _ in range(_ROUND_TRIPS):
                 begun = context.clock.now()
                 await context.registry.whole.read(Nothing(), _CONSISTENT)
                 found.append(context.clock.now() - begun)
@@ -120,7 +120,7 @@ async def _names(context: ApiContext, view: Status) -> dict[str, object]:
     return dict(zip(named, found, strict=True))
 
 
-async def _critical(context: ApiContext) -> list[dict[str, object]]:
+async def _critical_checks(context: ApiContext) -> list[dict[str, object]]:
     """Return the checks that have been critical the longest. `Since` is in Unix seconds."""
     found = context.registry.local(StateChecks("critical")).value
     rows = []

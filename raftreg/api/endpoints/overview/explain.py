@@ -55,7 +55,7 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
     if not rows:
         if not service_names:
             service_names = list((await read(context, options, ServiceTags())).value)
-        similar = await _similar(service_id if result.value else name, service_names)
+        similar = await _similar_names(service_id if result.value else name, service_names)
         return json_response(
             {"Service": name, "Similar": similar} | rejected, pretty=options.pretty, status=404
         )
@@ -125,7 +125,7 @@ def _fault(context: ApiContext, name: str) -> Json | None:
     return next((fault.json() for fault in faults.values()), None)
 
 
-async def _similar(name: str, names: list[str]) -> list[str]:
+async def _similar_names(name: str, names: list[str]) -> list[str]:
     """Return the known names that contain the name or resemble it, the best first."""
     from difflib import get_close_matches  # deferred for faster startup
 
@@ -168,12 +168,12 @@ def _instance(row: ReasonsRow) -> Json:
     node, service, checks, created, times = row
     state, protocol = state_of(checks), protocol_of(service)
     failing = [(check, time) for check, time in zip(checks, times, strict=True) if check.status != "passing"]
-    decisive = [time for check, time in failing if state != "critical" or check.status == "critical"]
+    failure_times = [time for check, time in failing if state != "critical" or check.status == "critical"]
     since = None
     if state == "passing":
         since = max((time for time in (created, *times) if time), default=None)
-    elif None not in decisive:
-        since = min(time for time in decisive if time is not None)
+    elif None not in failure_times:
+        since = min(time for time in failure_times if time is not None)
     return {
         "ID": service.id,
         "Node": node.name,
@@ -233,9 +233,9 @@ def _cause(check: Check) -> tuple[str, str]:
         return "api", "the client that registered this check must set it to passing"
     if probe.kind != "ttl":
         times = max(1, probe.success_before_passing)
-        every = f" every {format_duration(probe.interval_s)}" if probe.interval_s else ""
+        interval_text = f" every {format_duration(probe.interval_s)}" if probe.interval_s else ""
         success = "the next successful probe" if times == 1 else f"{times} consecutive successful probes"
-        return "probe", f"{success}: {check.node} probes{every}"
+        return "probe", f"{success}: {check.node} probes{interval_text}"
     within = f"at least every {format_duration(probe.ttl_s)}"
     path = f"PUT /v1/agent/check/pass/{check.id}"
     if check.output.startswith(TTL_EXPIRED) or check.modify_index == check.create_index:

@@ -95,8 +95,8 @@ async def _seconds_left(context: ApiContext, session_ids: list[str]) -> dict[str
 
 # --- /v1/raftreg/cluster, as the leader sees it
 
-_SAMPLE: Final = ("Time", "Writes", "CommitP50Ms", "CommitP99Ms", "Lag", "Lags")
-_ELECTION: Final = ("Time", "Term", "Leader", "Before", "GapMs")
+_SAMPLE_FIELDS: Final = ("Time", "Writes", "CommitP50Ms", "CommitP99Ms", "Lag", "Lags")
+_ELECTION_FIELDS: Final = ("Time", "Term", "Leader", "Before", "GapMs")
 
 
 async def get_cluster(context: ApiContext, request: Request) -> Response:
@@ -110,8 +110,8 @@ async def get_cluster(context: ApiContext, request: Request) -> Response:
     addresses = http_addresses(context)
     for member in view["Members"]:
         member["HTTP"], member["HTTPS"] = addresses.get(member["Name"], (None, None))
-    view["Samples"] = [_sample_json(_SAMPLE, row) for row in view["Samples"][-limit:] if limit]
-    view["Elections"] = [_sample_json(_ELECTION, row) for row in view["Elections"]]
+    view["Samples"] = [_sample_json(_SAMPLE_FIELDS, row) for row in view["Samples"][-limit:] if limit]
+    view["Elections"] = [_sample_json(_ELECTION_FIELDS, row) for row in view["Elections"]]
     view["CaughtUp"] = context.registry.standing.has_caught_up
     view["ClockSkewSeconds"] = round(context.registry.clock.skew_s(), 3)
     hold = context.removal_hold
@@ -139,7 +139,7 @@ def _sample_json(names: tuple[str, ...], row: list[Any]) -> dict[str, object]:
     return dict(zip(names, (time_text(row[0]), *row[1:]), strict=True))
 
 
-_PER_ROW = 16  # counting this many instances costs as much as encoding one row
+_INSTANCES_PER_ROW = 16  # counting this many instances costs as much as encoding one row
 
 
 async def get_services(context: ApiContext, request: Request) -> Response:
@@ -187,7 +187,7 @@ def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> 
             existing = nodes[node.name] = {} if host is None else host.since
         for check in checks:
             times[check.status].append(state.times.corrected(existing.get(check.id, 0)))
-        if count % _PER_ROW == 0:
+        if count % _INSTANCES_PER_ROW == 0:
             yield LEFT_OUT
     yield {
         "Name": name,
