@@ -11,6 +11,7 @@ import pytest
 import uvloop
 
 from bench.harness import http2_frames as h2
+from raftreg.api.endpoints.configuration import history
 from raftreg.dns.responder import Answerer
 from raftreg.http import large_json, listener
 from raftreg.http.message import text_response
@@ -82,13 +83,19 @@ async def test_dns_queries_on_many_connections_are_answered_in_batches(monkeypat
 
 @pytest.mark.parametrize(
     ("target", "owner", "name"),
-    [("/v1/agent/self?a=" + "%20" * 3000, listener, "_headers"), ("/metrics", Metrics, "render")],
-    ids=["long target", "metrics"],
+    [
+        ("/v1/agent/self?a=" + "%20" * 3000, listener, "_headers"),
+        ("/metrics", Metrics, "render"),
+        ("/v1/raftreg/kv/history/a/?recurse", history, "local_rows_response"),
+    ],
+    ids=["long target", "metrics", "history"],
 )
 async def test_expensive_http_requests_are_handled_one_by_one(monkeypatch, target, owner, name):
     monkeypatch.setattr("raftreg.runtime.event_loop._ADMIT_BUDGET_S", 60.0)
     with ExitStack() as stack, counted(monkeypatch, owner, name) as calls:
         async with nacos_node() as node:
+            await node.api("PUT", "raftreg/kv/rules/a/", {"History": 5})
+            calls.clear()
             await connect(stack, node.server.http_port, 10, get(target))
             await until(lambda: calls.total() == 10)
     assert max(calls.values()) <= 2

@@ -1,6 +1,5 @@
 """/v1/raftreg/kv/history, /value and /diff: list versions, read earlier values, and compare them."""
 
-import asyncio
 from collections.abc import Iterable
 from heapq import heappush, heappushpop
 from itertools import count
@@ -32,7 +31,7 @@ from raftreg.model import KVEntry
 from raftreg.model.keys import ROLLBACK_KEYS_MAX as ROLLBACK_KEYS_MAX
 from raftreg.registry import ReadResult
 from raftreg.registry.history_cleanup import keys_with_history, purge_histories
-from raftreg.runtime.event_loop import paced
+from raftreg.runtime.event_loop import paced, wait_for_slot
 from raftreg.state.features.kv_history import HistoryPurge, KeyVersion
 from raftreg.state.history_queries import NOW, HistoryGaps, KeyTimeline, KeyTimelines
 
@@ -85,22 +84,26 @@ async def _prefix_history(
                 (heappush if total < limit else heappushpop)(newest, row)
                 total += 1
                 if total % (4 * AT_ONCE) == 0:
-                    await asyncio.sleep(0)
+                    await wait_for_slot()
     if since:
         await omitted.add_gaps(gaps)
     if 0 < since < state.kv_history.restore_index:
         omitted.add(prefix, RESTORED)
     rows = ({"Key": key, **version_json(version)} for _, _, key, version in sorted(newest, reverse=True))
-    return _object_response(options, result, {"Total": total, **omitted.json("Incomplete")}, "Versions", rows)
+    return await _object_response(
+        options, result, {"Total": total, **omitted.json("Incomplete")}, "Versions", rows
+    )
 
 
-def _object_response(
+async def _object_response(
     options: RequestOptions,
     result: ReadResult[Any],
     fields: dict[str, object],
     name: str,
     rows: Iterable[object],
 ) -> Response:
+    # Identical requests do not share this body, and its first row may be a large value.
+    await wait_for_slot()
     response = local_rows_response(rows, frame=Frame("[]", fields, name), pretty=options.pretty)
     response.headers.update(index_headers(options, result, effective=False))
     return response
@@ -141,7 +144,7 @@ async def get_diff(context: ApiContext, request: Request) -> Response:
     for gaps in gaps_by_side if recurse else ():
         await omitted.add_gaps(gaps)
     fields = {"From": old, "To": new, **omitted.json("Incomplete")}
-    return _object_response(options, result, fields, "Changes", map(Difference.json, differences))
+    return await _object_response(options, result, fields, "Changes", map(Difference.json, differences))
 
 
 async def _last_change(timelines: Iterable[KeyTimeline], until: int) -> int:
