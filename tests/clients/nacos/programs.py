@@ -54,6 +54,12 @@ class Program:
         wait_until(f"a push for {kind}", lambda: bool(heard) and is_wanted(heard[-1]))
 
 
+def _linked(program, home):
+    """The Go client keeps its cache beside its program, where other hosts and later runs would find it."""
+    (home / program.name).symlink_to(program)
+    return home / program.name
+
+
 class Hosts:
     """Starts programs that use the servers, a list of HOST:PORT. The test's own address is 10.0.0.1."""
 
@@ -79,7 +85,7 @@ class Hosts:
                 lambda _: [python_of(name), Path(__file__).with_name(_SCRIPTS[name]), *arguments]
             )
         if name == "nacos-go":
-            return self._start(lambda _: [CLIENTS / name / "client", *arguments])
+            return self._start(lambda home: [_linked(CLIENTS / name / "client", home), *arguments])
         if name == "fargo":
             urls = ",".join(f"http://eureka:{password}@{one}/eureka" for one in self._servers.split(","))
             return self._start(lambda _: [CLIENTS / name / "client", urls, *(options or ["xml"])])
