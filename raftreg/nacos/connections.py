@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import field
 
 from raftreg.access import AclResolver
-from raftreg.errors import RaftregError, Refused
+from raftreg.errors import Overloaded, RaftregError, Refused
 from raftreg.nacos.messages import Json, encode_payload
 from raftreg.registry import Registry
 from raftreg.runtime.event_loop import JobScheduler, spread
@@ -23,6 +23,8 @@ from raftreg.structs import FrozenStruct, MutableStruct
 log = logging.getLogger(__name__)
 
 ENTRIES_MAX: Final = 10_000  # subscriptions, and registered services, of one connection
+_TOTAL_MAX: Final = 200_000  # subscriptions over gRPC, and again over HTTP, which take about 1.2 KB each
+_GUARANTEED_COUNT: Final = 100  # subscriptions that a connection may have even above _TOTAL_MAX
 _WOKEN_AT_ONCE: Final = 8  # connections per event loop iteration
 _SYNC_REMOVALS_MAX: Final = 16  # subscriptions that are removed at once
 _REMOVED_AT_ONCE: Final = 500  # subscriptions per event loop iteration
@@ -109,17 +111,25 @@ class NacosSubscriptions:
         self._by_topic: dict[Topic, set[NacosSubscription]] = {}
         self._rights: dict[Topic, Hashable] = {}  # of each token, when it was last checked
         self._removals = JobScheduler()
+        self._count = 0
         access.registry.on_topics(self._on_topics)
         access.on_change(lambda: spread(map(self._check_token, tuple(self._rights)), _TOKENS_AT_ONCE))
 
     def add(self, key: Hashable, subscription: NacosSubscription, delay_s: float = 0.0) -> None:
-        """Add or replace a subscription, whose pushes begin after the delay. Raises Refused (413) past the limit."""
+        """Add or replace a subscription, whose pushes begin after the delay.
+
+        Raises Refused (413) past the connection's limit, and Overloaded past the node's.
+        """
         connection = subscription.connection
+        is_new = key not in connection.subscriptions
+        if is_new and self._count >= _TOTAL_MAX and len(connection.subscriptions) >= _GUARANTEED_COUNT:
+            raise Overloaded(f"this node has {_TOTAL_MAX} Nacos subscriptions: use another node")
         self.remove(connection, key)
         if len(connection.subscriptions) >= ENTRIES_MAX:
             raise Refused(413, f"a connection may have up to {ENTRIES_MAX} subscriptions")
         if not connection.is_closed:
             connection.subscriptions[key] = subscription
+            self._count += 1
             asyncio.get_running_loop().call_later(delay_s, self._begin, key, subscription)
 
     def _begin(self, key: Hashable, subscription: NacosSubscription) -> None:
@@ -131,6 +141,7 @@ class NacosSubscriptions:
     def remove(self, connection: NacosConnection, key: Hashable) -> None:
         subscription = connection.subscriptions.pop(key, None)
         if subscription is not None:
+            self._count -= 1
             connection.outdated.pop(subscription, None)
             self._watch(subscription, ())
 

@@ -118,6 +118,18 @@ async def test_listener_returns_what_is_outdated_or_waits_for_a_change():
         assert [400, 413] == [(await poll(node, lines)).status for lines in ("a\x01", line("") * 10_001)]
 
 
+async def test_large_polls_share_a_limit_that_spares_small_ones(monkeypatch):
+    monkeypatch.setattr("raftreg.nacos.connections._TOTAL_MAX", 10)
+    monkeypatch.setattr("raftreg.nacos.connections._GUARANTEED_COUNT", 2)
+    large = line("") + "".join(line("", f"other-{number}") for number in range(9))
+    async with nacos_node() as node:
+        task = await waiting_poll(node, large)
+        assert [503, 200] == [(await poll(node, lines, 0)).status for lines in (large, line(""))]
+        await node.form("POST", V1, **APP, content="1")
+        await task
+        assert 200 == (await poll(node, large, 0)).status
+
+
 async def test_listener_is_sent_away_by_a_node_that_is_cut_off(monkeypatch):
     async with nacos_node() as node:
         task = await waiting_poll(node, line(""))
