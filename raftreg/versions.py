@@ -35,9 +35,8 @@ LOGINS = 5  # auth methods, binding rules, and tokens from logins
 HOSTS = 6  # instances of different hosts never replace each other, and the state remembers departed ones
 SESSION_CHECKS = 6  # checks of type `session` change with the sessions that they name
 PRECONDITIONS = 6  # a write names the ACL state that authorized it, and is rejected if that has changed
-REMOVAL_HOLDS = (
-    6  # Records store why a check is critical, and through which node a moved instance was registered.
-)
+# Records store why a check is critical, and through which node a moved instance was registered.
+REMOVAL_HOLDS = 6
 KEY_RULES = 7  # rules for key prefixes, with histories, rollbacks and rollouts
 # Changes under a lock get versions, lost histories are remembered by name, and histories can be trimmed and evicted.
 HISTORY_GAPS = 9

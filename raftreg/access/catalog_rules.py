@@ -155,9 +155,8 @@ def _put_service(
         _require_service(authorizer, replaced, service.name)
     if not moves and _is_stored(host, service):
         return
-    colliding = (
-        at.services[one] for at, one in _colliding_records(catalog, catalog.service_nodes, service.id)
-    )
+    records = _colliding_records(catalog, catalog.service_nodes, service.id)
+    colliding = (at.services[one] for at, one in records)
     if _has_suffix(service.id) or any(
         one.name != service.name or (one.extra and _names(one) != names) for one in colliding
     ):

@@ -442,9 +442,8 @@ def _listing(authorizer: Authorizer, keys: Keys) -> Iterator[str | tuple[str, It
             continue
         folder = as_name(name)
         end = end_of(folder)
-        folder_bounds = bounds[
-            bisect_left(bounds, folder) : len(bounds) if end is None else bisect_left(bounds, end)
-        ]
+        stop = len(bounds) if end is None else bisect_left(bounds, end)
+        folder_bounds = bounds[bisect_left(bounds, folder) : stop]
         yield name, keys.firsts(folder, (folder, *folder_bounds))
 
 

@@ -49,10 +49,8 @@ def _service_names(
     them.
     """
     target_id = option(alias, "AliasService")
-    candidates = {
-        target_id,
-        *(target_id[: word.end()] for word in islice(_WORD.finditer(target_id), _WORDS_MAX)),
-    }
+    words = islice(_WORD.finditer(target_id), _WORDS_MAX)
+    candidates = {target_id, *(target_id[: word.end()] for word in words)}
     if own is not None:
         candidates.add(own.name)
     names = {fold(name) for name in candidates if permissions.level("service", name)}

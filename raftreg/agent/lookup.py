@@ -62,12 +62,8 @@ def find_service(caller: Caller, service_id: str, access: str = "read") -> Servi
         return own[0]
     found = permitted(caller.node, caller.registry.whole.local(ServicesCalled(service_id)).value, access)
     host_records = _records_of_host(caller, source, "service", service_id, found, access)
-    if (
-        host_records is None
-        and access == "read"
-        and caller.node.agent_view == "host"
-        and source != UNKNOWN_HOST
-    ):
+    has_host_view = caller.node.agent_view == "host"
+    if host_records is None and access == "read" and has_host_view and source != UNKNOWN_HOST:
         host_records = [row for row in found if row[0] == source or _given_id(caller, row[1]) != service_id]
     if host_records is not None and not host_records:
         _suggest_proxies(caller, found)
@@ -88,9 +84,8 @@ def find_check(caller: Caller, check_id: str, access: str = "read") -> Check | N
         host_records = _of_own_service(caller, source, check_id, found, access)
     if len({check.service_name for _, check in host_records}) > 1:
         # A default check ID such as `service:web` resolves to that service's check, even if another service reuses it.
-        host_records = [
-            row for row in host_records if _is_named_after(caller, row[1], check_id)
-        ] or host_records
+        namesakes = [row for row in host_records if _is_named_after(caller, row[1], check_id)]
+        host_records = namesakes or host_records
     if not host_records:
         _suggest_proxies(caller, found)
     return _resolve(caller, check_id, host_records)
@@ -166,9 +161,8 @@ def _of_own_service(
         if source == UNKNOWN_HOST and len(services) > 1:
             host_records = [_newest(caller, services)]
         if host_records is not None:
-            others = {(one.node, one.id) for _, one in services} - {
-                (one.node, one.id) for _, one in host_records
-            }
+            on_host = {(one.node, one.id) for _, one in host_records}
+            others = {(one.node, one.id) for _, one in services} - on_host
             found = [
                 (place, check)
                 for place, check in found

@@ -69,10 +69,8 @@ def _name_and_id(request: Request) -> tuple[str, str]:
         return "", ""
     if request.path == _CATALOG_PATH:
         body = _field(body, "service")
-    name, service_id = (
-        _field(body, "service" if request.path == _CATALOG_PATH else "name"),
-        _field(body, "id"),
-    )
+    name = _field(body, "service" if request.path == _CATALOG_PATH else "name")
+    service_id = _field(body, "id")
     return name if isinstance(name, str) else "", service_id if isinstance(service_id, str) else ""
 
 

@@ -82,13 +82,9 @@ def _read_options(context: LookupContext | None, query: HttpQuery, minimum: str)
         min_index=_parse_index(minimum, "Invalid min-index"),
     )
     cached = "cached" in query
+    depends = cached or "near" in query
     return RequestOptions(
-        options,
-        query.get("dc"),
-        "pretty" in query,
-        cached,
-        query.get("filter"),
-        depends=cached or "near" in query,
+        options, query.get("dc"), "pretty" in query, cached, query.get("filter"), depends=depends
     )
 
 

@@ -76,12 +76,8 @@ def check(holds: Iterable[Hold], guarded: Iterable[Guarded] = ()) -> list[LockFa
     faults = []
     for lock in sorted(held):
         mine = sorted(held[lock], key=attrgetter("since_s"))
-        faults += (
-            _overlapping_holds(mine)
-            + _stolen_locks(mine)
-            + _fences(mine)
-            + _unguarded_writes(mine, writes[lock])
-        )
+        faults += _overlapping_holds(mine) + _stolen_locks(mine) + _fences(mine)
+        faults += _unguarded_writes(mine, writes[lock])
     return faults
 
 
@@ -122,11 +118,8 @@ def _fences(holds: list[Hold]) -> list[LockFault]:
             if greatest is None or (other.fence or 0) > (greatest.fence or 0):
                 greatest = other
             position += 1
-        if (
-            greatest is not None
-            and greatest.session != hold.session
-            and (hold.fence or 0) <= (greatest.fence or 0)
-        ):
+        fence = hold.fence or 0
+        if greatest is not None and greatest.session != hold.session and fence <= (greatest.fence or 0):
             text = f"token {hold.fence} of {hold.lock} after {greatest.fence}"
             faults.append(LockFault("fence", text, (greatest.acquired, hold.acquired)))
     return faults

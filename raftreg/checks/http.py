@@ -330,11 +330,8 @@ class HTTPProbe:
         headers = self._headers
         for _ in range(REDIRECTS_MAX):
             result = await self._exchange(target, method, headers, body)
-            if (
-                not self._follow_redirects
-                or result.location is None
-                or result.status not in (301, 302, 303, 307, 308)
-            ):
+            is_redirect = result.status in (301, 302, 303, 307, 308)
+            if not self._follow_redirects or result.location is None or not is_redirect:
                 return result
             before = target
             target = parse_target(urljoin(target.url, result.location))

@@ -16,11 +16,9 @@ class Thresholds:
         self._successes_needed = probe.success_before_passing
         self._failures_needed = probe.failures_before_critical
         warn_threshold = (probe.options or {}).get("FailuresBeforeWarning")
-        self._failures_to_warn = (
-            warn_threshold
-            if isinstance(warn_threshold, int) and warn_threshold > 0
-            else self._failures_needed
-        )
+        self._failures_to_warn = self._failures_needed
+        if isinstance(warn_threshold, int) and warn_threshold > 0:
+            self._failures_to_warn = warn_threshold
         self._successes = 0 if settled else self._successes_needed
         self._failures = 0 if settled else self._failures_needed
 

@@ -150,9 +150,8 @@ def _options(given: dict[str, Any]) -> "BenchOptions":
     if given["delay"] and "replication" not in parts:
         raise ConflictingOptions("--delay applies only to the replication part")
     if given["delay"] > (maximum := DELAY_MAX_S[given["timing"]]):
-        raise ConflictingOptions(
-            f"--delay can be at most {maximum * 1000:g}ms with --timing {given['timing']}"
-        )
+        message = f"--delay can be at most {maximum * 1000:g}ms with --timing {given['timing']}"
+        raise ConflictingOptions(message)
     _check_writable(given["out"])
     named = {name: given[name] for name in ("rounds", "seconds", "seed", "timing", "data")}
     token, tls = credentials(remote.nodes if remote else {})

@@ -11,11 +11,8 @@ from raftreg.cli.environment import client_for
 from raftreg.cli.options import always_json, consistency, display_name, http_address, output
 from raftreg.cli.transport import CommandFailed
 
-_MAP_FIELDS: Final = (
-    "subsets",
-    "failover",
-    "meta",
-)  # fields whose repeated blocks form one object, not a list
+# Fields whose repeated blocks form one object, not a list.
+_MAP_FIELDS: Final = ("subsets", "failover", "meta")
 # Rewrites the Go type names in the API's Consul-compatible decoding errors.
 _ERROR_REWRITES: Final = {
     r"^Bad request: Request decoding failed: (\d+ error\S* \w+:)?|\* ": "",

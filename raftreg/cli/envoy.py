@@ -114,11 +114,9 @@ def bootstrap(
         return
     nodes = xds or _nodes(http_addr)
     name = f"{host}-{listen}"
-    output.show_json(
-        bootstraps.sidecar(
-            name, listen, admin, nodes, trust=_tls_files(nodes), token=_token(), by_grpc=bool(xds)
-        )
-    )
+    trust, token = _tls_files(nodes), _token()
+    document = bootstraps.sidecar(name, listen, admin, nodes, trust=trust, token=token, by_grpc=bool(xds))
+    output.show_json(document)
 
 
 def _grpc_warnings(nodes: list[Address]) -> Iterator[str]:

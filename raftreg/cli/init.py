@@ -34,11 +34,8 @@ def init(config: Path | None, **flags: str | None) -> None:
 
     node, path, address = configuration.node, configuration.data_dir, str(configuration.raft_advertise)
     assert path is not None
-    more = "".join(
-        f" --{name} {text}"
-        for name in _SETTING_NAMES[2:]
-        if (text := flags[name.replace("-", "_")]) is not None
-    )
+    texts = {name: flags[name.replace("-", "_")] for name in _SETTING_NAMES[2:]}
+    more = "".join(f" --{name} {text}" for name, text in texts.items() if text is not None)
     cluster_id = found_cluster(path, node, address, SystemClock())
     click.echo(
         f"created cluster {cluster_id} with the single node {node} in {path}\n"

@@ -133,9 +133,8 @@ def _export_files(directory: Path, prefix: str, stored: dict[str, StoredKey]) ->
     except OSError as error:
         raise CommandFailed(f"cannot write to {directory}: {error.strerror}") from None
     if keys_with_flags := [prefix + name for name in files if stored[prefix + name].flags]:
-        table.warn(
-            f"files cannot store the flags of {format_keys(keys_with_flags)}; an export as JSON has them"
-        )
+        keys_text = format_keys(keys_with_flags)
+        table.warn(f"files cannot store the flags of {keys_text}; an export as JSON has them")
     summary = f"exported {format_key_count(len(files) - len(problems))} to {directory}"
     fail_on([f'"{prefix}{name}" is not exported: {reason}' for name, reason in problems.items()], summary)
     say(summary)

@@ -102,12 +102,8 @@ def batches(changes: Sequence[PlannedChange]) -> list[list[PlannedChange]]:
     for change in changes:
         length, old_length = len(json.dumps(change.operation())), _revert_size(change)
         size, old_size = size + length, old_size + old_length
-        if (
-            not result
-            or len(result[-1]) == OPERATIONS_MAX
-            or size > _BODY_MAX
-            or old_size > ROLLBACK_BYTES_MAX
-        ):
+        is_too_large = size > _BODY_MAX or old_size > ROLLBACK_BYTES_MAX
+        if not result or len(result[-1]) == OPERATIONS_MAX or is_too_large:
             result.append([])
             size, old_size = length, old_length
         result[-1].append(change)
@@ -167,9 +163,8 @@ def format_keys(keys: Sequence[str]) -> str:
 def revert_obstacle(changes: Sequence[PlannedChange], report: ValidationReport) -> str:
     """Return why rollbacks cannot revert all of the changes, or ""."""
     if report.without_history:
-        return (
-            f"no rule keeps the history of {format_keys(report.without_history)} (see `raftreg kv rule set`)"
-        )
+        keys_text = format_keys(report.without_history)
+        return f"no rule keeps the history of {keys_text} (see `raftreg kv rule set`)"
     if sum(change.value is None for change in changes) > _DELETED_HISTORIES_MAX:
         return f"only the last {_DELETED_HISTORIES_MAX} deleted keys keep their history"
     return ""

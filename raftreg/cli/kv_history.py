@@ -90,11 +90,8 @@ def set_rule(
       raftreg kv rule set app/
       raftreg kv rule set app/db/ --format yaml --schema @db.schema.json --history 20
     """
-    fields = {
-        "History": history,
-        "Format": syntax,
-        "Schema": None if schema is None else _read_schema(schema),
-    }
+    schema_content = None if schema is None else _read_schema(schema)
+    fields = {"History": history, "Format": syntax, "Schema": schema_content}
     body = {name: value for name, value in fields.items() if value is not None}
     result = client_for(http_addr).put(f"{_RULES}/{prefix}", body, headers=author(why)).table("Failing")
     warn_about_keys([prefix])

@@ -209,11 +209,8 @@ def _diverging_rollouts(
     response = client.call("GET", _ROLLOUTS, accept=(200, 403, 404, 409), warns=False)
     changed, lines = {change.key for change in changes}, []
     for rollout in response.rows() if response.status == 200 else ():
-        keys = [
-            key
-            for key in rollout["Keys"]
-            if key.startswith(prefix) and (delete or key.removeprefix(prefix) in files)
-        ]
+        keys = [key for key in rollout["Keys"] if key.startswith(prefix)]
+        keys = [key for key in keys if delete or key.removeprefix(prefix) in files]
         if rollout["Status"] == "running" and keys and changed.isdisjoint(rollout["Keys"]):
             abort = shlex.join(["raftreg", "kv", "rollout", "abort", rollout["ID"], *target_options(client)])
             lines.append(

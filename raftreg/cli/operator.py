@@ -296,11 +296,8 @@ def remove(name: str, force: bool, http_addr: str | None) -> None:
     the last voter.
     """
     changed = _change(client_for(http_addr), "remove", {"Member": name, "Force": force})
-    _print_result(
-        changed,
-        f"removed {changed['Member']}: stop it if it is still running",
-        f"{changed['Member']} is not a member",
-    )
+    member = changed["Member"]
+    _print_result(changed, f"removed {member}: stop it if it is still running", f"{member} is not a member")
 
 
 @raft.command()
@@ -366,11 +363,8 @@ def _check_others_live(rows: list[dict[str, Any]], connected: dict[str, Any]) ->
     if _is_unresponsive(connected):
         return
     old = connected["Name"]
-    dead = [
-        row["Name"]
-        for row in rows
-        if row["Role"] == "voter" and (not row["Connected"] or _is_unresponsive(row))
-    ]
+    voter_rows = [row for row in rows if row["Role"] == "voter"]
+    dead = [row["Name"] for row in voter_rows if not row["Connected"] or _is_unresponsive(row)]
     if dead:
         raise CommandFailed(
             f"{old} is alive and {', '.join(dead)} is not: remove or replace {dead[0]} first "

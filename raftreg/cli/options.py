@@ -229,13 +229,8 @@ def output(function: Callable[..., None]) -> Callable[..., None]:
     def run(*arguments: Any, output: str, is_json: bool, **named: Any) -> None:
         function(*arguments, as_json=is_json or output == "json", **named)
 
-    choice = click.option(
-        "-o",
-        "--output",
-        type=click.Choice(["table", "json"]),
-        default="table",
-        help="Output format.  [table]",
-    )
+    formats = click.Choice(["table", "json"])
+    choice = click.option("-o", "--output", type=formats, default="table", help="Output format.  [table]")
     return choice(click.option("--json", "is_json", is_flag=True, help="Short for --output json.")(run))
 
 

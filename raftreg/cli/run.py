@@ -76,12 +76,8 @@ class Instance:
             "Status": "passing",
             "DeregisterCriticalServiceAfter": _DEREGISTER_AFTER,
         }
-        port = {
-            "CheckID": self.port_check,
-            "Name": f"port {self.port} answers",
-            "TTL": ttl,
-            "Status": _INITIAL_STATUS[status],
-        }
+        check_name = f"port {self.port} answers"
+        port = {"CheckID": self.port_check, "Name": check_name, "TTL": ttl, "Status": _INITIAL_STATUS[status]}
         return {
             "Name": self.name,
             "ID": self.id,

@@ -10,13 +10,10 @@ def warn_about_keys(keys: Iterable[str]) -> None:
     """Warn once if keys or prefixes have a path that Consul's API would rewrite before it looks them up."""
     unclean_keys = [key for key in keys if re.search(r"(^|/)(/|\.\.?(/|\Z))", key)]
     if unclean_keys:
-        problem = (
-            "begins with a slash" if unclean_keys[0].startswith("/") else 'has "//", "." or ".." in its path'
-        )
+        key = unclean_keys[0]
+        problem = "begins with a slash" if key.startswith("/") else 'has "//", "." or ".." in its path'
         more = f" ({len(unclean_keys)} keys are affected)" if len(unclean_keys) > 1 else ""
-        warn(
-            f'"{unclean_keys[0]}" {problem}, so Consul clients cannot read it{more}. Use a key such as app/config.'
-        )
+        warn(f'"{key}" {problem}, so Consul clients cannot read it{more}. Use a key such as app/config.')
 
 
 def warn_about_name(name: str) -> None:

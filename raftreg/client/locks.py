@@ -82,9 +82,8 @@ class Lock:
             raise
         self._body, self._cancelled = asyncio.current_task(), False
         self._cancellations = self._body.cancelling() if self._body is not None else 0
-        self._watch_task = asyncio.create_task(
-            self._watch(self._token or 0), name=f"raftreg: watch {self.key}"
-        )
+        task_name = f"raftreg: watch {self.key}"
+        self._watch_task = asyncio.create_task(self._watch(self._token or 0), name=task_name)
         return self
 
     async def __aexit__(

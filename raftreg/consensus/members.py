@@ -37,11 +37,8 @@ def same_name(one: str, other: str) -> bool:
 def goes_by(which: str, member_id: str, name: str, address: str) -> bool:
     """Return whether `which` is a node's id, UUID, Raft address or (case-insensitive) name."""
     incarnation = member_id.rpartition(".")[2]
-    return (
-        which in (member_id, address)
-        or same_name(which, name)
-        or which.replace("-", "").lower() == incarnation
-    )
+    is_incarnation = which.replace("-", "").lower() == incarnation
+    return which in (member_id, address) or same_name(which, name) or is_incarnation
 
 
 class Members(FrozenStruct, frozen=True):

@@ -227,9 +227,8 @@ class CatalogExport:
         extra = service.extra
         if extra and REGISTERED_AT in extra and not self._may_read(str(extra[REGISTERED_AT]), "", ""):
             service = replace(service, extra={key: extra[key] for key in extra if key != REGISTERED_AT})
-        return CatalogUnit(
-            index, node, service_id, name, None, service, _redact_checks(host.checks_of(service_id))
-        )
+        checks = _redact_checks(host.checks_of(service_id))
+        return CatalogUnit(index, node, service_id, name, None, service, checks)
 
 
 def _subjects_in(catalog: Catalog) -> Iterator[Subject]:

@@ -144,11 +144,8 @@ class Forwarder:
                 link.note_forwarding("")
                 text = b"".join(response.chunks[:1]) if response.status == 500 else b""
                 if response.status != 503 and not text.startswith((_NO_LEADER, _OUTCOME_UNKNOWN)):
-                    if (
-                        not uncertain
-                        or response.status == 200
-                        or (request.is_renewal and response.status == 404)
-                    ):
+                    is_session_gone = request.is_renewal and response.status == 404
+                    if not uncertain or response.status == 200 or is_session_gone:
                         return response
                     raise OutcomeUnknown(f"{uncertain}; a retry got status {response.status}")
                 if text.startswith(_OUTCOME_UNKNOWN) and is_write:

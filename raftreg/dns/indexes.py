@@ -75,12 +75,8 @@ class ReverseNames:
         hosts = [host for host in found if host is not None]
         names = [f"{node.name}.node" for node, _ in hosts if packed(node.address) == address]
         if not names:
-            names = [
-                f"{one.name}.service"
-                for _, services in hosts
-                for one in services
-                if packed(one.address) == address
-            ]
+            instances = (one for _, services in hosts for one in services)
+            names = [f"{one.name}.service" for one in instances if packed(one.address) == address]
         return encode_name(f"{names[0]}.{self._datacenter}.{DOMAIN}") if names else None
 
     def has_below(self, size: int, digits: str) -> bool:

@@ -180,10 +180,8 @@ def node_place(node: Node, question_type: int) -> HostAddress | None:
 
 def instance_place(node: Node, service: Service, question_type: int) -> HostAddress | None:
     """Return an instance's own address, or else its node's."""
-    tagged = {
-        name: str(given.get("Address", ""))
-        for name, given in _effective_tagged(service.tagged_addresses).items()
-    }
+    effective = _effective_tagged(service.tagged_addresses)
+    tagged = {name: str(given.get("Address", "")) for name, given in effective.items()}
     if service.address or tagged.get(_LAN_TAGS[4]) or tagged.get(_LAN_TAGS[6]):
         return _select_address(service.address, tagged, question_type)
     return node_place(node, question_type)

@@ -68,11 +68,8 @@ class AclDuty:
             self._clock_stable_since = now
         self._origin, clock_stable_s = wall - now, now - self._clock_stable_since
         # Expired tokens are rejected and hidden anyway, so their deletion can wait.
-        after_ns = (
-            (wall - clock_stable_s - _CLOCK_JUMP_S) * 1e9
-            if clock.is_alone and clock_stable_s < _CLOCK_STABLE_S
-            else 0
-        )
+        is_unproven = clock.is_alone and clock_stable_s < _CLOCK_STABLE_S
+        after_ns = (wall - clock_stable_s - _CLOCK_JUMP_S) * 1e9 if is_unproven else 0
         now_ns, future_ns = wall * 1e9, (wall + _CLOCK_JUMP_S) * 1e9
         expired, from_future = [], {}
         for token in self._registry.state.acl.tokens.values():

@@ -235,14 +235,8 @@ def _promotion(
     stabilization_s = settings.server_stabilization_ns / 1e9
     if not is_odd:
         stabilization_s = min(stabilization_s, URGENT_S)
-    ready = [
-        peer.id
-        for peer in status.peers
-        if not peer.voter
-        and not peer.standby
-        and peer.caught_up
-        and watch.kept_up_s(peer, now) >= stabilization_s
-    ]
+    learners = [peer for peer in status.peers if not peer.voter and not peer.standby]
+    ready = [peer.id for peer in learners if peer.caught_up and watch.kept_up_s(peer, now) >= stabilization_s]
     if options.admit and is_odd and len(ready) == 1:
         ready = [member for member in ready if member in options.called]
     return MemberChange("promote", ready[0]) if ready else None

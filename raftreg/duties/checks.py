@@ -274,19 +274,15 @@ class CheckDuty:
             if written.value is False:
                 again()
             elif isinstance(command, Deregister):
-                log.info(
-                    "service %s of %s was critical for too long and was deregistered",
-                    command.service_id,
-                    command.node,
-                )
+                message = "service %s of %s was critical for too long and was deregistered"
+                log.info(message, command.service_id, command.node)
 
     def _pause_s(self) -> float:
         """Return the seconds until the next deadline or the next scan for changed checks."""
         now = self._clock.now()
         times = [now + _IDLE_S]
-        times.extend(
-            time for time in (self._ttl.next_due(), self._deregistrations.next_due()) if time is not None
-        )
+        due_times = (self._ttl.next_due(), self._deregistrations.next_due())
+        times.extend(time for time in due_times if time is not None)
         if self._seen.pending:
             times.append(self._next_scan_at)
         return max(min(times) - now, 0.0)

@@ -93,9 +93,8 @@ class ClusterDuty:
             # The last sample is up to a second old, and the leader may have been in contact since.
             for peer in status.peers:
                 if peer.name == last_leader.name and peer.last_contact_s is not None:
-                    last_leader.heard_at = max(
-                        last_leader.heard_at, min(now - peer.last_contact_s, last_leader.heard_at + 1.0)
-                    )
+                    contact_at = min(now - peer.last_contact_s, last_leader.heard_at + 1.0)
+                    last_leader.heard_at = max(last_leader.heard_at, contact_at)
         last_leader.is_lost = leader != last_leader.name
         if leader is not None and (leader, status.term) != (last_leader.name, last_leader.term):
             gap_ms = None if last_leader.name is None else max(0, round((now - last_leader.heard_at) * 1000))

@@ -75,11 +75,8 @@ class RemovalHolds:
         node, since_ms = registration_node(host, check.service_id), host.since.get(check.id, 0)
         if self._is_held or (node in self._outages and self._outages[node].explains(check, since_ms)):
             return now
-        ends = [
-            end
-            for name, outage, end in self._outages_until
-            if name == node and outage.explains(check, since_ms)
-        ]
+        outages = [(outage, end) for name, outage, end in self._outages_until if name == node]
+        ends = [end for outage, end in outages if outage.explains(check, since_ms)]
         return max([self._held_until, *ends])
 
 

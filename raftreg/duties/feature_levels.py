@@ -26,7 +26,7 @@ class LevelHold:
         self._registry, self.limit = registry, limit
         self.wake: Callable[[], None] = lambda: None  # runs the duty's next step
         # By member: its limit, and when it was reported.
-        self._reports_limit: dict[str, tuple[int | None, float]] = {}
+        self._peer_reports: dict[str, tuple[int | None, float]] = {}
         self._member_limits: dict[str, int] = {}  # as the leader last replied
         registry.on_leader_call(LEVEL_CALL, self._on_report)
 
@@ -43,7 +43,7 @@ class LevelHold:
             self._member_limits = holders if isinstance(holders, dict) else {}
 
     async def _on_report(self, caller: str, limit: object) -> object:
-        self._reports_limit[caller] = limit if isinstance(limit, int) else None, self._registry.clock.now()
+        self._peer_reports[caller] = limit if isinstance(limit, int) else None, self._registry.clock.now()
         self.wake()
         return self.holders()
 
@@ -52,11 +52,8 @@ class LevelHold:
         status = self._registry.consensus.status()
         limits: dict[str, int | None] = dict(self._member_limits)
         if status.role == "leader":
-            limits = {
-                peer.name: self._reports_limit[peer.name][0]
-                for peer in status.peers
-                if peer.name in self._reports_limit
-            }
+            reports = self._peer_reports
+            limits = {peer.name: reports[peer.name][0] for peer in status.peers if peer.name in reports}
         limits[status.name] = self.limit
         return {
             name: limit for name, limit in limits.items() if limit is not None and limit < versions.LEVEL_MAX
@@ -65,7 +62,7 @@ class LevelHold:
     def allowed(self, status: Status) -> int:
         """On the leader, return the highest level that all members allow. One that has not reported allows none."""
         since = self._registry.clock.now() - _REPORT_VALID_S
-        reported = {status.name, *(name for name, (_, at) in self._reports_limit.items() if at > since)}
+        reported = {status.name, *(name for name, (_, at) in self._peer_reports.items() if at > since)}
         if any(_reports_limit(peer.levels) and peer.name not in reported for peer in status.peers):
             return 0
         return min(self.holders().values(), default=versions.LEVEL_MAX)
@@ -77,11 +74,8 @@ class LevelHold:
         if level >= versions.LEVEL_MAX or not names:
             return None
         text = f"max-feature-level on {', '.join(names)} holds the feature level at {level}"
-        return Note(
-            "level-held",
-            f"{text}. To finish the upgrade, remove that setting and reload.",
-            {"Level": level, "Names": names},
-        )
+        message = f"{text}. To finish the upgrade, remove that setting and reload."
+        return Note("level-held", message, {"Level": level, "Names": names})
 
 
 def _reports_limit(levels: versions.Range | None) -> bool:

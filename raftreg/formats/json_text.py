@@ -196,9 +196,8 @@ def _syntax_error(text: str, error: json.JSONDecodeError) -> str:
             if position + length >= len(text):
                 return "unexpected EOF"
             bad_char = _character(text[position + length])
-            return (
-                f"invalid character {bad_char} in literal {literal} (expecting {_character(literal[length])})"
-            )
+            expected_char = _character(literal[length])
+            return f"invalid character {bad_char} in literal {literal} (expecting {expected_char})"
     where = "looking for beginning of value"
     if error.msg.startswith("Expecting property name") or error.msg.endswith("end of object"):
         where = "looking for beginning of object key string"

@@ -145,9 +145,8 @@ def _value(expression: str, at: int, values: _Values) -> str:
     if call is None:
         raise _TemplateError("format", "parse error: syntax error")
     if call[1] != "match":
-        raise _TemplateError(
-            "evaluation for", f"1:{at + call.start(1) + 1}: unknown function called: {call[1]}"
-        )
+        column = at + call.start(1) + 1
+        raise _TemplateError("evaluation for", f"1:{column}: unknown function called: {call[1]}")
     if not call[2].isascii() or not call[2].isdigit():
         _variable(call[2], at + call.start(2), values)
         raise _TemplateError("evaluation for", "argument 1 to match must be a number")

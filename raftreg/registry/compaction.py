@@ -22,9 +22,8 @@ from raftreg.versions import COMPACTION, level_required_text
 
 log = logging.getLogger(__name__)
 
-_REPORTS_CALL: Final = (
-    "compactions"  # a message to the leader: a report or None; the reply has those of all members
-)
+# A message to the leader: a report or None. The reply has those of all members.
+_REPORTS_CALL: Final = "compactions"
 _RECHECK_S: Final = 1.0
 _PAUSE_S: Final = 10.0  # between automatic compactions
 _POLL_S: Final = 0.1
@@ -86,11 +85,8 @@ class Compaction:
             reports = cast("dict[str, list[Any]]", await registry.tell_leader(_REPORTS_CALL, None))
             done = {name: row[1:] for name, row in reports.items() if row[0] >= written.index}
             members = (await registry.membership.view()).status
-            awaited = [
-                peer.name
-                for peer in members.peers
-                if peer.name not in done and (peer.id == members.id or _responds(peer))
-            ]
+            pending = [peer for peer in members.peers if peer.name not in done]
+            awaited = [peer.name for peer in pending if peer.id == members.id or _responds(peer)]
             if not awaited or registry.stopping or registry.clock.now() > end:
                 break
         late, down = ["it did not report in time"], ["it is unreachable"]

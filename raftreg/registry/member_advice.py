@@ -18,9 +18,8 @@ REMOVAL_POLL_S = 0.2  # how often pending reads and writes check for this node's
 
 
 NOT_CAUGHT_UP = "this node has not caught up with a leader since it started, so its data is incomplete"
-_DETECTION_MARGIN_S = (
-    3.0  # for a leader to step down, or for a connection that works in one direction to time out
-)
+# Time for a leader to step down, or for a connection that works in one direction to time out.
+_DETECTION_MARGIN_S = 3.0
 
 Epoch = tuple[int, float]  # a term, and the end of the last pause
 

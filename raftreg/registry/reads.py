@@ -116,9 +116,8 @@ class ReadRounds:
         """Return a new round's timeout. It counts from the loss of the leader, so that lock holders notice in time."""
         if self._contact_tracker is None or not self._contact_tracker.has_caught_up:
             return self._timeout_s
-        return max(
-            self._timeout_s - self._contact_tracker.leaderless_s(), min(self._timeout_s, CUT_OFF_WAIT_S)
-        )
+        remaining_s = self._timeout_s - self._contact_tracker.leaderless_s()
+        return max(remaining_s, min(self._timeout_s, CUT_OFF_WAIT_S))
 
     def _begin(self) -> None:
         joined, self._next_round, self._round_timer = self._next_round, None, None

@@ -25,9 +25,8 @@ def shares(files: int) -> tuple[int, int]:
     """Return the connection limit for an open file limit, and the size of the reserve for single requests."""
     files = _FILES_MAX if files == resource.RLIM_INFINITY else files
     reserve = min(256, max(16, files // 32))
-    return max(
-        1, files - min(_PROBES_MAX, files // 4) - min(_INTERNAL_FDS_MAX, files // 4) - reserve
-    ), reserve
+    set_aside = min(_PROBES_MAX, files // 4) + min(_INTERNAL_FDS_MAX, files // 4)
+    return max(1, files - set_aside - reserve), reserve
 
 
 def _current_shares() -> tuple[int, int]:
@@ -47,9 +46,8 @@ class ConnectionBudget:
         self.rejected = 0  # connections that were not admitted
         self._open: set[asyncio.Transport] = set()
         self._reserve: dict[asyncio.Transport, float] = {}  # with the time of arrival, the oldest first
-        self._idle_transports: dict[
-            asyncio.Transport, None
-        ] = {}  # those of the reserve that have sent nothing
+        # Those of the reserve that have sent nothing.
+        self._idle_transports: dict[asyncio.Transport, None] = {}
         self._warned_at = -math.inf
 
     @property
@@ -81,9 +79,8 @@ class ConnectionBudget:
         now = asyncio.get_running_loop().time()
         if len(self._reserve) >= _current_shares()[1]:
             oldest, since = next(iter(self._reserve.items()))
-            displaced = (
-                oldest if now - since > _REQUEST_GRACE_S else next(iter(self._idle_transports), oldest)
-            )
+            is_overdue = now - since > _REQUEST_GRACE_S
+            displaced = oldest if is_overdue else next(iter(self._idle_transports), oldest)
             self.release(displaced)
             displaced.abort()
         self._reserve[transport], self._idle_transports[transport] = now, None

@@ -81,14 +81,8 @@ def _unreachable(reports: Reports) -> Iterator[Finding]:
 def _non_members(reports: Reports) -> Iterator[Finding]:
     for name, facts in _facts_by_node(reports):
         if text := facts.get("NotMember"):
-            yield Finding(
-                "not-member",
-                "error",
-                name,
-                text,
-                "it does not vote and receives no writes",
-                "run that command against a member, or stop this node",
-            )
+            fix = "run that command against a member, or stop this node"
+            yield Finding("not-member", "error", name, text, "it does not vote and receives no writes", fix)
 
 
 def _not_caught_up(reports: Reports) -> Iterator[Finding]:

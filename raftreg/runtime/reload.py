@@ -72,9 +72,8 @@ class Reloads:
         to any of `files` triggers a reload; None entries are ignored. Changes count from this call on, so that a file
         that is replaced while the node starts is not missed.
         """
-        self._seen = {
-            file: _fingerprint(file) for file in files(self._config) if file is not None
-        } | self._seen
+        fingerprints = {file: _fingerprint(file) for file in files(self._config) if file is not None}
+        self._seen = fingerprints | self._seen
         self._parts.append(_Part(name, read, files))
 
     def request(self, reason: str) -> None:

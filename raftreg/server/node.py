@@ -328,11 +328,9 @@ def _check_ports(config: Config) -> None:
 
 def _advertised_address(config: Config, listen_address: Address | None) -> str:
     """Return the advertised address of a listener, or "" if it is disabled or its port is not fixed."""
-    return (
-        str(Address(config.advertise, listen_address.port))
-        if listen_address is not None and listen_address.port
-        else ""
-    )
+    if listen_address is None or not listen_address.port:
+        return ""
+    return str(Address(config.advertise, listen_address.port))
 
 
 def _make_consensus(

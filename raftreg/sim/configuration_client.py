@@ -91,9 +91,8 @@ class ConfigurationClient:
         await self._set_rule(registry)
 
     async def _set_rule(self, registry: Registry) -> None:
-        await self._write(
-            registry, RuleSet(KeyRule(_PREFIX, _HISTORY_LENGTH, self.chance.choice(("", "json"))))
-        )
+        rule = KeyRule(_PREFIX, _HISTORY_LENGTH, self.chance.choice(("", "json")))
+        await self._write(registry, RuleSet(rule))
 
     def _value(self) -> bytes:
         self._count += 1
@@ -159,10 +158,8 @@ class ConfigurationClient:
         for rollout in state.kv_rollouts.rollouts.values():
             is_new = rollout.modify_index == state.kv_rollouts.changed
             if is_new and rollout.reason == ALL_STEPS_PASSED and leader_for_s < _WAIT_S * _DRIFT:
-                checks.violated(
-                    "rollout timer",
-                    f"rollout {rollout.id} was promoted {leader_for_s:.3f} s after an election",
-                )
+                message = f"rollout {rollout.id} was promoted {leader_for_s:.3f} s after an election"
+                checks.violated("rollout timer", message)
 
 
 def _versions(state: State, key: str) -> Sequence[KeyVersion]:

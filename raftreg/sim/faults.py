@@ -163,9 +163,8 @@ class FaultInjector:
         """Create an asymmetric partition: drop traffic either to or from the host."""
         others = [other for other in self._others(name) if rng.random() < 0.7]
         drops_inbound = rng.random() < 0.5
-        self._cut_paths(
-            [(other, name) if drops_inbound else (name, other) for other in others], fault.lasts_s * 2
-        )
+        paths = [(other, name) if drops_inbound else (name, other) for other in others]
+        self._cut_paths(paths, fault.lasts_s * 2)
 
     def _bridge(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Partition the other hosts into two groups, both of which can still reach this host."""

@@ -73,9 +73,8 @@ class Fleet:
         self._ready: dict[str, float] = {}  # when each member had all its records
         # The processes on which a holder believes that it has its lock.
         self._lock_holders: dict[str, Registry] = {}
-        self._fully_connected_at = dict.fromkeys(
-            cluster.names, 0.0
-        )  # when each host last ran with all its links
+        # When each host last ran with all its links.
+        self._fully_connected_at = dict.fromkeys(cluster.names, 0.0)
         self._reachable_at = dict.fromkeys(cluster.names, 0.0)  # when it last ran with any link
         self._lost: set[str] = set()  # hosts that may have been absent for the grace period
         self._index = 0  # of the newest state that was checked

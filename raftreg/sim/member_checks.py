@@ -165,9 +165,8 @@ def _members_in_log(journal: RaftLog) -> Members | None:
 
 def format_members(members: Members) -> str:
     """Format a configuration for the trace: each name with a prefix of its incarnation."""
-    learners = (
-        f" (learners {', '.join(map(_short_id, sorted(members.learners)))})" if members.learners else ""
-    )
+    learner_ids = ", ".join(map(_short_id, sorted(members.learners)))
+    learners = f" (learners {learner_ids})" if members.learners else ""
     return ", ".join(map(_short_id, sorted(members.voters))) + learners
 
 

@@ -216,11 +216,7 @@ class Network:
         """Return the hosts that `name` could have reached in the last `seconds`, including itself."""
         since = self.loop.now - seconds
         cut_pairs = {pair for pair, path in self.paths.items() if path.cuts and path.cut_at < since}
-        return {
-            other
-            for other in self.numbers
-            if (name, other) not in cut_pairs and (other, name) not in cut_pairs
-        }
+        return {other for other in self.numbers if cut_pairs.isdisjoint([(name, other), (other, name)])}
 
     def is_open(self, source: str, target: str) -> bool:
         """Return whether a packet would arrive."""

@@ -50,9 +50,8 @@ POLL_S = 0.5
 # How long a fault-free majority may go without a commit; scaled by the profile's timing. A restarted process spends 0.9
 # s of it waiting for objections while another member is away (`admission`).
 STILL_S = 2.4
-HUNG_DISK_S = (
-    2.2  # a leader with a hung disk steps down after this long, doubled for each step of its backoff
-)
+# A leader with a hung disk steps down after this long, doubled for each step of its backoff.
+HUNG_DISK_S = 2.2
 LAG_S = 1.5  # maximum lag within a fault-free majority; scaled by the profile's timing
 
 
@@ -112,9 +111,8 @@ class ClusterProgress:
         return best
 
     def _some_disk_hangs(self) -> bool:
-        return any(
-            host.pace.ends_at > self.loop.now - self.stall_limit_s for host in self.cluster.hosts.values()
-        )
+        since = self.loop.now - self.stall_limit_s
+        return any(host.pace.ends_at > since for host in self.cluster.hosts.values())
 
     def _hung_disk_s(self) -> float:
         rafts = [host.raft for host in self.cluster.hosts.values()]

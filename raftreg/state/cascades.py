@@ -78,11 +78,9 @@ def command_effort(catalog: Catalog, command: Command) -> int:
 def _operation_effort(catalog: Catalog, step: TxnOperation) -> int:
     if step.node is not None:
         host = catalog.host(step.node.name)
-        return (
-            _removal_effort(host)
-            if step.verb.startswith("delete")
-            else _set_node_effort(catalog, host, step.node)
-        )
+        if step.verb.startswith("delete"):
+            return _removal_effort(host)
+        return _set_node_effort(catalog, host, step.node)
     if step.service is not None:
         return _removal_effort(catalog.host(step.service.node), step.service.id)
     return 0 if step.check is None else _set_check_effort(catalog.host(step.check.node), step.check)
@@ -96,9 +94,8 @@ def _removal_effort(host: Host | None, service_id: str | None = None, check_id: 
         return _RECORD_EFFORT * len(host.checks_of(service_id))
     if check_id:
         check = host.checks.get(check_id)
-        return (
-            _INDEX_EFFORT * len(host.services) if check is not None and check.service_id == NODE_LEVEL else 0
-        )
+        is_node_check = check is not None and check.service_id == NODE_LEVEL
+        return _INDEX_EFFORT * len(host.services) if is_node_check else 0
     return _RECORD_EFFORT * _records(host)
 
 

@@ -61,9 +61,8 @@ class Catalog:
         self.rows: dict[str, ServiceRow] = {}  # by folded name, computed when a query needs them
         # Connect proxies and Connect-native services, by the folded name of the service behind them and their own.
         self._connect_by_name: dict[str, dict[str, ServiceIds]] = {}
-        self._connect_by_address: dict[
-            str, ServiceIds
-        ] = {}  # the same by their address, "" for that of their node
+        # The same by their address, "" for that of their node.
+        self._connect_by_address: dict[str, ServiceIds] = {}
         self.sources = SourceIndex()
         self.service_nodes = IdIndex()
         self.check_nodes = IdIndex()

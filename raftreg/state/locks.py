@@ -139,9 +139,8 @@ def _end(core: Core, changes: Changes, *sessions: Session) -> None:
         if session.id not in core.kv.held:
             continue
         if session.behavior == "delete":  # one after the other, which is the order of their tombstones
-            _begin_lock_delay(
-                core, changes, core.kv.end_locks(changes, session.id, delete=True), session.lock_delay_ns
-            )
+            lock_keys = core.kv.end_locks(changes, session.id, delete=True)
+            _begin_lock_delay(core, changes, lock_keys, session.lock_delay_ns)
         else:
             releasing[session.lock_delay_ns].append(session.id)
     for delay_ns, ids in releasing.items():

@@ -204,11 +204,8 @@ def _is_settled(core: Core, host: Host, service: Service, checks: Sequence[Check
     found, service_id = host.services.get(service.id), service.id
     if MARK in service_id:
         return False
-    is_alone = (
-        found is not None
-        and found.address == service.address
-        and services.unique_node(service_id) is not None
-    )
+    is_same_address = found is not None and found.address == service.address
+    is_alone = is_same_address and services.unique_node(service_id) is not None
     if not is_alone and services.like(service_id):
         return False
     for check in checks:
@@ -340,9 +337,8 @@ def _move_sessions(core: Core, changes: Changes, source: str, target: Host, move
     for _, session in sorted(found.items()):
         needed = [ids.get(check_id) for check_id in session.check_ids()]
         target_checks = [target.checks.get(check_id) for check_id in needed if check_id is not None]
-        if len(target_checks) == len(needed) and all(
-            check and check.status != "critical" for check in target_checks
-        ):
+        none_fails = all(check and check.status != "critical" for check in target_checks)
+        if len(target_checks) == len(needed) and none_fails:
             core.sessions.drop(changes, session)
             core.sessions.put(
                 changes, replace(session.moved(target.node.name, ids), modify_index=changes.index)

@@ -179,9 +179,8 @@ def _versions(
         is_locking = new.session is not None or (old is not None and old.session is not None)
         return history, not (is_locking and history.versions[-1].matches(new))
     if old is not None and not history.versions:
-        since = unwritten_history(
-            old, state.kv_rules.index.find(name), state.kv_history.floor, state.times
-        ).since
+        rule = state.kv_rules.index.find(name)
+        since = unwritten_history(old, rule, state.kv_history.floor, state.times).since
         history = KeyHistory(history.key, since)
     return history, not is_lock(new)
 

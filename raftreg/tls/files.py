@@ -21,7 +21,7 @@ from raftreg.structs import FrozenStruct
 from raftreg.tls.derived_ca import Pair, key_usage, pem_of, private_file
 
 _DER: Final = b"\x30"  # the first byte of a certificate or key without PEM around it
-_SERVER_CERT_HINT: Final = "raftreg tls cert create --server makes one for a server"
+_CERT_HINT: Final = "raftreg tls cert create --server makes one for a server"
 
 
 class FilePair(FrozenStruct, frozen=True):
@@ -57,9 +57,7 @@ def read_pair(certificate_file: Path, key_file: Path, now: datetime | None = Non
             "made together"
         )
     if is_authority(leaf) and not names_of(leaf):
-        raise ConfigError(
-            f"{certificate_file} is the certificate of a CA, not of a server: {_SERVER_CERT_HINT}"
-        )
+        raise ConfigError(f"{certificate_file} is the certificate of a CA, not of a server: {_CERT_HINT}")
     ordered = [leaf, *(one for one in chain if one is not leaf)]
     return FilePair(leaf, _text_of(ordered), pem_of(key), doubts, tuple(ordered[1:]))
 
@@ -148,9 +146,7 @@ def chain_faults(pair: FilePair, file: Path, now: datetime) -> list[str]:
             begins = f"{one.not_valid_before_utc:%Y-%m-%d %H:%M:%S} UTC"
             faults.append(f"{what} is not valid before {begins}: wait, or check the clocks")
         if not _allows_servers(one, is_leaf=is_leaf):
-            faults.append(
-                f"{what} has a key usage that excludes TLS servers (serverAuth): {_SERVER_CERT_HINT}"
-            )
+            faults.append(f"{what} has a key usage that excludes TLS servers (serverAuth): {_CERT_HINT}")
     return faults
 
 
@@ -159,7 +155,7 @@ def lost_parts(old: Sequence[x509.Certificate], new: Sequence[x509.Certificate],
     lost = []
     if names_of(old[0]) and not names_of(new[0]):
         lost.append(
-            f"the new certificate has no subject alternative name, which clients require: {_SERVER_CERT_HINT}"
+            f"the new certificate has no subject alternative name, which clients require: {_CERT_HINT}"
         )
     issuer = new[0].issuer
     if all(one.subject != issuer for one in new) and any(

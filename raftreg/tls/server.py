@@ -128,10 +128,8 @@ class ServedCertificate:
     def lasting_context(self) -> ssl.SSLContext:
         """Return a context that switches each connection to the current one, for servers that cannot swap theirs."""
         outer_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        outer_context.verify_mode, outer_context.verify_flags = (
-            self.context.verify_mode,
-            self.context.verify_flags,
-        )
+        outer_context.verify_mode = self.context.verify_mode
+        outer_context.verify_flags = self.context.verify_flags
 
         def use_current_context(connection: ssl.SSLObject, name: str, context: ssl.SSLContext) -> int | None:
             # `verify_mode` cannot be switched, so fail closed.
@@ -227,10 +225,8 @@ class ServedCertificate:
         message, failure = None, ""
         while True:
             now, leaf = self._now(), self._active_cert.chain[0]
-            if (
-                self._active_cert.is_own
-                and not leaf.not_valid_before_utc <= now <= self.expires - _RENEW_BEFORE
-            ):
+            renew_at = self.expires - _RENEW_BEFORE
+            if self._active_cert.is_own and not leaf.not_valid_before_utc <= now <= renew_at:
                 try:
                     self._serve(await asyncio.to_thread(self._make, self._config))
                     failure = ""

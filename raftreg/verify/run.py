@@ -289,9 +289,8 @@ class _Driver:
                 await self._recover()
             except asyncio.CancelledError:
                 if self._options.urls and not self._options.keep:
-                    await asyncio.wait(
-                        [asyncio.create_task(self._clean_up(setup_client.caller))], timeout=PATIENT_S
-                    )
+                    cleanup = asyncio.create_task(self._clean_up(setup_client.caller))
+                    await asyncio.wait([cleanup], timeout=PATIENT_S)
                 raise
             finally:
                 monitoring.cancel()
@@ -474,16 +473,8 @@ def _monotonic_verdict(sightings: list[ObservedRead]) -> Verdict:
 
 def _read_operation(client: int, read: ObservedRead) -> Operation:
     result = f"index {read.index}: {read.value}"
-    return Operation(
-        client,
-        f"read at {read.node}",
-        read.key,
-        None,
-        result,
-        read.invoked_s,
-        read.returned_s,
-        True,
-    )
+    kind = f"read at {read.node}"
+    return Operation(client, kind, read.key, None, result, read.invoked_s, read.returned_s, True)
 
 
 def _recovery_verdict(run: Run) -> Verdict:

@@ -189,9 +189,8 @@ class Subscriptions(MutableStruct):
                 )
             subscription.seen = None
         elif is_current and subscription.is_answered:
-            subscription.sent = subscription.seen = (
-                None  # A repeated request: Envoy sends one after replacing a cluster.
-            )
+            # A repeated request: Envoy sends one after replacing a cluster.
+            subscription.sent = subscription.seen = None
         subscription.asked = asked
         subscription.has_named |= bool(asked.names)
         subscription.is_answered |= is_current
@@ -208,12 +207,8 @@ class Subscriptions(MutableStruct):
     def preparing(self, kind: Kind, resources: Resources, now: float) -> Steps[tuple[str, bytes] | None]:
         """Like `next`, in steps. Requests may arrive between them."""
         subscription, whole = self.kinds.get(kind), resources.all_of(kind)
-        if (
-            kind == "routes"
-            and self._is_warming(resources, now)
-            and subscription
-            and subscription.sent is not None
-        ):
+        is_warming = kind == "routes" and self._is_warming(resources, now)
+        if is_warming and subscription and subscription.sent is not None:
             return None
         if subscription is None or (
             subscription.seen is whole and (kind != "listeners" or self.due == math.inf)

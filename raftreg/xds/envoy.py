@@ -270,11 +270,8 @@ def routes_of(action: Action) -> Iterator[Json]:
     to, edits = _destination(action), fields_of(action.edits)
     if action.retries is not None:
         times, connect_failure, statuses, conditions = action.retries
-        on = (
-            [_CONNECT_FAILURES] * connect_failure
-            + ["retriable-status-codes"] * bool(statuses)
-            + list(conditions)
-        )
+        on = [_CONNECT_FAILURES] * connect_failure + ["retriable-status-codes"] * bool(statuses)
+        on += conditions
         retries = _retries(",".join(on) or _CONNECT_FAILURES, times)
         if statuses:
             retries["retriable_status_codes"] = statuses

@@ -13,9 +13,7 @@ _READ: Final = f"({'|'.join(_VERBS)}){_NAME_TAIL}"
 _ANY_METHOD: Final = lazy_pattern(r"(.*/)(?:\.|\[\^/\]|\\w)[*+]")
 # A wildcard after the verb needs two slashes before it, or the verb could be the start of the service name.
 _READ_METHOD: Final = lazy_pattern(rf".*/{_READ}|/[^?*{{].*/{_READ}\.[*+]")
-_ESCAPE_OR_CLASS: Final = lazy_pattern(
-    r"\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*\]"
-)  # escapes and character classes
+_ESCAPE_OR_CLASS: Final = lazy_pattern(r"\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*\]")
 
 
 def for_grpc(match: Match) -> Match | None:

@@ -240,9 +240,8 @@ class Resources:
         )
         if kind != "listeners":
             resource_request = ResourceRequest(kind, () if is_all else names)
-        found = (
-            self.answers.get(resource_request) if is_all else self._cache_by_name[kind].get(resource_request)
-        )
+        cache = self.answers if is_all else self._cache_by_name[kind]
+        found = cache.get(resource_request)
         if found is None:
             found = yield from _response(kind, (yield from self._choose(resource_request)).values())
             if is_all:
@@ -355,9 +354,8 @@ def make(traffic: Traffic, former: Resources | None = None) -> Generator[None, N
     yield from _make_clusters(traffic, routing.rules, made, before)
     made.problems = [*made.problems, *map(clusters.unroutable, skipped)]
     yield
-    made.cluster_added_at = (
-        before.cluster_added_at if made.pieces.keys() <= before.pieces.keys() else traffic.now
-    )
+    has_no_new_cluster = made.pieces.keys() <= before.pieces.keys()
+    made.cluster_added_at = before.cluster_added_at if has_no_new_cluster else traffic.now
     # Only config entries can move requests from a working cluster to a new one.
     is_rerouted = routing.entries != (before.routing.entries if before.routing else ())
     made.routes_at = made.cluster_added_at + WARM_UP_S if is_rerouted else before.routes_at
@@ -371,11 +369,8 @@ def _draining_rules(now: float, rules: Rules, before: Resources) -> dict[Target,
     if before.routing is not None and before.routing.rules is not rules:
         old = before.routing.rules
         found |= {target: (old, now + DRAIN_S) for target in old.targets if target.subset}
-    return {
-        target: (old, end)
-        for target, (old, end) in found.items()
-        if now < end <= now + DRAIN_S and not rules.defines(target)
-    }
+    draining = {target: (old, end) for target, (old, end) in found.items() if now < end <= now + DRAIN_S}
+    return {target: drain for target, drain in draining.items() if not rules.defines(target)}
 
 
 def _make_clusters(traffic: Traffic, rules: Rules, made: Resources, before: Resources) -> Steps[None]:

@@ -302,9 +302,8 @@ class Rules:
     def _destination(self, owner: str, service: str, subset: str = "") -> Steps[Action]:
         split = yield from self._split(owner, service, subset)
         self.targets |= dict.fromkeys(target for target, _ in split.shares)
-        shares = {
-            key: weight for key, share in split.shares.items() if (weight := round(share * _TOTAL_WEIGHT))
-        }
+        weights = {key: round(share * _TOTAL_WEIGHT) for key, share in split.shares.items()}
+        shares = {key: weight for key, weight in weights.items() if weight}
         edits = tuple(edits for _, edits in shares)
         # A route has one timeout. Unless the service has its own, it is the longest that a destination needs.
         timeouts = [self._timeout(name) for name in {target.service for target, _ in shares}]
@@ -440,11 +439,8 @@ def _match(http: Body) -> Json:
         pattern = "|".join(re.escape(method.upper()) for method in http["Methods"])
         named.append({"name": ":method", "string_match": _regex(pattern, size=len(pattern))})
     parameters = [_named_matcher(parameter) for parameter in http.get("QueryParam") or ()]
-    return (
-        match
-        | ({"headers": named} if named else {})
-        | ({"query_parameters": parameters} if parameters else {})
-    )
+    header_match = {"headers": named} if named else {}
+    return match | header_match | ({"query_parameters": parameters} if parameters else {})
 
 
 def _regex(text: str, size: int = 0) -> Json:

@@ -58,11 +58,8 @@ def warnings_of(kind: str, body: Mapping[str, Any]) -> list[str]:
     if kind in _IGNORED_KINDS:
         return [f"{kind} has no effect"]
     if kind in _EFFECTIVE_FIELD:
-        names = [
-            name
-            for name, value in body.items()
-            if name not in (_EFFECTIVE_FIELD[kind], "Meta") and _is_set(value)
-        ]
+        effective = (_EFFECTIVE_FIELD[kind], "Meta")
+        names = [name for name, value in body.items() if name not in effective and _is_set(value)]
     else:
         failovers = list((body.get("Failover") or {}).values())
         names = [

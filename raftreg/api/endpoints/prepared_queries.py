@@ -272,10 +272,8 @@ async def execute(context: ApiContext, request: Request) -> Response:
         # `near` is the name of a local node.
         context, near = replace(context, datacenter=link.name), ""
         remote = await copy.read(health, ReadOptions("stale"))
-        age_ms, is_filtered = (
-            max(result.last_contact_ms, remote.last_contact_ms),
-            result.filtered or remote.filtered,
-        )
+        age_ms = max(result.last_contact_ms, remote.last_contact_ms)
+        is_filtered = result.filtered or remote.filtered
         result = ReadResult(result.index, remote.value, result.known_leader, age_ms, filtered=is_filtered)
         if link.translates:
             headers[TRANSLATED] = "true"

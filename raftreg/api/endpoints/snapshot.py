@@ -69,9 +69,8 @@ async def get(context: ApiContext, request: Request) -> Response:
     servers = [(ids.get(peer.name.lower(), peer.id), peer.address) for peer in status.peers if peer.voter]
 
     def pack() -> list[bytes]:
-        from raftreg.api.schema import (
-            snapshot_archive,  # imported here, so that a node starts without tarfile
-        )
+        # Imported here, so that a node starts without tarfile.
+        from raftreg.api.schema import snapshot_archive
 
         meta = snapshot_archive.Meta(index, status.term, servers, context.clock.wall(), is_stale)
         return snapshot_archive.pack(meta, with_rests(encode()))

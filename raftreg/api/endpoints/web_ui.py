@@ -30,9 +30,8 @@ _REDIRECT = f'<!doctype html><meta http-equiv="refresh" content="0; url={HOME}">
 async def get_root(context: ApiContext, request: Request) -> Response:
     """GET / and GET /ui: send browsers to the web UI. `/` returns 200, because load balancers probe it."""
     if request.raw_path == "/":
-        return Response(
-            200, {"Content-Type": _CONTENT_TYPES[".html"], "Content-Security-Policy": _CSP}, _REDIRECT
-        )
+        headers = {"Content-Type": _CONTENT_TYPES[".html"], "Content-Security-Policy": _CSP}
+        return Response(200, headers, _REDIRECT)
     return _redirect(HOME)
 
 

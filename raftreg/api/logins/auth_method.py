@@ -73,9 +73,8 @@ class JwtConfig(FrozenStruct, frozen=True):
 def check_type(given: str) -> None:
     """Raise Refused for any auth method type other than `jwt`."""
     if given in _UNSUPPORTED_TYPES:
-        raise Refused(
-            501, f'Invalid Auth Method: the type "{given}" {_UNSUPPORTED_TYPES[given]}, and {_USE_JWT}'
-        )
+        message = f'Invalid Auth Method: the type "{given}" {_UNSUPPORTED_TYPES[given]}, and {_USE_JWT}'
+        raise Refused(501, message)
     if given != "jwt":
         raise Refused(500, "Invalid Auth Method: Type should be one of: [jwt]")
 

@@ -71,9 +71,8 @@ class LoginIdentity(FrozenStruct, frozen=True):
 
     def variables(self, **others: str) -> dict[str, str]:
         """Return the variables for interpolation with `fill`."""
-        return {
-            f"value.{name}": self.values.get(name, "") for name in (*self.value_names, *self.values)
-        } | others
+        names = (*self.value_names, *self.values)
+        return {f"value.{name}": self.values.get(name, "") for name in names} | others
 
     def __str__(self) -> str:
         """Summarize the first few claims, for a hint."""

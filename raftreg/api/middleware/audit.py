@@ -57,12 +57,8 @@ class Auditor:
                 response = await answer(request)
             except asyncio.CancelledError:
                 if facts is not None or request.forwarded_to:
-                    self._note(
-                        request,
-                        facts or self._request_fields(request),
-                        ", ".join(verdict.needs),
-                        _CLIENT_CLOSED,
-                    )
+                    facts = facts or self._request_fields(request)
+                    self._note(request, facts, ", ".join(verdict.needs), _CLIENT_CLOSED)
                 raise
             is_denied = verdict.hides or _is_denial(response)
             if facts is not None or is_denied or _is_refusal(response) or request.forwarded_to:

@@ -207,9 +207,8 @@ def policy_json(policy: AclPolicy, *, listed: bool = False) -> Json:
 
 def role_json(acl: AclTable, role: AclRole) -> Json:
     body: Json = {"ID": role.id, "Name": role.name, "Description": role.description}
-    return (
-        body | _links_json(acl, role.policies) | _identities_json(role.identities) | _hash_and_indexes(role)
-    )
+    grants = _links_json(acl, role.policies) | _identities_json(role.identities)
+    return body | grants | _hash_and_indexes(role)
 
 
 def _links_json(acl: AclTable, policies: Iterable[str]) -> Json:
@@ -236,11 +235,8 @@ def _identities_json(identities: Sequence[AclIdentity]) -> Json:
 
 def _hash_and_indexes(record: AclToken | AclPolicy | AclRole) -> Json:
     digest = hashlib.blake2b(repr(record).encode("utf-8", "surrogateescape"), digest_size=32).digest()
-    return {
-        "Hash": b64encode(digest).decode("ascii"),
-        "CreateIndex": record.create_index,
-        "ModifyIndex": record.modify_index,
-    }
+    hash_text = b64encode(digest).decode("ascii")
+    return {"Hash": hash_text, "CreateIndex": record.create_index, "ModifyIndex": record.modify_index}
 
 
 def time_text(time_ns: int) -> str:

@@ -84,19 +84,14 @@ def _merge_defaults(entries: ConfigEntries, budget: _Budget, service: Service) -
         return service
     own = _object(extra.get("Proxy"))
     name = own.get("DestinationServiceName", "") if kind == "connect-proxy" else service.name
-    proxy_defaults, service_defaults = (
-        _body(entries, "proxy-defaults", "global"),
-        _body(entries, "service-defaults", name),
-    )
+    proxy_defaults = _body(entries, "proxy-defaults", "global")
+    service_defaults = _body(entries, "service-defaults", name)
     proxy = _overlay(_pick(proxy_defaults, *_INHERITED), _pick(service_defaults, *_INHERITED), own)
-    proxy["Config"] = (
-        _object(proxy_defaults.get("Config")) | _config(service_defaults) | _object(own.get("Config"))
-    )
-    proxy["EnvoyExtensions"] = [
-        extension
-        for body in (proxy_defaults, service_defaults)
-        for extension in body.get("EnvoyExtensions") or ()
-    ] or own.get("EnvoyExtensions")
+    inherited_config = _object(proxy_defaults.get("Config")) | _config(service_defaults)
+    proxy["Config"] = inherited_config | _object(own.get("Config"))
+    defaults = (proxy_defaults, service_defaults)
+    extensions = [extension for body in defaults for extension in body.get("EnvoyExtensions") or ()]
+    proxy["EnvoyExtensions"] = extensions or own.get("EnvoyExtensions")
     if kind == "connect-proxy":
         upstreams = _upstreams(entries, proxy, own, _object(service_defaults.get("UpstreamConfig")))
         budget.charge([proxy | {"Upstreams": None}, *upstreams])

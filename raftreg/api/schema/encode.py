@@ -135,11 +135,8 @@ def health_json(node: Node, service: Service, checks: Sequence[Check], datacente
     """Return an instance with its node and all checks that decide its health."""
     instance = service_json(service)
     instance.setdefault("PeerName", "")
-    return {
-        "Node": node_json(node, datacenter),
-        "Service": instance,
-        "Checks": [check_json(check) for check in checks],
-    }
+    checks_json = [check_json(check) for check in checks]
+    return {"Node": node_json(node, datacenter), "Service": instance, "Checks": checks_json}
 
 
 def agent_service_json(service: Service, datacenter: str) -> Json:

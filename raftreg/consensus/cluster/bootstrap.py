@@ -57,9 +57,8 @@ class Bootstrap:
         names = {peer.lower(): peer for peer in peers}
         self.named = names.pop(name.lower(), None) is not None  # otherwise this node only waits for a genesis
         self.others = names  # lower-case name -> name as configured
-        self._empty_peers: dict[
-            str, str
-        ] = {}  # connected peers without a cluster: lower-case name -> member ID
+        # Connected peers without a cluster: lower-case name -> member ID.
+        self._empty_peers: dict[str, str] = {}
         self._cluster_exists = False
 
     def met(self, hello: PeerIdentity) -> None:
@@ -71,9 +70,7 @@ class Bootstrap:
 
     def lost(self, member_id: str) -> None:
         """Forget a peer whose connection is gone. It has to say hello again."""
-        self._empty_peers = {
-            name: member for name, member in self._empty_peers.items() if member != member_id
-        }
+        self._empty_peers = {name: peer for name, peer in self._empty_peers.items() if peer != member_id}
 
     @property
     def missing(self) -> list[str]:

@@ -100,12 +100,8 @@ class ClusterPeers:
         clocks: PeerClocks | None = None,
     ) -> None:
         self.runner, self._clocks = runner, clocks
-        self._settings, self._data_dir, self._address_book, self._callbacks = (
-            settings,
-            data_dir,
-            book,
-            outside,
-        )
+        self._settings, self._data_dir = settings, data_dir
+        self._address_book, self._callbacks = book, outside
         self._own_id = data_dir.identity.member_id
         self._connected_peers: dict[str, tuple[Hello, float]] = {}  # connected peers, and since when
         self._processes: dict[str, str] = {}  # member -> nonce of its last active process
@@ -220,11 +216,8 @@ class ClusterPeers:
         A copy taken while the previous process ran has the expected start count, so only this check detects it.
         """
         raft, end = self.runner.raft, hello.advertise.get(LOG_END, "")
-        if (
-            not raft.member.leading
-            or not end.isdecimal()
-            or self._processes.get(hello.member_id) == hello.nonce
-        ):
+        is_same_process = self._processes.get(hello.member_id) == hello.nonce
+        if not raft.member.leading or not end.isdecimal() or is_same_process:
             return None
         acked_commit = min(raft.progress.acked_index(hello.member_id), raft.member.commit_index)
         if int(end) >= acked_commit:
@@ -289,18 +282,13 @@ class ClusterPeers:
 
     def _note_member_nonces(self) -> None:
         members = self.newest.members.all
-        self._member_nonces |= {
-            member: nonce for member, nonce in self._processes.items() if member in members
-        }
+        self._member_nonces |= {peer: nonce for peer, nonce in self._processes.items() if peer in members}
 
     # -- exchanging configurations --
     def _members_notice(self) -> list[Any]:
         committed = self.committed  # This may come from a peer: each node passes it on, member or not.
-        return notice(
-            MembersNotice(
-                committed, self._address_book.texts(committed.members.all), self._uncommitted_config
-            )
-        )
+        addresses = self._address_book.texts(committed.members.all)
+        return notice(MembersNotice(committed, addresses, self._uncommitted_config))
 
     @property
     def _uncommitted_config(self) -> MembersEntry | None:
@@ -343,9 +331,8 @@ class ClusterPeers:
                     self.tell(member)
         for member, (hello, _) in list(self._connected_peers.items()):
             if self._level_rejection(hello) is not None:
-                self._callbacks.reset(
-                    member
-                )  # The level was raised; it gets the rejection when it reconnects.
+                # The level was raised; it gets the rejection when it reconnects.
+                self._callbacks.reset(member)
         self.admission.look()
         self.take_aim()
         if self._logged_status is not None:

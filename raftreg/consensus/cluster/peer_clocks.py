@@ -13,9 +13,8 @@ from raftreg.consensus import VoterClocks
 from raftreg.consensus import messages as m
 from raftreg.consensus.network.handshake import Hello
 
-_TIME_SYNC_LEVEL: Final = (
-    6  # Releases that know this feature level respond, whatever the level of the cluster.
-)
+# Releases that know this feature level respond, whatever the level of the cluster.
+_TIME_SYNC_LEVEL: Final = 6
 INTERVAL_S: Final = 1.0
 ROUND_TRIP_MAX_S: Final = 2.0  # A slower response, for example to a process that was paused, is discarded.
 

@@ -184,9 +184,8 @@ class Peers:
             # Only peers that were to make a cluster with this node count. Others may still have one to join.
             return self._bootstrap.named and any(same_name(name, peer) for peer in self.settings.peers)
         voters, identity = self.cluster_peers.newest.members.voters, self.data_dir.identity
-        if self.cluster_peers.admission.was_admitted or (
-            identity.recovered and voters == {identity.member_id}
-        ):
+        is_recovered_alone = identity.recovered and voters == {identity.member_id}
+        if self.cluster_peers.admission.was_admitted or is_recovered_alone:
             return False
         self._refused_by.add(name.lower())
         named = {one.lower() for one in (*map(name_of, voters), *self.settings.peers)}

@@ -31,9 +31,8 @@ from raftreg.structs import MutableStruct
 
 _JITTER_S = (0.001, 0.015)  # jitter, so that voters that lose the leader together do not split the vote
 _RETRIES_QUICK = 4
-_LATENESS_RATIO = (
-    0.7  # allowed delay of the leader's next message, as a fraction of the minimum election timeout
-)
+# The allowed delay of the leader's next message, as a fraction of the minimum election timeout.
+_LATENESS_RATIO = 0.7
 # Fraction of the timeout during which a voter rejects pre-votes. Below 1, because it may have heard from the leader
 # slightly later than the candidate.
 _LEADER_STICKINESS = 0.8
@@ -113,9 +112,8 @@ class Election:
 
     def sticky(self) -> bool:
         """Return whether this member heard from a leader too recently to vote for another candidate."""
-        sticky_s = (
-            self.member.timing.lease_s if self.leader_lost else _LEADER_STICKINESS * self._leader_timeout_s
-        )
+        timing = self.member.timing
+        sticky_s = timing.lease_s if self.leader_lost else _LEADER_STICKINESS * self._leader_timeout_s
         return self.member.now() - self.leader_contact < sticky_s
 
     def peer_up(self) -> None:

@@ -32,9 +32,8 @@ class Member(SyncObjCore):
         self.overrides_leader = False
         self.applying_s = 0.0  # time spent applying entries in this event loop iteration
         self.broadcast_last = self.commit_sent = -1  # last entry and commit index sent to all followers
-        self._received_config: MembersEntry | None = (
-            None  # newest committed configuration received from a peer
-        )
+        # The newest committed configuration received from a peer.
+        self._received_config: MembersEntry | None = None
         self._held: deque[tuple[int, str | None, Any]] = deque()  # (WAL sequence number, recipient, message)
         super().__init__(
             member_id,

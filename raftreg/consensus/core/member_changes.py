@@ -111,13 +111,9 @@ class MemberChanges:
         progress = self.progress
         if not progress.caught_up(learner):
             acked, last = progress.acked_index(learner), self.member.log.last
-            progress_text = (
-                f"it acknowledged entry {acked} of {last}" if acked else "it acknowledged nothing yet"
-            )
+            detail = f"it acknowledged entry {acked} of {last}" if acked else "it acknowledged nothing yet"
             where = "" if progress.is_connected(learner) else ", and it is not connected: start it first"
-            raise Refused(
-                _CONFLICT, f"{learner} has not caught up: {progress_text}{where}; try again when it has"
-            )
+            raise Refused(_CONFLICT, f"{learner} has not caught up: {detail}{where}; try again when it has")
 
     def _check_alive(self, members: Members) -> None:
         within_s = self.member.timing.election_max_s
@@ -159,6 +155,5 @@ def _warn(leader: str, voters: int) -> None:
         _log.warning(text, name_of(leader))
     elif voters % 2 == 0:
         tolerance = voters // 2 - 1
-        _log.warning(
-            "%d voters tolerate the loss of %d, the same as %d voters", voters, tolerance, voters - 1
-        )
+        message = "%d voters tolerate the loss of %d, the same as %d voters"
+        _log.warning(message, voters, tolerance, voters - 1)

@@ -241,9 +241,8 @@ class Replication:
             "prevLogTerm": prev_term,
         }
         if log.term_at(prev_index) == prev_term:
-            entries = [
-                (data, prev_index + 1 + offset, entry_term) for offset, (data, entry_term) in enumerate(body)
-            ]
+            first = prev_index + 1
+            entries = [(data, index, entry_term) for index, (data, entry_term) in enumerate(body, first)]
             self._trim_entries(append, entries, min(commit, prev_index + len(entries)))
             self._verified = (term, max(prev_index + len(entries), self._verified_in(term)))
         else:

@@ -252,12 +252,9 @@ class Connections:
         """Return False for a dialed connection if the same process of the peer is connected already."""
         assert connection.peer is not None
         live = self.live.get(connection.peer.member_id)
-        return (
-            connection.role != DIALER
-            or live is None
-            or live.peer is None
-            or live.peer.nonce != connection.peer.nonce
-        )
+        if connection.role != DIALER or live is None or live.peer is None:
+            return True
+        return live.peer.nonce != connection.peer.nonce
 
     def use_number(self, connection: Connection) -> int | None:
         """Return the next connection number if this node has the greater name, else None."""

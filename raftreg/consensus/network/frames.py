@@ -142,10 +142,8 @@ class FrameDecoder:
                     raise ProtocolError(f"a frame of {length} bytes where at most {self.limit} are allowed")
                 if size - offset - 4 < length:
                     if length >= LARGE_BYTES:
-                        self._large_buffer, self._filled = (
-                            mmap.mmap(-1, length, mmap.MAP_PRIVATE),
-                            size - offset - 4,
-                        )
+                        self._large_buffer = mmap.mmap(-1, length, mmap.MAP_PRIVATE)
+                        self._filled = size - offset - 4
                         self._large_buffer[: self._filled] = view[offset + 4 :]
                         offset = size
                     break

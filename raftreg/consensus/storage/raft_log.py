@@ -110,9 +110,8 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
             if kind == _ADD:
                 entries.append((fields[3], fields[1], fields[2]))
                 unpruned += len(record)
-                if (len(entries) >= _REPLAY_KEEP or unpruned > _REPLAY_KEEP_BYTES) and entries[0][
-                    1
-                ] < covered:
+                is_full = len(entries) >= _REPLAY_KEEP or unpruned > _REPLAY_KEEP_BYTES
+                if is_full and entries[0][1] < covered:
                     unpruned = 0
                     del entries[: min(covered - entries[0][1], len(entries) - 1)]
             elif kind == _META:

@@ -125,11 +125,8 @@ class Quota:
             if kind is RestoreBegin and self._low_disks:
                 raise self._rejection(0)
             return command
-        if (
-            kind is not KVSet
-            and not self._is_own_registration(command)
-            and not self._state.remembers(request_id)
-        ):
+        is_exempt = kind is KVSet or self._is_own_registration(command)
+        if not is_exempt and not self._state.remembers(request_id):
             check_limits(self._state, unwrapped(command))
         self._unmeasured_bytes += size
         if self._unmeasured_bytes - self._refreshed_at_bytes > _REFRESH_EVERY_BYTES:
@@ -139,11 +136,8 @@ class Quota:
         if surely_fits and not self._low_disks:
             return command
         growth = growth_of(self._state, command)
-        if not (
-            self._has_room(command, growth, size)
-            or self._state.remembers(request_id)
-            or self._make_room(command, growth)
-        ):
+        is_admitted = self._has_room(command, growth, size) or self._state.remembers(request_id)
+        if not is_admitted and not self._make_room(command, growth):
             if isinstance(command, CheckUpdate):
                 output = _truncate_output(command.output)
                 return command if output == command.output else replace(command, output=output)

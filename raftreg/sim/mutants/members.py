@@ -290,11 +290,8 @@ def _wiped_member_rejoins(patches: Patches) -> None:
 @mutant("no-hearsay", "way-by-a-stranger")
 def _peer_configurations_not_relayed(patches: Patches) -> None:
     """A node passes on only configurations from its own log, not those learned from peers."""
-    patches.put(
-        ClusterPeers,
-        "committed",
-        property(lambda cluster_peers: cluster_peers.runner.raft.member.committed_members),
-    )
+    committed = property(lambda cluster_peers: cluster_peers.runner.raft.member.committed_members)
+    patches.put(ClusterPeers, "committed", committed)
 
 
 @mutant("set-in-use-kept-quiet", "known-to-one")

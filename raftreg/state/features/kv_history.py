@@ -123,11 +123,9 @@ class KeyHistory(TableRow, frozen=True):
             size -= versions[first].size()
             value_bytes -= len(versions[first].value or b"")
             first += 1
-        return (
-            KeyHistory(self.key, versions[first].index, versions[first:], size, value_bytes)
-            if first
-            else self
-        )
+        if not first:
+            return self
+        return KeyHistory(self.key, versions[first].index, versions[first:], size, value_bytes)
 
 
 def is_lock(entry: KVEntry) -> bool:

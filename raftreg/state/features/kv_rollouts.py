@@ -211,15 +211,12 @@ class RolloutTable:
                 413, f"Too many running rollouts (limit: {RUNNING_MAX}). Promote or abort some first."
             )
         if tables.level < ROLLOUT_EVIDENCE:
-            rollout, targets = (
-                _widened_by_id(_check_ids(rollout, tables.catalog), rollout.percent, tables.catalog),
-                [],
-            )
+            rollout = _widened_by_id(_check_ids(rollout, tables.catalog), rollout.percent, tables.catalog)
+            targets = []
         else:
             candidates = _candidates(tables.catalog, rollout.service)
-            chosen = _named_instances(rollout, candidates) or _more_instances(
-                candidates, set(), rollout.percent
-            )
+            by_name = _named_instances(rollout, candidates)
+            chosen = by_name or _more_instances(candidates, set(), rollout.percent)
             targets = _new_targets(changes, replace(rollout, instances=()), chosen, tables.catalog)
             rollout = replace(rollout, instances=tuple(sorted({target.name for target in targets})))
         if not rollout.instances:

@@ -55,13 +55,9 @@ def area(points: Sequence[tuple[float, float]], floor: float, class_: str) -> st
 def drawing(width: float, height: float, parts: Iterable[str], label: str) -> str:
     """Return the root <svg> element. `label` is for screen readers."""
     content = "\n".join(part for part in parts if part)
+    view_box = f"0 0 {width:g} {height:g}"
     return tag(
-        "svg",
-        content,
-        xmlns="http://www.w3.org/2000/svg",
-        viewBox=f"0 0 {width:g} {height:g}",
-        role="img",
-        aria_label=label,
+        "svg", content, xmlns="http://www.w3.org/2000/svg", viewBox=view_box, role="img", aria_label=label
     )
 
 

@@ -96,11 +96,8 @@ class Timeline:
         ]
         maximum = max((sum(rate) for rate in rates), default=1.0) or 1.0
         y = Scale(0.0, maximum * 1.05, top + CALLS_HEIGHT, top)
-        self._title(
-            top,
-            "Operations per second",
-            [("answered", "completed"), ("refused", "rejected"), ("unknown", "outcome unknown")],
-        )
+        outcomes = [("answered", "completed"), ("refused", "rejected"), ("unknown", "outcome unknown")]
+        self._title(top, "Operations per second", outcomes)
         self._grid(y, [(tick, f"{tick:,.0f}") for tick in y.ticks(4)])
         for layer, class_ in ((3, "unknown"), (2, "refused"), (1, "answered")):
             points = [

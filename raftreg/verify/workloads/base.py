@@ -80,11 +80,8 @@ def _proof(faulty: Sequence[Operation], key_history: Sequence[Operation]) -> lis
     """Return a minimized counterexample, plus any rejected writes whose values were read in it."""
     proof = shrink(faulty, key_history)
     observed = {each.result[0] for each in proof if each.kind == "read" and isinstance(each.result, tuple)}
-    refused = [
-        each
-        for each in key_history
-        if each.ok is False and each.kind != "read" and value_of(each) in observed
-    ]
+    failed_writes = [each for each in key_history if each.ok is False and each.kind != "read"]
+    refused = [each for each in failed_writes if value_of(each) in observed]
     # The operation that completes last is the one that cannot be linearized.
     return [*refused, *sorted(proof, key=lambda each: each.ended_s if each.known else 0.0)]
 

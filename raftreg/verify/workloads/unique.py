@@ -25,9 +25,8 @@ class UniqueKeys(Workload):
         super().__init__(world)
         self._added = itertools.count()
         self._group = 0
-        self._own_keys: defaultdict[int, list[tuple[str, str]]] = defaultdict(
-            list
-        )  # by client: group and key
+        # Group and key, by client.
+        self._own_keys: defaultdict[int, list[tuple[str, str]]] = defaultdict(list)
         self.operations: list[Operation] = []
         self.refused: list[Operation] = []  # creations that found their unique key already present
 
@@ -83,10 +82,8 @@ class UniqueKeys(Workload):
 
     def verdicts(self) -> list[Verdict]:
         """Check that no key is lost, resurrected or created twice."""
-        return [
-            set_verdict("set: lost and resurrected keys", self.operations, "keys"),
-            self._write_once_verdict(),
-        ]
+        keys_verdict = set_verdict("set: lost and resurrected keys", self.operations, "keys")
+        return [keys_verdict, self._write_once_verdict()]
 
     def _write_once_verdict(self) -> Verdict:
         check = "set: written once"

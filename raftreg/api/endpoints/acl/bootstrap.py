@@ -46,9 +46,8 @@ async def put_bootstrap(context: ApiContext, request: Request) -> Response:
     bootstrap_index = context.registry.state.acl.bootstrapped
     # Reject it here, so that clients without a token cannot fill the Raft log.
     if bootstrap_index and reset != bootstrap_index:
-        raise Refused(
-            403, f"Permission denied: ACL bootstrap no longer allowed (reset index: {bootstrap_index})"
-        )
+        message = f"Permission denied: ACL bootstrap no longer allowed (reset index: {bootstrap_index})"
+        raise Refused(403, message)
     command = AclBootstrap(token, reset, "allow" if requested_mode == "allow" else "off")
     written = await context.registry.whole.write(command)
     await asyncio.to_thread(_delete_reset_file, access)

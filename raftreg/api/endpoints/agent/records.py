@@ -63,11 +63,8 @@ def foreign_instance(context: ApiContext, node: str, body: Body) -> Service | No
         host = catalog.host(node)
         found = [host.services[service_id]] if host is not None and service_id in host.services else []
     for one in reversed(found):
-        if protocol_of(one) and (one.name, one.address, one.port) == (
-            name,
-            body.get("Address"),
-            main_port(body),
-        ):
+        identity = (one.name, one.address, one.port)
+        if protocol_of(one) and identity == (name, body.get("Address"), main_port(body)):
             if not context.registry.may("service", "write", name):
                 return None
             checks = catalog.hosts[fold(one.node)].checks_of(one.id)

@@ -121,11 +121,9 @@ async def get_diff(context: ApiContext, request: Request) -> Response:
     check_has_rule(registry.state, key, recurse=recurse)
     if not recurse and not any(timeline.history for timeline in timelines):
         raise Refused(404, f'The key "{key}" has no history')
-    new = (
-        await parse_recorded_point(context, timelines, query.get("to"), "to")
-        if "to" in query
-        else result.index
-    )
+    new = result.index
+    if "to" in query:
+        new = await parse_recorded_point(context, timelines, query.get("to"), "to")
     if "from" in query:
         old = await parse_recorded_point(context, timelines, query.get("from"), "from")
     else:

@@ -74,9 +74,8 @@ class _Plan:
         is_allowed = self.scope.recurse and self.body.get("SkipMissing", False)
         self._missing = self.skipped if is_allowed else Omissions(self._registry, self.scope.key)
         self._first_missing: KeyTimeline | None = None
-        self._changed_keys: list[
-            str
-        ] = []  # keys that were written after the change to undo, or after the preview
+        # Keys that were written after the change to undo, or after the preview.
+        self._changed_keys: list[str] = []
         self._error: Refused | None = None
 
     async def make(self) -> None:
@@ -187,10 +186,8 @@ class _Plan:
 
     async def _undo(self, index: int) -> None:
         state, prefix = self._registry.state, self.scope.key
-        before, undo_gaps = (
-            HistoryGaps(state, prefix, index - 1, index - 1),
-            HistoryGaps(state, prefix, index - 1, index),
-        )
+        before = HistoryGaps(state, prefix, index - 1, index - 1)
+        undo_gaps = HistoryGaps(state, prefix, index - 1, index)
         unchanged_since = min(self.body.get("UnchangedSince", NOW), NOW if self.force else index)
         found, together = 0, 1
         short_timelines: list[KeyTimeline] = []

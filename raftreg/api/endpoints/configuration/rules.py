@@ -86,10 +86,8 @@ async def post_validate(context: ApiContext, request: Request) -> Response:
     candidates: list[Candidate] = []
     for place, change in enumerate(changes):
         key, value = change["Key"], change.get("Base64")
-        rule, error = (
-            state.kv_rules.index.find(as_name(key)),
-            "" if value is None else _size_error(key, value),
-        )
+        rule = state.kv_rules.index.find(as_name(key))
+        error = "" if value is None else _size_error(key, value)
         if not error and value is not None and rule is not None and rule.format:
             candidates.append((place, key, value, rule))
         rows.append(
