@@ -30,7 +30,7 @@ async def test_leadership_is_transferred_to_the_named_voter(trio: Trio) -> None:
     leader, follower = await trio.leader(), await trio.follower()
     assert leader.status().id == await leader.transfer_leadership(leader.status().id)
     await leader.propose(b"x")
-    await until(lambda: all(peer.caught_up for peer in leader.status().peers))
+    await until(lambda: all(peer.match_index == leader.status().last_index for peer in leader.status().peers))
     assert follower.status().id == await leader.transfer_leadership(follower.status().id)
     await until(lambda: follower.status().role == "leader")
     with pytest.raises(NotLeader):
