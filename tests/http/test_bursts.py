@@ -12,7 +12,7 @@ import uvloop
 
 from bench.harness import http2_frames as h2
 from raftreg.api.endpoints.configuration import history
-from raftreg.dns.responder import Answerer
+from raftreg.dns.responder import Responder
 from raftreg.http import large_json, listener
 from raftreg.http.message import text_response
 from raftreg.nacos.connections import NacosSubscriptions
@@ -54,7 +54,8 @@ async def connect(stack, port, clients, data=b""):
     """Return the readers and writers of new connections, which have sent `data`."""
     streams = [await asyncio.open_connection("127.0.0.1", port) for _ in range(clients)]
     for _, writer in streams:
-        stack.callback(writer.transport.abort)
+        # The stack must refer to the writer, because Python 3.13 closes the connection of a collected one.
+        stack.callback(lambda one: one.transport.abort(), writer)
         writer.write(data)
     return streams
 
@@ -75,7 +76,7 @@ async def test_large_grpc_messages_that_end_together_are_decoded_one_by_one(monk
 async def test_dns_queries_on_many_connections_are_answered_in_batches(monkeypatch):
     query, clients = make_query("web.service.consul"), 5 * REQUESTS
     async with nacos_node(dns="127.0.0.1:0") as node:
-        with ExitStack() as stack, counted(monkeypatch, Answerer, "reply") as calls:
+        with ExitStack() as stack, counted(monkeypatch, Responder, "reply") as calls:
             await connect(stack, node.server.dns_port, clients, (len(query).to_bytes(2) + query) * 3)
             await until(lambda: calls.total() == 3 * clients)
     assert max(calls.values()) <= 2 * REQUESTS
