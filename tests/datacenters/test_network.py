@@ -103,7 +103,7 @@ async def test_failover_and_merged_lookups_report_and_limit_the_age_of_a_copy(tm
         assert (await dc1.request("POST", "/v1/query", query)).json
         wire.drop()
         await until(lambda: dc1.datacenters.links["dc2"].age_s > 0.4)
-        assert (await dc1.get("/v1/query/web/execute")).json["LastContact"] >= 400_000_000
+        assert int((await dc1.get("/v1/query/web/execute")).headers["X-Consul-LastContact"]) >= 400
         for path in ("/v1/query/web/execute?", "/v1/health/service/web?dc=*&"):
             reply = await dc1.get(f"{path}max_stale=1m")
             assert ("10.2.0.1" in reply.text, int(reply.headers["X-Consul-LastContact"]) >= 400) == (

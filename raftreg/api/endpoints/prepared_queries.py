@@ -262,6 +262,8 @@ async def execute(context: ApiContext, request: Request) -> Response:
     if query.token:
         context = replace(context, registry=context.registry.on_behalf(query.token))
     result, headers = await read_cached(context, options, health)
+    # As in Consul's recorded responses, the body has only the contact with the leader. The header adds a copy's age.
+    freshness = _freshness(options, result)
     selected = await _select(service, result.value)
     failovers, near = 0, request.query.get("near") or service.near
     for link in () if selected else failover_links(context.datacenters, service):
@@ -288,7 +290,7 @@ async def execute(context: ApiContext, request: Request) -> Response:
         "DNS": {"TTL": query.dns_ttl},
         "Datacenter": context.datacenter,
         "Failovers": failovers,
-        **_freshness(options, result),
+        **freshness,
     }
     # Not cached: the order is random or depends on the request's parameters.
     rows = (_instance_json(context, instance) for instance in found[: limit or None])
