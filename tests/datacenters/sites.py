@@ -3,7 +3,7 @@
 import asyncio
 import io
 import json
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, closing, suppress
 from dataclasses import dataclass
 
 import aiohttp
@@ -96,7 +96,9 @@ class Wire:
             with suppress(OSError, asyncio.CancelledError):
                 far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self.port)
                 directions = self._pass(reader, far_writer, writer), self._pass(far_reader, writer, writer)
-                await asyncio.gather(*directions, return_exceptions=True)
+                # A task that is cancelled before its first step never closes its writer.
+                with closing(far_writer):
+                    await asyncio.gather(*directions, return_exceptions=True)
         finally:
             self._writers.discard(writer)
             writer.close()
