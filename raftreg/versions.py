@@ -20,7 +20,7 @@ PROTOCOL_MIN = 1
 PROTOCOL_MAX = 1
 
 LEVEL_MIN = 1  # the lowest cluster feature level that this release supports
-LEVEL_MAX = 9
+LEVEL_MAX = 10
 
 STANDBYS = 2  # permanent learners in the Raft configuration
 # An instance is identified by ID and address, and its record moves between nodes with the sessions that depend on its
@@ -48,6 +48,7 @@ COMPACTION = 8  # `raftreg operator compact`
 # Rollouts choose instances by ID and address, record their fetches, and survive writes that change nothing.
 ROLLOUT_EVIDENCE = 9
 RULE_FORMATS = 9  # the formats `properties` and `auto` in rules for keys
+MESH = 10  # the certificate authority and intentions
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9

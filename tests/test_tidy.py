@@ -29,7 +29,7 @@ LAYERS: tuple[frozenset[str], ...] = (
     frozenset({"eureka", "nacos"}),
     frozenset({"api", "dns"}),
     frozenset({"agent", "xds"}),
-    frozenset({"http"}),
+    frozenset({"http", "mesh"}),
     frozenset({"access"}),
     frozenset({"datacenters"}),
     frozenset({"checks"}),
@@ -100,6 +100,8 @@ def _where(path: Path, node: ast.AST) -> str:
 
 def _part(path: Path) -> str:
     """The first name below raftreg: registry for raftreg/registry.py, api for raftreg/api/kv.py."""
+    if path.is_relative_to(PACKAGE / "mesh/api"):
+        return "api"
     first = path.relative_to(PACKAGE).parts[0]
     return first.removesuffix(".py")
 

@@ -40,6 +40,7 @@ from raftreg.api.endpoints.overview import activity, doctor, prometheus_targets,
 from raftreg.api.endpoints.overview import events as event_stream
 from raftreg.api.endpoints.overview import explain as reasons
 from raftreg.http.body_limits import BODY_MAX, SMALL_BODY_MAX
+from raftreg.mesh.api.routes import PATHS as MESH_PATHS
 from raftreg.model.limits import VALUE_MAX
 from raftreg.structs import FrozenStruct
 
@@ -283,8 +284,7 @@ ROUTES: tuple[Route, ...] = (
     Route(
         "/v1/snapshot", "acl:write", {"GET": snapshot.get, "PUT": snapshot.put}, body_max=snapshot.BODY_MAX
     ),
-    Route("/v1/connect/{path...}", OPEN, unsupported.MESH),
-    Route("/v1/agent/connect/{path...}", OPEN, unsupported.MESH),
+    *(Route(path, **arguments) for path, arguments in MESH_PATHS.items()),
     Route("/v1/discovery-chain/{name...}", OPEN, unsupported.MESH),
     *(
         Route(
