@@ -14,6 +14,7 @@ from raftreg.cli.environment import client_for
 from raftreg.cli.instances import passes
 from raftreg.cli.options import CommandGroup, http_address
 from raftreg.cli.transport import CommandFailed
+from raftreg.formats.addresses import canonical_host
 
 _ENDPOINTS_MAX: Final = 1000  # in one EndpointSlice
 _NAME_MAX: Final = 63
@@ -46,8 +47,11 @@ def kubernetes(
     """Print a Service and EndpointSlices for each SERVICE, so that pods can reach instances outside Kubernetes.
 
     \b
-      raftreg export kubernetes user order | kubectl apply -f -
+      raftreg export kubernetes user order | kubectl create -f -
       raftreg export kubernetes user --port 80
+
+    Applying the manifests instead would replace an existing Service of the same name. To add instances to a Service
+    and keep them current, use `raftreg kubernetes sync`.
     """
     client = client_for(http_addr)
     manifests: list[Manifest] = []
@@ -82,7 +86,8 @@ def make_manifests(name: str, instances: list[dict[str, Any]], port: int | None 
     """
     slices: dict[tuple[str, int], list[Manifest]] = defaultdict(list)
     for instance in instances:
-        found, address = instance["Service"], instance["Service"]["Address"] or instance["Node"]["Address"]
+        found = instance["Service"]
+        address = canonical_host(found["Address"] or instance["Node"]["Address"])
         why = _endpoint_problem(address, found["Port"])
         if why:
             output.warn(f"skipped {found['ID']}: {why}")

@@ -7,6 +7,21 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 from urllib.parse import quote, urlencode
 
+
+def canonical_host(host: str) -> str:
+    """Return the canonical form of an IPv6 address, which is IPv4 for a mapped one. Other text is unchanged.
+
+    gRPC rejects a cluster with two spellings of one address, and Kubernetes rejects any other spelling.
+    """
+    if ":" not in host:
+        return host
+    try:
+        address = ipaddress.IPv6Address(host)
+    except ValueError:
+        return host
+    return str(address.ipv4_mapped or address)
+
+
 # --- HTTP request targets
 
 # Repeated slashes and dot segments. They are valid in a key, but a server would normalize them away.

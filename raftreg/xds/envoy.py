@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Final, Literal, NamedTuple
 from urllib.parse import quote
 
-from raftreg.formats.addresses import Address
+from raftreg.formats.addresses import Address, canonical_host
 from raftreg.formats.lazy_regex import lazy_pattern
 from raftreg.model.instances import Instance, is_passing, weight
 from raftreg.xds.grpc_matches import for_grpc, reads_of
@@ -123,7 +123,7 @@ def places_of(instances: Iterable[Instance]) -> dict[Address, int]:
     for node, service, checks in instances:
         host = service.address or node.address
         if service.port and address_error(host, service.port) is None and is_passing(checks):
-            places.setdefault(Address(_canonical(host), service.port), weight(service, checks))
+            places.setdefault(Address(canonical_host(host), service.port), weight(service, checks))
     return places
 
 
@@ -134,14 +134,6 @@ def address_error(host: str, port: int) -> str | None:
     if not is_ip(host) and not _HOST_NAME.fullmatch(host):
         return f"address {host[:60]!r} is neither an IP address nor a host name"
     return None
-
-
-def _canonical(host: str) -> str:
-    """Canonicalize an IPv6 address, because gRPC rejects a cluster with duplicate addresses."""
-    if ":" not in host:
-        return host
-    address = ipaddress.IPv6Address(host)
-    return str(address.ipv4_mapped or address)
 
 
 def is_ip(host: str) -> bool:

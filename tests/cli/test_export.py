@@ -49,6 +49,16 @@ def test_each_port_and_family_has_a_slice():
     assert 4 == len({one["metadata"]["name"] for one in slices})
 
 
+def test_addresses_are_canonical():
+    """Kubernetes rejects a whole slice for one address in another spelling, such as Java's."""
+    _, ipv4, ipv6 = make_manifests("web", [_instance("2001:DB8:0:0:0:0:0:1"), _instance("::ffff:10.0.0.2")])
+    assert [["10.0.0.2"], ["2001:db8::1"]] == [one["endpoints"][0]["addresses"] for one in (ipv4, ipv6)]
+
+
+def test_the_help_recommends_a_command_that_replaces_no_service(cli):
+    assert "| kubectl create -f -" in cli.output("export", "kubernetes", "--help")
+
+
 def test_a_service_without_instances_loses_its_endpoints(cli):
     """`kubectl apply` then takes the address of the last instance away, whatever its kind was."""
     result = cli.run("export", "kubernetes", "gone", "--port", "80")
