@@ -46,7 +46,7 @@ function describe(t, event) {
   const instance = (id) => html`<a href=${viewUrl("service", { name: event.Service })}>${name(id)}</a>`;
   switch (event.Kind) {
     case "election":
-      return [html`<a href="/ui/cluster">${name(event.Leader)}</a>`, t.events.elected(event.Term, event.GapMs)];
+      return [html`<a href=${viewUrl("cluster")}>${name(event.Leader)}</a>`, t.events.elected(event.Term, event.GapMs)];
     case "service":
       return [instance(event.ID), isDeleted ? t.events.deregistered : t.events.registered];
     case "node":
@@ -63,7 +63,7 @@ function describe(t, event) {
       if (event.Key === undefined) return [name(event.Under), t.deletedKeys(event.Count)];
       return [link("key", event.Key), isDeleted ? t.events.deleted : event.Session ? t.events.locked : t.events.written(event.Size)];
     case "session":
-      return [html`<a href="/ui/locks">${name(event.Name || event.ID)}</a>`, isDeleted ? t.events.sessionEnded : t.events.sessionCreated];
+      return [html`<a href=${viewUrl("locks")}>${name(event.Name || event.ID)}</a>`, isDeleted ? t.events.sessionEnded : t.events.sessionCreated];
     case "rollout":
       return [link("service", event.Service), `${t.events.rollout[event.Status] ?? event.Status}${event.Reason ? `: ${event.Reason}` : ""}`];
     default:

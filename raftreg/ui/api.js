@@ -1,6 +1,9 @@
 // The HTTP API client of the web UI. Names are URL-encoded here and nowhere else.
 
+import { parseJson, toJson } from "./json.js";
+
 const TOKEN = "raftreg token";
+const NO_PATH = "No path to datacenter";
 const TIMEOUT_MS = 15_000;
 // The Date header has a resolution of one second.
 const SKEW_MS = 2000;
@@ -12,23 +15,60 @@ const FAULT_TTL_MIN_S = 10;
 export const MAINTENANCE = "_service_maintenance:";
 export const FAULTS = "raftreg/faults/";
 
-/** The ACL token of this tab. It is sent as a header, and discarded when the tab closes. */
-export const token = {
-  get: () => sessionStorage.getItem(TOKEN) ?? "",
-  set: (text) => (text ? sessionStorage.setItem(TOKEN, text) : sessionStorage.removeItem(TOKEN)),
+/** The datacenter of this page. Every request goes there, and switching to another one loads a new page. */
+export const datacenter = {
+  /** From the URL, or else the local one as soon as the node has named it. */
+  name: new URLSearchParams(location.search).get("dc") ?? "",
+  /** The local datacenter, then the linked ones. Empty until loaded. */
+  all: [],
+  /** For a remote datacenter: the result of `copyState`. */
+  copy: null,
+  isRemote: () => Boolean(datacenter.name) && datacenter.name !== datacenter.all[0],
+  isUnknown: () => datacenter.all.length > 0 && !datacenter.all.includes(datacenter.name),
+  isLinkDown: () => datacenter.copy?.isUp === false,
 };
-export const authHeaders = () => (token.get() ? { "X-Consul-Token": token.get() } : {});
+
+/** Address a request to the datacenter of this page. */
+export const inDatacenter = (url) => (datacenter.isRemote() ? `${url}${url.includes("?") ? "&" : "?"}dc=${encode(datacenter.name)}` : url);
+
+const tokenKey = () => (datacenter.isRemote() ? `${TOKEN} ${datacenter.name}` : TOKEN);
+const localToken = () => sessionStorage.getItem(TOKEN) ?? "";
+
+/** The ACL token of this tab, which is discarded when the tab closes. A remote datacenter can have its own. */
+export const token = {
+  get: () => sessionStorage.getItem(tokenKey()) ?? localToken(),
+  /** An empty text signs out of all datacenters. */
+  set(text) {
+    if (text) sessionStorage.setItem(tokenKey(), text);
+    else for (const key of Object.keys(sessionStorage)) if (key.startsWith(TOKEN)) sessionStorage.removeItem(key);
+  },
+};
+export const authHeaders = (secret = token.get()) => (secret ? { "X-Consul-Token": secret } : {});
 
 /** An error response, or no response at all (`status` 0). */
 export class ApiError extends Error {
-  constructor(status, text) {
+  constructor(status, text, headers) {
     super(text);
     this.status = status;
+    this.hint = headers?.get("X-Raftreg-Hint");
+    this.missingPermission = headers?.get("X-Raftreg-Missing");
   }
 
   get isDenied() {
     return this.status === 401 || this.status === 403;
   }
+
+  get isNoPath() {
+    return this.message.startsWith(NO_PATH);
+  }
+}
+
+/** The warnings and hints of successful requests, until the user dismisses them or moves on. */
+export const warnings = new Set();
+
+function collectWarnings(headers) {
+  const texts = (headers.get("Warning") ?? "").split(/(?:^|, )\d{3} \S+ (?=")/).map((text) => text.replace(/^"(.*)"$/, "$1"));
+  for (const text of [...texts, headers.get("X-Raftreg-Hint")]) if (text) warnings.add(text);
 }
 
 /** Counts the responses from which ACLs removed results. */
@@ -39,13 +79,15 @@ let hostSkew = 0;
 /** The cluster's time, which may differ from the browser's. */
 export const now = () => Date.now() + skew - hostSkew;
 
-/** Send a request and return {value, index}. The value is undefined if a GET returns 404. Throws ApiError. */
-async function request(url, { method = "GET", body, reason } = {}) {
+/** Send a request and return {value, index, headers}. The value is undefined if a GET returns 404. Throws ApiError. */
+async function request(url, { method = "GET", body, reason, secret, isLocal = false } = {}) {
+  // A node without links would apply some writes to its own datacenter.
+  if (!isLocal && datacenter.isUnknown()) throw new ApiError(500, NO_PATH);
   let response;
   let text;
   try {
-    const headers = { ...authHeaders(), ...(reason && { "X-Raftreg-Why": encode(reason.toWellFormed?.() ?? reason) }) };
-    response = await fetch(url, { method, body, headers, signal: AbortSignal.timeout?.(TIMEOUT_MS), cache: "no-store" });
+    const headers = { ...authHeaders(secret), ...(reason && { "X-Raftreg-Why": encode(reason.toWellFormed?.() ?? reason) }) };
+    response = await fetch(isLocal ? url : inDatacenter(url), { method, body, headers, signal: AbortSignal.timeout?.(TIMEOUT_MS), cache: "no-store" });
     text = await response.text();
   } catch (error) {
     throw new ApiError(0, error.message);
@@ -55,9 +97,21 @@ async function request(url, { method = "GET", body, reason } = {}) {
   skew = Math.abs(ahead) > SKEW_MS ? ahead : 0;
   const index = Number(response.headers.get("X-Consul-Index"));
   if (response.status === 404 && method === "GET") return { value: undefined, index, text };
-  if (!response.ok) throw new ApiError(response.status, text.trim() || response.statusText);
-  return { value: text && JSON.parse(text), index };
+  if (!response.ok) throw new ApiError(response.status, text.trim() || response.statusText, response.headers);
+  collectWarnings(response.headers);
+  return { value: text && parseJson(text), index, headers: response.headers };
 }
+
+/** Read remote catalog data from its cluster, or from this node's copy while the link is down. Each is the other's fallback. */
+function liveOrCopy(live, copy) {
+  const [first, second] = datacenter.isLinkDown() ? [copy, live] : [live, copy];
+  return first().catch((error) => (error.isNoPath ? second() : Promise.reject(error)));
+}
+
+// The local cluster authorizes lookups in a copy.
+const fromCopy = (url) => request(url, { secret: localToken() });
+/** Read a URL without parameters below /v1/catalog/ or /v1/health/. */
+const lookup = (url) => (datacenter.isRemote() ? liveOrCopy(() => request(`${url}?consistent`), () => fromCopy(url)) : request(url));
 
 /** Resolve to the value of a request, or to `fallback` if it is denied or needs a higher feature level. */
 export const optional = (pending, fallback = null) =>
@@ -83,8 +137,8 @@ function path(prefix, name, parameters = {}) {
   return `/v1/${prefix}/${encode(name)}${query(parameters)}`;
 }
 
-const put = (url, value) => request(url, { method: "PUT", body: JSON.stringify(value) });
-const post = (url, value) => request(url, { method: "POST", body: JSON.stringify(value) });
+const put = (url, value) => request(url, { method: "PUT", body: toJson(value) });
+const post = (url, value) => request(url, { method: "POST", body: toJson(value) });
 const del = (url) => request(url, { method: "DELETE" });
 
 export const bytesOf = (base64) => Uint8Array.from(atob(base64 ?? ""), (character) => character.charCodeAt(0));
@@ -93,6 +147,20 @@ export const bytesOf = (base64) => Uint8Array.from(atob(base64 ?? ""), (characte
 
 export const status = () => request("/v1/raftreg/status");
 export const datacenters = () => request("/v1/raftreg/datacenters?stale");
+export const datacenterNames = () => request("/v1/catalog/datacenters", { isLocal: true, secret: "" });
+
+/** Return {isUp, ageMs} for the link to the remote datacenter. The age is null if there is no copy. */
+export async function copyState() {
+  try {
+    // Unlike /v1/raftreg/datacenters, a lookup needs no permission.
+    const { headers } = await fromCopy("/v1/health/checks/consul");
+    return { isUp: headers.get("X-Consul-KnownLeader") === "true", ageMs: Number(headers.get("X-Consul-LastContact")) };
+  } catch (error) {
+    if (error.isNoPath) return { isUp: false, ageMs: null };
+    throw error;
+  }
+}
+
 export const doctor = () => request("/v1/raftreg/doctor?findings");
 export const activity = (filters) => request(`/v1/raftreg/activity${query(filters)}`);
 
@@ -106,22 +174,25 @@ export async function cluster(samples) {
 
 // Catalog.
 
+// These routes ignore `?dc=`.
+const writeCatalog = (action, body) => put(`/v1/catalog/${action}`, { ...body, Datacenter: datacenter.name });
+
 export const services = (names = []) => request(`/v1/raftreg/services${query({ name: names })}`);
-export const instances = (name) => request(path("health/service", name));
-export const checks = (name) => request(path("health/checks", name));
+export const instances = (name) => lookup(path("health/service", name));
+export const checks = (name) => lookup(path("health/checks", name));
 export const explain = (name) => request(path("raftreg/explain", name));
-export const nodes = () => request("/v1/catalog/nodes");
-export const checksWithStatus = (state) => request(`/v1/health/state/${state}`);
-export const nodeServices = (name) => request(path("catalog/node-services", name));
-export const nodeChecks = (name) => request(path("health/node", name));
-export const deregister = (node, id) => put("/v1/catalog/deregister", { Node: node, ServiceID: id });
+export const nodes = () => lookup("/v1/catalog/nodes");
+export const checksWithStatus = (state) => lookup(`/v1/health/state/${state}`);
+export const nodeServices = (name) => lookup(path("catalog/node-services", name));
+export const nodeChecks = (name) => lookup(path("health/node", name));
+export const deregister = (node, id) => writeCatalog("deregister", { Node: node, ServiceID: id });
 
 /** Enable or disable maintenance mode for an instance on any node, with the same check as the agent API. */
 export function setMaintenance(node, id, isEnabled, reason) {
   const check = { Node: node, CheckID: MAINTENANCE + id, ServiceID: id };
-  if (!isEnabled) return put("/v1/catalog/deregister", { Node: node, CheckID: check.CheckID });
+  if (!isEnabled) return writeCatalog("deregister", { Node: node, CheckID: check.CheckID });
   const fields = { Name: "Service Maintenance Mode", Notes: reason, Status: "critical", Type: "maintenance" };
-  return put("/v1/catalog/register", { Node: node, SkipNodeUpdate: true, Check: { ...check, ...fields } });
+  return writeCatalog("register", { Node: node, SkipNodeUpdate: true, Check: { ...check, ...fields } });
 }
 
 // Traffic routing.
@@ -190,7 +261,7 @@ export async function transact(operations) {
     return null;
   } catch (error) {
     if (error.status !== 409) throw error;
-    return JSON.parse(error.message).Errors;
+    return parseJson(error.message).Errors;
   }
 }
 

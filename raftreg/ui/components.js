@@ -24,9 +24,9 @@ export function worstStatus(checks) {
   return checks.every((check) => check.Status === "passing") ? "passing" : "warning";
 }
 
-/** Return the URL of a view. */
+/** Return the URL of a view, by default in the datacenter of this page. The overview is "". */
 export function viewUrl(view, parameters = {}) {
-  const pairs = Object.entries(parameters).filter(([, value]) => value !== "" && value !== undefined);
+  const pairs = Object.entries({ ...parameters, dc: parameters.dc ?? api.datacenter.name }).filter(([, value]) => value !== "" && value !== undefined);
   const query = pairs.map(([name, value]) => `${name}=${encodeURIComponent(value).replaceAll("%2F", "/")}`).join("&");
   return `/ui/${view}${query && `?${query}`}`;
 }
@@ -69,6 +69,9 @@ export const button = (id, text, onclick, { kind = null, disabled = false } = {}
   html`<button type="button" name=${id} class=${kind} disabled=${disabled} .onclick=${onclick}>${text}</button>`;
 
 export const errorNotice = (content) => Boolean(content) && html`<p class="notice critical" role="alert">${content}</p>`;
+/** The text of an ApiError, with the server's hint and the permission that the token lacks. */
+export const errorText = (t, { message, hint, missingPermission }) =>
+  [message, hint, missingPermission && t.missingPermission(missingPermission)].filter(Boolean).join(" · ");
 export const infoNotice = (content) => Boolean(content) && html`<p class="notice" role="status">${content}</p>`;
 
 export const searchField = (label, text, oninput) =>

@@ -1,12 +1,12 @@
 // Modal dialogs, and the sign-in form. A dialog is a function that takes `close` and returns a template.
 
 import * as api from "./api.js";
-import { button, errorNotice } from "./components.js";
+import { button, errorNotice, errorText } from "./components.js";
 import { LANGUAGES, setLanguage } from "./locales/index.js";
 import { html } from "./render.js";
 
 export const modal = (title, body, close, { isWide = false } = {}) => html`
-  <dialog class=${isWide ? "wide" : null} .onclose=${close} aria-labelledby="dialog-title"><h2 id="dialog-title">${title}</h2>${body}</dialog>`;
+  <dialog class=${isWide ? "wide" : null} .onclose=${close} aria-labelledby="dialog-title"><h2 id="dialog-title">${title} <bdi class="chip">${api.datacenter.name}</bdi></h2>${body}</dialog>`;
 
 /** Open a form. If `submit()` throws ApiError, the form stays open with the input and shows the error. */
 export function openForm({ t, open, refresh }, { title, body, submit, label = t.save, kind = "primary", isWide, isAllowed = () => true }) {
@@ -16,12 +16,13 @@ export function openForm({ t, open, refresh }, { title, body, submit, label = t.
     event.preventDefault();
     if (isPending) return;
     isPending = true;
+    api.warnings.clear();
     try {
       await submit();
       close();
     } catch (failure) {
       if (!(failure instanceof api.ApiError)) throw failure;
-      error = failure.message;
+      error = errorText(t, failure);
     } finally {
       isPending = false;
       refresh();

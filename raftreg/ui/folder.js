@@ -1,6 +1,7 @@
 // Bulk operations on keys, in transactions: deleting a folder with undo, export and import.
 
 import * as api from "./api.js";
+import { parseJson, toJson } from "./json.js";
 
 export const UNDO_MAX = 1000; // keys
 const OPERATIONS_MAX = 128; // of a transaction
@@ -57,13 +58,15 @@ export async function restoreAll(entries) {
 
 /** Serialize entries in the format of `raftreg kv export`. */
 export const exportText = (entries) =>
-  JSON.stringify(entries.map(({ Key, Flags, Value }) => ({ key: Key, flags: Flags, value: Value ?? "" })), null, "\t");
+  toJson(entries.map(({ Key, Flags, Value }) => ({ key: Key, flags: Flags, value: Value ?? "" })), "\t");
+
+const isUint64 = (value) => (typeof value === "bigint" || Number.isSafeInteger(value)) && value >= 0 && value < 2n ** 64n;
 
 /** Parse an export file. Return its entries, or null if any of it is invalid. */
 export function parseExport(text) {
   try {
-    const entries = JSON.parse(text).map(({ key, flags, value }) => ({ Key: key, Flags: flags ?? 0, Value: btoa(atob(value ?? "")) }));
-    return entries.every(({ Key, Flags }) => typeof Key === "string" && Key && Number.isSafeInteger(Flags) && Flags >= 0) ? entries : null;
+    const entries = parseJson(text).map(({ key, flags, value }) => ({ Key: key, Flags: flags ?? 0, Value: btoa(atob(value ?? "")) }));
+    return entries.every(({ Key, Flags }) => typeof Key === "string" && Key && isUint64(Flags)) ? entries : null;
   } catch {
     return null;
   }

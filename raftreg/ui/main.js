@@ -5,7 +5,8 @@
 
 import * as api from "./api.js";
 import { createAuth } from "./auth.js";
-import { button, errorNotice, infoNotice, name } from "./components.js";
+import { button, errorNotice, errorText, infoNotice, name, viewUrl } from "./components.js";
+import { datacenterNotice, datacenterSelector, loadDatacenters } from "./datacenters.js";
 import { confirm, helpDialog, modal, signInForm } from "./dialogs.js";
 import { icon, logo } from "./icons.js";
 import { listenToKeys } from "./keyboard.js";
@@ -31,7 +32,6 @@ const VIEWS = { overview, services, service, nodes, node, keys, key, locks, acti
 const MENU = { overview: "o", services: "s", nodes: "n", keys: "k", locks: "l", activity: "a", cluster: "c", access: "t" };
 const PARENT = { service: "services", node: "nodes", key: "keys" };
 const NO_LEADER = "No cluster leader";
-const DENIED = "Permission denied";
 const MEMBERS_POLL_MS = 5000;
 // How long the first load waits for the stream to open.
 const STREAM_WAIT_MS = 200;
@@ -39,8 +39,10 @@ const TICK_MS = 1000;
 // The polling interval while the node rejects the stream.
 const POLL_MS = 3000;
 
+await loadDatacenters();
+
 const t = messages();
-const urlOf = (viewName) => (viewName === "overview" ? "/ui/" : `/ui/${viewName}`);
+const urlOf = (viewName) => viewUrl(viewName === "overview" ? "" : viewName);
 let view;
 let viewName = "";
 let currentUrl = "";
@@ -50,7 +52,7 @@ let isLoading = true;
 let firstLoad = 0;
 
 function draw() {
-  document.title = `${view.title} · raftreg`;
+  document.title = [view.title, api.datacenter.name, "raftreg"].filter(Boolean).join(" · ");
   render(document.body, layout());
   document.querySelector("dialog:not([open])")?.showModal();
 }
@@ -61,15 +63,17 @@ const membership = trackMembership(t, refresh);
 const app = { t, auth, membership, refresh, go, run, replace, open };
 
 const layout = () => html`
-  <div class=${membership.isDisconnected() ? "app stale" : "app"}>
+  <div class=${membership.isStale() ? "app stale" : "app"}>
     <header>
-      <a class="brand" href="/ui/">${logo()}<span>raft<b>reg</b></span></a>
+      <a class="brand" href=${viewUrl("")}>${logo()}<span>raft<b>reg</b></span></a>
+      ${datacenterSelector(t, viewName === "overview" ? "" : (PARENT[viewName] ?? viewName))}
       <nav aria-label=${t.navigation}>${Object.keys(MENU).map(menuItem)}</nav>
       ${membership.draw()}
       <div class="account">${account()}
         <button type="button" name="help" aria-label=${t.help} title=${t.help} .onclick=${() => open(helpDialog(t))}>?</button></div>
     </header>
-    <main aria-busy=${String(isLoading)}>${membership.notice()} ${accessNotice()} ${failureNotice()} ${holdNotice()} ${view.draw()}</main>
+    <main aria-busy=${String(isLoading)}>${membership.notice()} ${datacenterNotice(t)}
+      ${!api.datacenter.isUnknown() && [accessNotice(), failureNotice(), holdNotice(), warningNotices(), view.draw()]}</main>
     ${dialog && keyed(dialog.id, dialog.draw(dialog.close))}
   </div>`;
 
@@ -97,15 +101,15 @@ function accessNotice() {
           ${signInForm(t, signIn)}</div>
       </section>`;
   }
-  if (error?.isDenied) return errorNotice([t.permissionDenied(error.message === DENIED ? "" : error.message), signInButton()]);
+  if (error?.isDenied) return errorNotice([t.permissionDenied(errorText(t, error)), signInButton()]);
   return api.filtered.count > 0 && infoNotice([t.resultsFiltered, signInButton()]);
 }
 
 function failureNotice() {
   const outage = membership.isIncomplete() ? t.notCaughtUp : error?.message.startsWith(NO_LEADER) && t.leaderless;
   // The cluster view explains an outage itself.
-  if (outage) return viewName !== "cluster" && html`<p class="notice critical" role="alert" data-outage>${outage} <a href="/ui/cluster">${t.seeWhy}</a></p>`;
-  return error?.status > 0 && !error.isDenied && errorNotice(t.requestFailed(error.message));
+  if (outage) return viewName !== "cluster" && html`<p class="notice critical" role="alert" data-outage>${outage} <a href=${viewUrl("cluster")}>${t.seeWhy}</a></p>`;
+  return error?.status > 0 && !error.isDenied && errorNotice(t.requestFailed(errorText(t, error)));
 }
 
 function holdNotice() {
@@ -114,6 +118,10 @@ function holdNotice() {
   if (!hold || viewName === "cluster") return null;
   return html`<p class="notice warning" role="status" data-removals-held>${t.note({ ID: "removals-held", Text: hold.Text, Values: hold })}</p>`;
 }
+
+const warningNotices = () => [...api.warnings].map((text) => html`
+  <p class="notice warning" role="alert" data-warning><b>${t.serverWarning}</b> <span lang="en">${text}</span>
+    ${button("dismiss", t.dismiss, () => (api.warnings.delete(text), refresh()), { kind: "small" })}</p>`);
 
 /** Open a dialog in place of the current one. */
 function open(draw) {
@@ -161,7 +169,10 @@ async function load() {
 function reload() {
   clearTimeout(firstLoad);
   api.filtered.count = 0;
-  run(auth.load).then(load);
+  const signedIn = run(auth.load);
+  // The copy of a remote catalog is readable without a response from its datacenter.
+  if (api.datacenter.isLinkDown()) load();
+  else signedIn.then(load);
   if (membership.isDenied && !auth.needsToken()) membership.load();
 }
 
@@ -191,7 +202,9 @@ function show(target) {
   const home = ["q", "state", "tag"].some((parameter) => url.searchParams.has(parameter)) ? "services" : "overview";
   const path = url.pathname.slice("/ui/".length);
   viewName = Object.hasOwn(VIEWS, path) ? path : home;
-  currentUrl = url.pathname + url.search;
+  if (api.datacenter.name && !url.searchParams.get("dc")) url.search += `${url.search && "&"}dc=${encodeURIComponent(api.datacenter.name)}`;
+  replace(url.pathname + url.search);
+  api.warnings.clear();
   changes.clear();
   error = dialog = null;
   isLoading = true;
@@ -229,6 +242,7 @@ document.addEventListener("click", (event) => {
   if (!link || link.target) return;
   const url = new URL(link.href);
   if (url.origin !== location.origin || !url.pathname.startsWith("/ui/")) return;
+  if ((url.searchParams.get("dc") ?? api.datacenter.name) !== api.datacenter.name) return;
   event.preventDefault();
   go(url.pathname + url.search);
 });
@@ -262,6 +276,7 @@ whileVisible(() => {
 whileVisible(() => viewName !== "cluster" && !membership.isDenied && membership.load(), MEMBERS_POLL_MS);
 // Without a leader a read blocks for seconds. Overlapping reads would use up the browser's six connections to the node.
 whileVisible(() => stream.isRejected() && !isLoading && !membership.isIncomplete() && !auth.isRejected && load(), POLL_MS);
+whileVisible(() => loadDatacenters().then(refresh), MEMBERS_POLL_MS);
 show(location.href);
 run(auth.load).then(draw);
 membership.load();

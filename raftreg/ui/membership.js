@@ -18,9 +18,11 @@ export function trackMembership(t, refresh) {
   let lostAt = null;
   const isDisconnected = () => lostAt !== null && Date.now() - lostAt > RECONNECT_GRACE_MS;
 
+  const isStale = () => isDisconnected() || api.datacenter.isLinkDown();
+
   const item = (member) => keyed(member.Name, html`
     <li data-member=${member.Name} data-alive=${member.Alive ? "yes" : "no"}>
-      ${mark(isDisconnected() ? "unknown" : memberStatus(member))} <bdi>${member.Name}</bdi>
+      ${mark(isStale() ? "unknown" : memberStatus(member))} <bdi>${member.Name}</bdi>
       <span class="muted">${member.Lag > LAG_MIN && member.Alive ? t.behind(member.Lag) : membership.roleOf(member)}</span>
     </li>`);
 
@@ -31,6 +33,8 @@ export function trackMembership(t, refresh) {
     /** Whether the token may not see the members. Polling would then only fill the list of missing permissions. */
     isDenied: false,
     isDisconnected,
+    /** Whether the data may be outdated, because the node or the datacenter is unreachable. */
+    isStale,
 
     async load() {
       try {

@@ -1,7 +1,8 @@
 // The event stream of the whole UI. It pauses while the tab is hidden and resumes where it stopped, because browsers
 // allow only six connections per host across all tabs.
 
-import { authHeaders } from "./api.js";
+import { authHeaders, inDatacenter } from "./api.js";
+import { parseJson } from "./json.js";
 
 // The node sends a progress message every 5 s.
 const SILENCE_MS = 25_000;
@@ -59,7 +60,7 @@ export function openStream(on) {
     };
     resetTimeout();
     const from = since === null ? "" : `&since=${since}`;
-    const address = `/v1/raftreg/events?reset${from}${filters}`;
+    const address = inDatacenter(`/v1/raftreg/events?reset${from}${filters}`);
     const response = await fetch(address, { headers: authHeaders(), signal: control.signal, cache: "no-store" });
     if (!response.ok) throw Object.assign(new Error((await response.text()).trim()), { status: response.status });
     failures = 0;
@@ -88,9 +89,9 @@ export function openStream(on) {
     }
     if (fields.id) since = fields.id;
     if (fields.event === "change") {
-      const { Index, Time, Changes } = JSON.parse(fields.data);
+      const { Index, Time, Changes } = parseJson(fields.data);
       on.change(Changes.map((change) => ({ ...change, Index, Time })));
-    } else if (fields.event === "cluster") on.cluster(JSON.parse(fields.data));
+    } else if (fields.event === "cluster") on.cluster(parseJson(fields.data));
     else if (fields.event === "reset") on.reset();
     return fields.event;
   }

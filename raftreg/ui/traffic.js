@@ -4,6 +4,7 @@ import * as api from "./api.js";
 import { button, card, chip, clock, field } from "./components.js";
 import { confirm, openForm } from "./dialogs.js";
 import { editor } from "./editor.js";
+import { parseJson, toJson } from "./json.js";
 import { html } from "./render.js";
 
 // The entry kinds in the order in which a request passes them, with the initial content of a new entry.
@@ -37,11 +38,11 @@ export function trafficCard(app, service, reload) {
 
   function edit(kind) {
     const { Kind, Name, CreateIndex, ModifyIndex = 0, ...body } = entries[kind] ?? TEMPLATES[kind];
-    let text = JSON.stringify(body, null, 2);
+    let text = toJson(body, 2);
     async function submit() {
       let parsed;
       try {
-        parsed = JSON.parse(text);
+        parsed = parseJson(text);
       } catch (error) {
         throw new api.ApiError(400, error.message);
       }

@@ -44,15 +44,21 @@ async def get_page(context: ApiContext, request: Request) -> Response:
         return _file(name, request)
     if name.endswith((".js", ".css")) and "/kv/" not in name:
         return Response(404)
-    return _redirect(view_of(request.raw_path.removeprefix(HOME)))
+    return _redirect(view_of(request.raw_path.removeprefix(HOME), context.datacenter))
 
 
-def view_of(path: str) -> str:
+def view_of(path: str, local: str = "dc1") -> str:
     """Map a path of Consul's UI, such as `dc1/kv/a/b/edit`, to the URL of the matching view."""
     parts = [decode_percent(part) for part in path.split("/")]
     if parts[0][:1] in ("_", "~"):  # a namespace or a partition comes before the datacenter
         del parts[0]
-    kind, names = "".join(parts[1:2]), parts[2:]
+    url, datacenter = _view_url("".join(parts[1:2]), parts[2:]), "".join(parts[:1])
+    if datacenter in ("", local):
+        return url
+    return f"{url}{'&' if '?' in url else '?'}dc={_quoted(datacenter)}"
+
+
+def _view_url(kind: str, names: list[str]) -> str:
     if kind == "kv":
         if names[-1:] == ["edit"]:
             return f"{HOME}key?name={_quoted('/'.join(names[:-1]))}"

@@ -57,6 +57,17 @@ export default {
   nodeUnreachable: (time, age) => `This node has not responded since ${time} (${age}). The data below is from that time.`,
   openOn: (name) => `Open on ${name}`,
   requestFailed: (error) => `The request failed: ${error}`,
+  missingPermission: (permission) => `Missing permission: ${permission}`,
+  serverWarning: "Warning from the server:",
+  dismiss: "Dismiss",
+  datacenter: "Datacenter",
+  localDatacenter: (name) => `${name} (local)`,
+  unknownDatacenter: (name, local) => `This node belongs to ${local} and has no link to the datacenter ${name}.`,
+  openDatacenter: (name) => `Open ${name}`,
+  remoteView: (name, local) => `You are viewing and changing ${name} through a node of ${local}.`,
+  linkDown: (name, local) => `The link from ${local} to ${name} is down. Services and nodes may be outdated.`,
+  copyAge: (age) => `This node's copy of the catalog is ${age} old.`,
+  noCopy: "This node has no copy of the catalog.",
 
   // Common words.
   actions: "Actions",

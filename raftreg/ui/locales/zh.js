@@ -58,6 +58,17 @@ export default {
   nodeUnreachable: (time, age) => `本节点自 ${time} 起没有响应（${age}）。页面显示的是当时的内容。`,
   openOn: (name) => `在 ${name} 上打开`,
   requestFailed: (error) => `请求失败：${error}`,
+  missingPermission: (permission) => `缺少权限：${permission}`,
+  serverWarning: "服务器警告：",
+  dismiss: "关闭提示",
+  datacenter: "数据中心",
+  localDatacenter: (name) => `${name}（本地）`,
+  unknownDatacenter: (name, local) => `此节点属于 ${local}，没有到数据中心 ${name} 的连接。`,
+  openDatacenter: (name) => `打开 ${name}`,
+  remoteView: (name, local) => `你正在通过 ${local} 的节点查看和修改 ${name}。`,
+  linkDown: (name, local) => `从 ${local} 到 ${name} 的连接已中断，服务和节点可能已过时。`,
+  copyAge: (age) => `此节点上的目录副本是 ${age}前的。`,
+  noCopy: "此节点没有目录副本。",
 
   // Common words.
   actions: "操作",

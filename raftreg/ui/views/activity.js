@@ -32,7 +32,7 @@ export function activity(app) {
       return html`
         <div class="view">
           ${pageHeader(t.activity, html`<div class="tabs">${KINDS.map(tab)}</div>`, searchField(t.searchActivity, filter.q, search))}
-          ${infoNotice((service || key) && [t.onlyActivityOf(service || key), html`<a href="/ui/activity">${t.showAll}</a>`])}
+          ${infoNotice((service || key) && [t.onlyActivityOf(service || key), html`<a href=${viewUrl("activity")}>${t.showAll}</a>`])}
           <div class="card full-timeline">${timeline(app, events?.filter(matches), LIMIT)}</div>
         </div>`;
     },

@@ -126,7 +126,7 @@ export function cluster(app) {
     return keyed(peer.ID, html`
       <tr data-member=${peer.Name}><th scope="row">${nodeLabel(peer.Name)}</th>${cells([
         badge(t, memberStatus(member), membership.roleOf(member)), t.number(member.Lag), html`<code>${peer.Address}</code>`, member.Version,
-        t.number(member.SnapshotIndex), member.DiskFree ? t.gib(member.DiskFree / 2 ** 30) : "", html`<code class="muted">${peer.ID}</code>`,
+        t.number(member.SnapshotIndex), member.DiskFree ? t.gib(Number(member.DiskFree) / 2 ** 30) : "", html`<code class="muted">${peer.ID}</code>`,
       ])}</tr>`);
   }
 

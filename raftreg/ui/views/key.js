@@ -2,7 +2,7 @@
 
 import { activityFeed, timeline } from "../activity_feed.js";
 import * as api from "../api.js";
-import { age, button, card, chip, dateTime, emptyList, errorNotice, field, infoNotice, pageHeader, viewUrl } from "../components.js";
+import { age, button, card, chip, dateTime, emptyList, errorNotice, errorText, field, infoNotice, pageHeader, viewUrl } from "../components.js";
 import { confirm, openForm } from "../dialogs.js";
 import { diffView, displayed, editor, textOf } from "../editor.js";
 import { html, keyed } from "../render.js";
@@ -87,7 +87,7 @@ export function key(app) {
       result = await api.store(keyName, newValue(), { cas: old?.ModifyIndex ?? 0, flags: old?.Flags ?? 0, reason: input.reason });
     } catch (error) {
       if (!(error instanceof api.ApiError)) throw error;
-      rejection = error.message;
+      rejection = errorText(t, error);
       mode = "edit";
       return;
     }
@@ -117,7 +117,7 @@ export function key(app) {
       errorNotice(error && !rejection && t.syntaxErrors[error.why](error.line)),
       errorNotice(mode !== "read" && hasHiddenCharacters(draft) && t.hiddenCharacters),
       errorNotice(isOutdated && mode !== "read" && t.changedWhileEditing),
-      infoNotice(holder && [t.lockedBy(holder.Name || holder.ID), html`<a href="/ui/locks">${t.locks}</a>`]),
+      infoNotice(holder && [t.lockedBy(holder.Name || holder.ID), html`<a href=${viewUrl("locks")}>${t.locks}</a>`]),
       infoNotice(text === null && t.binaryValue),
       theirs !== null && html`<div role="alert"><p class="notice critical">${t.conflict}</p><h3>${t.currentValue}</h3><pre class="theirs" tabindex="0">${theirs}</pre><h3>${t.yourValue}</h3></div>`,
     ];

@@ -18,7 +18,7 @@ export function breadcrumbs(t, path) {
   if (!path) return t.keys;
   const parts = path.replace(/\/$/, "").split("/");
   const parent = (part, index) => html`<a href=${viewUrl("keys", { under: `${parts.slice(0, index + 1).join("/")}/` })}>${name(part)}</a>`;
-  const steps = [html`<a href="/ui/keys">${t.keys}</a>`, ...parts.slice(0, -1).map(parent)];
+  const steps = [html`<a href=${viewUrl("keys")}>${t.keys}</a>`, ...parts.slice(0, -1).map(parent)];
   return [steps.map((step) => [step, html`<span class="separator"> / </span>`]), name(parts.at(-1))];
 }
 

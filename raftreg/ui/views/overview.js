@@ -2,7 +2,7 @@
 
 import { activityFeed, timeline, withElections } from "../activity_feed.js";
 import * as api from "../api.js";
-import { age, badge, card, empty, emptyList, healthBar, link, mark, pageHeader, statusOf } from "../components.js";
+import { age, badge, card, empty, emptyList, healthBar, link, mark, pageHeader, statusOf, viewUrl } from "../components.js";
 import { failingChecks } from "../failing_checks.js";
 import { icon } from "../icons.js";
 import { memberStatus } from "../membership.js";
@@ -45,7 +45,7 @@ export function overview(app) {
       rows && count("warning") > 0 && ["warning", t.servicesWith(count("warning"), t.statuses.warning)],
       errors.length > 0 && ["warning", t.findingCount(errors.length)],
     ].filter(Boolean);
-    if (!problems.length && !(rows && app.auth.seesEverything() && !membership.isDisconnected())) return null;
+    if (!problems.length && !(rows && app.auth.seesEverything() && !membership.isStale())) return null;
     const status = problems[0]?.[0] ?? "passing";
     return html`
       <div class=${`verdict ${status}`} data-verdict=${status}><span class="verdict-icon">${icon(status)}</span>
@@ -64,13 +64,13 @@ export function overview(app) {
     return html`
       <div class="tiles">
         ${rows?.length > 0 && [
-          tile("/ui/services", t.services, t.number(rows.length), ...byStatus(count("passing"), count("warning"), count("critical"))),
-          tile("/ui/services", t.instances, t.number(sum("Passing") + sum("Warning") + sum("Critical")), ...byStatus(sum("Passing"), sum("Warning"), sum("Critical"))),
+          tile(viewUrl("services"), t.services, t.number(rows.length), ...byStatus(count("passing"), count("warning"), count("critical"))),
+          tile(viewUrl("services"), t.instances, t.number(sum("Passing") + sum("Warning") + sum("Critical")), ...byStatus(sum("Passing"), sum("Warning"), sum("Critical"))),
         ]}
         ${Members.length > 0 && [
-          tile("/ui/cluster", t.membersUp, `${Members.length - members("critical")} / ${Members.length}`, Members.map((member) => member.Name).join(" · "),
+          tile(viewUrl("cluster"), t.membersUp, `${Members.length - members("critical")} / ${Members.length}`, Members.map((member) => member.Name).join(" · "),
             healthBar({ Passing: members("passing"), Warning: members("warning"), Critical: members("critical") })),
-          tile("/ui/cluster", t.roles.leader, Leader || "–", Leader && election ? t.electedAgo(Term, age(t, election.Time)) : t.noLeader),
+          tile(viewUrl("cluster"), t.roles.leader, Leader || "–", Leader && election ? t.electedAgo(Term, age(t, election.Time)) : t.noLeader),
         ]}
       </div>`;
   }
@@ -112,10 +112,10 @@ export function overview(app) {
           ${pageHeader(t.overview)} ${verdict()} ${tiles()}
           <div class="columns">
             <div class="stack">
-              ${card(t.services, services, html`<a href="/ui/services">${t.viewAll}</a>`)}
+              ${card(t.services, services, html`<a href=${viewUrl("services")}>${t.viewAll}</a>`)}
               ${card(t.diagnostics, findings(), html`<span class="muted">${t.checkAllNodes} <code>raftreg doctor</code></span>`)}
             </div>
-            ${card(t.recentActivity, timeline(app, feed.events && withElections(feed.events, membership.cluster.Elections), EVENTS_SHOWN), html`<a href="/ui/activity">${t.viewAll}</a>`)}
+            ${card(t.recentActivity, timeline(app, feed.events && withElections(feed.events, membership.cluster.Elections), EVENTS_SHOWN), html`<a href=${viewUrl("activity")}>${t.viewAll}</a>`)}
           </div>
         </div>`;
     },

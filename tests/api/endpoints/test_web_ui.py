@@ -36,7 +36,7 @@ async def test_views_share_one_file_and_unknown_paths_redirect(api: LocalApi):
         assert page == (await api.call("GET", f"/ui/{view}")).body
     root = await api.call("GET", "/")
     assert (200, True) == (root.status, b"url=/ui/" in root.body)
-    for path in ("/ui", "/ui/nothing"):
+    for path in ("/ui", "/ui/dc1/nothing"):
         response = await api.call("GET", path)
         assert (302, "/ui/") == (response.status, response.headers["Location"])
     for path in ("/ui/nothing.js", "/ui/%2e%2e/server.js"):
@@ -62,6 +62,8 @@ async def test_views_share_one_file_and_unknown_paths_redirect(api: LocalApi):
         ("dc1/kv/a/create", "/ui/keys?under=a/"),
         ("dc1/kv/a/b/edit", "/ui/key?name=a/b"),
         ("dc1/kv/a%20b/%E6%9C%8D%26%23.js/edit", "/ui/key?name=a%20b/%E6%9C%8D%26%23.js"),
+        ("dc2", "/ui/?dc=dc2"),
+        ("_default/dc2/kv/a/edit", "/ui/key?name=a&dc=dc2"),
         ("dc1/overview/server-status", "/ui/cluster"),
         ("dc1/intentions", "/ui/"),
     ],
