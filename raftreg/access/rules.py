@@ -28,7 +28,7 @@ from raftreg.model import (
     Session,
 )
 from raftreg.model.acl import AclToken
-from raftreg.model.acl_rules import WRITE
+from raftreg.model.acl_rules import INTENTION, WRITE
 from raftreg.state import State, queries
 from raftreg.state.catalog import ServiceRow
 from raftreg.state.changes import DELETE, FIELDS, Change
@@ -77,7 +77,17 @@ from raftreg.state.features.acl import (
     TokenPut,
 )
 from raftreg.state.features.autopilot import AutopilotConfig, AutopilotSet
-from raftreg.state.features.config_entries import ConfigDelete, ConfigGet, ConfigList, ConfigSet
+from raftreg.state.features.config_entries import (
+    INTENTIONS,
+    ConfigDelete,
+    ConfigGet,
+    ConfigList,
+    ConfigSet,
+    IntentionDelete,
+    IntentionEntries,
+    IntentionSet,
+    sources_of,
+)
 from raftreg.state.features.coordinates import AllCoordinates, CoordinatesUpdate, NodeCoordinates
 from raftreg.state.features.events import FireEvent, RecentEvents
 from raftreg.state.features.kv_history import HistoryEvict, HistoryPurge, HistoryTrim
@@ -186,6 +196,9 @@ def _is_named(query: PreparedQuery) -> bool:
 def _config(authorizer: Authorizer, state: State, command: ConfigSet | ConfigDelete) -> None:
     """Require write on the entry's service and read on those it sends traffic to. Other kinds need `mesh`."""
     entry = command.entry if isinstance(command, ConfigSet) else command
+    if entry.kind == INTENTIONS:
+        authorizer.require(INTENTION, "write", entry.name)
+        return
     if entry.kind not in SERVICE_KINDS:
         authorizer.require("mesh", "write")
         return
@@ -282,6 +295,8 @@ COMMANDS: Final[Mapping[type, Rule]] = {
     QueryDelete: _delete_query,
     ConfigSet: _config,
     ConfigDelete: _config,
+    IntentionSet: _needs(INTENTION, "write", "destination"),
+    IntentionDelete: _needs(INTENTION, "write", "destination"),
     FireEvent: _fire_event,
     CoordinatesUpdate: _update_coordinates,
     AutopilotSet: _needs("operator", "write"),
@@ -486,7 +501,21 @@ def _event(authorizer: Authorizer, event: Event) -> Event | None:
 
 def _sees_config(authorizer: Authorizer, kind: str, name: str) -> bool:
     is_public = kind not in SERVICE_KINDS and not kind.endswith("-gateway")
-    return is_public or authorizer.may("service", "read", name)
+    return is_public or authorizer.may(INTENTION if kind == INTENTIONS else "service", "read", name)
+
+
+def _sees_intention(authorizer: Authorizer, source: str, destination: str) -> bool:
+    """As in Consul, read on either end is enough."""
+    return bool(authorizer.rights.level(INTENTION, source)) or authorizer.may(INTENTION, "read", destination)
+
+
+def _intentions(authorizer: Authorizer, entry: ConfigEntry) -> ConfigEntry | None:
+    if authorizer.may(INTENTION, "read", entry.name):
+        return entry
+    if not authorizer.rights.level(INTENTION, "*"):
+        return None
+    sources = [source for source in sources_of(entry) if authorizer.rights.level(INTENTION, source["Name"])]
+    return replace(entry, body={"Sources": sources}) if sources else None
 
 
 def _filter_config(authorizer: Authorizer, entry: ConfigEntry) -> ConfigEntry | None:
@@ -585,8 +614,9 @@ QUERIES: Final[Mapping[type, ResultFilter]] = {
     queries.ServiceReasons: ResultFilter(_instance, _NODE_AND_SERVICE),
     queries.HeldLocks: ResultFilter(_lock, _KEYS | _SESSIONS),
     RecentEvents: ResultFilter(_event, frozenset({"event"})),
-    ConfigGet: ResultFilter(_filter_config, frozenset({"service"}), "one", refuses=True),
-    ConfigList: ResultFilter(_filter_config, frozenset({"service"})),
+    ConfigGet: ResultFilter(_filter_config, frozenset({"service", INTENTION}), "one", refuses=True),
+    ConfigList: ResultFilter(_filter_config, frozenset({"service", INTENTION})),
+    IntentionEntries: ResultFilter(_intentions, frozenset({INTENTION}), at_once=5),
     AllCoordinates: ResultFilter(_coordinate, _NODES),
     NodeCoordinates: ResultFilter(_coordinate, _NODES),
     AutopilotConfig: ResultFilter(before=_read_operator),
@@ -666,6 +696,7 @@ _RULES: Final = dict[str, Callable[[Authorizer, Change], bool]](
         _event_rule("event", _reads("event"), "Name"),
         _event_rule("query", _sees_query, "Name"),
         _event_rule("config", _sees_config, "ConfigKind", "Name"),
+        _event_rule("intention", _sees_intention, "Source", "Destination"),
         _event_rule("rule", _sees_rule, "Prefix"),
         _event_rule("rollout", _sees_rollout, "Service", "Keys"),
         ("reset", lambda authorizer, change: True),

@@ -33,7 +33,8 @@ _WRITE_RESOURCES: Final = (
     ("/v1/coordinate/", ("node",)),
     ("/v1/raftreg/kv/rules", ("operator",)),
     ("/v1/raftreg/kv/", ("key",)),
-    ("/v1/config", ("service", "operator", "mesh")),
+    ("/v1/config", ("service", "operator", "mesh", "intention")),
+    ("/v1/connect/intentions", ("intention",)),
     ("/nacos/", ("key", "service")),
 )
 

@@ -156,17 +156,21 @@ service "{name}" { policy = "write" }
 """,
 }
 _KINDS: Final = {"service": SERVICE_TEMPLATE, "node": NODE_TEMPLATE}
-# Snapshots contain this text, so it must be the same in every release. `policy_rules` adds `mesh`.
+# Snapshots contain this text, so it must be the same in every release. `policy_rules` adds `mesh` and
+# `intentions`.
 MANAGEMENT_RULES: Final = "".join(
     [f'{word} = "write"\n' for word in PLAIN if word != "mesh"]
     + [f'{word}_prefix "" {{ policy = "write" }}\n' for word in NAMED]
 )
-_ALL_RULES: Final = MANAGEMENT_RULES + 'mesh = "write"\n'
+_ALL_RULES: Final = (
+    MANAGEMENT_RULES.replace('service_prefix "" {', 'service_prefix "" { intentions = "write"')
+    + 'mesh = "write"\n'
+)
 READ_ONLY_POLICY: Final = AclPolicy(
     READ_ONLY,
     READ_ONLY_NAME,
     "Grants read access to everything",
-    _ALL_RULES.replace('"write"', '"read"'),
+    MANAGEMENT_RULES.replace('"write"', '"read"') + 'mesh = "read"\n',
     create_index=1,
     modify_index=1,
 )

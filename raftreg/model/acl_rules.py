@@ -5,6 +5,9 @@
 An exact match takes precedence over a prefix, and a longer prefix over a shorter one; without a match the default
 policy applies. Among rules for the same name the precedence is deny, write, list, read. Keywords and all names except
 those of keys and events are case-insensitive.
+
+The field `intentions` of a service rule is a rule for the resource `intention`. Without it, any access to the service
+allows reading its intentions.
 """
 
 import json
@@ -17,6 +20,8 @@ DENY, READ, LIST, WRITE = range(4)
 LEVELS: Final = {"deny": DENY, "read": READ, "list": LIST, "write": WRITE}
 NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
 PLAIN: Final = ("acl", "keyring", "mesh", "operator")  # resources without names
+INTENTION: Final = "intention"  # has no keyword of its own
+_WITH_NAMES: Final = (*NAMED, INTENTION)
 _CASE_SENSITIVE: Final = frozenset({"key", "event"})
 _PREFIX: Final = "_prefix"
 # Consul's resources for features that raftreg lacks, so that there is nothing to grant or deny.
@@ -103,7 +108,8 @@ class _Reader:
             elif field.lower() != "intentions" or not word.startswith("service"):
                 self._add_parse_error(f"unknown field {_quoted(field)} in {word} {_quoted(name)}")
             elif value not in ("", None):
-                self._level(f"{word} intentions", value)
+                level = self._level(f"{word} intentions", value)
+                self.rules.append(AclRule(INTENTION, name.lower(), word != "service", level))
         if not levels:
             self.errors.append(f'Invalid {word} policy: ""')
         self._add(word, name, levels)
@@ -205,6 +211,15 @@ def merge(rules: Iterable[AclRule]) -> Merged:
     return frozenset(AclRule(*key, level) for key, level in levels.items())
 
 
+def _with_implied_intentions(rules: Merged) -> Merged:
+    explicit = {(rule.name, rule.is_prefix) for rule in rules if rule.resource == INTENTION}
+    return rules.union(
+        AclRule(INTENTION, name, is_prefix, min(level, READ))
+        for resource, name, is_prefix, level in rules
+        if resource == "service" and (name, is_prefix) not in explicit
+    )
+
+
 def _name_length(resource: str, name: str) -> int:
     return len(name)
 
@@ -218,6 +233,7 @@ class PermissionSet:
 
     def __init__(self, rules: Merged, *, allows: bool) -> None:
         self._rules, self._default = rules, WRITE if allows else DENY
+        rules = _with_implied_intentions(rules)
         self._exact = {(rule.resource, rule.name): rule.level for rule in rules if not rule.is_prefix}
         if ("operator", "") in self._exact:
             self._exact.setdefault(("mesh", ""), self._exact["operator", ""])
@@ -233,15 +249,25 @@ class PermissionSet:
         # The resources of which at least one name may be written.
         self.writes_some = frozenset(
             {rule.resource for rule in rules if rule.level == WRITE}
-            | {one for one in NAMED if self._at_prefix(one, "") == WRITE}
+            | {one for one in _WITH_NAMES if self._at_prefix(one, "") == WRITE}
             | {one for one in PLAIN if self._level(one, "") == WRITE}
         )
         closed = {rule.resource for rule in rules if rule.level == DENY}
         self.open = frozenset(
-            resource for resource in (*NAMED, *PLAIN) if resource not in closed and self._level(resource, "")
-        ) - {resource for resource in NAMED if not self._at_prefix(resource, "")}
+            resource
+            for resource in (*_WITH_NAMES, *PLAIN)
+            if resource not in closed and self._level(resource, "")
+        ) - {resource for resource in _WITH_NAMES if not self._at_prefix(resource, "")}
         limited = {rule.resource for rule in rules if rule.level != WRITE}
-        self.all_writable = frozenset(one for one in NAMED if self._at_prefix(one, "") == WRITE) - limited
+        self.all_writable = (
+            frozenset(one for one in _WITH_NAMES if self._at_prefix(one, "") == WRITE) - limited
+        )
+        # Intentions for `*` affect every service. So writing them needs all, and reading them any.
+        levels = (
+            self._at_prefix(INTENTION, ""),
+            *(rule.level for rule in rules if rule.resource == INTENTION),
+        )
+        self._exact[INTENTION, "*"] = WRITE if INTENTION in self.all_writable else min(max(levels), READ)
 
     def _level(self, resource: str, name: str) -> int:
         if resource not in _CASE_SENSITIVE:

@@ -138,7 +138,7 @@ def replacement_growth(new: object, old: object) -> int:
 
 
 class SizedDict(dict[Key, Row]):
-    """A dict that keeps the total size of its records. Change it only by assignment, `del`, `pop` and `put_all`."""
+    """A dict that keeps the total size of its records. Change it only by assignment, `del`, `pop` and `put_…`."""
 
     __slots__ = ("size_bytes",)
 
@@ -151,6 +151,11 @@ class SizedDict(dict[Key, Row]):
         """Add or replace records."""
         for key, row in rows:
             self[key] = row
+
+    def put_grown(self, key: Key, row: Row, growth: int) -> None:
+        """Replace a record with one that is exactly `growth` bytes larger, without measuring either."""
+        self.size_bytes += growth
+        super().__setitem__(key, row)
 
     def __setitem__(self, key: Key, row: Row) -> None:
         old = self.get(key)

@@ -4,6 +4,7 @@ from raftreg.access.guard import GuardedRegistry
 from raftreg.model.acl import AclPolicy, AclToken
 from raftreg.state.commands import LevelRaise
 from raftreg.state.features.acl import PolicyPut, TokenPut
+from raftreg.state.features.config_entries import IntentionSet
 from raftreg.state.features.kv_rollouts import KeyChange, Rollout, RolloutStart
 from raftreg.versions import LEVEL_MAX
 from tests.access.test_tables import close, guarded
@@ -39,6 +40,7 @@ async def furnish(node: Node) -> dict[str, str]:
     query = (await node.call("POST", "/v1/query", {"Name": "q", "Service": {"Service": "web"}})).json["ID"]
     staged = Rollout("rollout", "web", (KeyChange("r/a", b"treasure"),), ("web",))
     await node.registry.write(RolloutStart(staged))
+    await node.registry.write(IntentionSet("web", {"Name": "api", "Action": "allow"}))
     await close(node)
     await grant(node, "")
     return {"session": session, "query": query}

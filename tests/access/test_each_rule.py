@@ -25,7 +25,15 @@ from raftreg.state.commands import (
 )
 from raftreg.state.features.acl import AclGet, AclList
 from raftreg.state.features.autopilot import AutopilotConfig, AutopilotSet
-from raftreg.state.features.config_entries import ConfigDelete, ConfigGet, ConfigList, ConfigSet
+from raftreg.state.features.config_entries import (
+    ConfigDelete,
+    ConfigGet,
+    ConfigList,
+    ConfigSet,
+    IntentionDelete,
+    IntentionEntries,
+    IntentionSet,
+)
 from raftreg.state.features.coordinates import AllCoordinates, CoordinatesUpdate, NodeCoordinates
 from raftreg.state.features.events import FireEvent, RecentEvents
 from raftreg.state.features.kv_history import HistoryEvict, HistoryPurge, HistoryTrim
@@ -77,6 +85,7 @@ KEY, HOST, HELD = rule("key", "a/b"), rule("node", "n1"), rule("session", "n1")
 READS = TxnOperation("get", kv=KVOperand("a/b"))
 WRITES = TxnOperation("set", kv=KVOperand("a/b"))
 QUERY = PreparedQuery("x", "q", service=ServiceQuery("web"))
+INTENTIONS = 'service "web" { policy = "read" intentions = "write" }'
 WRITTEN = {
     KVSet: Case((KEY,), ("a/b", b"")),
     KVDelete: Case((KEY,), ("a/b",)),
@@ -93,6 +102,8 @@ WRITTEN = {
     QueryDelete: Case((rule("query", "q"),), ("{query}",)),
     ConfigSet: Case((rule("service", "web"),), (ConfigEntry("service-defaults", "web", {}),)),
     ConfigDelete: Case(('operator = "write"',), ("proxy-defaults", "global")),
+    IntentionSet: Case((INTENTIONS,), ("web", {"Name": "api", "Action": "allow"})),
+    IntentionDelete: Case((INTENTIONS,), ("web", "api")),
     FireEvent: Case((rule("event", "deploy"),), (Event("x", "deploy", b""),)),
     CoordinatesUpdate: Case((HOST,), ((Coordinate("n1", "", (), 0.0, 0.0, 0.0),),)),
     AutopilotSet: Case(('operator = "write"',)),
@@ -146,6 +157,7 @@ ASKED = {
     ConfigList: Case((WEB,), ("service-defaults",)),
     AllCoordinates: Case((N1,)),
     NodeCoordinates: Case((N1,), ("n1",)),
+    IntentionEntries: Case((WEB,)),
     AutopilotConfig: Case(('operator = "read"',)),
     queries.RestoreProgress: Case(('acl = "write"',)),
     queries.Nothing: Case(()),

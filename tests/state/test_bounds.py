@@ -24,7 +24,7 @@ from raftreg.state.commands import KVOperand, Transaction, TxnOperation
 from raftreg.state.compaction import Compact
 from raftreg.state.features import acl
 from raftreg.state.features.autopilot import AutopilotSet
-from raftreg.state.features.config_entries import ConfigDelete, ConfigSet
+from raftreg.state.features.config_entries import ConfigDelete, ConfigSet, IntentionDelete, IntentionSet
 from raftreg.state.features.coordinates import CoordinatesUpdate
 from raftreg.state.features.events import FireEvent
 from raftreg.state.features.kv_history import HistoryEvict, HistoryPurge, HistoryTrim
@@ -83,6 +83,8 @@ def _contents() -> Iterable[c.Command]:
     yield acl.RolePut(AclRole("r", "r", policies=("p",)), is_new=True)
     yield acl.AuthMethodPut(AuthMethod("jwt", "jwt"))
     yield acl.BindingRulePut(BindingRule("b", "jwt", "role", "r"), is_new=True)
+    sources = [{"Name": f"s{n}", "Action": "allow"} for n in range(1000)]
+    yield ConfigSet(m.ConfigEntry("service-intentions", "db", {"Sources": sources}))
     for n in range(MANY):
         yield c.Register("wide", service=m.Service("wide", f"s{n}", f"s{n}", address="192.0.2.2"))
         yield c.Register(f"n{n}", _node(f"n{n}"))
@@ -210,6 +212,9 @@ BOUNDS: dict[str, Bound] = {
     "promote a rollout": Bound(RolloutEnd("r", True), 2 * OPERATIONS, before=(*_RULES, _ROLLOUT)),
     "fire event": Bound(FireEvent(m.Event("e", "e", b""))),
     "set config": Bound(ConfigSet(m.ConfigEntry("service-defaults", "s1", {"a": 1}))),
+    # These scan the 1,000 sources of the destination, but do not measure them.
+    "set intention": Bound(IntentionSet("db", {"Name": "s999", "Action": "deny"}), records=30),
+    "delete intention": Bound(IntentionDelete("db", "s999"), records=30),
     "delete config": Bound(ConfigDelete("service-defaults", "s1")),
     "update coordinates": Bound(CoordinatesUpdate((m.Coordinate("n1", "a", (0.0,), 0.0, 0.0, 0.0),))),
     "set autopilot": Bound(AutopilotSet(m.Autopilot())),

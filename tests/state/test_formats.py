@@ -21,7 +21,7 @@ from raftreg.state.commands import KVOperand, Precondition, Transaction, TxnOper
 from raftreg.state.compaction import Compact
 from raftreg.state.features import acl
 from raftreg.state.features.autopilot import AutopilotSet
-from raftreg.state.features.config_entries import ConfigDelete, ConfigSet
+from raftreg.state.features.config_entries import ConfigDelete, ConfigSet, IntentionDelete, IntentionSet
 from raftreg.state.features.coordinates import CoordinatesUpdate
 from raftreg.state.features.events import FireEvent
 from raftreg.state.features.kv_history import HistoryEvict, HistoryPurge, HistoryTrim
@@ -175,6 +175,8 @@ REQUESTS["trim histories"] = c.WriteRequest(b"9.t", 1, HistoryTrim(("r/a",)))
 REQUESTS["rollback of a deletion"] = c.WriteRequest(b"9.d", 1, KVRollback((KeyChange("r/d", b""),), True, 52))
 REQUESTS["second deletion"] = c.WriteRequest(b"9.g", 1, RuledWrite.of(c.KVDelete("r/d"), 52, AUTHOR))
 REQUESTS["evict histories"] = c.WriteRequest(b"9.e", 1, HistoryEvict(1000))
+REQUESTS["intention"] = c.WriteRequest(b"10.i", 1, IntentionSet("db", {"Name": "web", "Action": "deny"}))
+REQUESTS["delete intention"] = c.WriteRequest(b"10.d", 1, IntentionDelete("db", "api", "id"))
 
 
 def _state(*names, time_ms=None):

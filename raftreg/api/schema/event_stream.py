@@ -73,6 +73,10 @@ class EventFilter(FrozenStruct, frozen=True):
             return any(change[2].startswith(prefix) or prefix.startswith(change[2]) for prefix in self.under)
         if kind == "rollout":
             return change[3].lower() in self.services or any(key.startswith(self.under) for key in change[6])
+        if kind == "intention":
+            return any(
+                name.lower() in self.services or (name == "*" and self.services) for name in change[2:4]
+            )
         node, service = _CATALOG_EVENTS.get(kind, (None, None))
         return (
             bool(self.services or self.nodes)

@@ -17,7 +17,7 @@ from raftreg.state.features.acl import AclBootstrap, AclGet, AclModeSet
 
 _MODE: Final = Object("AclMode", {"Mode": STRING})
 _BOOTSTRAP: Final = Object("ACLInitialTokenBootstrapRequest", {"BootstrapSecret": STRING})
-_RESOURCES: Final = ("acl", "agent", "key", "node", "operator", "service", "session")
+_RESOURCES: Final = ("acl", "agent", "intention", "key", "node", "operator", "service", "session")
 _RESET_FILE: Final = "acl-bootstrap-reset"
 _DESCRIPTION: Final = "Bootstrap Token (Global Management)"
 
