@@ -101,6 +101,7 @@ from raftreg.state.features.kv_rollouts import (
     RolloutStart,
 )
 from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleList, RuleSet
+from raftreg.state.features.mesh_ca import MeshCaGet, MeshCaSet
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.history_queries import InstanceValues, KeyTimeline, KeyTimelines
 from raftreg.state.kv import Keys
@@ -300,6 +301,7 @@ COMMANDS: Final[Mapping[type, Rule]] = {
     FireEvent: _fire_event,
     CoordinatesUpdate: _update_coordinates,
     AutopilotSet: _needs("operator", "write"),
+    MeshCaSet: _needs("operator", "write"),
     RuleSet: _needs("operator", "write"),
     RuleDelete: _needs("operator", "write"),
     HistoryPurge: _needs("operator", "write"),
@@ -623,6 +625,7 @@ QUERIES: Final[Mapping[type, ResultFilter]] = {
     queries.RestoreProgress: ResultFilter(
         before=lambda authorizer, state, query: authorizer.require("acl", "write")
     ),
+    MeshCaGet: ResultFilter(),
     queries.Nothing: ResultFilter(),
     prepared_queries.PreparedQueries: ResultFilter(_listed_query, _SECRETS),
     prepared_queries.PreparedQueryById: ResultFilter(_query_by_id, _SECRETS, "one", refuses=True),

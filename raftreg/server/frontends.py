@@ -36,6 +36,7 @@ from raftreg.datacenters.forwarder import Forwarder
 from raftreg.dns.server import DnsService
 from raftreg.duties import Duties
 from raftreg.duties.metrics import ServiceMetrics, add_gauges
+from raftreg.duties.supervisor import DutyWorker
 from raftreg.errors import StartRefused
 from raftreg.eureka import CatalogMirror, create_protocol
 from raftreg.formats.addresses import Address
@@ -43,6 +44,7 @@ from raftreg.http.budgets import ClientBudgets
 from raftreg.http.listener import Listener
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.tls_listener import TlsListener
+from raftreg.mesh.authority import RootDuty
 from raftreg.registry import Registry
 from raftreg.registry.compaction import Compaction
 from raftreg.runtime.audit_log import AuditFile
@@ -133,6 +135,7 @@ class Frontends:
         doors.push_async_callback(listener.stop, DRAIN_S)
         doors.push_async_callback(_drain, registry, datacenters)
         await parts.start(prober.start, prober.stop)
+        _start_root_duty(parts, registry)
         dns = DnsService(
             config, access, self._clock, metrics, self._audit, datacenters, self._budgets.connections
         )
@@ -181,6 +184,12 @@ class Frontends:
         tls = None if self._certificate is None else self._certificate.lasting_context()
         server = NacosServer(context, config.nacos, tls, self._audit, config.limits, self._budgets)
         await parts.start(server.start, server.stop)
+
+
+def _start_root_duty(parts: ComponentStack, registry: Registry) -> None:
+    task = asyncio.create_task(DutyWorker().run(RootDuty(registry)), name=f"duty: {RootDuty.name}")
+    parts.push_async_callback(asyncio.wait, (task,))
+    parts.callback(task.cancel)
 
 
 def _nacos_protocol(config: Config, context: ApiContext, access: AclResolver) -> HttpProtocol:

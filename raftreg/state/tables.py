@@ -23,6 +23,7 @@ from raftreg.state.features.events import Events
 from raftreg.state.features.kv_history import HistoryTable
 from raftreg.state.features.kv_rollouts import RolloutTable
 from raftreg.state.features.kv_rules import RuleTable
+from raftreg.state.features.mesh_ca import MeshCaTable
 from raftreg.state.features.prepared_queries import PreparedTable
 from raftreg.state.index_times import Times
 from raftreg.state.kv import KVTable
@@ -91,6 +92,7 @@ class StateTables:
     kv_history: HistoryTable
     kv_rollouts: RolloutTable
     kv_rules: RuleTable
+    mesh_ca: MeshCaTable
     prepared: PreparedTable
 
     def take(self, other: "StateTables", keep: Container[str] = ()) -> None:

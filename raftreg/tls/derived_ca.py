@@ -27,7 +27,7 @@ CLIENTS = "raftreg clients"  # the CA that HTTPS clients trust
 _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _NEVER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # RFC 5280, 4.1.2.5: no well-defined expiration date
 _P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-_SEED_BYTES = 48  # 16 bytes more than the curve order, to avoid modulo bias
+SEED_BYTES = 48  # 16 bytes more than the curve order, to avoid modulo bias
 _CLOCK_SKEW = timedelta(hours=1)
 
 
@@ -51,11 +51,16 @@ def pem_of(key: CertificateIssuerPrivateKeyTypes) -> str:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
+def key_from_seed(seed: bytes) -> ec.EllipticCurvePrivateKey:
+    """Return the P-256 key for SEED_BYTES random bytes."""
+    return ec.derive_private_key(int.from_bytes(seed) % (_P256_ORDER - 1) + 1, ec.SECP256R1())
+
+
 def derived_ca(secret: bytes, purpose: str) -> Pair:
     """Derive a CA from the secret. Each purpose has its own CA, which never expires."""
     info = b"raftreg ca 1\0" + purpose.encode()
-    seed = HKDF(hashes.SHA256(), _SEED_BYTES, salt=None, info=info).derive(secret)
-    key = ec.derive_private_key(int.from_bytes(seed) % (_P256_ORDER - 1) + 1, ec.SECP256R1())
+    seed = HKDF(hashes.SHA256(), SEED_BYTES, salt=None, info=info).derive(secret)
+    key = key_from_seed(seed)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{purpose} CA")])
     identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     certificate = (

@@ -27,6 +27,7 @@ async def furnish(node: Node) -> dict[str, str]:
         "/v1/agent/check/pass/service:web": b"",
         "/v1/config": {"Kind": "service-defaults", "Name": "web"},
         "/v1/coordinate/update": {"Node": "n1", "Coord": COORDINATE},
+        "/v1/connect/ca/configuration": {"Provider": "consul"},
         "/v1/event/fire/deploy": b"",
         "/v1/raftreg/kv/rules/r/": b"",
         "/v1/kv/r/a": b"treasure",

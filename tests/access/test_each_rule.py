@@ -46,6 +46,7 @@ from raftreg.state.features.kv_rollouts import (
     RolloutStart,
 )
 from raftreg.state.features.kv_rules import RuleDelete, RuleList, RuleSet
+from raftreg.state.features.mesh_ca import MeshCaGet, MeshCaSet
 from raftreg.state.features.prepared_queries import (
     PreparedQueries,
     PreparedQueryById,
@@ -107,6 +108,7 @@ WRITTEN = {
     FireEvent: Case((rule("event", "deploy"),), (Event("x", "deploy", b""),)),
     CoordinatesUpdate: Case((HOST,), ((Coordinate("n1", "", (), 0.0, 0.0, 0.0),),)),
     AutopilotSet: Case(('operator = "write"',)),
+    MeshCaSet: Case(('operator = "write"',), (None, 0)),
     RuleSet: Case(('operator = "write"',)),
     RuleDelete: Case(('operator = "write"',)),
     HistoryPurge: Case(('operator = "write"',)),
@@ -160,6 +162,7 @@ ASKED = {
     IntentionEntries: Case((WEB,)),
     AutopilotConfig: Case(('operator = "read"',)),
     queries.RestoreProgress: Case(('acl = "write"',)),
+    MeshCaGet: Case(()),
     queries.Nothing: Case(()),
     PreparedQueries: Case((read("query", "q"),)),
     PreparedQueryById: Case((read("query", "q"),), ("{query}",)),

@@ -38,6 +38,7 @@ from raftreg.state.features.kv_rollouts import (
     RolloutStart,
 )
 from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleSet
+from raftreg.state.features.mesh_ca import CaRoot, MeshCa, MeshCaSet
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.placement import MOVED_MAX
 from raftreg.state.queries import TransactionRead
@@ -218,6 +219,9 @@ BOUNDS: dict[str, Bound] = {
     "delete config": Bound(ConfigDelete("service-defaults", "s1")),
     "update coordinates": Bound(CoordinatesUpdate((m.Coordinate("n1", "a", (0.0,), 0.0, 0.0, 0.0),))),
     "set autopilot": Bound(AutopilotSet(m.Autopilot())),
+    "set mesh CA": Bound(
+        MeshCaSet(MeshCa("a.consul", 30, (CaRoot("x" * 800, "x" * 800, 1),) * 16, "k", 1), 0)
+    ),
     "raise level": Bound(commands.LevelRaise(LEVEL_MAX)),
     "accept silence": Bound(SilenceAccept((("n1", "c1"),), 2)),
     "compact": Bound(Compact(0, 2**40), 8),

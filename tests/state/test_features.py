@@ -36,8 +36,9 @@ def test_sections_outside_the_quota_stay_within_their_limit():
     for number in range(events.EVENTS_MAX + 1):
         for command in (events.FireEvent(Event("id", "name", b"")), autopilot.AutopilotSet(Autopilot())):
             state.apply(WriteRequest(f"{number} {type(command)}".encode(), 1, command))
-    # tests/configuration fills the gaps of histories.
-    bounded = [one for one in LAYOUT.sections.values() if one.rows_max and one.feature != "kv_history"]
+    # tests/configuration fills the gaps of histories, and tests/mesh replaces the CA.
+    elsewhere = ("kv_history", "mesh_ca")
+    bounded = [one for one in LAYOUT.sections.values() if one.rows_max and one.feature not in elsewhere]
     assert [one.rows_max for one in bounded] == [len(list(one.copy(one.table(state)))) for one in bounded]
 
 

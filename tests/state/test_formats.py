@@ -34,6 +34,7 @@ from raftreg.state.features.kv_rollouts import (
     RolloutStart,
 )
 from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleSet
+from raftreg.state.features.mesh_ca import CaRoot, MeshCa, MeshCaSet
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.rollout_targets import TargetFetch
 from raftreg.state.ruled_writes import KVRollback, RuledWrite
@@ -177,6 +178,9 @@ REQUESTS["second deletion"] = c.WriteRequest(b"9.g", 1, RuledWrite.of(c.KVDelete
 REQUESTS["evict histories"] = c.WriteRequest(b"9.e", 1, HistoryEvict(1000))
 REQUESTS["intention"] = c.WriteRequest(b"10.i", 1, IntentionSet("db", {"Name": "web", "Action": "deny"}))
 REQUESTS["delete intention"] = c.WriteRequest(b"10.d", 1, IntentionDelete("db", "api", "id"))
+REQUESTS["mesh CA"] = c.WriteRequest(
+    b"10.c", 1, MeshCaSet(MeshCa("a.consul", 30, (CaRoot("root", "cross", 1, 2),), "key", 3, 4, 5), 0)
+)
 
 
 def _state(*names, time_ms=None):

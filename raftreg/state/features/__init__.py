@@ -10,6 +10,7 @@ from raftreg.state.features import (
     kv_history,
     kv_rollouts,
     kv_rules,
+    mesh_ca,
     prepared_queries,
 )
 
@@ -23,3 +24,4 @@ add_feature(acl.FEATURE)
 add_feature(kv_rules.FEATURE)
 add_feature(kv_history.FEATURE)
 add_feature(kv_rollouts.FEATURE)
+add_feature(mesh_ca.FEATURE)
