@@ -51,7 +51,7 @@ def test_non_empty_directory_is_rejected(tmp_path: Path) -> None:
     before = (tmp_path / "data" / "meta").read_bytes()
     code, told = init(tmp_path / "data")
     assert 1 == code
-    assert "is not empty. If a node has run on it, just start that" in told
+    assert "If a node has run there, start that node instead" in told
     assert before == (tmp_path / "data" / "meta").read_bytes()
 
 

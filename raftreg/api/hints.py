@@ -52,7 +52,7 @@ class Hints:
             text = without_values(response.body.decode("utf-8", "replace")[:_TEXT_MAX])
             text = text.strip() or "there is no such path"
             hint = f"; {response.headers[HINT]}" if HINT in response.headers else ""
-            self._log_once(request, "refused a request of", text, f"{response.status} {text}{hint}")
+            self._log_once(request, "rejected a request from", text, f"{response.status} {text}{hint}")
         return response
 
     def warn_of_plain_token(self, request: Request) -> None:
@@ -65,7 +65,8 @@ class Hints:
         own = connection.get_extra_info("sockname")
         if not Address(peer, 0).is_loopback and not (isinstance(own, tuple) and own[0] == peer):
             log.warning(
-                "%s sends its token over plain HTTP, where it can be intercepted: configure it to use HTTPS",
+                "%s sends its token over plain HTTP, where it can be intercepted. Configure that client "
+                "to use HTTPS.",
                 peer,
             )
 

@@ -86,8 +86,8 @@ def _member_state(client: Client, member: str) -> tuple[str, list[str]]:
         if row["ID"] == member and row["Role"] == "standby":
             name = row["Name"]
             raise CommandFailed(
-                f"{name} is a standby and does not vote; to change that, run raftreg operator raft "
-                f"promote {name}"
+                f"{name} is a standby and does not vote. To change that, run `raftreg operator raft "
+                f"promote {name}`."
             )
         if row["ID"] == member:
             return _describe(row), table["Warnings"]

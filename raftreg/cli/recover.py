@@ -108,8 +108,8 @@ def _newest_directory(data_dirs: list[RecoveryDirectory]) -> RecoveryDirectory:
 def _next_step(data_dirs: list[RecoveryDirectory]) -> str:
     best = _newest_directory(data_dirs).survivor
     return (
-        f"{best.name} has the newest Raft log; to recover from it, run: raftreg recover "
-        f"--from-this-node --data-dir {best.path}"
+        f"{best.name} has the newest Raft log. To recover from it, run `raftreg recover --from-this-node "
+        f"--data-dir {best.path}`."
     )
 
 

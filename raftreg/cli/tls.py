@@ -166,7 +166,9 @@ def create_certificate(
     key_file = key_file or _default_ca_file(ca_file.parent, domain, "agent-ca-key.pem", like=ca_file.name)
     for file in (ca_file, key_file):
         if not file.exists():
-            raise CommandFailed(f"{file} does not exist: run raftreg tls ca create, or give --ca and --key")
+            raise CommandFailed(
+                f"{file} does not exist. Pass `--ca` and `--key`, or create a CA with `raftreg tls ca create`."
+            )
     authority = read_authority(ca_file, key_file)
     own = f"{kind}.{dc}.{domain}"
     names = [*([f"{node}.{own}"] if node else []), own, "localhost", *additional_dnsname]

@@ -262,7 +262,7 @@ def explain(error: Exception, address: Address, *, is_default: bool) -> str:
     if isinstance(error, TimeoutError):
         return f"timed out waiting for {where}; try another node"
     if isinstance(error, ssl.SSLError):
-        return f"TLS connection to {where} failed: {why_refused(error)}"
+        return f"TLS connection to {where} failed. {why_refused(error)}"
     if isinstance(address, HttpsAddress) and isinstance(error, ConnectionError):
         return f"{where} closed the connection; does it require a valid client certificate?"
     return f"no valid response from {where}: {str(error) or 'connection closed'}; is it an HTTP port?"

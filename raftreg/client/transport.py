@@ -158,7 +158,7 @@ class Requests(Sender[ProgramAttempt]):
 
 
 def _tls_reason(error: ssl.SSLError) -> str:
-    return f"has no TLS connection: {why_refused(error, use_env_names=True)}"
+    return f"has no TLS connection. {why_refused(error, use_env_names=True)}"
 
 
 def _reason(error: Exception) -> str:

@@ -185,8 +185,9 @@ def _agent_config(values: SettingValues, warnings: list[str]) -> Config:
     cluster_keys = _cluster_keys(values, warnings)
     if not cluster_keys and not raft.is_loopback:
         raise ConfigError(
-            f"{values.source('raft')}: {raft} can be reached from other machines, and there is no cluster key: "
-            "make one with raftreg keygen cluster.key, copy it to every node, give --cluster-key-file cluster.key"
+            f"{values.source('raft')}: {raft} can be reached from other machines, and there is no cluster "
+            "key. Create one with `raftreg keygen cluster.key`. Copy it to every node, and pass "
+            "`--cluster-key-file cluster.key`."
         )
     return _config(
         values,

@@ -44,7 +44,8 @@ def https_options(
             )
     if files[0] is None and not has_key:
         raise ConfigError(
-            f"{source('https')}: there is no certificate, and no cluster key to make one from: give --tls-cert-file "
-            "and --tls-key-file (raftreg tls cert create --server makes both)"
+            f"{source('https')}: there is no certificate, and no cluster key to derive one from. Pass "
+            "`--tls-cert-file` and `--tls-key-file`. To create both, run `raftreg tls cert create "
+            "--server`."
         )
     return HttpsOptions(address, *files)

@@ -86,7 +86,9 @@ def parse_cluster_key(text: str, where: str = "") -> bytes:
     except (binascii.Error, ValueError):
         key = b""
     if len(key) != CLUSTER_KEY_SIZE:
-        raise ValueError(f"not base64 of {CLUSTER_KEY_SIZE} bytes{where}: make a key with raftreg keygen")
+        raise ValueError(
+            f"not base64 of {CLUSTER_KEY_SIZE} bytes{where}. Create a key with `raftreg keygen`."
+        )
     return key
 
 

@@ -20,8 +20,8 @@ TOLERANCE_S: Final = 5.0
 # Two clocks cannot outvote each other. If they differ by more than this, they confirm nothing.
 DISAGREEMENT_S: Final = 30.0
 _NO_TIME_ERROR: Final = (
-    "this node cannot tell the time, because no majority of the voters agrees on it: try again, "
-    "or compare the clocks with raftreg doctor"
+    "The time is unknown, because no majority of the voters agrees on it. Try again, or compare the "
+    "clocks with `raftreg doctor`."
 )
 
 
@@ -117,7 +117,8 @@ class ClusterClock:
             )
         elif warning == "split":
             log.warning(
-                "the clocks of the reachable voters differ by %s, and none has a majority%s; run raftreg doctor",
+                "The clocks of the reachable voters differ by %s, and none has a majority%s. Run "
+                "`raftreg doctor`.",
                 format_duration(round(disagreement_s)),
                 "" if self.is_confirmed else ": logins and new expiring tokens are rejected",
             )

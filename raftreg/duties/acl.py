@@ -50,7 +50,7 @@ class AclDuty:
             return _PENDING_POLL_S
         if lacks_mode:
             await registry.write(AclModeSet(self._mode, only_raises=True), as_leader=True)
-            log.info("access control is %s: required by this node's acl setting", self._mode)
+            log.info("set the ACL mode to %s, as this node's `acl` setting requires", self._mode)
         for accessor in self._expired_tokens()[:_REMOVED_MAX]:
             await registry.write(TokenDelete(accessor), as_leader=True)
         return _POLL_S
@@ -100,5 +100,7 @@ class AclDuty:
             if self._registry.state.acl.bootstrapped == reset_index:
                 raise
             return False
-        log.info("created the management token of the settings: accessor %s", token.accessor)
+        log.info(
+            "created the token from the `acl-management-token` setting, with accessor %s", token.accessor
+        )
         return True

@@ -319,6 +319,6 @@ class AutopilotDuty:
                     "%s is back with an empty data directory: it will replace its old member soon", node.name
                 )
             elif self._options.admit and _may_join(status, node):
-                log.info("%s waits to be added, which happens soon", node.name)
+                log.info("%s will be added automatically", node.name)
             else:
                 log.log(logging.WARNING if back else logging.INFO, "%s", advice_on_pending_node(status, node))

@@ -173,7 +173,7 @@ class TlsListener:
                 await self._handshake(connection, client)
                 return
             if first:
-                self._refuse(client, "it speaks plain HTTP here: write https:// in its address")
+                self._refuse(client, "the client sent plain HTTP. Use `https://` in its address.")
                 connection.send(_PLAIN_HTTP_RESPONSE)
                 connection.shutdown(socket.SHUT_WR)
                 # Closing with unread bytes would reset the connection before the client reads the response.
@@ -218,7 +218,7 @@ class TlsListener:
     def _refuse(self, client: str, why: str) -> None:
         """Log a rejected connection, once per client and reason."""
         if self._rejection_log.is_new((client, why)):
-            log.warning("%s refused a client at %s: %s", self._name, client, why)
+            log.warning("%s rejected a client at %s: %s", self._name, client, why)
 
 
 async def _first_byte(connection: socket.socket) -> bytes:
@@ -246,13 +246,17 @@ def _describe_error(error: ssl.SSLError) -> str:
     """Describe a failed handshake for the log."""
     reason = (error.reason or "").upper()
     if "PEER_DID_NOT_RETURN_A_CERTIFICATE" in reason:
-        return "it has no certificate, and tls-client-ca-file demands one"
+        return "the client sent no certificate, and `tls-client-ca-file` requires one."
     if "CERTIFICATE_VERIFY_FAILED" in reason:
-        return f"its certificate is refused: {getattr(error, 'verify_message', '') or 'no CA of tls-client-ca-file'}"
+        why = getattr(error, "verify_message", "") or "not signed by a CA of tls-client-ca-file"
+        return f"the client's certificate is invalid ({why})."
     if "UNKNOWN_CA" in reason or "BAD_CERTIFICATE" in reason or "CERTIFICATE_UNKNOWN" in reason:
-        return "it does not trust the certificate of this node: raftreg tls ca show prints the CA for clients"
+        return (
+            "the client does not trust the certificate of this node. To print the CA for clients, run "
+            "`raftreg tls ca show`."
+        )
     if "CERTIFICATE_EXPIRED" in reason:
-        return "by its clock, the certificate of this node or one of its CAs has expired"
+        return "by the client's clock, the certificate of this node or one of its CAs has expired."
     if "PROTOCOL" in reason or "VERSION" in reason:
-        return "it speaks an old version of TLS: 1.2 or 1.3 is needed"
+        return "the client uses an old version of TLS. Configure it for TLS 1.2 or 1.3."
     return f"the TLS handshake failed: {reason.lower().replace('_', ' ') or error}"

@@ -86,9 +86,10 @@ def non_member_reason(status: Status) -> str | None:
     command = what_to_run(status.name, status.id, member_ids)
     if status.removed:
         return (
-            f"this node was removed from cluster {status.cluster_id}: stop it, or to add it again: {command}"
+            f"This node was removed from cluster {status.cluster_id}. Stop it, or add it again with "
+            f"`{command}`."
         )
-    return f"this node is not a member of cluster {status.cluster_id}; to make it one: {command}"
+    return f"This node is not a member of cluster {status.cluster_id}. To add it, run `{command}`."
 
 
 def check_not_removed(consensus: Consensus) -> None:
@@ -98,7 +99,7 @@ def check_not_removed(consensus: Consensus) -> None:
     that it accepted earlier still complete.
     """
     if consensus.is_removed():
-        raise Removed(non_member_reason(consensus.status()) or "this node was removed from its cluster")
+        raise Removed(non_member_reason(consensus.status()) or "This node was removed from its cluster.")
 
 
 class Note(FrozenStruct, frozen=True):
@@ -116,15 +117,15 @@ def warnings_about(voters: int) -> list[str]:
 
 def _voter_count_notes(voters: int) -> list[Note]:
     if voters == 1:
-        return [Note("one-voter", "one voter: its loss stops the cluster")]
+        return [Note("one-voter", "The cluster has one voter, and stops if that node fails.")]
     if voters == 2:
-        text = "2 voters: every write needs both, so the loss of one stops the cluster: add a third"
+        text = "The cluster has 2 voters, and stops if either fails. Add a third."
         return [Note("two-voters", text)]
     if voters % 2 == 0:
         tolerated = (voters - 1) // 2
         text = (
-            f"{voters} voters survive the loss of {tolerated}, as {voters - 1} do, and each write needs one more: "
-            "add or remove one"
+            f"The cluster has {voters} voters, which tolerate no more failures than {voters - 1}. Add or "
+            "remove one."
         )
         return [Note("even-voters", text, {"Voters": voters, "Tolerated": tolerated})]
     return []
@@ -151,7 +152,7 @@ def levels_of(status: Status) -> tuple[int, tuple[str, ...]]:
         return status.level, missing
     common = min(min(max_levels), versions.LEVEL_MAX)
     older = tuple(
-        f"{peer.name} knows {peer.levels[1]}"
+        f"{peer.name} supports only level {peer.levels[1]}"
         for peer in status.peers
         if peer.levels is not None and peer.levels[1] < versions.LEVEL_MAX
     )
@@ -165,7 +166,10 @@ def _level_delay_note(status: Status) -> Note | None:
     _, why = levels_of(status)
     if status.level >= versions.LEVEL_MAX or not why:
         return None
-    text = f"feature level {versions.LEVEL_MAX} waits for all members: {', '.join(why)}"
+    text = (
+        f"Feature level {versions.LEVEL_MAX} is not active yet: {', '.join(why)}. Start or upgrade those "
+        "nodes."
+    )
     waits_for = [
         peer.name for peer in status.peers if peer.levels is None or peer.levels[1] < versions.LEVEL_MAX
     ]
@@ -200,8 +204,8 @@ def advice_notes(status: Status) -> list[Note]:
         for peer in status.peers:
             if peer.voter and is_silent(peer, status) and peer.name.lower() not in back:
                 text = (
-                    f"{peer.name} has failed: start it again, or if it is lost permanently, start another node and "
-                    f"raftreg operator raft replace {peer.name} NEW"
+                    f"{peer.name} is down. Restart it, or start a new node and run `raftreg operator raft "
+                    f"replace {peer.name} NEW`."
                 )
                 notes.append(Note("failed", text, {"Name": peer.name}))
     return notes
@@ -223,13 +227,17 @@ def advice_on_pending_node(status: Status, stranger: PendingNodeStatus) -> str:
 def _pending_node_note(status: Status, node: PendingNodeStatus) -> Note:
     alive = _live_with_same_name(status, node)
     if alive:
-        text = f"{alive[0].name} is a member and alive, and {second_process(node)}"
+        text = f"{alive[0].name} is already running. {second_process(node)}"
         return Note("second-process", text, {"Name": alive[0].name, "ID": node.id})
     command = what_to_run(node.name, node.id, [peer.id for peer in status.peers])
     values = {"Name": node.name, "Command": command}
     if is_back(status, node):
-        return Note("back-empty", f"{node.name} is back with an empty data directory: {command}", values)
-    return Note("waits", f"{node.name} waits to be added: {command}", values)
+        return Note(
+            "back-empty",
+            f"{node.name} is back with an empty data directory. To readmit it, run `{command}`.",
+            values,
+        )
+    return Note("waits", f"{node.name} is waiting to be added. Run `{command}`.", values)
 
 
 def _live_with_same_name(status: Status, pending_node: PendingNodeStatus) -> list[PeerStatus]:
@@ -245,17 +253,19 @@ def _quorum_notes(status: Status) -> list[Note]:
     needed = len(voters) // 2 + 1
     if len(voters) - len(missing) >= needed:
         return []
+    verb = "is" if len(missing) == 1 else "are"
     text = (
-        f"no leader, since {', '.join(missing)} of {len(voters)} voters have failed and {needed} are needed: "
-        "start them again; only if they are lost permanently: raftreg recover"
+        f"There is no leader: {', '.join(missing)} {verb} down, and a quorum needs {needed} of "
+        f"{len(voters)} voters. Restart the nodes that are down. If their data is lost, run `raftreg "
+        "recover`."
     )
     notes = [Note("no-majority", text, {"Names": missing, "Voters": len(voters), "Needed": needed})]
     waiting = {pending_node.name.lower() for pending_node in status.strangers}
     back = [name for name in missing if name.lower() in waiting]
     if back:
         text = (
-            f"back with an empty data directory: {', '.join(back)}: restore the previous disks and start from "
-            "that, or else raftreg recover on a node that has its data"
+            f"{', '.join(back)} came back with an empty data directory, and cannot vote. Restart with the "
+            "original disks. If those are lost, go to a node that has its data and run `raftreg recover`."
         )
         notes.append(Note("majority-empty", text, {"Names": back}))
     return notes

@@ -12,7 +12,7 @@ from raftreg.errors import Refused
 from raftreg.structs import FrozenStruct
 
 SILENT_S = 1.0  # a member that is silent for this long counts as failed
-_JOIN_HINT = "start it with an empty data directory and --join ADDRESS-OF-A-MEMBER"
+_JOIN_HINT = "Start the node with an empty data directory and `--join ADDRESS-OF-A-MEMBER`."
 
 
 class NoPendingNode(Refused):
@@ -66,7 +66,10 @@ def is_namesake(status: Status, peer: PeerStatus, stranger: PendingNodeStatus) -
 def second_process(stranger: PendingNodeStatus) -> str:
     """Return advice on a pending node that has the name of a live member."""
     where = f" at {stranger.address}" if stranger.address else ""
-    return f"{stranger.id}{where} is a second process with its name. Stop it, or start it with another --node"
+    return (
+        f"{stranger.id}{where} is a second process with the same name. Stop it, or start it with another "
+        "`--node`."
+    )
 
 
 def resolve(status: Status, wish: MemberChangeRequest) -> MemberChange:
@@ -76,17 +79,17 @@ def resolve(status: Status, wish: MemberChangeRequest) -> MemberChange:
     change its role.
     """
     if not wish.which:
-        raise Refused(400, "which node? Give its name, id or Raft address")
+        raise Refused(400, "No node was specified. Pass its name, ID or Raft address.")
     members = [peer for peer in status.peers if is_called(peer, wish.which)]
     pending = [node for node in status.strangers if is_called(node, wish.which)]
     match wish.kind:
         case "add":
             return _add(status, wish, members, pending)
         case "promote":
-            _reject_pending_nodes(wish, members, pending, "it is not a member yet: add it first")
+            _reject_pending_nodes(wish, members, pending, "it is not a member yet. Add it first.")
             return MemberChange("promote", _single_match(status, wish.which, members).id)
         case "remove":
-            _reject_pending_nodes(wish, members, pending, "it is not a member: just stop it")
+            _reject_pending_nodes(wish, members, pending, "it is not a member. Stop its process instead.")
             peer = _single_match(status, wish.which, members)
             if not wish.force:
                 _check_removal(status, peer)
@@ -103,7 +106,11 @@ def voter_called(status: Status, which: str) -> str:
     """Return the id of the voter with this name, id or address. Raises Refused if no voter has it."""
     peer = _single_match(status, which, [peer for peer in status.peers if is_called(peer, which)])
     if not peer.voter:
-        raise Refused(409, f"{peer.name} is a learner and cannot lead: promote it first")
+        raise Refused(
+            409,
+            f"{peer.name} is a learner and cannot become the leader. First run `raftreg operator raft promote "
+            f"{peer.name}`.",
+        )
     return peer.id
 
 
@@ -117,19 +124,19 @@ def _add(
         peer = _single_match(status, request.which, members)
         if request.standby and not is_standby(peer):
             role = "a voter" if peer.voter else "a learner that will vote"
-            raise Refused(409, f"{peer.name} is {role}: remove it, then add it with --standby")
+            raise Refused(409, f"{peer.name} is {role}. Remove it, then add it with `--standby`.")
         return MemberChange("add", peer.id, standby=is_standby(peer))
     if not pending:
         raise NoPendingNode(
-            f'no node "{request.which}" waits to be added ({_pending_text(status)}): {_JOIN_HINT}'
+            f'No node "{request.which}" is waiting to be added ({_pending_text(status)}). {_JOIN_HINT}'
         )
     node = _require_one(request.which, pending)
     same_name_peers = [peer for peer in status.peers if peer.name.lower() == node.name.lower()]
     if same_name_peers:
         raise Refused(
             409,
-            f"{node.name} is a member already, with another data directory ({same_name_peers[0].id}): "
-            f"if that is lost, replace it: raftreg operator raft replace {node.name}",
+            f"{node.name} is already a member, with another data directory ({same_name_peers[0].id}). If "
+            f"that directory is lost, run `raftreg operator raft replace {node.name}`.",
         )
     return MemberChange("add", node.id, standby=bool(request.standby))
 
@@ -142,22 +149,28 @@ def _find_replacement(status: Status, old: PeerStatus, by: str) -> NodeStatus:
         new = _require_one(named, pending)
         if is_namesake(status, old, new):
             raise Refused(
-                409, f"{old.name} is alive, so its namesake cannot replace it: {second_process(new)}"
+                409, f"{old.name} is still running, so it cannot be replaced. {second_process(new)}"
             )
         others = [peer for peer in status.peers if same_name(peer.name, new.name) and peer.id != old.id]
         if others:
             raise Refused(
                 409,
-                f"{new.id} has the name of another member, {others[0].id}: replace that one by it, "
-                "or start it with another --node",
+                f"{new.id} has the same name as the member {others[0].id}. Replace that member instead, "
+                "or start the new node with another `--node`.",
             )
         return new
     present = [peer for peer in status.peers if is_called(peer, named) and peer.id != old.id]
     if present:
-        raise Refused(409, f"{present[0].name} is a member already: once it is a voter, remove {old.name}")
-    hint = "" if by else f", or name another pending node: replace {old.name} NEW"
+        raise Refused(
+            409,
+            f"{present[0].name} is already a member. Once it is a voter, run `raftreg operator raft remove "
+            f"{old.name}`.",
+        )
+    hint = (
+        "" if by else f" To use a node with another name, run `raftreg operator raft replace {old.name} NEW`."
+    )
     raise NoPendingNode(
-        f'no node "{named}" waits to replace {old.name} ({_pending_text(status)}): {_JOIN_HINT}{hint}'
+        f'No node "{named}" is waiting to replace {old.name} ({_pending_text(status)}). {_JOIN_HINT}{hint}'
     )
 
 
@@ -169,8 +182,8 @@ def _check_removal(status: Status, peer: PeerStatus) -> None:
     if dead:
         raise Refused(
             409,
-            f"{peer.name} is alive and {', '.join(dead)} is not: remove or replace {dead[0]} first "
-            f"(force removes {peer.name} anyway, and one more failure may then stop the cluster)",
+            f"Removing {peer.name} would endanger the quorum, because other voters are down "
+            f"({', '.join(dead)}). Remove or replace {dead[0]} first. To accept the risk, pass `--force`.",
         )
 
 
@@ -181,20 +194,20 @@ def _reject_pending_nodes(
     text: str,
 ) -> None:
     if pending and not members:
-        raise Refused(404, f"cannot {request.kind} {pending[0].name}: {text}")
+        raise Refused(404, f"Cannot {request.kind} {pending[0].name}: {text}")
 
 
 def _single_match(status: Status, which: str, found: Sequence[PeerStatus]) -> PeerStatus:
     if not found:
         names = ", ".join(_names(status.peers))
-        raise Refused(404, f'no member "{which}"; members are {names}')
+        raise Refused(404, f'There is no member "{which}". The members are {names}.')
     return _require_one(which, found)
 
 
 def _require_one(which: str, found: Sequence[K]) -> K:
     if len(found) > 1:
         ids = ", ".join(node.id for node in found)
-        raise Refused(409, f'"{which}" may mean {ids}: give the id')
+        raise Refused(409, f'"{which}" matches several nodes ({ids}). Pass the ID.')
     return found[0]
 
 

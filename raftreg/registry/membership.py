@@ -134,11 +134,11 @@ class Membership:
         status = self._consensus.status()
         outside = non_member_reason(status)
         if status.role == "starting":
-            outside = "this node has no cluster yet"
+            outside = "This node has no cluster yet."
         if outside is not None:
             names = ", ".join(sorted(peer.name for peer in status.peers if peer.name != status.name))
             where = f" ({names})" if names else ""
-            raise Refused(409, f"{outside}; ask a node that is a member{where}")
+            raise Refused(409, f"{outside} Send this request to a member{where}.")
 
     # -- on the leader --
     def _leader_status(self) -> Status:
@@ -232,7 +232,7 @@ def is_done(status: Status, step: MemberChange) -> bool:
 
 def _fields(value: object, count: int) -> list[Any]:
     if not isinstance(value, list | tuple) or len(value) != count:
-        raise Refused(500, "a message about the members is malformed: do all nodes run the same raftreg?")
+        raise Refused(500, "A membership message is malformed. Check that all nodes run the same release.")
     return list(value)
 
 
@@ -275,5 +275,5 @@ def _unpack_status(value: object) -> Status:
         )
     except (KeyError, TypeError):
         raise Refused(
-            500, "the leader's view of the members is malformed: do all nodes run the same raftreg?"
+            500, "The member list from the leader is malformed. Check that all nodes run the same release."
         ) from None

@@ -17,6 +17,7 @@ _FREE_MIN: Final = 1 << 30  # bytes
 _FREE_CRITICAL: Final = 100 << 20
 _USAGE_MAX: Final = 0.8  # of the storage quota, and of the available disk space
 _OPEN_FILES_MIN: Final = 1024
+_OPEN_FILES_ADVISED: Final = 65536
 _LOOP_LAG_S_MAX: Final = 0.05
 _RESOLVING_S_MAX: Final = 1.0
 
@@ -107,7 +108,8 @@ def _leaderless(reports: Reports) -> Iterator[Finding]:
             "",
             "there is no leader",
             "writes fail until a quorum elects a leader",
-            "start the voters that are down; raftreg status lists them",
+            "restart the voters that are down, which `raftreg status` lists; if their data is lost, run "
+            "`raftreg recover`",
         )
 
 
@@ -182,7 +184,7 @@ def _full_disks(reports: Reports) -> Iterator[Finding]:
                 name,
                 f"its disk has {free >> 20} MiB left{_top_usage(facts)}",
                 "a node stops when it cannot write its Raft log",
-                "free disk space, delete data and run raftreg operator compact, or move data-dir to a larger disk",
+                "free disk space, delete data and run `raftreg operator compact`, or move data-dir to a larger disk",
             )
 
 
@@ -206,13 +208,17 @@ def _low_file_limit(reports: Reports) -> Iterator[Finding]:
         # Nodes of the previous release report no connections.
         used, allowed = facts.get("ClientConnections", 0), facts.get("ClientConnectionsMax", 1)
         if used >= 0.8 * allowed:
+            fix = "find the client that holds them, or spread the clients over more nodes"
+            if limit >= 0:
+                larger = max(2 * limit, _OPEN_FILES_ADVISED)
+                fix = f"raise LimitNOFILE in its unit, and run `prlimit --pid PID --nofile={larger}`"
             yield Finding(
                 "open-files",
                 "warning",
                 name,
                 f"it has {used} of at most {allowed} client connections",
                 "at this limit, it rejects new blocking queries, streams and gRPC clients",
-                "raise its limit of open files: prlimit --pid PID --nofile=65536, and LimitNOFILE in its unit",
+                fix,
             )
         elif 0 <= limit < _OPEN_FILES_MIN:
             yield Finding(
@@ -265,6 +271,9 @@ def _tight_timing(reports: Reports) -> Iterator[Finding]:
         took = (facts["RoundSeconds"] or 0.0) + (facts["SyncSeconds"] or 0.0)
         if facts["ElectionSeconds"] and took > facts["ElectionSeconds"] / 2:
             limit = format_duration(facts["ElectionSeconds"])
+            fix = "reduce network and disk latency"
+            if facts["Settings"].get("timing") != "wan":
+                fix = f"set timing = wan on all nodes, or {fix}"
             yield Finding(
                 "timing",
                 "warning",
@@ -272,7 +281,7 @@ def _tight_timing(reports: Reports) -> Iterator[Finding]:
                 f"a replication round takes {format_duration(round(took, 3))}, and the election "
                 f"timeout is {limit}",
                 "a slow leader triggers unnecessary elections",
-                "set timing = wan on all nodes, or reduce network and disk latency",
+                fix,
             )
 
 
@@ -285,7 +294,7 @@ def _no_cluster_key(reports: Reports) -> Iterator[Finding]:
             "",
             f"there is no cluster key on {', '.join(names)}",
             "any process on these machines can join the cluster",
-            "generate one with raftreg keygen, and set cluster-key-file on all nodes",
+            "generate one with `raftreg keygen`, and set cluster-key-file on all nodes",
         )
 
 
@@ -298,7 +307,7 @@ def _even_voters(reports: Reports) -> Iterator[Finding]:
             "",
             f"there are {voters} voters",
             f"they tolerate no more failures than {voters - 1} voters",
-            "add one: raftreg operator raft add NAME",
+            "remove one, or add one with `raftreg operator raft add NAME`",
         )
 
 
@@ -334,13 +343,16 @@ def _long_critical(reports: Reports, after_s: float) -> Iterator[Finding]:
     for check in _latest_checks(reports, "Critical"):
         age = check["Now"] - check["Since"]
         if age > after_s:
+            fix = "remove it with `raftreg services deregister`"
+            if not check.get("DeregisterSeconds"):
+                fix += f", or set DeregisterCriticalServiceAfter for {_name(check)}"
             yield Finding(
                 "ghosts",
                 "warning",
                 check["Node"],
                 f"{_name(check)} has been critical for {format_duration(round(age))}",
                 "the instance is probably gone, but still appears in the catalog",
-                f"run raftreg services deregister, or set DeregisterCriticalServiceAfter for {_name(check)}",
+                fix,
             )
 
 
@@ -360,7 +372,7 @@ def _removals_held(reports: Reports) -> Iterator[Finding]:
             "so many missed heartbeats or failed probes suggest a network fault, so DeregisterCriticalServiceAfter "
             "is suspended",
             "check the network between the instances and the nodes; if they were stopped on purpose, run "
-            "raftreg operator accept-scale-down",
+            "`raftreg operator accept-scale-down`",
         )
 
 
@@ -372,7 +384,7 @@ def _flapping(reports: Reports) -> Iterator[Finding]:
             check["Node"],
             f"{_name(check)} changed its status {check['Changes']} times in 10 minutes",
             "every change adds or removes the instance for all clients",
-            "see its output in raftreg checks, or raise FailuresBeforeCritical",
+            "see its output in `raftreg checks`, or raise FailuresBeforeCritical",
         )
 
 

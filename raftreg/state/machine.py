@@ -56,8 +56,8 @@ from raftreg.versions import HOSTS, INSTANCES, MEMBER_GRACE, REMOVAL_HOLDS, leve
 
 REFUSAL_MAX = 2048  # characters of an error message, which quotes the request and is stored with the results
 FORGOTTEN = (
-    "rpc error: outcome unknown: the request is older than the memory of results, "
-    "so it cannot be told whether it was applied before; nothing was applied now"
+    "rpc error: outcome unknown: this retry came too late to be matched with the original request, and "
+    "was not applied. Read the data to see whether the original was."
 )
 # These describe the cluster rather than its data.
 _PRESERVED_ON_RESTORE: Final = ("results", "level", "times", "departures")
@@ -191,7 +191,10 @@ class State(StateTables):
     def _add_restore_chunk(self, changes: Changes, command: RestoreChunk) -> bool:
         staged = check_current(self.staged, command.id)
         if command.number != len(staged.chunks):
-            raise Refused(500, f"part {command.number} of the restore is not the one that is to follow")
+            raise Refused(
+                500,
+                f"chunk {command.number} of the restore arrived out of order. Restore the snapshot again.",
+            )
         try:
             staged.add(command)
         except ValueError as error:

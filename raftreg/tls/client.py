@@ -11,27 +11,30 @@ _NO_TLS = frozenset(
     {"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG", "RECORD_LAYER_FAILURE"}
 )
 # By OpenSSL's verification code: what is wrong with the node's certificate, and what to do.
-_RENEW_HINT: Final = "renew it, or check the clocks"
-_NAME_MISMATCH_HINT: Final = "connect by a name in the certificate, or give one with {server_name}"
+_RENEW_HINT: Final = "Renew it, or check the clocks."
+_NAME_MISMATCH_HINT: Final = "Connect to a name in the certificate, or pass one with `{server_name}`."
 _VERIFY_ERRORS: Final = {
-    9: ("is not valid yet", "check the clocks"),
-    10: ("has expired, or one of its CAs has", _RENEW_HINT),
-    26: ("is not meant for a server", "raftreg tls cert create --server makes one that is"),
+    9: ("is not valid yet", "Check the clocks."),
+    10: ("or one of its CAs has expired", _RENEW_HINT),
+    26: ("is not meant for a server", "Create a server certificate with `raftreg tls cert create --server`."),
     62: ("is for another name", _NAME_MISMATCH_HINT),
     64: ("is for another address", _NAME_MISMATCH_HINT),
 }
 _UNTRUSTED: Final = (
     "is not trusted",
-    "give the CA with {ca}; raftreg tls ca show prints that of a cluster key",
+    "Pass the CA certificate with `{ca}`. To get it from the cluster key, run `raftreg tls ca show`.",
 )
 # By the TLS alert that the node sent.
 _ALERTS: Final = {
-    "CERTIFICATE_REQUIRED": "it requires a client certificate: give {client}",
-    "CERTIFICATE_EXPIRED": f"the client certificate has expired, or one of its CAs has: {_RENEW_HINT}",
-    "UNKNOWN_CA": "it does not trust the CA of the client certificate: see its tls-client-ca-file",
-    "UNSUPPORTED_CERTIFICATE": "the client certificate is not meant for a client: its key usage lacks clientAuth",
-    "BAD_CERTIFICATE": "it requires a client certificate that is valid now and that it trusts: give {client}",
-    "DECRYPT_ERROR": "it cannot verify the signature of the client certificate: see its tls-client-ca-file",
+    "CERTIFICATE_REQUIRED": "The node requires a client certificate. Pass one with {client}.",
+    "CERTIFICATE_EXPIRED": f"The client certificate or one of its CAs has expired. {_RENEW_HINT}",
+    "UNKNOWN_CA": "The node does not trust the CA of the client certificate. Check its `tls-client-ca-file`.",
+    "UNSUPPORTED_CERTIFICATE": (
+        "The key usage of the client certificate lacks clientAuth. Create one with `raftreg tls cert create "
+        "--client`."
+    ),
+    "BAD_CERTIFICATE": "The node requires a valid client certificate from a CA that it trusts. Pass one with {client}.",
+    "DECRYPT_ERROR": "The node cannot verify the signature of the client certificate. Check its `tls-client-ca-file`.",
 }
 _OPTIONS: Final = {
     "ca": "--ca-file",
@@ -68,7 +71,7 @@ def client_tls(
     """
     for name in filter(None, (ca_file, ca_path, certificate, key)):
         if not Path(name).exists():
-            raise ConfigError(f"{name} does not exist: it should hold a certificate or a key")
+            raise ConfigError(f"The certificate or key file {name} does not exist.")
     try:
         context = ssl.create_default_context(cafile=ca_file, capath=ca_path)
     except ssl.SSLError:
@@ -88,7 +91,7 @@ def client_tls(
 def _trust_folder(context: ssl.SSLContext, folder: Path) -> None:
     """Trust the PEM files in a folder and below it. OpenSSL itself finds only files that are named by their hash."""
     if not folder.is_dir():
-        raise ConfigError(f"{folder} is not a folder: give a single file with --ca-file")
+        raise ConfigError(f"{folder} is not a folder. To trust a single file, use `--ca-file`.")
     has_certificate = False
     for file in sorted(filter(Path.is_file, folder.rglob("*"))):
         try:
@@ -114,7 +117,7 @@ def trust_like_go(context: ssl.SSLContext) -> None:
 def _load(context: ssl.SSLContext, certificate: str, key: str) -> None:
     def refuse_passphrase() -> str:
         raise ConfigError(
-            f"the key {key} has a passphrase: openssl pkey -in {key} -out new.pem writes one without"
+            f"The key {key} has a passphrase. To remove it, run `openssl pkey -in {key} -out new.pem`."
         )
 
     try:
@@ -140,10 +143,12 @@ def why_refused(error: ssl.SSLError, *, use_env_names: bool = False) -> str:
     names = _VARIABLES if use_env_names else _OPTIONS
     if isinstance(error, ssl.SSLCertVerificationError):
         what, remedy = _VERIFY_ERRORS.get(error.verify_code, _UNTRUSTED)
-        return f"its certificate {what} ({error.verify_message.rstrip('.')}): {remedy.format_map(names)}"
+        return (
+            f"The node's certificate {what} ({error.verify_message.rstrip('.')}). {remedy.format_map(names)}"
+        )
     reason = error.reason or ""
     if reason in _NO_TLS:
-        return "it speaks plain HTTP there: write http:// instead of https://"
+        return "That port serves plain HTTP. Use `http://` instead of `https://`."
     if rejects_client(error):
         return _ALERTS[reason.partition("ALERT_")[2]].format_map(names)
-    return f"the TLS handshake failed: {reason.lower().replace('_', ' ') or error}"
+    return f"The TLS handshake failed ({reason.lower().replace('_', ' ') or error})."

@@ -21,7 +21,7 @@ from raftreg.structs import FrozenStruct
 from raftreg.tls.derived_ca import Pair, key_usage, pem_of, private_file
 
 _DER: Final = b"\x30"  # the first byte of a certificate or key without PEM around it
-_CERT_HINT: Final = "raftreg tls cert create --server makes one for a server"
+_CERT_HINT: Final = "Create a server certificate with `raftreg tls cert create --server`"
 
 
 class FilePair(FrozenStruct, frozen=True):
@@ -53,11 +53,11 @@ def read_pair(certificate_file: Path, key_file: Path, now: datetime | None = Non
     leaf = next((one for one in chain if public_of(one) == public_of(key)), None)
     if leaf is None:
         raise ConfigError(
-            f"the key {key_file} does not belong to the certificate {certificate_file}: give the two files that were "
-            "made together"
+            f"the key {key_file} does not belong to the certificate {certificate_file}. Use the two files "
+            "that were created together"
         )
     if is_authority(leaf) and not names_of(leaf):
-        raise ConfigError(f"{certificate_file} is the certificate of a CA, not of a server: {_CERT_HINT}")
+        raise ConfigError(f"{certificate_file} is the certificate of a CA, not of a server. {_CERT_HINT}")
     ordered = [leaf, *(one for one in chain if one is not leaf)]
     return FilePair(leaf, _text_of(ordered), pem_of(key), doubts, tuple(ordered[1:]))
 
@@ -66,9 +66,7 @@ def read_authorities(file: Path) -> str:
     """Return the certificates of the CAs in a file as PEM. Raises ConfigError like `read_pair`."""
     found = certificates_in(file, read_pem(file))
     if not any(is_authority(one) or one.issuer == one.subject for one in found):
-        raise ConfigError(
-            f"{file} holds no CA: give the certificate of the CA that signs client certificates"
-        )
+        raise ConfigError(f"{file} holds no CA. Use the certificate of the CA that signs client certificates")
     return _text_of(found)
 
 
@@ -98,8 +96,8 @@ def read_key(file: Path) -> tuple[CertificateIssuerPrivateKeyTypes, tuple[str, .
         raise ConfigError(f"{file} holds {what}, where a private key (BEGIN PRIVATE KEY) is expected")
     if "ENCRYPTED" in text:
         raise ConfigError(
-            f"the key {file} has a passphrase, which is not supported: openssl pkey -in {file} -out new.pem "
-            "writes one without"
+            f"the key {file} has a passphrase, which is not supported. To remove it, run `openssl pkey "
+            f"-in {file} -out new.pem`"
         )
     try:
         key = load_pem_private_key(text.encode(), None)
@@ -108,7 +106,7 @@ def read_key(file: Path) -> tuple[CertificateIssuerPrivateKeyTypes, tuple[str, .
     mode = stat.S_IMODE(file.stat().st_mode)
     doubts: tuple[str, ...] = ()
     if mode & 0o027:  # Group read is allowed: Kubernetes mounts secrets that way.
-        doubts = (f"the key {file} can be read by others (mode {mode:04o}): chmod 600 {file}",)
+        doubts = (f"the key {file} can be read by others (mode {mode:04o}). Run `chmod 600 {file}`",)
     return cast("CertificateIssuerPrivateKeyTypes", key), doubts
 
 
@@ -120,7 +118,8 @@ def read_pem(file: Path) -> str:
         raise ConfigError(f"{file} cannot be read: {error.strerror}") from None
     if content.startswith(_DER):
         raise ConfigError(
-            f"{file} is DER, where PEM is expected: openssl can convert it (-inform DER -outform PEM)"
+            f"{file} is DER, where PEM is expected. Convert it with `openssl x509` or `openssl pkey`, and "
+            "the options `-inform DER -outform PEM`"
         )
     try:
         return decode_text(content)
@@ -146,7 +145,7 @@ def chain_faults(pair: FilePair, file: Path, now: datetime) -> list[str]:
             begins = f"{one.not_valid_before_utc:%Y-%m-%d %H:%M:%S} UTC"
             faults.append(f"{what} is not valid before {begins}: wait, or check the clocks")
         if not _allows_servers(one, is_leaf=is_leaf):
-            faults.append(f"{what} has a key usage that excludes TLS servers (serverAuth): {_CERT_HINT}")
+            faults.append(f"{what} has a key usage that excludes TLS servers (serverAuth). {_CERT_HINT}")
     return faults
 
 
@@ -155,7 +154,7 @@ def lost_parts(old: Sequence[x509.Certificate], new: Sequence[x509.Certificate],
     lost = []
     if names_of(old[0]) and not names_of(new[0]):
         lost.append(
-            f"the new certificate has no subject alternative name, which clients require: {_CERT_HINT}"
+            f"the new certificate has no subject alternative name, which clients require. {_CERT_HINT}"
         )
     issuer = new[0].issuer
     if all(one.subject != issuer for one in new) and any(
@@ -235,7 +234,7 @@ def read_authority(certificate_file: Path, key_file: Path) -> Pair:
     certificate = certificates_in(certificate_file, read_pem(certificate_file))[0]
     key, _ = read_key(key_file)
     if not is_authority(certificate):
-        raise ConfigError(f"{certificate_file} is not a CA: create one with raftreg tls ca create")
+        raise ConfigError(f"{certificate_file} is not a CA. Create one with `raftreg tls ca create`")
     if public_of(certificate) != public_of(key):
         raise ConfigError(f"the key {key_file} does not belong to the CA {certificate_file}")
     return Pair(certificate, key)

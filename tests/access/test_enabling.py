@@ -206,7 +206,7 @@ def test_no_secret_is_logged(node, caplog):
             f"{token} / HTTP/1.1",
         ):
             send_bytes(node, f"{line}\r\n\r\n")
-    assert "refused a request" in caplog.text
+    assert "rejected a request" in caplog.text
     assert [] == [
         line for line in caplog.text.splitlines() if any(one in line for one in (SECRET, admin, "dddddddd"))
     ]

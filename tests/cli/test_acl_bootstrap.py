@@ -47,7 +47,7 @@ def test_three_commands_enable_acls_without_disruption(tmp_path: Path) -> None:
 def check_reset(node: Node, other: Node, lost: str) -> None:
     """Check that write access to a node's data directory allows a new bootstrap, at that node only."""
     told = run(node, "acl", "bootstrap").stderr
-    assert "if the token is lost, run this on a node: raftreg acl bootstrap --reset --data-dir DIR" in told
+    assert "go to a node and run `raftreg acl bootstrap --reset --data-dir DIR`" in told
     reset = ("acl", "bootstrap", "--reset", "--data-dir")
     assert "is not the data directory of" in run(node, *reset, str(other.data)).stderr
     assert not (other.data / "acl-bootstrap-reset").exists()

@@ -77,7 +77,7 @@ def test_list_shows_members_pending_nodes_and_advice(served: Served) -> None:
     assert ["e", "learner", "catching", "up", "2", "now", "e:1", "e.1"] in rows
     assert ["d", "pending", "waiting", "60s", "-", "now", "d:9", "d.9"] in rows
     notes = [" ".join(row) for row in rows if row[0] == "note:"]
-    assert "note: d waits to be added: raftreg operator raft add d" in notes
+    assert "note: d is waiting to be added. Run `raftreg operator raft add d`." in notes
     assert ["cluster", "c1,", "leader", "a,", "3", "voters"] in rows
 
 
@@ -91,7 +91,8 @@ def test_add_waits_until_the_node_is_a_voter(served: Served) -> None:
     refused = served.run("add", "d", "--standby")
     assert (1, "") == (refused.exit_code, refused.stdout)
     assert (
-        "returned 409: d is a learner that will vote: remove it, then add it with --standby" in refused.stderr
+        "returned 409: d is a learner that will vote. Remove it, then add it with `--standby`."
+        in refused.stderr
     )
     timer = threading.Timer(0.3, promote)
     timer.start()
@@ -99,7 +100,9 @@ def test_add_waits_until_the_node_is_a_voter(served: Served) -> None:
     timer.join()
     assert (0, "d.9 is already a member") == (result.exit_code, result.stdout.splitlines()[0])
     assert "is a voter, after" in result.stdout
-    assert result.stdout.splitlines()[-1].startswith("note: 4 voters survive the loss of 1, as 3 do")
+    assert result.stdout.splitlines()[-1].startswith(
+        "note: The cluster has 4 voters, which tolerate no more failures than 3."
+    )
     assert "catching up, 2 entries behind" in result.stderr
 
 
@@ -132,7 +135,7 @@ def test_promote_remove_and_transfer_print_one_line_each(served: Served) -> None
     served.cluster.members["e.1"] = peer("e", voter=False)
     promoted = served.lines("promote", "e")
     assert "e.1 is a voter" == promoted[0]
-    assert promoted[1].startswith("note: 4 voters survive the loss of 1, as 3 do")
+    assert promoted[1].startswith("note: The cluster has 4 voters, which tolerate no more failures than 3.")
     assert ["removed e.1: stop it if it is still running"] == served.lines("remove", "e")
     assert ["c is the leader"] == served.lines("transfer-leader", "c")
     assert served.lines("transfer-leader")[0].endswith(" is the leader")
@@ -188,7 +191,7 @@ def test_replacing_a_live_voter_while_another_is_dead_needs_force(served: Served
     served.cluster.members["c.1"] = peer("c", silent_s=40)
     refused = served.run("replace", "b", "d", "--standby")
     assert 1 == refused.exit_code
-    assert "b is alive and c is not: remove or replace c first" in refused.stderr
+    assert "Removing b would endanger the quorum, because other voters are down (c)" in refused.stderr
     assert ["d.9 replaces b.1"] == served.lines("replace", "b", "d", "--standby", "--force")
     served.cluster.members["b.1"] = peer("b")
     served.cluster.members["f.1"] = peer("f")
@@ -196,7 +199,7 @@ def test_replacing_a_live_voter_while_another_is_dead_needs_force(served: Served
 
 
 def test_rejected_replace_adds_no_member(served: Served) -> None:
-    words = "is alive and c is not: remove or replace c first"
+    words = "other voters are down (c). Remove or replace c first"
     heard = peer("c", silent_s=40)
     for dead in (heard, replace(heard, connected=True), replace(peer("c"), connected=False)):
         served.cluster.members["c.1"] = dead
@@ -213,7 +216,7 @@ def test_adding_a_standby_explains_how_to_promote_it(served: Served) -> None:
     served.cluster.members["s.1"] = peer("s", voter=False, standby=True, caught_up=True)
     result = served.run("add", "s", "--timeout", "5")
     assert (1, "s.1 is already a member\n") == (result.exit_code, result.stdout)
-    text = "s is a standby and does not vote; to change that, run raftreg operator raft promote s"
+    text = "s is a standby and does not vote. To change that, run `raftreg operator raft promote s`."
     assert f"raftreg: {text}\n" == result.stderr
 
 
@@ -230,11 +233,11 @@ def test_replacing_a_standby_does_not_wait_for_a_vote(served: Served) -> None:
 
 def test_errors_are_one_line(served: Served) -> None:
     for words, text in (
-        (("add", "x", "--timeout", "0"), 'returned 404: no node "x" waits to be added (pending: d)'),
-        (("remove", "x"), 'returned 404: no member "x"; members are a, b, c'),
+        (("add", "x", "--timeout", "0"), 'returned 404: No node "x" is waiting to be added (pending: d)'),
+        (("remove", "x"), 'returned 404: There is no member "x". The members are a, b, c.'),
         (("replace", "c", "d", "--no-wait"), "c is alive, so it is removed only after d has become a voter"),
-        (("replace", "c", "c"), 'returned 404: no node "c" waits to replace c (pending: d)'),
-        (("replace", "c", "c.1"), 'returned 404: no node "c.1" waits to replace c'),
+        (("replace", "c", "c"), 'returned 404: No node "c" is waiting to replace c (pending: d)'),
+        (("replace", "c", "c.1"), 'returned 404: No node "c.1" is waiting to replace c'),
         (("transfer-leader", "x"), 'returned 500: no member "x"'),
     ):
         result = served.run(*words)
@@ -291,7 +294,7 @@ def test_recover_requires_the_most_current_directory(tmp_path: Path) -> None:
     assert 1 == refused.exit_code
     assert f"{ahead} has a newer Raft log than {behind}" in refused.stderr
     assert (
-        f"to recover from it, run: raftreg recover --from-this-node --data-dir {ahead}"
+        f"To recover from it, run `raftreg recover --from-this-node --data-dir {ahead}`."
         in recover(*both).stdout
     )
 
@@ -300,10 +303,10 @@ def test_recover_warns_about_a_stale_copy(tmp_path: Path) -> None:
     path = tmp_path / "n1"
     on_node(path, write_some)
     assert "outdated copy" not in recover("--data-dir", str(path)).stdout
-    identity = replace(read_identity(path), outdated="n2 refused this node: start 3 was seen")
+    identity = replace(read_identity(path), outdated="n2 rejected this node: start 3 was seen")
     write_identity(path, identity, RealDisk())
     told = recover("--data-dir", str(path)).stdout
-    assert f"note: {path} is an outdated copy: n2 refused this node: start 3 was seen" in told
+    assert f"note: {path} is an outdated copy: n2 rejected this node: start 3 was seen" in told
 
 
 def test_recover_of_an_empty_directory_fails(tmp_path: Path) -> None:
@@ -328,7 +331,10 @@ def test_status_warns_of_an_even_number_of_voters(served: Served) -> None:
     served.cluster.members["d.9"] = peer("d", incarnation="9", voter=False)
     assert "note:" not in served.invoke("status").stdout
     served.cluster.members["d.9"] = peer("d", incarnation="9")
-    assert "note: 4 voters survive the loss of 1, as 3 do" in served.invoke("status").stdout
+    assert (
+        "note: The cluster has 4 voters, which tolerate no more failures than 3."
+        in served.invoke("status").stdout
+    )
 
 
 def test_no_leader_error_points_to_status(served: Served) -> None:
@@ -336,5 +342,5 @@ def test_no_leader_error_points_to_status(served: Served) -> None:
     served.cluster.members |= {f"{name}.1": peer(name, silent_s=40) for name in ("a", "c")}
     assert "No cluster leader; raftreg status shows why\n" in served.run("list").stderr
     result = served.invoke("status")
-    assert "note: no leader, since a, c of 3 voters have failed and 2 are needed" in result.stdout
+    assert "note: There is no leader: a, c are down, and a quorum needs 2 of 3 voters." in result.stdout
     assert "there is no leader, so writes fail; see the notes above\n" in result.stderr

@@ -114,6 +114,23 @@ def test_each_fault_is_found_alone_and_with_a_remedy(fault: str) -> None:
     assert all((finding.what, finding.why, finding.fix))
 
 
+GHOST = FACTS["Critical"][0] | {"Since": 0}
+
+
+@pytest.mark.parametrize(
+    ("setting", "fault", "already_set"),
+    [
+        ("timing = wan", {"RoundSeconds": 0.09}, {"Settings": {"timing": "wan"}}),
+        ("nofile=65536", {"ClientConnections": 1, "OpenFilesMax": 4096}, {"OpenFilesMax": 65536}),
+        ("DeregisterCritical", {"Critical": [GHOST]}, {"Critical": [GHOST | {"DeregisterSeconds": 60}]}),
+    ],
+)
+def test_a_setting_that_is_already_set_is_not_advised(setting, fault, already_set):
+    [before] = examine([NodeReport("n1", facts=FACTS | fault)], DAY_S)
+    [after] = examine([NodeReport("n1", facts=FACTS | fault | already_set)], DAY_S)
+    assert (True, False) == (setting in before.fix, setting in after.fix)
+
+
 def test_doctor_examines_all_nodes_of_a_real_cluster(tmp_path: Path) -> None:
     key = tmp_path / "key"
     assert 0 == CliRunner().invoke(raftreg, ["keygen", str(key)]).exit_code

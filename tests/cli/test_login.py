@@ -85,7 +85,7 @@ def test_login_errors_give_the_reason_without_the_jwt(acl: Manager, tmp_path: Pa
     refused = acl.run("token", "list")
     assert 0 == refused.exit_code
     own = CliRunner(env=acl.environ).invoke(raftreg, ["logout"], prog_name="raftreg")
-    assert "the token was not issued by a login" in own.stderr
+    assert "The token was not issued by a login" in own.stderr
 
 
 def test_updating_issuer_keys_preserves_the_auth_method(acl: Manager, tmp_path: Path) -> None:

@@ -71,7 +71,7 @@ def test_files_are_never_overwritten_or_partly_written(tls):
         (
             ("cert", "create", "--server"),
             1,
-            "raftreg-agent-ca.pem does not exist: run raftreg tls ca create",
+            "raftreg-agent-ca.pem does not exist. Pass `--ca` and `--key`",
         ),
         (("cert", "create"), 2, "choose the type of certificate: --server, --client or --cli"),
         (("cert", "create", "--cli", "--node", "a"), 2, "--node requires --server"),

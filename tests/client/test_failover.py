@@ -132,7 +132,7 @@ def test_https_uses_the_cli_environment_variables(tmp_path, monkeypatch):
     authority = Authority(tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*authority.issue("node"))
-    with pytest.raises(Unavailable, match=r"is not trusted .*: give the CA with RAFTREG_CACERT"):
+    with pytest.raises(Unavailable, match=r"is not trusted .*Pass the CA certificate with `RAFTREG_CACERT`"):
         asyncio.run(run())
     monkeypatch.setenv("CONSUL_CACERT", str(authority.files.certificate))
     assert asyncio.run(run()) is None

@@ -231,7 +231,7 @@ class TestClusterKey:
     def test_invalid_key_is_rejected_without_being_shown(self, tmp_path: Path) -> None:
         file = write(tmp_path / "key", "c2VjcmV0")
         said = message(cluster_key_file=str(file))
-        assert "not base64 of 32 bytes: make a key with raftreg keygen" in said
+        assert "not base64 of 32 bytes. Create a key with `raftreg keygen`." in said
         assert "c2VjcmV0" not in said
 
     def test_a_key_file_may_hold_several(self, tmp_path: Path) -> None:
@@ -242,13 +242,13 @@ class TestClusterKey:
 
     @pytest.mark.parametrize("text", ["", "\n# nothing yet\n"])
     def test_empty_key_file_is_rejected(self, tmp_path: Path, text: str) -> None:
-        assert "make a key with raftreg keygen" in message(
+        assert "Create a key with `raftreg keygen`" in message(
             cluster_key_file=str(write(tmp_path / "key", text))
         )
 
     def test_a_bad_key_among_several_is_named_by_its_line(self, tmp_path: Path) -> None:
         said = message(cluster_key_file=str(write(tmp_path / "key", f"{KEY}\n\nc2VjcmV0\n")))
-        assert said.endswith("is not base64 of 32 bytes in line 3: make a key with raftreg keygen")
+        assert said.endswith("is not base64 of 32 bytes in line 3. Create a key with `raftreg keygen`.")
 
     def test_key_file_and_key_variable_are_mutually_exclusive(self, tmp_path: Path) -> None:
         said = message({"RAFTREG_CLUSTER_KEY": KEY}, cluster_key_file=str(write(tmp_path / "k", KEY)))

@@ -13,7 +13,7 @@ PAIR = {"tls-cert-file": "c.pem", "tls-key-file": "k.pem"}
     [
         (
             {"https": "127.0.0.1:8501"},
-            "no certificate, and no cluster key to make one from: give --tls-cert-file",
+            "no certificate, and no cluster key to derive one from. Pass `--tls-cert-file`",
         ),
         (
             {"https": "127.0.0.1:8501", "tls-cert-file": "c.pem"},

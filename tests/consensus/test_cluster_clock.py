@@ -52,7 +52,7 @@ def test_wrong_local_clock_is_outvoted(wrong, caplog):
     node = Node(wrong)
     for offsets in ({}, {"b": 0.0}):
         node.hear(**offsets)
-        with pytest.raises(Refused, match="cannot tell the time"):
+        with pytest.raises(Refused, match="The time is unknown"):
             node.clock.confirmed_wall()
     assert 0 == node.error
     node.hear(c=0.0)

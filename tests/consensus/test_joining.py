@@ -306,7 +306,7 @@ async def test_bootstrapping_node_joins_when_told_to(growth: Growth) -> None:
     assert n1._peers is not None
     assert n2._peers is not None
     refusal = n2._peers.judge(n1._peers.own_hello()) or ""
-    assert "n2 is empty, and n1 is not in its --peers: give it --join" in refusal
+    assert "n1 is not in its `--peers`. Start n2 with `--join" in refusal
     n2.join(growth.address("n1"))
     await growth.take_in(n2)
     assert [True, True] == [peer.voter for peer in n2.status().peers]

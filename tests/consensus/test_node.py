@@ -201,7 +201,7 @@ async def test_wiped_member_becomes_pending_and_the_cluster_continues(
     await trio.stop(wiped)
     await trio.start(wiped, directory="empty")
     node, leader = trio.nodes.pop(wiped), await trio.leader()
-    await until(lambda: f"To add it: raftreg operator raft replace {wiped}" in caplog.text)
+    await until(lambda: f"To add it, run `raftreg operator raft replace {wiped}`" in caplog.text)
     await until(lambda: [wiped] == [each.name for each in leader.status().strangers])
     stranger = leader.status().strangers[0]
     assert (node.status().id, str(Address(*trio.addresses[wiped]))) == (stranger.id, stranger.address)

@@ -15,7 +15,7 @@ from tests.crash.durable_member import DATA, Promises, Station, kept, recovered
 from tests.crash.memory_disk import DIRECTORY, ROOT, Image, MemoryDisk
 
 REMEDIES = (
-    "Restore the right files, or the whole data directory as this node left it",
+    "If the original files exist, put them back",
     "delete it and start again",
     "Put every node's data directory back in its place",
 )

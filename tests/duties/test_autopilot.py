@@ -221,9 +221,9 @@ def test_leader_logs_each_pending_node_once_with_the_command_to_run(caplog: pyte
         run(scenario)
     assert [
         ("WARNING", "b is back with an empty data directory: raftreg operator raft replace b"),
-        ("INFO", "d waits to be added: raftreg operator raft add d"),
+        ("INFO", "d is waiting to be added. Run `raftreg operator raft add d`."),
         ("INFO", "b is back with an empty data directory: it will replace its old member soon"),
-        ("INFO", "d waits to be added, which happens soon"),
+        ("INFO", "d will be added automatically"),
         ("INFO", "autopilot: add d.9"),
     ] == [(record.levelname, record.getMessage()) for record in caplog.records]
 

@@ -47,7 +47,7 @@ def test_level_is_raised_when_every_member_supports_it() -> None:
 
 @pytest.mark.parametrize(
     ("third", "why"),
-    [((1, 1), "n3 knows 1"), (None, "n3 is not connected")],
+    [((1, 1), "n3 supports only level 1"), (None, "n3 is not connected")],
     ids=["older", "away"],
 )
 def test_level_waits_for_older_or_disconnected_members_and_learners(
@@ -55,7 +55,9 @@ def test_level_waits_for_older_or_disconnected_members_and_learners(
 ) -> None:
     stage = _stage((1, LEVEL), (1, LEVEL), third)
     assert 1 == _level_after(stage)
-    assert f"feature level {LEVEL} waits for all members: {why}" in advice_on(stage.consensus.status())
+    assert f"Feature level {LEVEL} is not active yet: {why}. Start or upgrade those nodes." in advice_on(
+        stage.consensus.status()
+    )
     stage.consensus.peers = tuple(replace(peer, levels=(1, LEVEL)) for peer in stage.consensus.peers)
     assert LEVEL == _level_after(stage)
     assert [] == [line for line in advice_on(stage.consensus.status()) if "level" in line]

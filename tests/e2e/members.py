@@ -352,7 +352,7 @@ def recover(folder: Path, load_s: float = 1.0) -> Outcome:
         gone["n1"].start()
         for node in gone.values():
             wait_until(f"{node.name} is refused", partial(is_refused, node, ours))
-        refusals = [f"{node.name} (127.0.0.1:{node.raft}) refused this node" for node in gone.values()]
+        refusals = [f"{node.name} (127.0.0.1:{node.raft}) rejected this node" for node in gone.values()]
         wait_until("both refuse n3", lambda: all(text in left.said() for text in refusals))
         traffic.check(fleet)
         assert ["n3"] == fleet.voters()

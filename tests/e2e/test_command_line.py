@@ -52,7 +52,7 @@ ELSEWHERE |= {"run", "ready"}  # tests/deploy
 ELSEWHERE |= {"acl bootstrap", "acl missing", "acl policy", "acl role", "acl set-agent-token"}  # tests/cli
 ELSEWHERE |= {"acl auth-method", "acl binding-rule", "acl templated-policy", "acl token", "login", "logout"}
 ELSEWHERE |= {"demo", "doctor", "envoy", "events", "explain", "export", "fault", "maint", "tls", "top"}
-FOLLOWING = {"watch services": '"web"', "monitor": "refused a request of"}
+FOLLOWING = {"watch services": '"web"', "monitor": "rejected a request from"}
 CHANGES = [
     ("kv rule set b", 'stored the rule for "b"'),
     ("kv put b 0", "stored b"),

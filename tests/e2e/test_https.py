@@ -112,7 +112,7 @@ def test_commands_work_over_https(https):
         ({"RAFTREG_HTTP_ADDR": address}, "to an HTTPS server; write https:// before the address"),
         (
             {"RAFTREG_HTTP_ADDR": f"https://127.0.0.1:{https.node.http}"},
-            "it speaks plain HTTP there: write http://",
+            "That port serves plain HTTP. Use `http://`",
         ),
     ):
         code, _, told = _raftreg("kv", "get", "a", **environ)

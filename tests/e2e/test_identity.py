@@ -149,7 +149,7 @@ def test_copy_that_lacks_acknowledged_entries_exits_before_admission(cluster: Cl
             # There was an election meanwhile, and the new leader knows nothing of those acks.
             assert term < cluster.leader().status()["Term"]
             return
-        assert "it had acknowledged entry" in exit_line(guest)
+        assert "the node had acknowledged entry" in exit_line(guest)
         assert f"refused {node.name}" in cluster.leader().log.read_text()
         cluster.start(node.name)
         wait_until("the original is in", lambda: is_in(node))

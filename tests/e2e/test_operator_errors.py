@@ -70,7 +70,7 @@ class TestCommandLine:
             (["--peers", "n1=127.0.0.1:1,N1=127.0.0.1:2"], '"N1" is there twice'),
             (["--peers", "n1=127.0.0.1:1,n2=127.0.0.1:1"], "n1 and n2 have the same address 127.0.0.1:1"),
             (["--write-timeout", "10"], 'bad duration "10": write a number with a unit'),
-            (["--raft", "0.0.0.0:8300"], "make one with raftreg keygen"),
+            (["--raft", "0.0.0.0:8300"], "Create one with `raftreg keygen"),
             (["--http", "8500"], 'bad address "8500": write host:port'),
         ],
     )

@@ -16,7 +16,7 @@ from tests.e2e.cluster import Cluster, Node, free_ports
 from tests.e2e.power import LossyDisk, LossyDisks
 from tests.e2e.witness import Witness, reads_again
 
-REFUSAL = "refused this node: not admitted: n1 has the data of cluster {}, but n3 is in cluster {}\n"
+REFUSAL = "rejected this node: not admitted: n1 has the data of cluster {}, but n3 is in cluster {}\n"
 
 
 @pytest.fixture

@@ -89,4 +89,4 @@ def test_leader_with_a_wrong_clock_uses_the_time_of_the_majority(tmp_path):
         wrong.start()
         wait_until("n1 listens", lambda: "HTTP on" in wrong.said())
         reply = wrong.get(f"/v1/kv/a?stale&token={valid['SecretID']}")
-        assert (503, True) == (reply.status, "cannot tell the time" in reply.text)
+        assert (503, True) == (reply.status, "The time is unknown" in reply.text)

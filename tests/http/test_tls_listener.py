@@ -119,7 +119,7 @@ def test_wrong_protocol_gets_an_explanation_and_one_log_line(tmp_path, caplog):
     with caplog.at_level(logging.WARNING):
         _run(scenario, tmp_path)
     assert [
-        "HTTPS refused a client at 127.0.0.1: it speaks plain HTTP here: write https:// in its address",
+        "HTTPS rejected a client at 127.0.0.1: the client sent plain HTTP. Use `https://` in its address.",
         "a client at 127.0.0.1 speaks HTTPS on the port for plain HTTP: correct its address",
     ] == caplog.messages
 
@@ -137,8 +137,8 @@ def test_client_without_a_valid_certificate_is_rejected(tmp_path, caplog):
     with caplog.at_level(logging.WARNING):
         _run(scenario, tmp_path)
     without, wrong = caplog.messages
-    assert "it has no certificate, and tls-client-ca-file demands one" in without
-    assert "its certificate is refused: " in wrong
+    assert "sent no certificate, and `tls-client-ca-file` requires one" in without
+    assert "the client's certificate is invalid (" in wrong
 
 
 def test_tls_1_1_is_rejected(tmp_path, caplog):
@@ -154,7 +154,7 @@ def test_tls_1_1_is_rejected(tmp_path, caplog):
 
     with caplog.at_level(logging.WARNING):
         _run(scenario, tmp_path)
-    assert "it speaks an old version of TLS: 1.2 or 1.3 is needed" in caplog.text
+    assert "uses an old version of TLS. Configure it for TLS 1.2 or 1.3." in caplog.text
 
 
 def test_clients_beyond_the_pending_handshakes_wait_and_are_served(tmp_path, monkeypatch):

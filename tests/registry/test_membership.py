@@ -156,12 +156,14 @@ def test_live_member_is_not_replaced_by_a_node_with_its_name() -> None:
         with pytest.raises(Refused) as refused:
             resolve(status, wish)
         assert 409 == refused.value.status
-        assert "is alive, so its namesake cannot replace it" in refused.value.text
+        assert "is still running, so it cannot be replaced" in refused.value.text
         assert (
-            "is a second process with its name. Stop it, or start it with another --node"
+            "is a second process with the same name. Stop it, or start it with another `--node`."
             in refused.value.text
         )
-    text = "a is a member and alive, and A.9 at A:9 is a second process with its name. Stop it, or start it with "
+    text = (
+        "a is already running. A.9 at A:9 is a second process with the same name. Stop it, or start it with "
+    )
     assert f"{text}another --node" in advice_on(status)
 
 
@@ -179,7 +181,7 @@ def test_member_names_stay_unique() -> None:
     status = view(
         *THREE[:2], peer("c", silent_s=40), peer("e", silent_s=40), strangers=(stranger("E"), stranger("c"))
     )
-    text = "E.9 has the name of another member, e.1: replace that one by it, or start it with another --node"
+    text = "E.9 has the same name as the member e.1. Replace that member instead"
     with pytest.raises(Refused) as refused:
         resolve(status, MemberChangeRequest("replace", "c", "E.9"))
     assert (409, text) == (refused.value.status, refused.value.text)
@@ -206,32 +208,40 @@ def test_replacement_inherits_the_standby_role_by_default() -> None:
         (
             MemberChangeRequest("add", "x"),
             404,
-            'no node "x" waits to be added (pending: c, d): start it with an empty data',
+            'No node "x" is waiting to be added (pending: c, d): start it with an empty data',
         ),
         (
             MemberChangeRequest("add", "c"),
             409,
-            "c is a member already, with another data directory (c.1): if that is lost, replace",
+            "c is already a member, with another data directory (c.1). If that directory is lost",
         ),
-        (MemberChangeRequest("promote", "x"), 404, 'no member "x"; members are a, b, c'),
-        (MemberChangeRequest("promote", "d"), 404, "cannot promote d: it is not a member yet: add it first"),
-        (MemberChangeRequest("remove", "d"), 404, "cannot remove d: it is not a member: just stop it"),
-        (MemberChangeRequest("remove", "b"), 409, "b is alive and c is not: remove or replace c first"),
+        (MemberChangeRequest("promote", "x"), 404, 'There is no member "x". The members are a, b, c.'),
+        (MemberChangeRequest("promote", "d"), 404, "Cannot promote d: it is not a member yet. Add it first."),
+        (MemberChangeRequest("remove", "d"), 404, "Cannot remove d: it is not a member. Stop its process"),
+        (
+            MemberChangeRequest("remove", "b"),
+            409,
+            "Removing b would endanger the quorum, because other voters are down (c)",
+        ),
         (
             MemberChangeRequest("replace", "c", "x"),
             404,
-            'no node "x" waits to replace c (pending: c, d): start it',
+            'No node "x" is waiting to replace c (pending: c, d). Start the node',
         ),
-        (MemberChangeRequest("replace", "b", "d"), 409, "b is alive and c is not: remove or replace c first"),
+        (
+            MemberChangeRequest("replace", "b", "d"),
+            409,
+            "Removing b would endanger the quorum, because other voters are down (c)",
+        ),
         (
             MemberChangeRequest("replace", "b", force=True),
             404,
-            'no node "b" waits to replace b (pending: c, d)',
+            'No node "b" is waiting to replace b (pending: c, d)',
         ),
         (
             MemberChangeRequest("replace", "c", "b"),
             409,
-            "b is a member already: once it is a voter, remove c",
+            "b is already a member. Once it is a voter, run `raftreg operator raft remove c`.",
         ),
     ],
 )
@@ -277,8 +287,8 @@ def test_advice_names_the_command_to_run() -> None:
 def test_advice_on_lost_quorum_lists_the_missing_voters() -> None:
     lost = (peer("b", silent_s=40), peer("c", silent_s=40), peer("d", voter=False))
     assert [
-        "no leader, since b, c of 3 voters have failed and 2 are needed: start them again; "
-        "only if they are lost permanently: raftreg recover"
+        "There is no leader: b, c are down, and a quorum needs 2 of 3 voters. "
+        "Restart the nodes that are down. If their data is lost, run `raftreg recover`."
     ] == advice_on(view(peer("a"), *lost, leads=False))
 
 
@@ -286,30 +296,32 @@ def test_advice_on_lost_quorum_suggests_no_command_that_needs_quorum() -> None:
     lost = (peer("b", silent_s=40), peer("c", silent_s=40), peer("d", voter=False))
     waiting = tuple(stranger(name) for name in ("B", "c", "d", "e"))
     no_leader, back, second = advice_on(view(peer("a"), *lost, strangers=waiting, leads=False))
-    assert no_leader.startswith("no leader, since b, c of 3 voters")
+    assert no_leader.startswith("There is no leader: b, c are down")
     assert (
-        "back with an empty data directory: b, c: restore the previous disks and start from that, or else "
-        "raftreg recover on a node that has its data"
+        "b, c came back with an empty data directory, and cannot vote. Restart with the original disks. "
+        "If those are lost, go to a node that has its data and run `raftreg recover`."
     ) == back
-    assert second.startswith("d is a member and alive, and d.9")
+    assert second.startswith("d is already running. d.9")
 
 
 def test_non_member_gives_advice_only_about_itself() -> None:
     seen = view(*THREE, strangers=(stranger("d"), stranger("c")), me="e", leads=False)
     assert [
-        "this node is not a member of cluster c1; to make it one: raftreg operator raft add e"
+        "This node is not a member of cluster c1. To add it, run `raftreg operator raft add e`."
     ] == advice_on(seen)
     removed = replace(view(*THREE, leads=False), removed=True)
     assert [
-        "this node was removed from cluster c1: stop it, or to add it again: raftreg operator raft add a"
+        "This node was removed from cluster c1. Stop it, or add it again with `raftreg operator raft add a`."
     ] == advice_on(removed)
 
 
 def test_even_or_small_voter_count_gives_a_warning() -> None:
     assert [] == warnings_about(3) + warnings_about(5)
-    assert ["one voter: its loss stops the cluster"] == warnings_about(1)
-    assert warnings_about(2)[0].startswith("2 voters: every write needs both")
-    assert warnings_about(6)[0].startswith("6 voters survive the loss of 2, as 5 do")
+    assert ["The cluster has one voter, and stops if that node fails."] == warnings_about(1)
+    assert warnings_about(2)[0].startswith("The cluster has 2 voters, and stops if either fails")
+    assert warnings_about(6)[0].startswith(
+        "The cluster has 6 voters, which tolerate no more failures than 5."
+    )
     assert warnings_about(2) == warnings_on(view(*THREE[:2], peer("c", voter=False)))
     starting = replace(view(*THREE[:2]), role="starting")
     assert [] == warnings_on(starting) + warnings_on(view()) + warnings_on(view(*THREE[:2], me="e"))
@@ -350,7 +362,7 @@ async def test_non_member_fails_immediately_with_advice(
 ) -> None:
     del cluster.members["c.1"]
     membership = registries["c"].membership
-    text = "this node is not a member of cluster c1; to make it one: raftreg operator raft add c"
+    text = "This node is not a member of cluster c1. To add it, run `raftreg operator raft add c`."
     for asked in (
         membership.change(MemberChangeRequest("add", "c")),
         membership.transfer(),

@@ -187,10 +187,10 @@ async def check_end_of_a_membership(hosts: Hosts) -> None:
     )
     for call in calls:
         with pytest.raises(
-            Removed, match=r"this node was removed .* to add it again: raftreg operator raft add n2"
+            Removed, match=r"This node was removed .* add it again with `raftreg operator raft add n2"
         ):
             await asyncio.wait_for(call, 1)
-    with pytest.raises(NoLeader, match="this node was removed"):
+    with pytest.raises(NoLeader, match="This node was removed"):
         await second.registry.check_ready()
     assert (await first.registry.read(KVGet("late"))).value is None
     await first.registry.membership.change(MemberChangeRequest("add", "n2"))
@@ -224,7 +224,7 @@ async def check_recovery(hosts: Hosts, log: pytest.LogCaptureFixture) -> None:
             remains.make_cluster()
 
     await asyncio.to_thread(make_cluster)
-    told = [f"{name} (127.0.0.1:{hosts.ports[name]}) refused this node" for name in ("n2", "n3")]
+    told = [f"{name} (127.0.0.1:{hosts.ports[name]}) rejected this node" for name in ("n2", "n3")]
     for _ in range(2):  # It stays so.
         log.clear()
         host = await hosts.start("n1", peers=peers)

@@ -93,7 +93,7 @@ async def test_removed_node_rejects_new_writes(cluster: FakeCluster) -> None:
         registry.read(KVGet("k"), ReadOptions("consistent")),
     ]
     for call in calls:
-        with pytest.raises(Removed, match="this node was removed from cluster"):
+        with pytest.raises(Removed, match="This node was removed from cluster"):
             await asyncio.wait_for(call, 1)
     assert [] == cluster.log
     assert (await registry.read(KVGet("k"), ReadOptions("stale"))).value is None

@@ -171,9 +171,19 @@ def test_a_ca_folder_may_have_files_of_any_name(tmp_path):
 
 
 FAILURES = {
-    "no client certificate": ({}, None, "localhost", "it requires a client certificate"),
-    "expired client": ({}, _signed("me", ROOT, days=(-9, -1)), "localhost", "client certificate has expired"),
-    "future client": ({}, _signed("me", ROOT, days=(1, 9)), "localhost", "that is valid now"),
+    "no client certificate": ({}, None, "localhost", "node requires a client certificate"),
+    "expired client": (
+        {},
+        _signed("me", ROOT, days=(-9, -1)),
+        "localhost",
+        "client certificate or one of its CAs has expired",
+    ),
+    "future client": (
+        {},
+        _signed("me", ROOT, days=(1, 9)),
+        "localhost",
+        "requires a valid client certificate",
+    ),
     "foreign client": ({}, _signed("me", None), "localhost", "does not trust the CA of the client"),
     "server as client": ({}, _signed("me", ROOT, FOR_SERVERS), "localhost", "not meant for a client"),
     "expired chain": ({"middle_days": (-9, -1)}, None, "localhost", "its certificate has expired"),

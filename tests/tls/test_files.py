@@ -61,11 +61,11 @@ def test_common_pem_layouts_are_accepted(folder, certificate, key):
         (
             "web",
             "other-key",
-            "other-key.pem does not belong to the certificate .*web.pem: give the two files",
+            "other-key.pem does not belong to the certificate .*web.pem. Use the two files",
         ),
         ("absent", "web-key", "absent.pem cannot be read: No such file"),
         ("web", "absent", "absent.pem cannot be read: No such file"),
-        ("ca", "ca-key", "ca.pem is the certificate of a CA, not of a server: raftreg tls cert create"),
+        ("ca", "ca-key", "ca.pem is the certificate of a CA, not of a server. Create a server certificate"),
         ("web", "secret-key", "secret-key.pem has a passphrase, .* openssl pkey -in "),
         ("utf16", "web-key", "utf16.pem is text in UTF-16: save it as UTF-8"),
         ("der", "web-key", "der.pem is DER, where PEM is expected"),
@@ -89,7 +89,7 @@ def test_key_readable_by_others_gets_a_warning(folder):
         (doubt,) = _read(folder, "web", "web-key").doubts
     finally:
         key.chmod(0o600)
-    assert f"the key {key} can be read by others (mode 0644): chmod 600 {key}" == doubt
+    assert f"the key {key} can be read by others (mode 0644). Run `chmod 600 {key}`" == doubt
 
 
 def test_client_ca_file_must_contain_a_ca(folder):

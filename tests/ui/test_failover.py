@@ -37,7 +37,7 @@ def test_a_restarted_node_without_a_quorum_explains_why_it_shows_nothing(browser
     page.goto(f"http://127.0.0.1:{node.http}/ui/nodes")
     expect(page.locator("[data-outage]")).to_contain_text("has not caught up")
     page.get_by_role("link", name="See why").click()
-    expect(page.locator(".advice")).to_contain_text("n2, n3 of 3 voters have failed")
+    expect(page.locator(".advice")).to_contain_text("n2, n3 are down")
     page.get_by_role("link", name="Keys").click()
     cluster.start("n2")
     expect(page.get_by_role("link", name="kept")).to_be_visible()

@@ -94,8 +94,8 @@ def _bootstrap(client: Client) -> dict[str, Any]:
     response = client.call("PUT", "/v1/acl/bootstrap", {"mode": "allow"}, accept=(200, 403))
     if response.status == 403:
         raise CommandFailed(
-            "ACLs are already bootstrapped; if the token is lost, run this on a node: raftreg acl "
-            "bootstrap --reset --data-dir DIR"
+            "ACLs are already bootstrapped. If the token is lost, go to a node and run `raftreg acl "
+            "bootstrap --reset --data-dir DIR`."
         )
     return response.table(TOKEN.key)
 

@@ -95,13 +95,19 @@ def refusal_without_cluster(own_name: str, peers: Iterable[str], hello: PeerIden
     names = list(peers)
     if names and not any(same_name(hello.name, name) for name in names):
         if hello.cluster_id is not None:  # The peer belongs to a cluster, so it must not exit over this.
-            return f"{own_name} is empty, and {hello.name} is not in its --peers: give it --join HOST:PORT instead"
+            return (
+                f"{own_name} has an empty data directory, and {hello.name} is not in its `--peers`. Start "
+                f"{own_name} with `--join HOST:PORT` instead."
+            )
         return (
-            f"{NOT_ADMITTED}{hello.name} is not in the --peers of {own_name}, and neither has a cluster yet: "
-            "add it there, correct --node, or name a member of a cluster to join"
+            f"{NOT_ADMITTED}{hello.name} is not in the `--peers` of {own_name}, and neither has a cluster "
+            "yet. Add it to that list, correct its `--node`, or join a cluster member instead."
         )
     if not names and hello.cluster_id is None:
-        return f"neither {own_name} nor {hello.name} has a cluster yet: --join must name a cluster member"
+        return (
+            f"Neither {own_name} nor {hello.name} has a cluster yet. Pass the address of a cluster member to "
+            "`--join`."
+        )
     return None
 
 
@@ -109,9 +115,10 @@ def refusal(cluster_id: str, own_name: str, hello: PeerIdentity) -> str | None:
     """Return why a cluster member rejects a peer, or None if it accepts the peer. The peer logs the message too."""
     if hello.cluster_id is not None and hello.cluster_id != cluster_id:
         return (
-            f"{NOT_ADMITTED}{hello.name} has the data of cluster {hello.cluster_id}, but {own_name} is in cluster "
-            f"{cluster_id}: one of the two has the wrong data directory, or a wrong --peers or --join. If one of these "
-            "clusters was made by raftreg recover, keep its data, and give the node of the other an empty directory"
+            f"{NOT_ADMITTED}{hello.name} has the data of cluster {hello.cluster_id}, but {own_name} is in "
+            f"cluster {cluster_id}. Check `--data-dir`, `--peers` and `--join` on both nodes. If one "
+            "cluster was created by `raftreg recover`, keep its data, and start the other node with an "
+            "empty directory."
         )
     return None
 
@@ -128,11 +135,14 @@ def pending_node_rejection(
     same = [member for member in others if same_name(name_of(member), hello.name)]
     if same:
         return (
-            f"{same[0]} is connected and alive, and {hello.member_id} has its name: wait until the old process has "
-            "stopped, or choose another --node"
+            f"{same[0]} is still running, and {hello.member_id} has the same name. Stop the old process, "
+            "or choose another `--node`."
         )
     if sum(member not in known for member in others) >= PENDING_NODES_MAX:
-        return f"{PENDING_NODES_MAX} nodes are already waiting to be added to the cluster: add or stop some of them"
+        return (
+            f"{PENDING_NODES_MAX} nodes are already waiting to be added to the cluster. Add or stop some of "
+            "them."
+        )
     return None
 
 
@@ -152,7 +162,8 @@ def found_cluster(path: Path, name: str, address: str, clock: Clock) -> str:
     disk = RealDisk()
     if not is_unused(path, disk) and not waits_for_a_cluster(path, disk):
         raise StartRefused(
-            f"{path}: is not empty. If a node has run on it, just start that node; a new cluster needs an empty one."
+            f"{path} is not empty, and a new cluster needs an empty directory. If a node has run there, "
+            "start that node instead."
         )
     data_dir = open_data_dir(path, name, clock)
     data_dir.identity = replace(data_dir.identity, starts=0)  # No process has been active yet.

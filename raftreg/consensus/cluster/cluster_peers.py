@@ -17,6 +17,7 @@ from raftreg.consensus.network.connection import DialTarget
 from raftreg.consensus.network.handshake import TOO_OLD, Hello
 from raftreg.consensus.runner.runner import RaftRunner
 from raftreg.consensus.settings import RaftSettings
+from raftreg.consensus.storage.atomic_files import OLD_COPY_HINT
 from raftreg.consensus.storage.raft_log import MembersEntry
 from raftreg.errors import NewerFormat
 from raftreg.structs import FrozenStruct
@@ -223,8 +224,9 @@ class ClusterPeers:
         if int(end) >= acked_commit:
             return None
         return (
-            f"the log of {hello.member_id} ends at entry {end}, but it had acknowledged entry {acked_commit}: its data "
-            "directory is an old copy, or its disk lost what it had synced. Restore the newest data directory"
+            f"The Raft log of {hello.member_id} ends at entry {end}, but the node had acknowledged entry "
+            f"{acked_commit}. Its data directory is an old copy, or its disk lost synced writes. "
+            f"{OLD_COPY_HINT}"
         )
 
     # -- connections --
@@ -374,4 +376,6 @@ class ClusterPeers:
             _log.info(text)
         else:
             names = ", ".join(sorted(map(name_of, newest.all)))
-            _log.warning("%s (%s). To add it: %s", text, names, what_to_run(name, self._own_id, newest.all))
+            _log.warning(
+                "%s (%s). To add it, run `%s`.", text, names, what_to_run(name, self._own_id, newest.all)
+            )

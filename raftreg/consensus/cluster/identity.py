@@ -42,7 +42,7 @@ from raftreg.structs import FrozenStruct, MutableStruct
 META_MAGIC = b"RAFTRMET"
 META_VERSION = 1
 LOG_DIRECTORY = "log"
-REMEDY = f"Without it this node does not know what it acknowledged. {RESTORE_FILES_HINT}"
+REMEDY = f"Without it, this node cannot tell which writes it acknowledged. {RESTORE_FILES_HINT}"
 
 
 class Identity(FrozenStruct, frozen=True):

@@ -166,13 +166,13 @@ class Peers:
         """
         self.waiting.told(name, text, address)
         if text.startswith(FORGETFUL):
-            message = f"{name} refused this node: {text[len(FORGETFUL) :]}"
+            message = f"{name} rejected this node: {text[len(FORGETFUL) :]}"
             self._mark_unusable(message)
             self._on_fatal(StartRefused(message))
         elif text.removeprefix(UNPROVED).startswith(TOO_OLD):
-            self.too_old = f"{name} refused this node: {text.removeprefix(UNPROVED)[len(TOO_OLD) :]}"
+            self.too_old = f"{name} rejected this node: {text.removeprefix(UNPROVED)[len(TOO_OLD) :]}"
         elif text.startswith(NOT_ADMITTED) and self._is_final(name):
-            self._on_fatal(StartRefused(f"{name} refused this node: {text[len(NOT_ADMITTED) :]}"))
+            self._on_fatal(StartRefused(f"{name} rejected this node: {text[len(NOT_ADMITTED) :]}"))
 
     def _is_final(self, name: str) -> bool:
         """Return whether a permanent rejection leaves no peer that might admit this node.

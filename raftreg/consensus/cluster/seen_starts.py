@@ -18,7 +18,7 @@ from pathlib import Path
 
 from raftreg.consensus.cluster.address_book import RAFT
 from raftreg.consensus.network.handshake import Hello
-from raftreg.consensus.storage.atomic_files import read_checked, write_checked
+from raftreg.consensus.storage.atomic_files import OLD_COPY_HINT, read_checked, write_checked
 from raftreg.consensus.storage.disk import Disk, SyncFailed
 from raftreg.errors import Damaged, StartRefused
 
@@ -61,9 +61,9 @@ class SeenStarts:
         starts, nonce, _ = self._seen.get(hello.member_id, (-1, "", ""))
         if hello.starts < starts or (hello.starts == starts and hello.nonce != nonce):
             return (
-                f"the data directory of {hello.member_id} is an old copy: it reports start {hello.starts}, but start "
-                f"{starts} was seen already. Its later writes and votes are lost. Restore the newest data directory; "
-                "meanwhile the other members continue without this node"
+                f"The data directory of {hello.member_id} is an old copy: it reports start "
+                f"{hello.starts}, but start {starts} was seen already. It lacks later writes and votes. "
+                f"{OLD_COPY_HINT}"
             )
         return None
 

@@ -26,7 +26,7 @@ class JoinStatus:
     def told(self, name: str, text: str, address: tuple[str, int] | None) -> None:
         """Record that the peer dialed at `address` rejected this node."""
         if address is not None:
-            self._note(str(Address(*address)), f"{name} refused this node: {text.removeprefix(UNPROVED)}")
+            self._note(str(Address(*address)), f"{name} rejected this node: {text.removeprefix(UNPROVED)}")
 
     def _note(self, address: str, text: str) -> None:
         self._refusals = {
@@ -39,17 +39,20 @@ class JoinStatus:
 
     def __str__(self) -> str:
         """Describe what this node waits for, and the latest obstacle."""
-        missing = ", ".join(self._bootstrap.missing) or "the genesis"
+        missing = ", ".join(self._bootstrap.missing) or "the other peers to form the cluster"
         waits_for = missing if self._bootstrap.named else "a member of the cluster to join"
         reasons = [text for text, when in self._refusals.values() if self._is_recent(when)]
-        return "; ".join([f"waiting for {waits_for}", *reasons[-1:]])
+        return f"waiting for {waits_for}" + (f" ({reasons[-1].rstrip('.')})" if reasons else "")
 
     def no_use(self, settings: RaftSettings, address: tuple[str, int]) -> str | None:
         """Return why the node at `address` cannot admit this node to a cluster, or None if it might."""
         if address == settings.listen or str(Address(*address)) == settings.reached_at:
-            return f"{settings.name} itself is at that address: name a member of the cluster to join"
+            return f"That address is {settings.name} itself. Pass the address of a cluster member."
         for name, configured in settings.peers.items():
             if configured == address and name not in self._bootstrap.missing:
-                return f"{name} has no cluster either, and both are {self}: start that, or name a member of a cluster"
+                return (
+                    f"{name} has no cluster either, and both nodes are {self}. Start the missing peers, or "
+                    "pass the address of a cluster member."
+                )
         text, when = self._refusals.get(str(Address(*address)), ("", 0.0))
         return text if text and self._is_recent(when) else None

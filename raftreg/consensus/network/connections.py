@@ -293,7 +293,7 @@ class Connections:
     def connection_told(self, connection: Connection, text: str, *, authentic: bool) -> None:
         """Log the rejection and report it to the node, unless it came from an unauthenticated inbound connection."""
         who, label = self._peer_label(connection)
-        self._log_once(who, f"{label} refused this node: {text}")
+        self._log_once(who, f"{label} rejected this node: {text}")
         if not self.stopping and (authentic or connection.role == DIALER):
             address = None if connection.target is None else connection.target.address
             self._delegate.told_refused(who, text if authentic else UNPROVED + text, address)
@@ -303,7 +303,7 @@ class Connections:
         address = str(Address(*target.address))
         who, label = (target.name, f"{target.name} ({address})") if target.name else (address, address)
         why = "no response; the cluster key may be missing or wrong"
-        self._log_once(who, f"{label} refused this node: {why}")
+        self._log_once(who, f"{label} rejected this node: {why}")
         if not self.stopping:
             self._delegate.told_refused(who, UNPROVED + why, target.address)
 

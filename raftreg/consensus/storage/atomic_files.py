@@ -16,11 +16,15 @@ from raftreg.consensus.storage.checksum import crc32c
 from raftreg.consensus.storage.disk import Disk, RealDisk
 from raftreg.errors import Damaged, StartDelayed, StartRefused
 
+OLD_COPY_HINT = (
+    "Start the node with its newest data directory. If that is lost, start it with an empty one and `--join`, "
+    "and run `raftreg operator raft replace NAME`."
+)
 RESTORE_FILES_HINT = (
-    "Restore the right files, or the whole data directory as this node left it; an older copy is unsafe: it "
-    "lacks acknowledged writes and votes. Meanwhile the other members continue without it. If the files are lost, "
-    "move the directory away, start on an empty one with --join, and admit it: raftreg operator raft replace NAME. "
-    "If this is the only node, restore a backup"
+    "The other members continue without this node. If the original files exist, put them back, but never "
+    "an older copy, which lacks acknowledged writes and votes. Otherwise move the directory away, start "
+    "the node with `--join`, and run `raftreg operator raft replace NAME`. If this is the only node, "
+    "restore a backup"
 )
 """What an operator can do about lost or damaged files of a member."""
 

@@ -48,13 +48,15 @@ _MANAGEMENT: Final = AclPolicy(
     MANAGEMENT, MANAGEMENT_NAME, "Grants everything", MANAGEMENT_RULES, create_index=1, modify_index=1
 )
 _LAST_TOKEN_ERROR: Final = (
-    "this is the last management token, and without one no token can be changed: create another, or force it"
+    "This is the last management token, and without one no token can be changed. Create another "
+    "management token first, or pass `--force`."
 )
 _LAST_ROLE_ERROR: Final = (
-    "the last management token has its rights by this role: create another, or no token can be changed"
+    "This role gives the last management token its permissions. Create another management token first."
 )
 _LOCKOUT_ERROR: Final = (
-    "there is no management token, so that this would lock everybody out: run raftreg acl bootstrap first"
+    "There is no management token, so this change would lock everybody out. First run `raftreg acl "
+    "bootstrap`."
 )
 
 

@@ -73,7 +73,7 @@ async def test_members_are_listed_from_the_leaders_view_unless_stale(api: Api) -
     assert [("d", "d:9", 60.0)] == [
         (row["Name"], row["Address"], row["ConnectedSeconds"]) for row in shown["Strangers"]
     ]
-    assert ["d waits to be added: raftreg operator raft add d"] == shown["Advice"]
+    assert ["d is waiting to be added. Run `raftreg operator raft add d`."] == shown["Advice"]
     api.cluster.elect(None)
     assert 5 == len((await api.table("GET", f"{MEMBERS}?stale"))["Members"])
     assert 500 == (await api.call("GET", MEMBERS))[0]
@@ -119,7 +119,7 @@ async def test_add_does_not_change_the_role_of_an_existing_member(api: Api) -> N
     api.cluster.members["l.1"] = peer("l", voter=False)
     api.cluster.members["s.1"] = peer("s", voter=False, standby=True)
     for name, role in (("l", "a learner that will vote"), ("c", "a voter")):
-        text = f"{name} is {role}: remove it, then add it with --standby"
+        text = f"{name} is {role}. Remove it, then add it with `--standby`."
         assert (409, text) == await api.call("POST", f"{MEMBERS}/add", {"Member": name, "Standby": True})
         added = await api.table("POST", f"{MEMBERS}/add", {"Member": name})
         assert (False, False) == (added["Changed"], added["Standby"])
@@ -132,11 +132,11 @@ async def test_add_does_not_change_the_role_of_an_existing_member(api: Api) -> N
 @pytest.mark.parametrize(
     ("path", "body", "status", "text"),
     [
-        ("add", {}, 400, "which node? Give its name, id or Raft address"),
+        ("add", {}, 400, "No node was specified. Pass its name, ID or Raft address."),
         ("add", {"Node": "d"}, 400, "Bad request: Error parsing MemberAddition: json: unknown field"),
         ("remove?dc=x", {"Member": "c"}, 500, "No path to datacenter"),
-        ("remove", {"Member": "x"}, 404, 'no member "x"; members are a, b, c'),
-        ("replace", {"Old": "c"}, 404, 'no node "c" waits to replace c (pending: d)'),
+        ("remove", {"Member": "x"}, 404, 'There is no member "x". The members are a, b, c.'),
+        ("replace", {"Old": "c"}, 404, 'No node "c" is waiting to replace c (pending: d)'),
     ],
 )
 @async_test(run)
@@ -198,7 +198,9 @@ async def test_leadership_transfers_only_to_voters(api: Api) -> None:
     target = "/v1/operator/raft/transfer-leader"
     assert {"Success": True, "Leader": "b"} == await api.table("POST", target)
     assert {"Success": True, "Leader": "c"} == await api.table("POST", f"{target}?id=c.1")
-    assert (500, 'no member "x"; members are a, b, c') == await api.call("POST", f"{target}?id=x")
+    assert (500, 'There is no member "x". The members are a, b, c.') == await api.call(
+        "POST", f"{target}?id=x"
+    )
     assert 400 == (await api.call("POST", f"{target}?id="))[0]
     assert (500, "No path to datacenter") == await api.call("POST", f"{target}?dc=other")
     assert "c" == api.cluster.leader
@@ -209,7 +211,7 @@ async def test_leave_removes_the_member_and_stops_its_process(api: Api) -> None:
     api.cluster.members["c.1"] = peer("c", silent_s=40)
     status, text = await api.call("PUT", "/v1/agent/leave")
     assert (409, []) == (status, api.ended)
-    assert text.startswith("b is alive and c is not: remove or replace c first")
+    assert text.startswith("Removing b would endanger the quorum, because other voters are down (c)")
     api.cluster.members["c.1"] = peer("c")
     assert (200, "") == await api.call("PUT", "/v1/agent/leave")
     assert (["b"], [MemberChange("remove", "b.1")]) == (api.ended, api.cluster.changes)
@@ -286,7 +288,7 @@ async def test_voter_warnings_are_shown_at_every_member(api: Api) -> None:
     api.cluster.members["e.1"] = peer("e")
     for place in places:
         (warning,) = (await api.table("GET", place))["Warnings"]
-        assert warning.startswith("4 voters survive the loss of 1, as 3 do")
+        assert warning.startswith("The cluster has 4 voters, which tolerate no more failures than 3.")
     api.cluster.members = {"c.1": peer("c"), "e.1": peer("e")}
     assert [] == (await api.table("GET", "/v1/raftreg/status"))["Warnings"]
 

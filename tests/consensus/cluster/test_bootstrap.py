@@ -87,7 +87,7 @@ def test_nodes_of_different_clusters_reject_each_other() -> None:
     assert refusal("c1", "n1", Hello("n9", "n9.w")) is None
     told = refusal("c1", "n1", Hello("n2", "n2.y", "c2")) or ""
     assert told.startswith(NOT_ADMITTED)
-    assert "has the data of cluster c2, but n1 is in cluster c1: one of the two has the wrong" in told
+    assert "has the data of cluster c2, but n1 is in cluster c1. Check `--data-dir`" in told
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_nodes_of_different_clusters_reject_each_other() -> None:
         (Hello("n4", "n4.w"), ["n2.y"], None),
         (Hello("n2", "n2.w"), ["n3.z"], None),
         (Hello("n2", "n2.w"), ["n2.w", "n3.z"], None),
-        (Hello("n2", "n2.w"), ["n2.y"], "n2.y is connected and alive, and n2.w has its name"),
+        (Hello("n2", "n2.w"), ["n2.y"], "n2.y is still running, and n2.w has the same name"),
         (Hello("N2", "N2.w"), ["n2.y"], "n2.y is connected and alive"),
         (Hello("n4", "n4.w"), ["n4.v"], "n4.v is connected and alive"),
         (
@@ -140,7 +140,7 @@ def test_joining_node_never_bootstraps_a_cluster() -> None:
 
 def test_node_without_a_cluster_accepts_only_configured_peers() -> None:
     assert refusal_without_cluster("n1", NAMES, Hello("n2", "n2.y")) is None
-    assert "n7 is not in the --peers of n1" in (
+    assert "n7 is not in the `--peers` of n1" in (
         refusal_without_cluster("n1", NAMES, Hello("n7", "n7.y")) or ""
     )
 

@@ -244,12 +244,12 @@ def test_start_without_admission_is_not_counted(data_dir: DataDir) -> None:
 
 
 def test_condemned_directory_is_rejected_at_every_start(data_dir: DataDir) -> None:
-    data_dir.condemn("n2 refused this node: an old copy")
+    data_dir.condemn("n2 rejected this node: an old copy")
     assert data_dir._lock is not None
     os.close(data_dir._lock)
     for _ in range(2):
         text = refusal(data_dir.path)
-        assert "not used any more: n2 refused this node: an old copy" in text
+        assert "not used any more: n2 rejected this node: an old copy" in text
 
 
 @on_loop

@@ -75,8 +75,8 @@ def refused(tmp_path: Path) -> Refused:
 
 def test_node_exits_if_one_peer_knows_a_newer_start_of_it(refused: Refused) -> None:
     refused.peers.told_refused("n2", f"{FORGETFUL}an old copy")
-    assert ["n2 refused this node: an old copy"] == refused.ends
-    assert "n2 refused this node: an old copy" == refused.peers.data_dir.identity.outdated
+    assert ["n2 rejected this node: an old copy"] == refused.ends
+    assert "n2 rejected this node: an old copy" == refused.peers.data_dir.identity.outdated
 
 
 @pytest.mark.parametrize("text", [f"{NOT_ADMITTED}not a member", f"unproved: {FORGETFUL}an old copy", "busy"])
@@ -100,7 +100,7 @@ def test_node_exits_when_a_majority_of_peers_rejects_it(tmp_path: Path) -> None:
     refused.peers.told_refused("n9", f"{NOT_ADMITTED}another cluster")
     assert [] == refused.ends
     refused.peers.told_refused("n3", f"{NOT_ADMITTED}another cluster")
-    assert ["n3 refused this node: another cluster"] == refused.ends
+    assert ["n3 rejected this node: another cluster"] == refused.ends
 
 
 @pytest.mark.parametrize("alone", [True, False])
@@ -113,14 +113,14 @@ def test_recovered_node_ignores_rejections_from_its_old_cluster(tmp_path: Path, 
         cluster_peers.newest = MembersEntry(1, 1, Members("c", frozenset({data_dir.identity.member_id})))
     for name in ("n2", "n3"):
         refused.peers.told_refused(name, f"{NOT_ADMITTED}another cluster")
-    assert ([] if alone else ["n3 refused this node: another cluster"]) == refused.ends
+    assert ([] if alone else ["n3 rejected this node: another cluster"]) == refused.ends
 
 
 @pytest.mark.parametrize("peers", [True, False])
 def test_joining_node_retries_after_rejection(tmp_path: Path, *, peers: bool) -> None:
     refused = Refused(tmp_path / "n1", None, peers=peers)
     refused.peers.told_refused("n2", f"{NOT_ADMITTED}n1 is not in the --peers of n2")
-    assert (["n2 refused this node: n1 is not in the --peers of n2"] if peers else []) == refused.ends
+    assert (["n2 rejected this node: n1 is not in the --peers of n2"] if peers else []) == refused.ends
 
 
 @pytest.mark.parametrize("join", [False, True])
@@ -133,5 +133,5 @@ def test_bootstrapping_node_accepts_a_cluster_only_when_told_to_join(tmp_path: P
         Hello(1, None, "n7", "x", "nonce", 1, {}),
     )
     assert join == (peers.judge(with_cluster) is None)
-    assert "n7 is not in the --peers of n1" in (peers.judge(without) or "")
+    assert "n7 is not in the `--peers` of n1" in (peers.judge(without) or "")
     assert peers.judge(Hello(1, None, "n2", "b", "nonce", 1, {})) is None

@@ -43,7 +43,7 @@ async def test_two_clusterless_nodes_joining_each_other_keep_waiting(growth: Gro
     for node, other, mate in ((n1, "n2", "n3"), (n2, "n1", "n4")):
         why = await _until(growth, node, ";")
         assert f"has not joined its cluster yet: waiting for {mate}; " in why
-        assert "neither has a cluster yet: add it there, correct --node, or name a member of a cluster" in why
+        assert "neither has a cluster yet. Add it to that list, correct its `--node`" in why
         with pytest.raises(Refused, match="neither has a cluster yet"):
             node.join(growth.address(other))
     await growth.begin("n3", peers={each: growth.address(each) for each in ("n1", "n3")})
@@ -57,9 +57,9 @@ async def test_join_rejects_self_and_peers_waiting_for_the_same_node(growth: Gro
     peers = {name: growth.address(name) for name in ("n1", "n2", "n3")}
     n1, n2 = await growth.begin("n1", peers=peers), await growth.begin("n2", peers=peers)
     assert (await _until(growth, n1, "waiting for n3")).endswith("waiting for n3")
-    with pytest.raises(Refused, match="n2 has no cluster either, and both are waiting for n3: start that"):
+    with pytest.raises(Refused, match="n2 has no cluster either, and both nodes are waiting for n3"):
         n1.join(growth.address("n2"))
-    with pytest.raises(Refused, match="n2 itself is at that address"):
+    with pytest.raises(Refused, match="That address is n2 itself"):
         n2.join(growth.address("n2"))
     assert {} == growth.ended
 
@@ -75,6 +75,6 @@ def test_rejection_expires_unless_it_is_repeated(tmp_path: Path) -> None:
     assert None is waiting.no_use(settings, THERE)
     assert "waiting for a member of the cluster to join" == str(waiting)
     waiting.told("n2", "unproved: busy", THERE)
-    assert "n2 refused this node: busy" == waiting.no_use(settings, THERE)
+    assert "n2 rejected this node: busy" == waiting.no_use(settings, THERE)
     waiting.refused(Hello(1, "c", "n2", "b", "x", 1, {RAFT: "10.0.0.2:8300"}), "another cluster")
-    assert "n2 refused this node: busy" == waiting.no_use(settings, THERE)
+    assert "n2 rejected this node: busy" == waiting.no_use(settings, THERE)

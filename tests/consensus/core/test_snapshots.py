@@ -160,7 +160,7 @@ def test_corrupt_snapshot_is_reported_with_file_and_offset(
     path = host.store.path(host.store.indexes()[0])
     spoil(path, place)
     log = MemoryLog(_record(*entry) for entry in host.raft.member.log.entries)
-    with pytest.raises(Damaged, match=rf"{path}: .* at offset \d+\. Restore the right files"):
+    with pytest.raises(Damaged, match=rf"{path}: .* at offset \d+\. The other members continue"):
         Host(tmp_path / "a", clock, log=log)
     assert path.exists()
 

@@ -308,5 +308,5 @@ async def test_node_without_the_key_reports_why_it_cannot_join(
             await until(lambda: bool(n2.told))
     host, port = known["n1"]
     why = "no response; the cluster key may be missing or wrong"
-    assert f"n1 ({host}:{port}) refused this node: {why}" in caplog.messages
+    assert f"n1 ({host}:{port}) rejected this node: {why}" in caplog.messages
     assert ("n1", f"unproved: {why}") == n2.told[0]

@@ -190,7 +190,7 @@ async def test_rejection_is_logged_once_on_both_sides(
         f"refused {refused} (" in line and line.endswith(": not in my cluster") for line in caplog.messages
     )
     assert 1 == sum(
-        f"{refuser} (" in line and "refused this node: not in my" in line for line in caplog.messages
+        f"{refuser} (" in line and "rejected this node: not in my" in line for line in caplog.messages
     )
     assert not wires[refuser].transport.connected()
 

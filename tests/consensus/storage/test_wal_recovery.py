@@ -219,7 +219,7 @@ def test_damage_names_file_offset_and_remedy(log: Path) -> None:
         recovered(log)
     assert str(log / segment_name(1)) == caught.value.path
     assert f"at offset {caught.value.offset}" in str(caught.value)
-    assert "Restore the right files, or the whole data directory" in str(caught.value)
+    assert "If the original files exist, put them back" in str(caught.value)
 
 
 def test_torn_batch_containing_a_segment_copy_is_still_torn(tmp_path: Path, log: Path) -> None:

@@ -102,7 +102,7 @@ async def post_logout(context: ApiContext, request: Request) -> Response:
         raise Refused(403, NOT_FOUND)
     if token.auth_method is None:
         response = text_response(403, _DENIED)
-        text = "the token was not issued by a login: use raftreg acl token delete"
+        text = "The token was not issued by a login. Delete it with `raftreg acl token delete`."
         context.hints.give(request, response, "logout", text)
         return response
     written = await context.registry.whole.write(TokenDelete(token.accessor))

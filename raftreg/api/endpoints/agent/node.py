@@ -65,9 +65,9 @@ async def put_join(context: ApiContext, request: Request) -> Response:
             return empty_response()
         raise Refused(
             500,
-            f"{context.node_name} belongs to cluster {status.cluster_id or 'of its own, in memory'} and {request.rest} "
-            "is not a member: start that node with an empty data directory and --join, then run raftreg operator "
-            "raft add",
+            f"{context.node_name} belongs to cluster {status.cluster_id or 'of its own, in memory'} and "
+            f"{request.rest} is not a member. Start that node with an empty data directory and `--join`, "
+            "then run `raftreg operator raft add NAME`.",
         )
     context.registry.consensus.join(_raft_address(request.rest))
     return empty_response()
@@ -98,7 +98,8 @@ async def put_force_leave(context: ApiContext, request: Request) -> Response:
         if not is_silent(peer, status):
             raise Refused(
                 409,
-                f"{peer.name} is alive: PUT /v1/agent/leave there, or raftreg operator raft remove {peer.name}",
+                f"{peer.name} is still running. To remove it anyway, run `raftreg operator raft remove "
+                f"{peer.name}`.",
             )
         await registry.membership.change(MemberChangeRequest("remove", peer.id))
     if not members and not await _forget(context, name, status):

@@ -129,10 +129,11 @@ async def _critical_checks(context: ApiContext) -> list[dict[str, object]]:
         since = None if host is None else host.since.get(check.id)
         if since is not None:
             since = context.registry.state.times.corrected(since)
-            rows.append((since / 1000, node.name, check.id, check.service_name))
+            after_s = check.probe.deregister_after_s if check.probe else 0.0
+            rows.append((since / 1000, node.name, check.id, check.service_name, after_s))
         if count % _AT_ONCE == 0:
             await asyncio.sleep(0)
-    names = ("Since", "Node", "CheckID", "Service")
+    names = ("Since", "Node", "CheckID", "Service", "DeregisterSeconds")
     return [dict(zip(names, row, strict=True)) for row in nsmallest(_LISTED_MAX, rows)]
 
 
