@@ -9,12 +9,13 @@ source cluster/venv.sh
 
 usage() {
     cat <<'TEXT'
-usage: cluster/up.sh [--base-port N] [--data DIR] [--nodes 3|5] [--check]
+usage: cluster/up.sh [--base-port N] [--data DIR] [--nodes 3|5] [--program PATH] [--check]
 
   --base-port N  HTTP on N, N+1, ...; Raft on N+100, ...; DNS on N+200, ...
                  (without it: HTTP 8500, Raft 8300, DNS 8600, ...)
   --data DIR     where the nodes keep data and logs (default: cluster/data; with --check a temporary directory)
   --nodes 3|5    how many nodes (default: 3)
+  --program PATH run this raftreg, installed in a virtual environment, instead of the clone's
   --check        start, write data, kill the leader with -9, verify that nothing was lost, and stop;
                  exits with 0 only if all checks pass
 TEXT
@@ -27,9 +28,9 @@ wrong_usage() {
 }
 
 http_base=8500 raft_base=8300 dns_base=8600
-nodes=3 data="" check=no
+nodes=3 data="" raftreg="" check=no
 while (($#)); do
-    [[ ! $1 =~ ^--(base-port|data|nodes)$ || -n ${2:-} ]] || wrong_usage "$1 needs a value"
+    [[ ! $1 =~ ^--(base-port|data|nodes|program)$ || -n ${2:-} ]] || wrong_usage "$1 needs a value"
     case $1 in
     --base-port)
         [[ $2 =~ ^[0-9]{1,5}$ ]] && ((10#$2 >= 1 && 10#$2 + 204 <= 65535)) ||
@@ -45,6 +46,12 @@ while (($#)); do
     --nodes)
         [[ $2 == 3 || $2 == 5 ]] || wrong_usage "--nodes must be 3 or 5, not $2"
         nodes=$2 && shift 2
+        ;;
+    --program)
+        raftreg=$2
+        [[ $raftreg == /* ]] || raftreg=$here/$raftreg
+        [[ -f $raftreg && -x $raftreg ]] || wrong_usage "--program must be an executable file, not $2"
+        shift 2
         ;;
     --check) check=yes && shift ;;
     -h | --help) usage && exit 0 ;;
@@ -179,8 +186,10 @@ for ((node = 0; node < nodes; node++)); do
         ! is_taken "$port" || fail "127.0.0.1:$port is taken: stop what listens there, or give another --base-port"
     done
 done
-make_venv cluster/.venv grpc
-raftreg=cluster/.venv/bin/raftreg
+if [[ -z $raftreg ]]; then
+    make_venv cluster/.venv grpc
+    raftreg=$PWD/cluster/.venv/bin/raftreg
+fi
 peers="" addresses=""
 for ((node = 1; node <= nodes; node++)); do
     peers+="${peers:+,}n$node=127.0.0.1:$((raft_base + node - 1))"
@@ -202,7 +211,7 @@ fi
 cat <<TEXT
 
 == what to try next, in another terminal
-  export PATH=$PWD/${raftreg%/*}:\$PATH
+  export PATH=${raftreg%/*}:\$PATH
   export RAFTREG_HTTP_ADDR=$addresses
   raftreg status
   raftreg watch service web       # prints web now, and again whenever it changes

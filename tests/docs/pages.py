@@ -108,7 +108,7 @@ class Reader:
             code = re.sub(r"^.*\bdig @.*\n", "", code, flags=re.MULTILINE)
         code = code.replace("10.0.0.", "127.0.0.").replace("/var/lib/", f"{self.home}/var-")
         return re.sub(
-            r"(cluster/up\.sh.*?)(?: --base-port \d+)?$", rf"\1 --base-port {_free_base()}", code, flags=re.M
+            r"(cluster/up\.sh.*?)(?: --base-port \d+)?$", rf"\1 --base-port {free_base()}", code, flags=re.M
         )
 
     def _start(self, code: str) -> None:
@@ -155,7 +155,7 @@ def _pattern(expected: str) -> str:
     return re.sub(r"(\\ )+", r" +", ".*?".join(words))
 
 
-def _free_base() -> int:
+def free_base() -> int:
     """A port that is free, with the 300 above it likely to be."""
     for base in range(21500, 30000, 300):
         with socket.socket() as listener:
