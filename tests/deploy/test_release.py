@@ -23,7 +23,8 @@ def run(*words, code=0):
 @pytest.fixture(scope="module")
 def release(tmp_path_factory):
     folder = tmp_path_factory.mktemp("release")
-    output = run(ROOT / ".ci" / "release", folder, "--base-port", str(free_base()))
+    # The ports are used only after the build, so they lie below those that other tests may take meanwhile.
+    output = run(ROOT / ".ci" / "release", folder, "--base-port", str(free_base(17100)))
     assert "all checks passed" in output
     return folder, re.search(r"== raftreg (\S+) is in", output)[1]
 

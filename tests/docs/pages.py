@@ -155,9 +155,9 @@ def _pattern(expected: str) -> str:
     return re.sub(r"(\\ )+", r" +", ".*?".join(words))
 
 
-def free_base() -> int:
+def free_base(first: int = 21500) -> int:
     """A port that is free, with the 300 above it likely to be."""
-    for base in range(21500, 30000, 300):
+    for base in range(first, 30000, 300):
         with socket.socket() as listener:
             try:
                 listener.bind(("127.0.0.1", base))

@@ -220,7 +220,10 @@ def test_leader_logs_each_pending_node_once_with_the_command_to_run(caplog: pyte
     with caplog.at_level("INFO", "raftreg.duties.autopilot"):
         run(scenario)
     assert [
-        ("WARNING", "b is back with an empty data directory: raftreg operator raft replace b"),
+        (
+            "WARNING",
+            "b is back with an empty data directory. To readmit it, run `raftreg operator raft replace b`.",
+        ),
         ("INFO", "d is waiting to be added. Run `raftreg operator raft add d`."),
         ("INFO", "b is back with an empty data directory: it will replace its old member soon"),
         ("INFO", "d will be added automatically"),

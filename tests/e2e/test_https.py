@@ -107,7 +107,7 @@ def test_commands_work_over_https(https):
     assert (0, "b\n") == _raftreg("kv", "get", "a", CONSUL_HTTP_SSL_VERIFY="false", **named)[:2]
     by_name = {"CONSUL_CACERT": https.ca, "CONSUL_TLS_SERVER_NAME": "elsewhere"}
     for environ, said in (
-        (named, "give the CA with --ca-file"),
+        (named, "Pass the CA certificate with `--ca-file`"),
         (named | by_name, "is for another name"),
         ({"RAFTREG_HTTP_ADDR": address}, "to an HTTPS server; write https:// before the address"),
         (

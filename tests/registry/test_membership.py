@@ -164,7 +164,7 @@ def test_live_member_is_not_replaced_by_a_node_with_its_name() -> None:
     text = (
         "a is already running. A.9 at A:9 is a second process with the same name. Stop it, or start it with "
     )
-    assert f"{text}another --node" in advice_on(status)
+    assert f"{text}another `--node`." in advice_on(status)
 
 
 LOST = view(*THREE[:2], peer("c", silent_s=40), strangers=(stranger("c"), stranger("d")))
@@ -181,7 +181,8 @@ def test_member_names_stay_unique() -> None:
     status = view(
         *THREE[:2], peer("c", silent_s=40), peer("e", silent_s=40), strangers=(stranger("E"), stranger("c"))
     )
-    text = "E.9 has the same name as the member e.1. Replace that member instead"
+    text = "E.9 has the same name as the member e.1. Replace that member instead, "
+    text += "or start the new node with another `--node`."
     with pytest.raises(Refused) as refused:
         resolve(status, MemberChangeRequest("replace", "c", "E.9"))
     assert (409, text) == (refused.value.status, refused.value.text)
@@ -204,11 +205,11 @@ def test_replacement_inherits_the_standby_role_by_default() -> None:
 @pytest.mark.parametrize(
     ("wish", "status", "text"),
     [
-        (MemberChangeRequest("add", ""), 400, "which node?"),
+        (MemberChangeRequest("add", ""), 400, "No node was specified"),
         (
             MemberChangeRequest("add", "x"),
             404,
-            'No node "x" is waiting to be added (pending: c, d): start it with an empty data',
+            'No node "x" is waiting to be added (pending: c, d). Start the node with an empty data',
         ),
         (
             MemberChangeRequest("add", "c"),
@@ -254,7 +255,7 @@ def test_errors_list_the_valid_choices(wish: MemberChangeRequest, status: int, t
 
 def test_ambiguous_name_is_rejected_with_both_ids() -> None:
     status = view(*THREE, peer("c", incarnation="2", voter=False))
-    with pytest.raises(Refused, match=r'"c" may mean c\.1, c\.2: give the id'):
+    with pytest.raises(Refused, match=r'"c" matches several nodes \(c\.1, c\.2\)\. Pass the ID'):
         resolve(status, MemberChangeRequest("remove", "c"))
     assert MemberChange("remove", "c.2") == resolve(status, MemberChangeRequest("remove", "c.2"))
 
@@ -270,14 +271,14 @@ def test_removing_a_live_voter_needs_force() -> None:
 
 
 def test_transfer_to_a_learner_is_rejected() -> None:
-    with pytest.raises(Refused, match="c is a learner and cannot lead"):
+    with pytest.raises(Refused, match="c is a learner and cannot become the leader"):
         voter_called(view(*THREE[:2], peer("c", voter=False)), "c")
 
 
 def test_advice_names_the_command_to_run() -> None:
     text = "\n".join(advice_on(LOST))
-    assert "raftreg operator raft replace c\n" in text
-    assert text.endswith("raftreg operator raft add d")
+    assert "raftreg operator raft replace c`.\n" in text
+    assert text.endswith("`raftreg operator raft add d`.")
     assert "raftreg operator raft replace c NEW" not in text  # It is there again, so that one line is enough.
     text = "\n".join(advice_on(view(*THREE[:2], peer("c", silent_s=40))))
     assert "raftreg operator raft replace c NEW" in text
@@ -370,7 +371,7 @@ async def test_non_member_fails_immediately_with_advice(
     ):
         with pytest.raises(Refused) as refused:
             await asked
-        assert (409, f"{text}; ask a node that is a member (a, b)") == (
+        assert (409, f"{text} Send this request to a member (a, b).") == (
             refused.value.status,
             refused.value.text,
         )

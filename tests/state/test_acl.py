@@ -85,7 +85,7 @@ def test_role_of_the_last_management_token_cannot_be_deleted():
     do(state, TokenPut(AclToken("b", "another", roles=("r",)), is_new=True))
     do(state, TokenDelete("admin"))
     for command in (RoleDelete("r"), RolePut(AclRole("r", "admins"), is_new=False)):
-        assert "by this role" in str(do(state, command))
+        assert "This role gives" in str(do(state, command))
     assert "r" == do(state, RolePut(AclRole("r", "chiefs", policies=(MANAGEMENT,)), is_new=False))
     do(state, TokenPut(ADMIN, is_new=True))
     assert True is do(state, RoleDelete("r"))

@@ -185,8 +185,13 @@ FAILURES = {
         "requires a valid client certificate",
     ),
     "foreign client": ({}, _signed("me", None), "localhost", "does not trust the CA of the client"),
-    "server as client": ({}, _signed("me", ROOT, FOR_SERVERS), "localhost", "not meant for a client"),
-    "expired chain": ({"middle_days": (-9, -1)}, None, "localhost", "its certificate has expired"),
+    "server as client": ({}, _signed("me", ROOT, FOR_SERVERS), "localhost", "lacks clientAuth"),
+    "expired chain": (
+        {"middle_days": (-9, -1)},
+        None,
+        "localhost",
+        "node's certificate or one of its CAs has expired",
+    ),
     "client as server": ({"leaf": [FOR_CLIENTS]}, None, "localhost", "is not meant for a server"),
     "other name": ({}, None, "other.example", "is for another name"),
 }

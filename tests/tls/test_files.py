@@ -66,7 +66,7 @@ def test_common_pem_layouts_are_accepted(folder, certificate, key):
         ("absent", "web-key", "absent.pem cannot be read: No such file"),
         ("web", "absent", "absent.pem cannot be read: No such file"),
         ("ca", "ca-key", "ca.pem is the certificate of a CA, not of a server. Create a server certificate"),
-        ("web", "secret-key", "secret-key.pem has a passphrase, .* openssl pkey -in "),
+        ("web", "secret-key", "secret-key.pem has a passphrase, .*`openssl pkey -in "),
         ("utf16", "web-key", "utf16.pem is text in UTF-16: save it as UTF-8"),
         ("der", "web-key", "der.pem is DER, where PEM is expected"),
         ("web-key", "web-key", "web-key.pem holds a private key, where a certificate"),

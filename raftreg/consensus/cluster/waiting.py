@@ -42,7 +42,7 @@ class JoinStatus:
         missing = ", ".join(self._bootstrap.missing) or "the other peers to form the cluster"
         waits_for = missing if self._bootstrap.named else "a member of the cluster to join"
         reasons = [text for text, when in self._refusals.values() if self._is_recent(when)]
-        return f"waiting for {waits_for}" + (f" ({reasons[-1].rstrip('.')})" if reasons else "")
+        return ". ".join([f"waiting for {waits_for}", *reasons[-1:]]).rstrip(".")
 
     def no_use(self, settings: RaftSettings, address: tuple[str, int]) -> str | None:
         """Return why the node at `address` cannot admit this node to a cluster, or None if it might."""

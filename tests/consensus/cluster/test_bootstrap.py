@@ -97,8 +97,8 @@ def test_nodes_of_different_clusters_reject_each_other() -> None:
         (Hello("n2", "n2.w"), ["n3.z"], None),
         (Hello("n2", "n2.w"), ["n2.w", "n3.z"], None),
         (Hello("n2", "n2.w"), ["n2.y"], "n2.y is still running, and n2.w has the same name"),
-        (Hello("N2", "N2.w"), ["n2.y"], "n2.y is connected and alive"),
-        (Hello("n4", "n4.w"), ["n4.v"], "n4.v is connected and alive"),
+        (Hello("N2", "N2.w"), ["n2.y"], "n2.y is still running"),
+        (Hello("n4", "n4.w"), ["n4.v"], "n4.v is still running"),
         (
             Hello("n4", "n4.w"),
             [f"m{number}.w" for number in range(PENDING_NODES_MAX)],
@@ -134,7 +134,7 @@ def test_joining_node_never_bootstraps_a_cluster() -> None:
     other = refusal_without_cluster("n1", NAMES, Hello("n7", "n7.y", "c1")) or ""
     assert "--join" in other
     assert not other.startswith(NOT_ADMITTED)
-    assert "neither n4 nor n5 has a cluster yet" in told
+    assert "Neither n4 nor n5 has a cluster yet" in told
     assert not told.startswith(NOT_ADMITTED)
 
 

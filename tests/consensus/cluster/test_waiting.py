@@ -41,8 +41,8 @@ async def test_two_clusterless_nodes_joining_each_other_keep_waiting(growth: Gro
     n1.join(growth.address("n2"))
     n2.join(growth.address("n1"))
     for node, other, mate in ((n1, "n2", "n3"), (n2, "n1", "n4")):
-        why = await _until(growth, node, ";")
-        assert f"has not joined its cluster yet: waiting for {mate}; " in why
+        why = await _until(growth, node, "--peers")
+        assert f"has not joined its cluster yet: waiting for {mate}. " in why
         assert "neither has a cluster yet. Add it to that list, correct its `--node`" in why
         with pytest.raises(Refused, match="neither has a cluster yet"):
             node.join(growth.address(other))
@@ -70,7 +70,7 @@ def test_rejection_expires_unless_it_is_repeated(tmp_path: Path) -> None:
     settings = RaftSettings("n1", tmp_path, HERE, {}, None)
     waiting.refused(Hello(1, None, "n2", "b", "x", 1, {RAFT: "10.0.0.2:8300"}), "not admitted: no cluster")
     assert "no cluster" == waiting.no_use(settings, THERE)
-    assert str(waiting).endswith("to join; no cluster")
+    assert str(waiting).endswith("to join. no cluster")
     time[0] += RECENT_S
     assert None is waiting.no_use(settings, THERE)
     assert "waiting for a member of the cluster to join" == str(waiting)
