@@ -28,7 +28,7 @@ from raftreg.model.acl import ANONYMOUS_SECRET
 _DC_IN_QUERY: Final = (
     *("/v1/kv/", "/v1/txn", "/v1/session/", "/v1/query", "/v1/config", "/v1/event/fire/", "/v1/status/"),
     *("/v1/operator/", "/v1/acl/", "/v1/snapshot", "/v1/raftreg/"),
-    *("/v1/coordinate/node", "/v1/coordinate/update"),
+    *("/v1/coordinate/node", "/v1/coordinate/update", "/v1/connect/intentions"),
 )
 _DC_IN_BODY: Final = ("/v1/catalog/register", "/v1/catalog/deregister")
 _DESTINATION: Final = Object("Request", {"Datacenter": STRING}, strict=False)

@@ -277,7 +277,9 @@ _SILENT_S: Final = 15.0  # nodes send progress every 5 s
 _PAUSE_S: Final = 0.5  # before reconnecting
 # The first of these fields that is present identifies the record.
 _NAME_FIELDS: Final = ("Key", "Under", "CheckID", "ID", "Name", "Node", "Prefix")
-_OMITTED_FIELDS: Final = frozenset({"Kind", "Action", "Was", "Tags", *_NAME_FIELDS})
+_OMITTED_FIELDS: Final = frozenset(
+    {"Kind", "Action", "Was", "Tags", "Source", "Destination", "Allowed", *_NAME_FIELDS}
+)
 
 
 @click.command()
@@ -364,6 +366,9 @@ def _print_all(messages: Iterator[Message], *, is_json: bool) -> None:
 
 def _line(data: dict[str, Any], change: dict[str, Any]) -> str:
     """Format one change as a line: index, time, kind, action, name and remaining fields."""
+    if change["Kind"] == "intention":
+        decision = {True: " allow", False: " deny", None: ""}[change.get("Allowed")]
+        change = {**change, "Name": f"{change['Source']} => {change['Destination']}{decision}"}
     name = next(change[field] for field in _NAME_FIELDS if field in change)
     status = change.get("Status")
     if status is not None and change.get("Was") not in (None, status):

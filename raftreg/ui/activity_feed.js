@@ -5,12 +5,13 @@ import { BUILT_IN_CHECK, BUILT_IN_SERVICE, MEMBER_CHECK, age, badge, clock, date
 import { icon } from "./icons.js";
 import { html } from "./render.js";
 
-const ICONS = { service: "services", check: "activity", node: "nodes", key: "keys", session: "locks", election: "cluster" };
+const ICONS = { service: "services", check: "activity", node: "nodes", key: "keys", session: "locks", intention: "intentions", election: "cluster" };
 
 /** Registrations of checks are implied by their instance's, and built-in records only matter when they fail. */
 function isNotable(event) {
   if (event.Service === BUILT_IN_SERVICE) return event.CheckID === MEMBER_CHECK;
-  if (event.Kind !== "check") return true;
+  // Intentions have events of their own.
+  if (event.Kind !== "check") return event.ConfigKind !== "service-intentions";
   if (event.Action === "delete") return event.CheckID.startsWith(api.MAINTENANCE);
   return event.Was ? event.Was !== event.Status : event.Status !== "passing";
 }
@@ -64,6 +65,10 @@ function describe(t, event) {
       return [link("key", event.Key), isDeleted ? t.events.deleted : event.Session ? t.events.locked : t.events.written(event.Size)];
     case "session":
       return [html`<a href=${viewUrl("locks")}>${name(event.Name || event.ID)}</a>`, isDeleted ? t.events.sessionEnded : t.events.sessionCreated];
+    case "intention": {
+      const subject = html`<a href=${viewUrl("intentions")}>${name(`${event.Source} → ${event.Destination}`)}</a>`;
+      return [subject, isDeleted ? t.events.deleted : [t.events.changedTo, " ", badge(t, event.Allowed ? "passing" : "critical", t.intentionActions[event.Allowed ? "allow" : "deny"])]];
+    }
     case "rollout":
       return [link("service", event.Service), `${t.events.rollout[event.Status] ?? event.Status}${event.Reason ? `: ${event.Reason}` : ""}`];
     default:

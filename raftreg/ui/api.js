@@ -223,6 +223,15 @@ export async function clearFault(service) {
   if (value?.Session) await destroySession(value.Session);
 }
 
+// Intentions.
+
+const exactIntention = (rule) => `/v1/connect/intentions/exact${query({ source: rule.SourceName, destination: rule.DestinationName })}`;
+
+export const intentions = () => request("/v1/connect/intentions");
+export const createIntention = (values) => post("/v1/connect/intentions", values);
+export const saveIntention = (rule, values) => put(exactIntention(rule), values);
+export const deleteIntention = (rule) => del(exactIntention(rule));
+
 // Locks and sessions.
 
 export const locks = () => request("/v1/raftreg/locks");

@@ -18,6 +18,7 @@ import { throttled } from "./throttle.js";
 import { access } from "./views/access.js";
 import { activity } from "./views/activity.js";
 import { cluster } from "./views/cluster.js";
+import { intentions } from "./views/intentions.js";
 import { key } from "./views/key.js";
 import { keys } from "./views/keys.js";
 import { locks } from "./views/locks.js";
@@ -27,9 +28,9 @@ import { overview } from "./views/overview.js";
 import { service } from "./views/service.js";
 import { services } from "./views/services.js";
 
-const VIEWS = { overview, services, service, nodes, node, keys, key, locks, activity, cluster, access };
+const VIEWS = { overview, services, service, nodes, node, keys, key, locks, intentions, activity, cluster, access };
 // The views in the navigation, with the letter of their shortcut.
-const MENU = { overview: "o", services: "s", nodes: "n", keys: "k", locks: "l", activity: "a", cluster: "c", access: "t" };
+const MENU = { overview: "o", services: "s", nodes: "n", keys: "k", locks: "l", intentions: "i", activity: "a", cluster: "c", access: "t" };
 const PARENT = { service: "services", node: "nodes", key: "keys" };
 const NO_LEADER = "No cluster leader";
 const MEMBERS_POLL_MS = 5000;

@@ -42,9 +42,10 @@ async def furnish(node: Node) -> dict[str, str]:
     staged = Rollout("rollout", "web", (KeyChange("r/a", b"treasure"),), ("web",))
     await node.registry.write(RolloutStart(staged))
     await node.registry.write(IntentionSet("web", {"Name": "api", "Action": "allow"}))
+    intention = (await node.rows("/v1/connect/intentions"))[0]["ID"]
     await close(node)
     await grant(node, "")
-    return {"session": session, "query": query}
+    return {"session": session, "query": query, "intention": intention}
 
 
 async def grant(node: Node, rules: str) -> GuardedRegistry:

@@ -28,6 +28,8 @@ def read(kind: str, name: str) -> str:
 WEB, N1 = read("service", "web"), read("node", "n1")
 SIDECAR = read("service", "web-sidecar-proxy")
 WRITES_WEB, WRITES_N1 = rule("service", "web"), rule("node", "n1")
+INTENTIONS = 'service "web" { policy = "read" intentions = "write" }'
+INTENTION = {"SourceName": "api", "DestinationName": "web", "Action": "deny"}
 HELD = {"Service": {"Service": "web"}}
 # Routes whose permissions depend on names in the request. The others declare theirs in their guard.
 ROWS = {
@@ -69,6 +71,20 @@ ROWS = {
     "PUT /v1/connect/ca/configuration": Row("", ('operator = "write"\n',), {"Config": {"LeafCertTTL": "1h"}}),
     "POST /v1/raftreg/mesh/rotate": Row("", ('operator = "write"\n',)),
     "GET /v1/agent/connect/ca/leaf/{name...}": Row("web", (WRITES_WEB,)),
+    "GET /v1/connect/intentions": Row("", (WEB,)),
+    "POST /v1/connect/intentions": Row("", (INTENTIONS,), INTENTION | {"SourceName": "new"}),
+    "GET /v1/connect/intentions/match": Row("?by=destination&name=web", (WEB,)),
+    "GET /v1/connect/intentions/check": Row("?source=api&destination=web", (WEB,)),
+    **{
+        f"{method} /v1/connect/intentions/{end}": Row(
+            target, (WEB if method == "GET" else INTENTIONS,), INTENTION
+        )
+        for method in ("GET", "PUT", "DELETE")
+        for end, target in (("exact", "?source=api&destination=web"), ("{id...}", "{intention}"))
+    },
+    "POST /v1/agent/connect/authorize": Row(
+        "", (WRITES_WEB,), {"Target": "web", "ClientCertURI": "spiffe://a.consul/ns/default/dc/dc1/svc/api"}
+    ),
     "GET /v1/agent/members": Row("", (N1,)),
     "GET /v1/agent/services": Row("", (WEB,)),
     "GET /v1/agent/service/{id...}": Row("web", (WEB,)),

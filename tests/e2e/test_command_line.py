@@ -48,6 +48,7 @@ NODE_FIELDS = {
 ELSEWHERE = {"agent", "bench", "dev", "init", "keygen", "recover", "verify", "config", "completion", "help"}
 ELSEWHERE |= {"kv rollout", "kv sync"}  # tests/cli
 ELSEWHERE |= {"operator compact"}  # test_compaction.py
+ELSEWHERE |= {"intention"}  # tests/cli/test_intention.py
 ELSEWHERE |= {"run", "ready"}  # tests/deploy
 ELSEWHERE |= {"acl bootstrap", "acl missing", "acl policy", "acl role", "acl set-agent-token"}  # tests/cli
 ELSEWHERE |= {"acl auth-method", "acl binding-rule", "acl templated-policy", "acl token", "login", "logout"}

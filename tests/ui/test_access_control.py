@@ -17,7 +17,7 @@ MARKUP = "<img src=x onerror=alert(1)>"
 LONG = "narrow" * 20
 VIEWS = (
     "", "services", f"service?name={LONG}", "nodes", "node?name=host", "keys?under=app/", f"key?name=app/{LONG}.json",
-    "locks", "activity", "cluster", "access",
+    "locks", "intentions", "activity", "cluster", "access",
 )  # fmt: skip
 
 

@@ -26,9 +26,11 @@ from raftreg.api.schema.encode import Json
 from raftreg.errors import Refused
 from raftreg.formats.json_text import DecodeError, parse_json
 from raftreg.http.message import Request, Response, text_response
+from raftreg.mesh.api import intention_schema
+from raftreg.mesh.api.intentions import has_intentions
 from raftreg.model import ConfigEntry
 from raftreg.model.limits import check_length
-from raftreg.state.features.config_entries import ConfigDelete, ConfigGet, ConfigList, ConfigSet
+from raftreg.state.features.config_entries import INTENTIONS, ConfigDelete, ConfigGet, ConfigList, ConfigSet
 from raftreg.xds import conflicts, steps
 from raftreg.xds.diagnosis import visible_text
 from raftreg.xds.routing import ROUTING, Body
@@ -94,10 +96,10 @@ def _idle(name: str, value: object) -> Iterator[str]:
 _COMMON_KEYS: Final = frozenset({"kind", "name", "createindex", "modifyindex"})
 _SCOPES: Final = frozenset({"namespace", "partition"})
 _UNSUPPORTED: Final = {
-    "service-intentions": "raftreg does not enforce intentions, so it does not store them",
+    "service-intentions": "intentions need the mesh: run `raftreg mesh enable`",
     "exported-services": "raftreg does not support cluster peering",
     "sameness-group": "raftreg does not support sameness groups",
-    "jwt-provider": "raftreg does not enforce intentions, which JWT providers belong to",
+    "jwt-provider": "raftreg does not support JWT requirements in intentions",
     **dict.fromkeys(
         ("api-gateway", "http-route", "tcp-route", "inline-certificate", "file-system-certificate"),
         "raftreg does not support API gateways",
@@ -115,16 +117,19 @@ _FILTER_KINDS: Final = {
     "count": INT,
     "nanoseconds": INT,
 }
+_KINDS: Final = {**KINDS, INTENTIONS: intention_schema.ENTRY}
 _SINGLETON_NAMES: Final = {"proxy-defaults": "global", "mesh": "mesh"}
 _INLINE_BYTES: Final = 512  # Larger entries may have many regular expressions, and are validated in a thread.
 
 
 async def put(context: ApiContext, request: Request) -> Response:
     """PUT /v1/config: store an entry, optionally with `cas`. Without links, `?dc` is ignored, as in Consul."""
+    kinds = await _kinds(context, INTENTIONS.encode() in request.body)
     if len(request.body) <= _INLINE_BYTES:
-        entry, warnings = _parse_entry(request.body)
+        entry, warnings = _parse_entry(request.body, kinds)
     else:
-        entry, warnings = await asyncio.to_thread(_parse_entry, request.body)
+        entry, warnings = await asyncio.to_thread(_parse_entry, request.body, kinds)
+    request.subject = f"{entry.kind}/{entry.name}" if entry.kind == INTENTIONS else ""
     command = ConfigSet(entry, _parse_cas(request))
     await _check_routing(context, command, entry.kind, entry.name, entry.body)
     written = await write_in_body_datacenter(context, request, command)
@@ -136,8 +141,12 @@ async def put(context: ApiContext, request: Request) -> Response:
     return response
 
 
-def _parse_entry(body: bytes) -> tuple[ConfigEntry, list[str]]:
-    entry = _entry(body)
+async def _kinds(context: ApiContext, names_intentions: bool) -> Mapping[str, Fields]:
+    return _KINDS if names_intentions and await has_intentions(context) else KINDS
+
+
+def _parse_entry(body: bytes, kinds: Mapping[str, Fields]) -> tuple[ConfigEntry, list[str]]:
+    entry = _entry(body, kinds)
     return entry, warnings_of(entry.kind, entry.body)
 
 
@@ -167,7 +176,7 @@ def _parse_cas(request: Request) -> int | None:
     return parse_unsigned(text) if text else None
 
 
-def _entry(body: bytes) -> ConfigEntry:
+def _entry(body: bytes, kinds: Mapping[str, Fields] = KINDS) -> ConfigEntry:
     """Parse a config entry from a request body. Raises Refused with Consul's error texts."""
     try:
         value = plain_json(parse_json(body))
@@ -182,7 +191,7 @@ def _entry(body: bytes) -> ConfigEntry:
         raise _decode_error("Payload does not contain a kind/Kind key at the top level")
     if not isinstance(kind, str):
         raise _decode_error("Kind value in payload is not a string")
-    if kind not in KINDS:
+    if kind not in kinds:
         raise _decode_error(_invalid_kind(kind))
     name = next(
         (str(given) for key, given in value.items() if plain_name(key) == "name" and given is not None), ""
@@ -196,12 +205,14 @@ def _entry(body: bytes) -> ConfigEntry:
     }
     unknown: list[str] = []
     try:
-        taken = take(rest, KINDS[kind], "", unknown)
+        taken = take(rest, kinds[kind], "", unknown)
     except ShapeError as error:
         raise _decode_error(f"1 error(s) decoding:\n\n* {error}") from None
     if unknown:
         raise _decode_error(_unknown_keys(unknown))
     assert isinstance(taken, dict)
+    if kind == INTENTIONS:
+        return ConfigEntry(kind, *intention_schema.normalized_entry(name, taken))
     return ConfigEntry(kind, *normalized(kind, name, taken))
 
 
@@ -229,7 +240,7 @@ async def get(context: ApiContext, request: Request) -> Response:
     """GET /v1/config/[KIND[/NAME]]: return all entries, all entries of a kind, or one entry."""
     options = parse_options(context, request)
     kind, slash, name = request.rest.partition("/")
-    if kind and kind not in KINDS:
+    if kind and kind not in await _kinds(context, kind == INTENTIONS):
         raise Refused(500, _invalid_kind(kind))
     if options.filter and (name or not kind):
         raise Refused(400, 'Invalid query parameter: "filter" - only the list of one kind can be filtered')
@@ -250,7 +261,7 @@ async def get(context: ApiContext, request: Request) -> Response:
 
 
 def _selectors(kind: str) -> Struct:
-    return Struct({"Kind": STRING, "Name": STRING, **_selectable(KINDS[kind])})
+    return Struct({"Kind": STRING, "Name": STRING, **_selectable(_KINDS[kind])})
 
 
 def _selectable(shape: Fields) -> dict[str, Kind]:
@@ -272,7 +283,7 @@ async def delete(context: ApiContext, request: Request) -> Response:
     kind, _, name = request.rest.partition("/")
     if not kind or not name:
         raise Refused(404, "Must provide both a kind and name to delete")
-    if kind not in KINDS:
+    if kind not in await _kinds(context, kind == INTENTIONS):
         raise Refused(400, _invalid_kind(kind))
     command = ConfigDelete(kind, _SINGLETON_NAMES.get(kind, name), _parse_cas(request))
     await _check_routing(context, command, kind, name, None)

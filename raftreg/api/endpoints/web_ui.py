@@ -12,6 +12,7 @@ from raftreg.http.message import Request, Response, decode_percent
 HOME = "/ui/"
 VIEWS = frozenset(
     {"", "services", "service", "nodes", "node", "keys", "key", "locks", "cluster", "activity", "access"}
+    | {"intentions"}
 )
 _FOLDER = Path(__file__).resolve().parents[2] / "ui"
 _FILE_NAME = re.compile(r"(\w+/)?\w+\.(css|html|js)", re.ASCII)  # prevents path traversal

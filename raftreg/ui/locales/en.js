@@ -32,6 +32,7 @@ export default {
     ["g n", "Nodes"],
     ["g k", "Keys"],
     ["g l", "Locks"],
+    ["g i", "Intentions"],
     ["g a", "Activity"],
     ["g c", "Cluster"],
     ["g t", "Access control"],
@@ -133,6 +134,7 @@ export default {
     session: "Sessions",
     election: "Elections",
     config: "config entry",
+    intention: "Intentions",
     query: "prepared query",
     event: "user event",
     rule: "key rule",
@@ -280,6 +282,16 @@ export default {
     yamlColon: (line) => `Line ${line}: a value that contains a colon and a space must be quoted.`,
     yamlAfter: (line) => `Line ${line}: unexpected text after a closing quote or bracket.`,
   },
+
+  // Intentions.
+  intentions: "Intentions",
+  intentionColumns: ["Source", "Destination", "Decision", "Precedence", "Description", "Actions"],
+  intentionActions: { allow: "allow", deny: "deny" },
+  intentionOrder: "The matching intention with the highest precedence decides a call. Without one, the call is denied.",
+  newIntention: "New intention",
+  nameOrWildcard: "A service name, or * for all",
+  noIntentions: "There are no intentions, so all calls over mutual TLS are denied. To allow one:",
+  meshDisabled: "Mutual TLS between services is disabled. To enable it:",
 
   // Locks and sessions.
   heldLocks: "Held locks",

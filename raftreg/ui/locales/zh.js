@@ -33,6 +33,7 @@ export default {
     ["g n", "节点"],
     ["g k", "键值"],
     ["g l", "锁"],
+    ["g i", "访问意图"],
     ["g a", "动态"],
     ["g c", "集群"],
     ["g t", "访问控制"],
@@ -134,6 +135,7 @@ export default {
     session: "会话",
     election: "选举",
     config: "配置项",
+    intention: "访问意图",
     query: "预设查询",
     event: "用户事件",
     rule: "键规则",
@@ -281,6 +283,16 @@ export default {
     yamlColon: (line) => `第 ${line} 行：值中含有冒号和空格，请加引号。`,
     yamlAfter: (line) => `第 ${line} 行：引号或括号闭合后还有文本。`,
   },
+
+  // Intentions.
+  intentions: "访问意图",
+  intentionColumns: ["来源服务", "目标服务", "策略", "优先级", "描述", "操作"],
+  intentionActions: { allow: "允许", deny: "拒绝" },
+  intentionOrder: "调用由匹配且优先级最高的意图决定。没有匹配的意图时，调用会被拒绝。",
+  newIntention: "新建意图",
+  nameOrWildcard: "服务名称，* 表示所有服务",
+  noIntentions: "目前没有意图，所有双向 TLS 调用都会被拒绝。允许一个调用：",
+  meshDisabled: "服务间的双向 TLS 尚未启用。启用方法：",
 
   // Locks and sessions.
   heldLocks: "已持有的锁",

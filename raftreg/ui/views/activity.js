@@ -4,9 +4,9 @@ import { activityFeed, timeline, withElections } from "../activity_feed.js";
 import { infoNotice, pageHeader, searchField, viewUrl } from "../components.js";
 import { html } from "../render.js";
 
-const KINDS = ["", "service", "check", "key", "session", "election"];
+const KINDS = ["", "service", "check", "key", "session", "intention", "election"];
 const LIMIT = 300;
-const SEARCHED = ["Service", "ID", "ServiceID", "Node", "Key", "Under", "Name", "Leader", "Who", "Why"];
+const SEARCHED = ["Service", "ID", "ServiceID", "Node", "Key", "Under", "Name", "Leader", "Who", "Why", "Source", "Destination"];
 
 export function activity(app) {
   const { t, query, membership, replace } = app;

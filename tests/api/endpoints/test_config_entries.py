@@ -127,7 +127,7 @@ REFUSED = {
         400,
         UNDECODABLE
         + "invalid config entry kind: service-intentions"
-        + " (raftreg does not enforce intentions, so it does not store them)",
+        + " (intentions need the mesh: run `raftreg mesh enable`)",
     ),
     '{"Kind":"service-defaults","Name":"x","Bogus":1}': (
         400,

@@ -1,0 +1,117 @@
+"""`raftreg intention`: the rules that say which service may call which."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import click
+
+from raftreg.cli import output as table
+from raftreg.cli.environment import client_for
+from raftreg.cli.options import CommandGroup, consistency, http_address, output
+from raftreg.errors import ConfigError, Refused
+from raftreg.mesh.names import check_name
+
+_PATH: Final = "/v1/connect/intentions"
+
+
+def _valid_name(context: click.Context, parameter: click.Parameter, name: str) -> str:
+    try:
+        return check_name(name, str(parameter.name), allow_wildcard=True)
+    except Refused as refused:
+        raise ConfigError(refused.text) from None
+
+
+def _names(command: Callable[..., Any]) -> Callable[..., Any]:
+    for name in ("destination", "source"):
+        command = click.argument(name, callback=_valid_name)(command)
+    return command
+
+
+_description = click.option("--description", metavar="TEXT", help="Why the rule exists.  [unchanged]")
+
+
+@click.group(cls=CommandGroup)
+def intention() -> None:
+    """Allow or deny calls between services that use mutual TLS.
+
+    The name '*' matches every service. A call that matches no intention is denied.
+
+    \b
+      raftreg intention allow web db
+      raftreg intention deny '*' db
+      raftreg intention check web db
+    """
+
+
+def _store(action: str, source: str, destination: str, description: str | None, address: str | None) -> None:
+    client, names = client_for(address), {"source": source, "destination": destination}
+    if description is None:
+        current = client.call("GET", f"{_PATH}/exact", names, accept=(200, 404))
+        description = current.table("Description")["Description"] if current.status == 200 else ""
+    client.put(f"{_PATH}/exact", {"Action": action, "Description": description}, names)
+    table.say(f"{action} {source} => {destination}")
+
+
+@intention.command()
+@_names
+@_description
+@http_address
+def allow(source: str, destination: str, description: str | None, http_addr: str | None) -> None:
+    """Allow SOURCE to call DESTINATION. This replaces an intention with the same names."""
+    _store("allow", source, destination, description, http_addr)
+
+
+@intention.command()
+@_names
+@_description
+@http_address
+def deny(source: str, destination: str, description: str | None, http_addr: str | None) -> None:
+    """Deny calls from SOURCE to DESTINATION. This replaces an intention with the same names."""
+    _store("deny", source, destination, description, http_addr)
+
+
+@intention.command()
+@_names
+@http_address
+def delete(source: str, destination: str, http_addr: str | None) -> None:
+    """Delete the intention with exactly these names."""
+    client = client_for(http_addr)
+    response = client.call("DELETE", f"{_PATH}/exact", {"source": source, "destination": destination})
+    if response.headers.get("x-raftreg-found") == "false":
+        raise client.not_found(f"no such intention: {source} => {destination}")
+    table.say(f"deleted {source} => {destination}")
+
+
+@intention.command(name="list")
+@consistency
+@output
+@http_address
+def list_intentions(as_json: bool, http_addr: str | None, **modes: bool) -> None:
+    """List intentions, highest precedence first."""
+    rows = client_for(http_addr).get(_PATH, modes).rows()
+    if as_json:
+        table.show_json(rows)
+        return
+    fields = ("SourceName", "DestinationName", "Action", "Precedence", "Description")
+    table.show(
+        [name.removesuffix("Name") for name in fields], [[row[name] for name in fields] for row in rows]
+    )
+
+
+@intention.command()
+@_names
+@consistency
+@output
+@http_address
+def check(source: str, destination: str, as_json: bool, http_addr: str | None, **modes: bool) -> None:
+    """Print whether SOURCE may call DESTINATION, and the deciding rule. Exit with 1 if it may not."""
+    response = client_for(http_addr).get(
+        f"{_PATH}/check", {"source": source, "destination": destination, **modes}
+    )
+    is_allowed = response.table("Allowed")["Allowed"]
+    reason = response.headers.get("x-raftreg-reason", "The token may not read the deciding intention")
+    if as_json:
+        table.show_json({"Allowed": is_allowed, "Reason": reason})
+    else:
+        table.say(f"{'Allowed' if is_allowed else 'Denied'}. {reason}.")
+    click.get_current_context().exit(0 if is_allowed else 1)

@@ -1,0 +1,44 @@
+"""`raftreg intention`, and what its changes leave in the audit log and the event stream."""
+
+import json
+
+import pytest
+
+from raftreg.cli.events import _line
+from raftreg.cli.transport import Client
+from raftreg.formats.addresses import Address
+from tests.cli.test_cli import Runner
+from tests.dev_node import DevNode
+from tests.e2e.cluster import wait_until
+
+pytestmark = pytest.mark.slow
+
+
+def test_commands_change_and_explain_intentions(tmp_path):
+    audit = tmp_path / "audit.log"
+    with DevNode(**{"audit-file": str(audit)}) as node:
+        cli = Runner(node.address)
+        assert "raftreg mesh enable" in cli.failure("intention", "list")
+        client = Client(Address("127.0.0.1", node.port))
+        client.put("/v1/connect/ca/configuration", {"Provider": "consul"})
+        denied = cli.run("intention", "check", "web", "db")
+        assert (1, "Denied. No intention matches, so the call is denied.\n") == (
+            denied.exit_code,
+            denied.stdout,
+        )
+        cli.output("intention", "deny", "web", "db", "--description", "orders")
+        cli.output("intention", "deny", "*", "db")
+        assert "allow web => db\n" == cli.output("intention", "allow", "web", "db")
+        rows = [line.split() for line in cli.output("intention", "list").splitlines()[1:]]
+        assert [["web", "db", "allow", "9", "orders"], ["*", "db", "deny", "8", "-"]] == rows
+        assert "ALLOW default/web => default/db" in cli.output("intention", "check", "web", "db")
+        cli.output("intention", "delete", "web", "db")
+        assert "no such intention" in cli.failure("intention", "delete", "web", "db")
+        checked = json.loads(cli.run("intention", "check", "web", "db", "--json").stdout)
+        assert (False, True) == (checked["Allowed"], "DENY default/* =>" in checked["Reason"])
+        assert 2 == cli.run("intention", "allow", "we b", "db").exit_code
+        wait_until("the change is audited", lambda: "/intentions/exact/web/db/allow" in audit.read_text())
+        events = client.get("/v1/raftreg/activity", {"kind": "intention"}).rows()
+        lines = [" ".join(_line(event, event).split()[2:]) for event in events[:2]]
+        assert lines[0].startswith("intention delete web => db")
+        assert lines[1].startswith("intention set web => db allow")
