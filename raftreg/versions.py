@@ -82,14 +82,15 @@ def level_mismatch_text(name: str, known: Range, level: int) -> str | None:
     if greatest < level:
         return f"{why}: upgrade raftreg on {name}"
     return (
-        f"{why}: start a release there that knows {level} as well, and upgrade it when the level was raised"
+        f"{why}. Start that node with a release that also supports level {level}, and upgrade it after "
+        "the level has risen"
     )
 
 
 def level_required_text(what: str, needed: int, level: int) -> str:
     """Explain that a feature needs a higher feature level, and how that is reached."""
     return (
-        f"{what} needs feature level {needed}, and the cluster is at {level}: it is raised by itself once every member "
-        f"is connected, runs a release that knows level {needed}, and allows it in max-feature-level "
-        "(see raftreg status)"
+        f"{what} needs feature level {needed}, and the cluster is at {level}. The level rises once every "
+        f"member is connected, supports level {needed}, and allows it in `max-feature-level`. To see "
+        "which member does not, run `raftreg status`."
     )

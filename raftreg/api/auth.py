@@ -144,7 +144,7 @@ async def find_token(access: AclResolver, secret: str) -> None:
         raise
     except NoLeader:
         raise Refused(
-            500, f"{NO_LEADER}: this node does not know the token, and finds no leader to ask"
+            500, f"{NO_LEADER}: this node does not know the token, and cannot look it up without a leader"
         ) from None
 
 

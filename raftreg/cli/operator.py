@@ -17,7 +17,9 @@ from raftreg.consensus.members import goes_by
 
 _POLL_S = 0.5
 _CONNECT_WAIT_S = 30.0  # time for a node to start and connect, on a busy machine
-_PROMOTION_HINT = "the leader will promote it when it has caught up; see raftreg operator raft list"
+_PROMOTION_HINT = (
+    "the leader will promote it when it has caught up. To follow that, run `raftreg operator raft list`."
+)
 
 
 def wait_for_voter(
@@ -367,8 +369,8 @@ def _check_others_live(rows: list[dict[str, Any]], connected: dict[str, Any]) ->
     dead = [row["Name"] for row in voter_rows if not row["Connected"] or _is_unresponsive(row)]
     if dead:
         raise CommandFailed(
-            f"{old} is alive and {', '.join(dead)} is not: remove or replace {dead[0]} first "
-            f"(--force removes {old} anyway, and one more failure may then lose the quorum)"
+            f"Removing {old} would endanger the quorum, because other voters are down "
+            f"({', '.join(dead)}). Remove or replace {dead[0]} first. To accept the risk, pass `--force`."
         )
 
 

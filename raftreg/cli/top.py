@@ -70,11 +70,11 @@ def _show(client: Client) -> None:
     if not view.get("CaughtUp", True):
         raise CommandFailed(
             f"{client.address} has not caught up with a leader since it started, so it cannot show services; "
-            "raftreg status shows why"
+            "`raftreg status` shows why"
         )
     _show_services(client.get("/v1/raftreg/services", {"stale": not view["Leader"]}).rows())
     if not view["Leader"]:
-        raise CommandFailed("there is no leader, so the services may be outdated; raftreg status shows why")
+        raise CommandFailed("there is no leader, so the services may be outdated; `raftreg status` shows why")
 
 
 def _show_services(services: list[dict[str, Any]]) -> None:

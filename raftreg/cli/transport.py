@@ -257,7 +257,7 @@ def explain(error: Exception, address: Address, *, is_default: bool) -> str:
         return f"cannot reach {where}: unknown host ({error.strerror})"
     if isinstance(error, ConnectionRefusedError):
         if is_default:
-            return f"cannot reach {where}: is a node running? start one with raftreg dev"
+            return f"cannot reach {where}: is a node running? Start one with `raftreg dev`."
         return f"cannot reach {where}: connection refused; check the address, or start that node"
     if isinstance(error, TimeoutError):
         return f"timed out waiting for {where}; try another node"
@@ -568,7 +568,7 @@ class CommandClient:
         is_down = response.headers.get("x-consul-knownleader") == "false" and age_ms != "0"
         if (is_down or age_s >= _OUTDATED_S) and not self._is_outdated:
             output.warn(
-                f"the result comes from a copy of {self.datacenter} that is {age_s} s old; raftreg status shows why"
+                f"the result comes from a copy of {self.datacenter} that is {age_s} s old; `raftreg status` shows why"
             )
         self._is_outdated = is_down or age_s >= _OUTDATED_S
 
@@ -581,7 +581,7 @@ class CommandClient:
 
     def _refusal(self, response: CommandResponse, address: Address) -> CommandFailed:
         text = error_text(response.body).splitlines()
-        hint = "raftreg status shows why" if text[:1] == [NO_LEADER.decode()] else ""
+        hint = "`raftreg status` shows why" if text[:1] == [NO_LEADER.decode()] else ""
         if text[:1] == ["No path to datacenter"]:
             hint = "raftreg status lists the linked datacenters"
         hint = response.headers.get("x-raftreg-hint", hint)

@@ -184,7 +184,7 @@ class TestFailures:
             "cannot reach http://127.0.0.1:1: connection refused; check the address, or start that node"
             == said
         )
-        with pytest.raises(CommandFailed, match=r"is a node running[?] start one with raftreg dev"):
+        with pytest.raises(CommandFailed, match=r"is a node running[?] Start one with `raftreg dev`"):
             Client(Address("127.0.0.1", 1), is_default=True).get("/")
 
     def test_the_flag_wins_over_the_environment(self, node: DevNode) -> None:

@@ -206,7 +206,7 @@ def test_rejected_replace_adds_no_member(served: Served) -> None:
         for old in ("a", "b"):
             refused = served.run("replace", old, "d", "--timeout", "0")
             assert (1, "") == (refused.exit_code, refused.stdout)
-            assert f"raftreg: {old} {words} (--force removes {old}" in refused.stderr
+            assert f"raftreg: Removing {old} would endanger the quorum, because {words}." in refused.stderr
     served.cluster.members["c.1"] = heard
     assert f"returned 409: b {words} (force removes b anyway" in served.run("remove", "b").stderr
     assert [] == served.cluster.changes
@@ -238,7 +238,7 @@ def test_errors_are_one_line(served: Served) -> None:
         (("replace", "c", "d", "--no-wait"), "c is alive, so it is removed only after d has become a voter"),
         (("replace", "c", "c"), 'returned 404: No node "c" is waiting to replace c (pending: d)'),
         (("replace", "c", "c.1"), 'returned 404: No node "c.1" is waiting to replace c'),
-        (("transfer-leader", "x"), 'returned 500: no member "x"'),
+        (("transfer-leader", "x"), 'returned 500: There is no member "x"'),
     ):
         result = served.run(*words)
         assert (1, "", 1) == (result.exit_code, result.stdout, len(result.stderr.splitlines()))
@@ -340,7 +340,7 @@ def test_status_warns_of_an_even_number_of_voters(served: Served) -> None:
 def test_no_leader_error_points_to_status(served: Served) -> None:
     served.cluster.elect(None)
     served.cluster.members |= {f"{name}.1": peer(name, silent_s=40) for name in ("a", "c")}
-    assert "No cluster leader; raftreg status shows why\n" in served.run("list").stderr
+    assert "No cluster leader; `raftreg status` shows why\n" in served.run("list").stderr
     result = served.invoke("status")
     assert "note: There is no leader: a, c are down, and a quorum needs 2 of 3 voters." in result.stdout
     assert "there is no leader, so writes fail; see the notes above\n" in result.stderr

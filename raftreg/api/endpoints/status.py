@@ -34,7 +34,13 @@ async def get_cluster_status(context: ApiContext, request: Request) -> Response:
         # The feature level is that of the last snapshot, so it may be lower than the cluster's.
         advice = [note for note in advice if note.id != "level"]
         if not any(note.id == "outside" for note in advice):
-            advice.append(Note("not-caught-up", f"{NOT_CAUGHT_UP}: it serves none, not even to stale reads"))
+            advice.append(
+                Note(
+                    "not-caught-up",
+                    f"{NOT_CAUGHT_UP}. It rejects all reads, also with `?stale`. If this lasts, restart the "
+                    "voters that are down.",
+                )
+            )
     warnings = [
         *voter_notes(view),
         *(Note("open", text) for text in context.exposure),

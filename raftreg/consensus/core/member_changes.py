@@ -121,7 +121,9 @@ class MemberChanges:
         silent = {voter for voter in others if not self.progress.heard_within(voter, within_s)}
         if not members.majority(members.voters - silent):
             names = ", ".join(sorted(silent))
-            why = f"too few of the {len(members.voters)} voters would be alive; not heard from: {names}"
+            why = (
+                f"too few of the {len(members.voters)} voters would be alive, because these are down: {names}"
+            )
             raise Refused(_CONFLICT, f"{why}. Bring them back, or remove one of these first")
 
 

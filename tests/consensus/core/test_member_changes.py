@@ -195,7 +195,7 @@ def test_removal_that_would_lose_quorum_is_rejected(tmp_path: Path, clock: FakeC
     net.kill("e")
     net.run(0.4)
     (refusal,) = net.change("a", "remove", "c")
-    assert "too few of the 4 voters would be alive; not heard from: d, e" in str(refusal)
+    assert "too few of the 4 voters would be alive, because these are down: d, e" in str(refusal)
     outcome = net.change("a", "remove", "d")
     net.run(0.1)
     assert [True] == outcome

@@ -282,7 +282,7 @@ def _start_catching(net: Net) -> Raft:
         ((1, 1), "e knows levels 1 to 1: upgrade raftreg on e"),
         (
             (LEVEL + 1, LEVEL + 2),
-            f"e knows levels {LEVEL + 1} to {LEVEL + 2}: start a release there that knows",
+            f"e knows levels {LEVEL + 1} to {LEVEL + 2}. Start that node with a release",
         ),
     ],
 )

@@ -29,7 +29,9 @@ async def put_bootstrap(context: ApiContext, request: Request) -> Response:
         return await refuse(context, request)
     if access.brings_token and not context.registry.state.acl.bootstrapped:
         raise Refused(
-            403, "Permission denied: ACL bootstrap no longer allowed: the settings have the first token"
+            403,
+            "Permission denied: ACL bootstrap no longer allowed: use the token from the "
+            "`acl-management-token` setting",
         )
     secret = str(decoded(request, _BOOTSTRAP, "Token").get("BootstrapSecret", "")) if request.body else ""
     if secret and UUID.fullmatch(secret) is None:
