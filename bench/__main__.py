@@ -13,7 +13,7 @@ from bench import RENAMED
 
 # Each table maps a name to a rough duration on two cores, and to the question that the benchmark answers.
 COMPARISONS = {
-    "headline": ("14 min", "How does raftreg compare with Consul and etcd? Prints the tables of the docs"),
+    "headline": ("3 min", "How does raftreg compare with Consul and etcd? Prints the tables of the docs"),
     "traffic": ("9 min", "What is the throughput of requests that resemble real traffic?"),
     "traffic-acl": ("3 min", "The same with ACLs enabled"),
     "writes": ("4 min", "What are the latency and throughput of key writes?"),
@@ -33,7 +33,7 @@ BUILT_IN = {
     "impact": ("1 min", "What do watchers, lock holders and health checks notice of a node failure?"),
 }
 SCRIPTS = {
-    "fleet": ("2 min", "What do 10,000 instances cost, and how many fit? Also with --versus"),
+    "fleet": ("1 min", "What do instances cost, and how many fit? Also with --versus, --large, --capacity"),
     "acl": ("2 min", "What do ACLs cost?"),
     "audit": ("1 min", "What do the audit log and rate limits cost?"),
     "history": ("1 min", "What does the history of keys cost in write throughput and memory?"),

@@ -99,7 +99,8 @@ class Connection:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._writer.close()
+        # A graceful TLS shutdown would outlast the event loop.
+        self._writer.transport.abort()
 
     async def send(self, request: bytes) -> tuple[int, bytes]:
         """Return the status and the body. Raises EOFError or OSError if the connection breaks."""

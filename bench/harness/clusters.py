@@ -83,6 +83,8 @@ class Target:
     ) -> None:
         self.name, self.nodes, self.dns_ports, self.token = name, nodes, dns_ports, token
         self.addresses = [address_of(node) for node in nodes]
+        # Consul's client agents.
+        self.agents: list[Node] = []
 
     def version(self) -> str:
         config = self._get(0, "/v1/agent/self").get("Config", {})
@@ -123,7 +125,7 @@ class Target:
         return self.addresses[self.number_of(role)]
 
     def stop(self) -> None:
-        for node in self.nodes:
+        for node in (*self.agents, *self.nodes):
             if node.process is not None:
                 node.kill()
 
@@ -131,8 +133,8 @@ class Target:
 class Raftreg(Target):
     """raftreg from this clone. `raftreg-key` has a cluster key, so that its nodes encrypt their traffic."""
 
-    def __init__(self, name: str, folder: Path, token: str = "") -> None:
-        nodes, dns_ports = list(Cluster(folder, NODES).nodes.values()), free_ports(NODES)
+    def __init__(self, name: str, folder: Path, token: str = "", size: int = NODES) -> None:
+        nodes, dns_ports = list(Cluster(folder, size).nodes.values()), free_ports(size)
         for node, port in zip(nodes, dns_ports, strict=True):
             node.arguments += ["--dns", f"127.0.0.1:{port}"]
             if token:
@@ -140,18 +142,6 @@ class Raftreg(Target):
             if name == "raftreg-key":
                 node.environ["RAFTREG_CLUSTER_KEY"] = base64.b64encode(bytes(32)).decode()
         super().__init__(name, nodes, dns_ports, token)
-
-    def add_standbys(self, count: int) -> list[Node]:
-        """Add nodes that request to join when they are started. The caller then adds them as members."""
-        first, added = self.nodes[0], []
-        for name in (f"standby{number + 1}" for number in range(count)):
-            (http, raft), data = free_ports(2), first.data.with_name(name)
-            flags = ["--node", name, "--data-dir", str(data), "--join", f"127.0.0.1:{first.raft}"]
-            flags += ["--http", f"127.0.0.1:{http}", "--raft", f"127.0.0.1:{raft}", "--dns", "off"]
-            added.append(Node(name, http, raft, data, data.with_suffix(".log"), flags, dict(first.environ)))
-        self.nodes = [*self.nodes, *added]
-        self.addresses += map(address_of, added)
-        return added
 
     def version(self) -> str:
         return raftreg.__version__
@@ -175,26 +165,34 @@ class Consul(Target):
 
     def __init__(self, name: str, folder: Path, program: str, token: str = "") -> None:
         super().__init__(name, _peer_nodes(folder), free_ports(NODES), token)
-        gossip = free_ports(NODES)
-        for node, dns, lan, wan in zip(self.nodes, self.dns_ports, gossip, free_ports(NODES), strict=True):
-            ports = f"http = {node.http} server = {node.raft} serf_lan = {lan} serf_wan = {wan} dns = {dns}"
-            hcl = f"ports {{ {ports} }} limits {{ http_max_conns_per_client = 16384 }} disable_update_check = true"
-            if name == "consul-fast":
-                hcl += " performance { raft_multiplier = 1 }"
-            if token:
-                tokens = f'tokens {{ master = "{token}" agent = "{token}" }}'
-                hcl += (
-                    f' primary_datacenter = "dc1" acl {{ enabled = true default_policy = "deny" {tokens} }}'
-                )
-            node.arguments += [
-                program,
-                "agent",
-                "-server",
-                f"-bootstrap-expect={NODES}",
-                f"-node={node.name}",
-            ]
-            node.arguments += [f"-data-dir={node.data}", "-bind=127.0.0.1", "-log-level=warn", "-hcl", hcl]
-            node.arguments += [f"-retry-join=127.0.0.1:{port}" for port in gossip]
+        self.agent_dns_ports: list[int] = []
+        self._program, self._gossip = program, free_ports(NODES)
+        for node, dns, lan, wan in zip(
+            self.nodes, self.dns_ports, self._gossip, free_ports(NODES), strict=True
+        ):
+            self._configure(node, f"server = {node.raft} serf_lan = {lan} serf_wan = {wan} dns = {dns}")
+            node.arguments += ["-server", f"-bootstrap-expect={NODES}"]
+
+    def add_agents(self, count: int) -> None:
+        """Add client agents, which the caller starts."""
+        ports = iter(free_ports(3 * count))
+        for number, (http, lan, dns) in enumerate(zip(ports, ports, ports, strict=True)):
+            data = self.nodes[0].data.with_name(f"agent{number + 1}")
+            self.agents.append(agent := ProgramNode(data.name, http, 0, data, data.with_suffix(".log"), []))
+            self.agent_dns_ports.append(dns)
+            self._configure(agent, f"serf_lan = {lan} dns = {dns}")
+
+    def _configure(self, node: Node, ports: str) -> None:
+        hcl = f"ports {{ http = {node.http} {ports} }} limits {{ http_max_conns_per_client = 16384 }}"
+        hcl += " disable_update_check = true"
+        if self.name == "consul-fast":
+            hcl += " performance { raft_multiplier = 1 }"
+        if self.token:
+            tokens = f'tokens {{ master = "{self.token}" agent = "{self.token}" }}'
+            hcl += f' primary_datacenter = "dc1" acl {{ enabled = true default_policy = "deny" {tokens} }}'
+        node.arguments += [self._program, "agent", f"-node={node.name}", f"-data-dir={node.data}"]
+        node.arguments += ["-bind=127.0.0.1", "-log-level=warn", "-hcl", hcl]
+        node.arguments += [f"-retry-join=127.0.0.1:{port}" for port in self._gossip]
 
     def version(self) -> str:
         output = subprocess.check_output([self.nodes[0].arguments[0], "version"], text=True)

@@ -1,49 +1,65 @@
-"""The clients of a fleet: instances that register and send heartbeats, lookups, and watchers.
+"""The clients of a fleet: instances that register, send heartbeats and look up services, and watchers.
 
 The load is an open loop. Requests are due at a fixed rate, and their latency counts from that time, including any wait
-for a connection and all retries. A client whose node is down uses the next one.
+for a connection and all retries. A client whose node is down uses another.
 """
 
 import asyncio
 import base64
 import itertools
 import json
+import random
 import re
 import ssl
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from time import monotonic
 from typing import Any, NamedTuple
 
-from bench.harness.apis import ETCD, Api, b64, put_json
+from bench.harness.apis import DEFAULT, ETCD, STALE, Api, b64, put_json
 from bench.harness.client import Address, Connection, Request
+from bench.harness.fleet_protocols import ProbeTarget, Resolver
 
-HEARTBEAT_S = 10
 # Long enough that nothing expires while the fleet is being registered.
 TTL_S = 900
 INSTANCES_PER_SERVICE, WATCHERS_PER_SERVICE = 10, 20
-# Per node and kind of request.
-CONNECTIONS = 24
-RETRY_S, ADOPT_S, DRAIN_S = 0.1, 2.0, 4.0
-KINDS = HEARTBEATS, LOOKUPS, REGISTRATIONS = "heartbeats", "lookups", "registrations"
-CHANGES = "changes"
+CONCURRENT_REGISTRATIONS = 96
+# A client opens another connection only while its first one waits for a response.
+CONNECTIONS_PER_CLIENT = 2
+RETRY_S, SYNC_S, DRAIN_S = 0.1, 0.5, 4.0
+HEARTBEATS, REGISTRATIONS, CHANGES = "heartbeats", "registrations", "changes"
+LOOKUPS = LINEARIZABLE, STALE_LOOKUPS, DNS = "linearizable lookups", "stale lookups", "DNS lookups"
 _INDEX = re.compile(rb"(?i)x-consul-index: (\d+)")
 _VERSION = re.compile(rb'"version": ?"(\d+)"')
-_UNKNOWN_CHECK = re.compile(rb"Unknown check|does not have associated TTL")
 
 
 class Size(NamedTuple):
-    """The numbers of clients, and the requests per second."""
+    """`registrations` and `lookups` are per second. Each instance has a heartbeat or a probe once in `interval_s`."""
 
     instances: int = 10_000
     watchers: int = 2_000
     registrations: int = 20
     lookups: int = 1_000
+    interval_s: int = 10
+    instances_per_probe: int = 2
+    instances_per_client: int = 1
 
     def scaled(self, scale: float) -> "Size":
-        return Size(*(max(1, round(number * scale)) for number in self))
+        instances, watchers, registrations, lookups = (max(1, round(number * scale)) for number in self[:4])
+        instances += -instances % INSTANCES_PER_SERVICE
+        return Size(instances, watchers, registrations, lookups, *self[4:])
+
+
+class Endpoints(NamedTuple):
+    """Where the clients send their requests. `headers` has their credentials."""
+
+    http: Sequence[Address]
+    dns: Sequence[Address]
+    tls: ssl.SSLContext | None
+    headers: str
 
 
 class Rejected(Exception):
@@ -66,94 +82,101 @@ class Timing:
         return (monotonic() if self.waiting else self.ended) - self.due
 
 
-def definition(number: int, version: int = 0) -> dict[str, object]:
-    """Return the registration of an instance."""
-    return {
-        "ID": f"i-{number}",
-        "Name": f"service-{number // INSTANCES_PER_SERVICE}",
-        "Address": f"198.{18 + (number >> 16)}.{number >> 8 & 255}.{number & 255}",
-        "Port": 8080,
-        "Meta": {"version": str(version)},
-        "Check": {"TTL": f"{TTL_S}s", "Status": "passing"},
-    }
-
-
 class Fleet:
-    """Instance N belongs to service N // 10. Registrations change the first instance of each watched service."""
+    """Instance N belongs to service N // 10. Registrations change the first instance of each watched service.
 
-    def __init__(self, api: Api, addresses: Sequence[Address], tls: ssl.SSLContext, headers: str) -> None:
-        self._api, self._addresses, self._tls, self._headers = api, addresses, tls, headers
-        self._size = Size(0, 0, 0, 0)
-        self._idle: dict[tuple[str, int], list[Connection]] = defaultdict(list)
-        self._slots = defaultdict[tuple[str, int], asyncio.Semaphore](lambda: asyncio.Semaphore(CONNECTIONS))
+    etcd has neither probes nor DNS. All its instances renew a lease, and a serializable read replaces a DNS lookup.
+    """
+
+    def __init__(self, api: Api, endpoints: Endpoints, size: Size) -> None:
+        self.endpoints, self.size, self._api = endpoints, size, api
+        self.probe_target = ProbeTarget()
+        # Lookups that lacked an instance, although all are healthy.
+        self.incomplete = 0
+        self._idle: dict[tuple[int, int], list[Connection]] = defaultdict(list)
+        self._slots = defaultdict[int, asyncio.Semaphore](lambda: asyncio.Semaphore(CONNECTIONS_PER_CLIENT))
+        self._resolvers = [Resolver(address) for address in endpoints.dns]
         self._down: set[int] = set()
         # By service. The version of its first instance is the number of its changes.
         self._changes: dict[int, list[Timing]] = defaultdict(list)
         self._watchers: list[asyncio.Task[None]] = []
-        self._counters = {kind: itertools.count() for kind in KINDS}
-        self._registered = 0
-
-    async def adopt(self, instances: int) -> None:
-        """Wait until the catalog has these instances, which were registered in another way."""
-        while self._registered < instances:
-            request = Request("GET", "/v1/health/state/passing?stale")
-            self._registered = (await self._call(LOOKUPS, 0, request) or b"").count(b'"service:i-')
-            await asyncio.sleep(ADOPT_S)
-        self._size = self._size._replace(instances=instances)
+        self._registered, self._random = 0, random.Random(1)
+        self.with_ttl = [number for number in range(size.instances) if not self._is_probed(number)]
+        # Consecutive heartbeats come from different clients.
+        self._beating = itertools.cycle(self._random.sample(self.with_ttl, len(self.with_ttl)))
+        self._changing = itertools.cycle(range(-(-size.watchers // WATCHERS_PER_SERVICE)))
 
     def progress(self) -> str:
         return f"{self._registered:,} instances and {len(self._watchers):,} watchers"
 
-    async def grow(self, size: Size) -> None:
-        """Register instances and start watchers until the fleet has this size."""
-        asyncio.get_running_loop().set_exception_handler(_report_unless_disconnected)
-        instances, nodes = range(self._size.instances, size.instances), len(self._addresses)
+    def rates(self) -> dict[str, float]:
+        """Return the requests per second of the whole fleet, by kind."""
+        size = self.size
+        writes = {HEARTBEATS: len(self.with_ttl) / size.interval_s, REGISTRATIONS: size.registrations}
+        return writes | dict.fromkeys(LOOKUPS, size.lookups / len(LOOKUPS))
 
-        async def register(numbers: range) -> None:
-            for number in numbers:
+    def definition(self, number: int, version: int = 0) -> dict[str, object]:
+        """Return the registration of an instance."""
+        probe = {"HTTP": self.probe_target.url, "Interval": f"{self.size.interval_s}s"}
+        return {
+            "ID": f"i-{number}",
+            "Name": f"service-{number // INSTANCES_PER_SERVICE}",
+            "Address": f"127.{1 + (number >> 16)}.{number >> 8 & 255}.{number & 255}",
+            "Port": 8080,
+            "Meta": {"version": str(version)},
+            "Check": (probe if self._is_probed(number) else {"TTL": f"{TTL_S}s"}) | {"Status": "passing"},
+        }
+
+    async def start(self, *, wait_for_sync: bool = False) -> None:
+        """Register the instances and start the watchers. Consul's agents update the catalog only afterwards."""
+        asyncio.get_running_loop().set_exception_handler(_report_unless_disconnected)
+        await asyncio.gather(self.probe_target.start(), *(one.start() for one in self._resolvers))
+        size = self.size
+        # Instances that share a client do not follow each other.
+        remaining = iter(sorted(range(size.instances), key=lambda n: n % size.instances_per_client))
+
+        async def register() -> None:
+            for number in remaining:
                 await self._register(number, is_new=True)
                 self._registered += 1
 
-        workers = nodes * CONNECTIONS
-        await asyncio.gather(*(register(instances[first::workers]) for first in range(workers)))
-        for number in range(self._size.watchers, size.watchers):
+        await asyncio.gather(*(register() for _ in range(CONCURRENT_REGISTRATIONS)))
+        passing = Request("GET", "/v1/health/state/passing")
+        while wait_for_sync and (await self._call(0, passing)).count(b'"service:i-') < size.instances:  # noqa: ASYNC110
+            await asyncio.sleep(SYNC_S)
+        for number in range(size.watchers):
             is_ready = asyncio.get_running_loop().create_future()
             self._watchers.append(task := asyncio.create_task(self._watch(number, is_ready)))
             # The first responses arrive in batches, so that the listen queues do not overflow.
             if number % 50 == 49 or number == size.watchers - 1:
                 # A watcher ends only with an error, which `run` raises.
                 await asyncio.wait((is_ready, task), return_when=asyncio.FIRST_COMPLETED)
-        self._size = size
 
-    async def run(self, seconds: float) -> dict[str, list[Timing]]:
-        """Send the load for some time. Return the timings by kind, once all have finished or DRAIN_S has passed."""
-        size, began = self._size, monotonic()
-        timings: dict[str, list[Timing]] = {kind: [] for kind in (*KINDS, CHANGES)}
+    async def run(self, seconds: float, rates: Mapping[str, float]) -> dict[str, list[Timing]]:
+        """Send a load for some time. Return the timings by kind, once all have finished or DRAIN_S has passed."""
+        began = monotonic()
+        timings: dict[str, list[Timing]] = {kind: [] for kind in (*rates, CHANGES)}
         tasks: list[asyncio.Task[None]] = []
+        requests: dict[str, Callable[[float], Awaitable[None]]] = {
+            HEARTBEATS: lambda _: self._beat(next(self._beating)),
+            REGISTRATIONS: partial(self._change, timings[CHANGES]),
+            **{kind: partial(self._look_up, kind) for kind in LOOKUPS},
+        }
 
-        async def timed(timing: Timing, request: Awaitable[None]) -> None:
-            await request
+        async def timed(kind: str, timing: Timing) -> None:
+            await requests[kind](timing.due)
             timing.finish()
 
-        async def send(kind: str, rate: float, request: Callable[[int, float], Awaitable[None]]) -> None:
-            for due in (began + number / rate for number in range(round(seconds * rate))):
+        async def send(kind: str, rate: float) -> None:
+            for number in range(max(1, round(seconds * rate))):
+                # Requests that were due at the same instants would share more work than real ones.
+                due = began + (number + self._random.random()) / max(rate, 1 / seconds)
                 if due > monotonic():
                     await asyncio.sleep(max(0.001, due - monotonic()))
-                timings[kind].append(timing := Timing(due))
-                tasks.append(asyncio.create_task(timed(timing, request(next(self._counters[kind]), due))))
+                timings[kind].append(timing := Timing(min(due, monotonic())))
+                tasks.append(asyncio.create_task(timed(kind, timing)))
 
-        def change(number: int, due: float) -> Awaitable[None]:
-            service = number % -(-size.watchers // WATCHERS_PER_SERVICE)
-            watchers = min(WATCHERS_PER_SERVICE, size.watchers - service * WATCHERS_PER_SERVICE)
-            timings[CHANGES].append(timing := Timing(due, watchers))
-            self._changes[service].append(timing)
-            return self._register(service * INSTANCES_PER_SERVICE)
-
-        await asyncio.gather(
-            send(HEARTBEATS, size.instances / HEARTBEAT_S, lambda n, _: self._beat(n % size.instances)),
-            send(LOOKUPS, size.lookups, lambda n, _: self._look_up(n)),
-            send(REGISTRATIONS, size.registrations, change),
-        )
+        await asyncio.gather(asyncio.sleep(seconds), *itertools.starmap(send, rates.items()))
         end = monotonic() + DRAIN_S
         for timing in itertools.chain(*timings.values()):
             while timing.waiting and monotonic() < end:  # noqa: ASYNC110
@@ -171,42 +194,69 @@ class Fleet:
         await asyncio.gather(*self._watchers, return_exceptions=True)
         for connection in itertools.chain(*self._idle.values()):
             await connection.__aexit__()
+        self.probe_target.close()
+        for resolver in self._resolvers:
+            resolver.close()
+        # Transports close their sockets in the next iteration.
+        await asyncio.sleep(0)
+
+    def _is_probed(self, number: int) -> bool:
+        return self._api is not ETCD and (number + 1) % self.size.instances_per_probe == 0
 
     async def _register(self, number: int, *, is_new: bool = False) -> None:
         service, place = divmod(number, INSTANCES_PER_SERVICE)
-        body = definition(number, 0 if place else len(self._changes[service]))
+        body = self.definition(number, 0 if place else len(self._changes[service]))
         request = put_json("/v1/agent/service/register", body)
         if self._api is ETCD:
             if is_new:
-                await self._call(REGISTRATIONS, number, _etcd("lease/grant", ID=number + 1, TTL=TTL_S))
+                await self._call(number, _etcd("lease/grant", ID=number + 1, TTL=TTL_S))
             key = b64(f"service/service-{service}/{number}")
             request = _etcd("kv/put", key=key, value=b64(request.body), lease=number + 1)
-        await self._call(REGISTRATIONS, number, request)
+        await self._call(number, request)
+
+    async def _change(self, timings: list[Timing], due: float) -> None:
+        service = next(self._changing)
+        watchers = min(WATCHERS_PER_SERVICE, self.size.watchers - service * WATCHERS_PER_SERVICE)
+        timings.append(timing := Timing(due, watchers))
+        self._changes[service].append(timing)
+        await self._register(service * INSTANCES_PER_SERVICE)
 
     async def _beat(self, number: int) -> None:
-        request = Request("PUT", f"/v1/agent/check/pass/service:i-{number}")
-        if self._api is ETCD:
-            request = _etcd("lease/keepalive", ID=number + 1)
-        # Only the Consul agent that registered a check knows it, so its clients register again when it dies.
-        if await self._call(HEARTBEATS, number, request) is None:
-            await self._register(number)
-
-    async def _look_up(self, number: int) -> None:
-        service = f"service-{number % -(-self._size.instances // INSTANCES_PER_SERVICE)}"
-        request = self._api.lookup(service).with_header(
-            "traceparent", f"00-{number + 1:032x}-{number + 1:016x}-01"
+        await self._call(
+            number, _etcd("lease/keepalive", ID=number + 1) if self._api is ETCD else heartbeat(number)
         )
-        body = await self._call(LOOKUPS, number, request)
-        # ACLs filter a lookup instead of rejecting it, so a status of 200 proves little.
-        if not self._down and (b'"kvs"' if self._api is ETCD else b'"Service"') not in (body or b""):
-            raise Rejected(f"the lookup of {service} found no instance")
 
-    async def _call(self, kind: str, client: int, request: Request) -> bytes | None:
-        """Retry until the request succeeds, and return the body. Return None if it names an unknown check."""
+    async def _look_up(self, kind: str, _due: float) -> None:
+        instance, other = (self._random.randrange(self.size.instances) for _ in range(2))
+        service = f"service-{other // INSTANCES_PER_SERVICE}"
+        if kind == DNS and self._resolvers:
+            # An answer has only some of the instances.
+            is_complete = await self._resolve(instance, service) > 0
+        else:
+            trace = self._random.getrandbits(63) + 1
+            request = self._api.lookup(service, DEFAULT if kind == LINEARIZABLE else STALE)
+            body = await self._call(
+                instance, request.with_header("traceparent", f"00-{trace:032x}-{trace:016x}-01")
+            )
+            # ACLs filter a lookup instead of rejecting it, so a status of 200 proves little.
+            is_complete = (
+                body.count(b'"lease"' if self._api is ETCD else b'"version"') == INSTANCES_PER_SERVICE
+            )
+        self.incomplete += not is_complete
+
+    async def _resolve(self, instance: int, service: str) -> int:
+        while True:
+            node = self._node(instance // self.size.instances_per_client)
+            async with self._failing_over(node):
+                return await self._resolvers[node].count(f"{service}.service.consul")
+
+    async def _call(self, instance: int, request: Request) -> bytes:
+        """Retry on the connection of the instance until the request succeeds, and return the body."""
+        client = instance // self.size.instances_per_client
         while True:
             node = self._node(client)
-            async with self._slots[kind, node], self._failing_over(node):
-                idle = self._idle[kind, node]
+            async with self._slots[client], self._failing_over(node):
+                idle = self._idle[client, node]
                 connection = idle.pop() if idle else await self._connection(node).__aenter__()
                 try:
                     status, body = await connection.send(self._encode(request))
@@ -214,8 +264,6 @@ class Fleet:
                     await connection.__aexit__()
                     raise
                 idle.append(connection)
-                if status != 200 and self._down and _UNKNOWN_CHECK.search(body):
-                    return None
                 if await _succeeded(request, status, body):
                     return body
 
@@ -248,8 +296,8 @@ class Fleet:
     async def _etcd_events(
         self, connection: Connection, service: str, index: int
     ) -> AsyncIterator[tuple[int, bytes]]:
-        wanted = json.loads(self._api.watch(service).body)["create_request"]
-        request = _etcd("watch", create_request=wanted | {"start_revision": index and index + 1})
+        fields = json.loads(self._api.watch(service).body)["create_request"]
+        request = _etcd("watch", create_request=fields | {"start_revision": index and index + 1})
         async for line in connection.lines(self._encode(request)):
             result = json.loads(line).get("result") or {"canceled": True}
             if result.get("canceled"):
@@ -261,7 +309,7 @@ class Fleet:
 
     def _node(self, client: int) -> int:
         """Return the client's own node. The clients of a dead node spread over the others."""
-        nodes = range(len(self._addresses))
+        nodes = range(len(self.endpoints.http))
         if client % len(nodes) not in self._down:
             return client % len(nodes)
         others = [node for node in nodes if node not in self._down]
@@ -280,10 +328,14 @@ class Fleet:
             await asyncio.sleep(0.001)
 
     def _connection(self, node: int) -> Connection:
-        return Connection(self._addresses[node], self._tls)
+        return Connection(self.endpoints.http[node], self.endpoints.tls)
 
     def _encode(self, request: Request) -> bytes:
-        return request._replace(headers=request.headers + self._headers).encode()
+        return request._replace(headers=request.headers + self.endpoints.headers).encode()
+
+
+def heartbeat(instance: int) -> Request:
+    return Request("PUT", f"/v1/agent/check/pass/service:i-{instance}")
 
 
 def _report_unless_disconnected(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -3,7 +3,7 @@
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -14,6 +14,17 @@ def cpu_s(*pids: int) -> float:
     """Return the user and system CPU time of the processes together."""
     rows = (Path(f"/proc/{pid}/stat").read_text("ascii").rpartition(")")[2].split() for pid in pids)
     return sum(int(row[11]) + int(row[12]) for row in rows) / os.sysconf("SC_CLK_TCK")
+
+
+def cpu_meter(pids: Sequence[int]) -> Callable[[], list[float]]:
+    """Return a function that gives the CPU use of each process since this call, in percent of a core."""
+    began, before = time.monotonic(), [cpu_s(pid) for pid in pids]
+
+    def percents() -> list[float]:
+        elapsed = time.monotonic() - began
+        return [100 * (cpu_s(pid) - used) / elapsed for pid, used in zip(pids, before, strict=True)]
+
+    return percents
 
 
 def steal_meter(stat: Path = Path("/proc/stat")) -> Callable[[], float]:

@@ -1,14 +1,21 @@
 """The fleet benchmark at a tiny scale."""
 
+import re
+from contextlib import aclosing
+
 import pytest
+import uvloop
 
 from bench import fleet
-from bench.harness.fleet_clients import Size
+from bench.harness.apis import CONSUL
+from bench.harness.client import Request, fetch
+from bench.harness.fleet_clients import LOOKUPS, Endpoints, Fleet, Size
+from bench.harness.fleet_cluster import fleet_cluster
 from tests.bench.test_command import python
 
 
 def rows(*arguments):
-    code, output = python("-m", "bench", "fleet", "--scale", "0.02", "--seconds", "1", *arguments)
+    code, output = python("-m", "bench", "fleet", "--seconds", "1", *arguments)
     assert 0 == code, output
     return [
         [cell.strip() for cell in line.split("|")[1:-1]] for line in output.splitlines() if line[:1] == "|"
@@ -16,31 +23,54 @@ def rows(*arguments):
 
 
 def test_the_fleet_is_measured_with_and_without_a_leader_failure():
-    table = rows()
-    assert "200 instances, 40 watchers" == table[0][0]
-    at = [row[0] for row in table].index("p99 from a change to its last watcher, ms")
-    assert "&emsp;with a leader failure" == table[at + 1][0]
+    table = rows("--scale", "0.02")
+    assert "200 instances" == table[0][0]
+    assert float(dict(table)["Probes per second"]) > 0
+    at = [row[0] for row in table].index("p99 until all watchers see a change, ms")
+    assert fleet.AFTER_KILL == table[at + 1][0]
     assert all(float(row[1].replace(",", "")) > 0 for row in table[at : at + 2])
 
 
-def test_capacity_is_measured_with_and_without_standbys():
-    table = rows("--capacity", "--steps", "1")
-    assert [["Three nodes", "200"], ["With two standbys", "200"]] == [row[:2] for row in table[2:]]
+def test_capacity_has_the_cost_of_each_operation_and_the_limit_of_one_node():
+    table = {row[0]: row[1:] for row in rows("--scale", "0.005", "--capacity", "--steps", "1")}
+    assert {"HTTP probes", "Stale lookups", "DNS lookups", "Registrations"} <= set(table)
+    assert float(table["Both in turn"][0].replace(",", "")) > 0
 
 
-def test_capacity_is_the_largest_size_within_the_limit():
-    fast = dict.fromkeys(fleet.P99.values(), 99.0) | {
-        fleet.UNFINISHED: 0,
-        fleet.BUSIEST: 40,
-        fleet.MEMORY: 90,
-    }
-    steps = [(Size(100), fast), (Size(140), fast), (Size(196), fast | {fleet.P99["lookups"]: 101.0})]
-    assert ["140", "40", "90", "196"] == fleet.capacity_cells(steps)
-    assert "not reached" == fleet.capacity_cells(steps[:2])[-1]
-    assert ["none", "n/a", "n/a", "196"] == fleet.capacity_cells(steps[2:])
+def test_each_instance_has_a_connection_and_every_kind_of_lookup_notices_missing_instances():
+    async def run(target, clients):
+        def send(method, path):
+            return fetch(target.address(), Request(method, path).with_token(target.token), 30.0)
+
+        async with aclosing(clients):
+            await clients.start()
+            assert int(re.search(rb"\nraftreg_client_connections (\d+)", send("GET", "/metrics"))[1]) >= 10
+            await clients.run(0.1, dict.fromkeys(LOOKUPS, 10))
+            assert 0 == clients.incomplete
+            for number in range(10):
+                send("PUT", f"/v1/agent/service/deregister/i-{number}")
+            await clients.run(0.1, dict.fromkeys(LOOKUPS, 10))
+            assert len(LOOKUPS) == clients.incomplete
+
+    with fleet_cluster("raftreg", Size(10, watchers=0), nodes=1) as (target, clients):
+        uvloop.run(run(target, clients))
 
 
-@pytest.mark.parametrize("arguments", ["--versus zookeeper", "--versus etcd --capacity", "--scale 0"])
+def test_the_large_fleet_has_the_documented_rates():
+    rates = Fleet(CONSUL, Endpoints([], [], None, ""), fleet.LARGE).rates()
+    assert [3000, 10, 100, 100, 100] == list(rates.values())
+
+
+def test_only_a_product_with_agents_has_their_cost():
+    columns = {"a": {fleet.CPU: 20.0}, "b": {fleet.CPU: 3.0, fleet.AGENT_CPU: 45.0}}
+    assert [f"| {fleet.CPU} | 20 | 3 |", f"| {fleet.AGENT_CPU} | n/a | 45 |"] == fleet.comparison(
+        Size(), columns, fleet.DOC_ROWS["fleet"]
+    ).splitlines()[2:]
+
+
+@pytest.mark.parametrize(
+    "arguments", ["--versus zookeeper", "--versus etcd --capacity", "--versus etcd --large", "--scale 0"]
+)
 def test_wrong_options_are_rejected(arguments):
     code, output = python("-m", "bench", "fleet", *arguments.split())
     assert 2 == code
