@@ -33,7 +33,7 @@ from bench.workloads import WORKLOADS, Workload
 from raftreg.bench import machine
 
 NAMES = [*WORKLOADS, *BUILT_IN]
-HEADLINE = ["resources", "writes", "traffic", "traffic-acl", "failover"]
+HEADLINE = ["traffic", "traffic-acl", "writes", "failover"]
 PEERS = ["consul", "consul-fast", "etcd", "etcd-fast", "raftreg-key"]
 
 
@@ -52,7 +52,9 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
         action="store_true",
         help="repeat raftreg's traffic with a unique header on each request",
     )
-    parser.add_argument("--rounds", type=int, help="default 3; with --quick 2, and 1 for slow workloads")
+    parser.add_argument(
+        "--rounds", type=int, help="default 3; --headline 2; --quick 2, and 1 for slow workloads"
+    )
     parser.add_argument(
         "--seconds", type=int, help="of each throughput case (default 5; --headline 2; --quick 1)"
     )
@@ -127,11 +129,10 @@ def run_workload(workload: Workload, options: argparse.Namespace, results: Resul
                 results.machine[target.name] = target.version()
                 workload.prepare(target)
                 ready.append(target)
-        for cases, number in product((workload.cases, workload.last_cases), range(workload.rounds)):
-            if titled := cases():
-                progress = f"{workload.name}: round {number + 1} of {workload.rounds}"
-                print(time.strftime("%X"), progress, file=sys.stderr)
-            for (title, case), target in product(titled.items(), ready):
+        for number in range(workload.rounds):
+            progress = f"{workload.name}: round {number + 1} of {workload.rounds}"
+            print(time.strftime("%X"), progress, file=sys.stderr)
+            for (title, case), target in product(workload.cases().items(), ready):
                 with _recording_failure(results, f"{workload.name} / {title} on {target.name}"):
                     for metric, value, unit, is_grpc in case(target):
                         name = target.name + ("-grpc" if is_grpc else "")

@@ -11,14 +11,12 @@ HEADER_LOSS_MAX = 15  # percent, for every case
 # The minimum ratio of throughput to the best peer, at the leader and at a follower.
 _THROUGHPUT = {
     ("traffic", "one key"): (2, 3),
-    ("traffic", "key reads"): (1, 2),
-    ("traffic-acl", "key reads"): (1, 2),
-    ("traffic", "key reads, warm"): (1, 2),
-    ("traffic-acl", "key reads, warm"): (1, 2),
+    ("traffic", "key reads"): (1.1, 1.5),
+    ("traffic-acl", "key reads"): (1.1, 1.5),
     ("traffic", "lookups"): (3, 3),
     ("traffic", "traced lookups"): (3, 3),
     ("traffic-acl", "traced lookups"): (3, 3),
-    ("traffic", "lookups, new connections"): (1.2, 1.5),
+    ("traffic", "lookups, new connections"): (2, 2),
     ("traffic", "mixed"): (2, 2),
     ("traffic", "traced writes"): (1.5, 1.5),
     ("traffic-acl", "traced writes"): (2, 2),

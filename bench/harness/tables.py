@@ -4,75 +4,67 @@ import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from statistics import median
+from typing import NamedTuple
 
 from bench.harness.cli import number, table
 from bench.harness.clusters import ROLES
-from bench.harness.goals import HEADER_LOSS_MAX, evaluate
-from bench.harness.results import HEADER_LOSS, RATE, Key, Results
+from bench.harness.goals import evaluate
+from bench.harness.results import RATE, Key, Results
 
 PRODUCTS = {"raftreg": "raftreg", "consul": "Consul", "etcd": "etcd"}
-# A title, a key, and the target that fills etcd's column.
-Row = tuple[str, Key, str]
 
 
-def _row(title: str, key: str, etcd: str = "etcd") -> Row:
-    workload, case, metric = key.split(" / ")
-    return title, (workload, case, metric), etcd
+class Row(NamedTuple):
+    """`case` has `{}` in place of the role. `etcd` is the target that fills etcd's column."""
+
+    title: str
+    case: str
+    etcd: str = "etcd"
+
+    def key(self, role: str = "leader") -> Key:
+        workload, case, metric = self.case.format(role).split(" / ")
+        return workload, case, metric
 
 
-def _both(title: str, key: str) -> list[Row]:
-    return [
-        _row(title if role == "leader" else "&emsp;at a follower", key.format(role), "etcd") for role in ROLES
-    ]
+def _rate(title: str, case: str, workload: str = "traffic") -> Row:
+    return Row(title, f"{workload} / {case}, {{}} / rate")
 
 
+_WRITE_LATENCY = Row("Write latency, one client, p50", "writes / 1 client, {} / p50")
+_OUTAGE = Row("Write outage after `kill -9` of the leader, p50", "failover / kill -9 / outage p50")
 _README = [
-    _row("Reads spread over 30,000 keys, per second", "traffic / key reads, leader / rate"),
-    _row("The same after each key was read once", "traffic / key reads, warm, leader / rate"),
-    _row(
-        "Lookups of 1,000 services with trace headers, per second", "traffic / traced lookups, leader / rate"
-    ),
-    _row(
-        "The same with a new connection each, per second", "traffic / lookups, new connections, leader / rate"
-    ),
-    _row("Key writes with trace headers, per second", "traffic / traced writes, leader / rate"),
-    _row("Catalog registrations per second", "traffic / registrations, leader / rate"),
-    _row("Write latency, one client, p50", "writes / 1 client, leader / p50"),
-    _row("Write outage after `kill -9` of the leader, p50", "failover / kill -9 / outage p50"),
-    _row("The same with etcd tuned for fast failover", "failover / kill -9 / outage p50", "etcd-fast"),
-    _row("Memory of an idle node", "resources / idle / memory of a node"),
+    _rate("Reads spread over 30,000 keys, per second", "key reads"),
+    _rate("Lookups of 1,000 services, per second (cache hits in raftreg)", "traced lookups"),
+    _rate("Key writes per second", "traced writes"),
+    _rate("Catalog registrations per second", "registrations"),
+    _WRITE_LATENCY,
+    _OUTAGE,
 ]
 _TRAFFIC = [
-    *_both("Reads spread over 30,000 keys", "traffic / key reads, {} / rate"),
-    *_both("Reads spread over 30,000 keys, ACLs", "traffic-acl / key reads, {} / rate"),
-    *_both("Service lookups, traced", "traffic / traced lookups, {} / rate"),
-    *_both("Service lookups, traced, ACLs", "traffic-acl / traced lookups, {} / rate"),
-    *_both("Service lookups, traced, a new connection each", "traffic / lookups, new connections, {} / rate"),
-    *_both("Nine reads to one write, on 1,000 keys", "traffic / mixed, {} / rate"),
-    *_both("Key writes", "writes / 64 clients, {} / rate"),
-    *_both("Key writes, traced", "traffic / traced writes, {} / rate"),
-    *_both("Key writes, traced, ACLs", "traffic-acl / traced writes, {} / rate"),
-    *_both("Transactions of three writes", "traffic / transactions, {} / rate"),
-    *_both("Heartbeats of 1,000 TTL checks", "traffic / heartbeats, {} / rate"),
-    *_both("DNS queries for 1,000 services", "traffic / DNS, {} / rate"),
-    *_both("Catalog registrations", "traffic / registrations, {} / rate"),
-]
-_CACHED = [
-    *_both("Reads of one key (cached)", "traffic / one key, {} / rate"),
-    *_both("Reads spread over 30,000 keys, after a warm-up", "traffic / key reads, warm, {} / rate"),
-    *_both("The same with ACLs", "traffic-acl / key reads, warm, {} / rate"),
-    *_both("Identical lookups of 1,000 services (cached)", "traffic / lookups, {} / rate"),
+    _rate("Reads of one key", "one key"),
+    _rate("Reads of 30,000 keys", "key reads"),
+    _rate("&emsp;with ACLs", "key reads", "traffic-acl"),
+    _rate("Lookups (cache hits)", "traced lookups"),
+    _rate("&emsp;with ACLs", "traced lookups", "traffic-acl"),
+    _rate("&emsp;a connection each", "lookups, new connections"),
+    _rate("Nine reads per write", "mixed"),
+    _rate("Key writes", "traced writes"),
+    _rate("&emsp;with ACLs", "traced writes", "traffic-acl"),
+    _rate("Transactions of three writes", "transactions"),
+    _rate("Heartbeats", "heartbeats"),
+    _rate("DNS lookups (cache hits)", "DNS"),
+    _rate("Catalog registrations", "registrations"),
 ]
 _LATENCY = [
-    *_both("Write latency, one client, p50", "writes / 1 client, {} / p50"),
-    *_both("Write latency, one client, p99", "writes / 1 client, {} / p99"),
-    *_README[-3:-1],
+    _WRITE_LATENCY,
+    Row("&emsp;p99", "writes / 1 client, {} / p99"),
+    _OUTAGE,
+    _OUTAGE._replace(title="&emsp;with tuned etcd", etcd="etcd-fast"),
 ]
 # By the name in the page's marker: the page, the title of the first column, and the rows.
 DOC_TABLES = {
     "summary": ("README.md", "Three nodes", _README),
     "traffic": ("docs/performance.md", "Requests per second", _TRAFFIC),
-    "cached": ("docs/performance.md", "Requests per second", _CACHED),
     "latency": ("docs/performance.md", "Time", _LATENCY),
 }
 
@@ -92,16 +84,26 @@ def _rounded(value: float, unit: str) -> str:
 
 
 def _doc_row(results: Results, row: Row, *, detailed: bool) -> list[str]:
-    title, key, etcd = row
-    unit, cells = results.units().get(key, ""), [title]
-    for target in ("raftreg", "consul", etcd):
-        values = results.values(key, target) if etcd == "etcd" or target != "consul" else []
-        shown = values if detailed or not values else [median(values)]
-        cells.append(spread(shown, lambda value: _rounded(value, unit)) or "n/a")
-    if over_grpc := results.values(key, f"{etcd}-grpc"):
+    key, cells = row.key(), [row.title]
+    unit = results.units().get(key, "")
+    for target in ("raftreg", "consul", row.etcd):
+        values = results.values(key, target) if row.etcd == "etcd" or target != "consul" else []
+        cells.append(_rounded(median(values), unit) if values else "n/a")
+    if over_grpc := results.values(key, f"{row.etcd}-grpc"):
         cells[-1] += f"; gRPC {_rounded(median(over_grpc), unit)}"
-    peer = etcd if key[0] == "failover" else results.best_peer(key)
-    return [*cells, spread(results.ratios(key, peer), "{:.2f}".format) or "n/a"] if detailed else cells
+    if not detailed:
+        return cells
+    if key[0] == "failover":
+        return [*cells, _ratio(results.ratios(key, row.etcd)), "n/a"]
+    return [*cells, *(_ratio(results.ratios(one, results.best_peer(one))) for one in map(row.key, ROLES))]
+
+
+def _ratio(rounds: Sequence[float]) -> str:
+    """Format the median, and the largest deviation of a round from it."""
+    if not rounds:
+        return "n/a"
+    middle = median(rounds)
+    return f"{middle:.2f}±{max(abs(one - middle) for one in rounds):.2f}"
 
 
 def doc_tables(results: Results) -> dict[str, str]:
@@ -110,26 +112,9 @@ def doc_tables(results: Results) -> dict[str, str]:
     blocks = {}
     for name, (page, title, rows) in DOC_TABLES.items():
         detailed = page != "README.md"
-        head = [title, *products, *(["Ratio"] if detailed else [])]
+        head = [title, *products, *(["Ratio", "At a follower"] if detailed else [])]
         blocks[name] = table(head, [_doc_row(results, row, detailed=detailed) for row in rows], align=False)
-    return blocks | {"machine": _machine(results), "unique": _header_losses(results)}
-
-
-def _header_losses(results: Results) -> str:
-    losses = {key: results.values(key, "raftreg") for key in results.units() if key[2] == HEADER_LOSS}
-    if not losses:
-        return "Not measured yet."
-    percent = "{:.0f} %".format
-    above = [
-        f"`{key[0]} / {key[1]}`: {spread(values, percent)}"
-        for key, values in losses.items()
-        if median(values) > HEADER_LOSS_MAX
-    ]
-    overall = spread([median(values) for values in losses.values()], percent)
-    return (
-        f"The median loss of the {len(losses)} cases is {overall}. "
-        f"Cases that lost more than {HEADER_LOSS_MAX} %: {'; '.join(above) or 'none'}."
-    )
+    return blocks | {"machine": _machine(results)}
 
 
 def update_docs(results: Results, root: Path) -> None:

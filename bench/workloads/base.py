@@ -38,7 +38,9 @@ class Workload(ABC):
         self.name, self.seed, self.headline = name, options.seed, options.headline
         self.quick: bool = options.quick or options.headline
         self.seconds: int = options.seconds or (2 if options.headline else 1 if self.quick else 5)
-        self.rounds: int = options.rounds or (3 if not options.quick else 1 if self.is_slow else 2)
+        self.rounds: int = options.rounds or (
+            3 if not self.quick else 1 if self.is_slow and options.quick else 2
+        )
         # What was not measured, with the reason.
         self.skipped: list[str] = []
 
@@ -48,10 +50,6 @@ class Workload(ABC):
     @abstractmethod
     def cases(self) -> dict[str, Case]:
         """Return the cases by title. A case yields nothing for a product that lacks the operation."""
-
-    def last_cases(self) -> dict[str, Case]:
-        """Return the cases whose rounds begin after all rounds of the others, which they would affect."""
-        return {}
 
     def verify(self, target: Target) -> None:  # noqa: B027
         """Raise AssertionError if the cluster returns wrong data."""

@@ -22,8 +22,6 @@ class Resources(Workload):
     _has_data = False
 
     def cases(self) -> dict[str, Case]:
-        if self.headline:
-            return {"idle": self._idle}
         cases: dict[str, Case] = {
             "KV PUT, 64 clients": partial(self._per_operation, True, 64),
             "KV PUT, 1 client": partial(self._per_operation, True, 1),
@@ -38,7 +36,7 @@ class Resources(Workload):
         return {"idle": self._idle, **cases}
 
     def _idle(self, target: Target) -> list[Sample]:
-        seconds, before = 1 if self.headline else 5 * self.seconds, _cpu_s(target)
+        seconds, before = 5 * self.seconds, _cpu_s(target)
         time.sleep(seconds)
         return [
             Sample("CPU of all nodes", (_cpu_s(target) - before) / seconds * 100, "% of a core"),

@@ -2,9 +2,7 @@
 
 64 connections send a prepared list of 40,000 requests in rotation. The store holds 30,000 keys of 64 bytes and 1,000
 services with five instances each. A traced request has its own `traceparent` header. No request asks for gzip.
-
-There is no warm-up, and other cases overwrite the keys, so most "key reads" of a short run miss raftreg's
-response cache. Before "key reads, warm", each product serves every key once.
+There is no warm-up.
 """
 
 import argparse
@@ -73,9 +71,8 @@ class Traffic(Workload):
     def __init__(self, options: argparse.Namespace, name: str) -> None:
         super().__init__(options, name)
         self._has_checks: set[Address] = set()
-        self._warm: set[Address] = set()
         self._token = CLIENT_TOKEN if self.acl else ""
-        self._unique_header: bool = options.unique_header or options.headline
+        self._unique_header: bool = options.unique_header
 
     def prepare(self, target: Target) -> None:
         store(target, KEYS, SERVICES, INSTANCES)
@@ -93,19 +90,11 @@ class Traffic(Workload):
             self._has_checks.add(address)
 
     def cases(self) -> dict[str, Case]:
+        names = [name for name in TRAFFIC if name != "lookups" or not self.headline]
         cases: dict[str, Case] = {
-            f"{name}, {role}": partial(self._http, name, role) for name in TRAFFIC for role in ROLES
+            f"{name}, {role}": partial(self._http, name, role) for name in names for role in ROLES
         }
         return cases | {f"DNS, {role}": partial(self._dns, role) for role in ROLES}
-
-    def last_cases(self) -> dict[str, Case]:
-        return {f"key reads, warm, {role}": partial(self._warm_reads, role) for role in ROLES}
-
-    def _warm_reads(self, role: str, target: Target) -> list[Sample]:
-        if (address := target.address(role)) not in self._warm:
-            load.fill(address, (target.api.get(f"key/{n}").with_token(self._token) for n in range(KEYS)), 64)
-            self._warm.add(address)
-        return self._http("key reads", role, target)
 
     def _http(self, traffic: str, role: str, target: Target) -> list[Sample]:
         if target.api is ETCD and traffic in NOT_ON_ETCD:

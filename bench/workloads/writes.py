@@ -19,7 +19,7 @@ class Writes(Workload):
         cases: dict[str, Case] = {}
         for role in ROLES:
             cases[f"1 client, {role}"] = partial(self._one_client, role, 64, 500 if self.quick else 2000)
-            for clients in (64,) if self.quick else (8, 64, 512):
+            for clients in () if self.headline else (64,) if self.quick else (8, 64, 512):
                 cases[f"{clients} clients, {role}"] = partial(self._many_clients, role, clients)
         for kib in () if self.quick else (1, 16, 128):
             cases[f"1 client, leader, {kib} KiB"] = partial(self._one_client, "leader", kib << 10, 200)
@@ -29,7 +29,9 @@ class Writes(Workload):
         requests = [target.api.put(f"key/{number % 1000}", value(number, size)) for number in range(count)]
         yield from latency(load.sequential(target.address(role), requests))
         if size == 64 and self.uses_grpc(target):
-            yield from latency(grpc.put(target.address(role), self.seconds, 1), grpc=True)
+            yield from latency(
+                grpc.put(target.address(role), 1 if self.headline else self.seconds, 1), grpc=True
+            )
 
     def _many_clients(self, role: str, clients: int, target: Target) -> Iterator[Sample]:
         yield from throughput(

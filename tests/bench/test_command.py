@@ -126,7 +126,7 @@ def test_compare_reports_regressions(tmp_path: Path):
         results(ours=(rate, rate), peer=()).write(tmp_path / name)
     code, output = python(compare.__file__, "old", "new", cwd=tmp_path)
     assert 1 == code
-    assert "writes / 64 clients, leader / rate on raftreg: 100 -> 50" in output
+    assert "traffic / traced writes, leader / rate on raftreg: 100 -> 50" in output
     assert 0 == python(compare.__file__, "new", "old", cwd=tmp_path)[0]
     code, output = python(compare.__file__, "old", "other", cwd=tmp_path)
     assert 2 == code

@@ -10,12 +10,12 @@ import pytest
 from bench import versus
 from bench.compare import compare
 from bench.harness import tables
-from bench.harness.clusters import ROOT
+from bench.harness.clusters import ROLES, ROOT
 from bench.harness.goals import GOALS, evaluate
 from bench.harness.results import HEADER_LOSS, RATE, Measurement, Results
 from bench.workloads import WORKLOADS
 
-KEY = ("writes", "64 clients, leader", "rate")
+KEY = ("traffic", "traced writes, leader", "rate")
 
 
 def results(ours=(10.0, 30.0), peer=(5.0, 10.0), **others):
@@ -43,14 +43,13 @@ def test_a_goal_is_decided_by_the_median_ratio(found, outcomes):
     assert outcomes == [is_met for *_, is_met in evaluate(found)]
 
 
-def test_cases_that_lose_too_much_with_a_unique_header_are_named():
+def test_cases_that_lose_too_much_with_a_unique_header_miss_their_goal():
     losses = {"one key, leader": 20.0, "mixed, leader": -4.0}
     rows = [
         Measurement("traffic", case, HEADER_LOSS, "raftreg", 0, loss, "%") for case, loss in losses.items()
     ]
     found = Results(measurements=rows)
     assert [False, True] == [is_met for *_, is_met in evaluate(found)]
-    assert tables.doc_tables(found)["unique"].endswith("15 %: `traffic / one key, leader`: 20 %.")
 
 
 def test_goals_and_documented_rows_name_real_cases():
@@ -60,10 +59,13 @@ def test_goals_and_documented_rows_name_real_cases():
         options = versus.parse(list(arguments))
         names = [name for name in options.only if name in WORKLOADS]
         workloads = [WORKLOADS[name](options, name) for name in names]
-        return {(one.name, case) for one in workloads for case in one.cases() | one.last_cases()}
+        return {(one.name, case) for one in workloads for case in one.cases()}
 
     assert {key[:2] for key in GOALS} <= cases()
-    assert {key[:2] for _, _, rows in tables.DOC_TABLES.values() for _, key, _ in rows} <= cases("--headline")
+    documented = {
+        row.key(role)[:2] for _, _, rows in tables.DOC_TABLES.values() for row in rows for role in ROLES
+    }
+    assert documented <= cases("--headline")
 
 
 def test_results_round_trip_through_their_files(tmp_path):
@@ -81,7 +83,7 @@ def test_the_report_has_the_spread_and_what_is_missing():
     """It also has the outcome of each goal."""
     text = tables.report(results())
     assert "| 20 (10 to 30) " in text
-    assert re.search(r"\| 2\.5 \(2 to 3\) +\| >= 1\.25 \| met ", text)
+    assert re.search(r"\| 2\.5 \(2 to 3\) +\| >= 1\.5 \| met ", text)
     assert "not measured: consul: not installed" in text
 
 
@@ -105,6 +107,6 @@ def test_update_docs_replaces_only_the_generated_blocks(tmp_path):
     tables.update_docs(found, tmp_path)
     before, after = ("".join((root / page).read_text("utf-8") for page in pages) for root in (ROOT, tmp_path))
     assert all(block in after for block in tables.doc_tables(found).values())
-    assert "| Key writes | 20 (10 to 30) | n/a | 7.5 (5 to 10); gRPC 1,200 | 2.50 (2.00 to 3.00) |" in after
+    assert "| Key writes | 20 | n/a | 7.5; gRPC 1,200 | 2.50±0.50 | n/a |" in after
     generated = re.compile(r"(?s)<!-- bench: .*?<!-- /bench -->")
     assert generated.sub("", before) == generated.sub("", after)
