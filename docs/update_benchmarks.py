@@ -1,4 +1,4 @@
-"""Runs `raftreg bench`, and copies its output and two plots into docs/benchmarks.md and README.md.
+"""Runs `raftreg bench`, and copies its output and two plots into docs/benchmarks.md.
 
 Run it on an idle machine: python docs/update_benchmarks.py [OPTIONS OF raftreg bench]
 """
@@ -30,10 +30,8 @@ def main() -> None:
         output = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
         html = report.read_text("utf-8")
     print(output)
-    blocks = output.strip().split("\n\n")[:-1]
-    replace_output(DOCS / "benchmarks.md", blocks)
-    # The README leaves out the tables, whose rows are indented.
-    replace_output(DOCS.parent / "README.md", [block for block in blocks if not re.search(r"\n  \S", block)])
+    # The last two blocks are a summary of the tables, and the path of the report.
+    replace_output(DOCS / "benchmarks.md", output.strip().split("\n\n")[:-2])
     (style,) = re.findall(r"<style>(.*?)</style>", html, re.DOTALL)
     for name, label in PLOTS.items():
         ((start, rest),) = re.findall(
