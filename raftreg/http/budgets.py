@@ -7,6 +7,7 @@ from raftreg.http import body_limits
 from raftreg.runtime.connection_budget import ConnectionBudget
 from raftreg.runtime.memory import memory_limit
 from raftreg.runtime.metrics import Metrics
+from raftreg.runtime.request_queues import RequestQueues
 from raftreg.runtime.send_budget import SendBudget
 
 _UPLOAD_GRACE_S: Final = 1.0  # A request that is older must make room for others.
@@ -45,14 +46,16 @@ class GrpcRequestBudget:
 
 
 class ClientBudgets:
-    """File descriptors, and the memory of unread responses and of gRPC requests."""
+    """File descriptors, time on the event loop, and the memory of unread responses and of gRPC requests."""
 
     def __init__(self) -> None:
         self.connections = ConnectionBudget()
         self.responses = SendBudget(memory_limit() // 16)
         self.grpc_requests = GrpcRequestBudget()
+        self.queues = RequestQueues()
 
     def add_metrics(self, metrics: Metrics) -> None:
+        self.queues.add_metrics(metrics)
         connections, responses = self.connections, self.responses
         metrics.add_gauge("client_connections", "Client connections on all ports.", lambda: connections.used)
         text = "The limit on client connections, which follows from the open file limit."

@@ -27,11 +27,12 @@ from raftreg.http.go_compat import Activity, close_after_response, is_blocking
 from raftreg.http.head_cache import HeadCache, RawRequest
 from raftreg.http.message import TEXT_TYPE
 from raftreg.http.origins import is_loopback
+from raftreg.http.priorities import OVERLOADED, SHEDDABLE, kind_of
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import ResponseCache
 from raftreg.http.shared_waits import SharedWait
 from raftreg.runtime.connection_budget import ADVICE
-from raftreg.runtime.event_loop import JobScheduler, LoopAdmission, spread
+from raftreg.runtime.event_loop import JobScheduler, spread
 from raftreg.runtime.logs import LogDeduplicator
 from raftreg.runtime.send_budget import Transfer
 
@@ -83,7 +84,6 @@ class HttpConnections(Server):
         self.heads, self.shortcut, self.prefixes = heads, shortcut, prefixes
         self.options = {key: value for key, value in options.items() if key != "handler_cancellation"}
         self.open: set[HttpConnection] = set()
-        self.admission = LoopAdmission()
         self.budgets = ClientBudgets()
         # Decides whether a target with `dc=` may get a streamed response, which only aiohttp can send.
         self.may_stream: Callable[[str], bool] = lambda target: False
@@ -122,8 +122,10 @@ class HttpConnection(asyncio.Protocol):
         "_active",
         "_address",
         "_aiohttp",
+        "_heartbeat_at",
         "_held",
         "_is_deferred",
+        "_kind",
         "_loop",
         "_options",
         "_own_wait",
@@ -148,6 +150,8 @@ class HttpConnection(asyncio.Protocol):
         self._aiohttp: AiohttpProtocol | None = None
         self._request = _NO_REQUEST  # the latest request on the fast path
         self._active = loop.time()  # when the connection was last in use
+        self._heartbeat_at = self._active
+        self._kind = "other"  # of the latest request
         self._pending_response: Pending[EncodedResponse] | asyncio.Task[None] | None = None
         self._held: list[bytes] = []  # input that arrived while a request was pending
         self._is_deferred = False  # input is deferred to a later event loop iteration
@@ -191,15 +195,35 @@ class HttpConnection(asyncio.Protocol):
         return None if "dc=" in request.target and self._server.may_stream(request.target) else request
 
     def _admit(self, data: bytes) -> None:
-        """Handle input in the first event loop iteration that has room. Cached reads have a queue of their own."""
-        request, cache = self._parse_fast_path(data), self._server.known
+        """Handle input in the first event loop iteration that has room for its kind of request."""
+        request = self._parse_fast_path(data)
         if request is None and self.is_in_reserve and self._aiohttp is None and self._reject_if_full(data):
             return
-        is_cached = request is not None and (cache.find(request.key) or request.key in cache.waits.open)
-        if (cache if is_cached else self._server).admission.admits(partial(self._dispatch, data, request)):
+        is_cached = request is not None and self._server.known.find(request.key)
+        self._kind = "cached" if is_cached else kind_of(data) or self._kind
+        queue = self._server.budgets.queues.by_kind[self._kind]
+        if queue.try_start():
             self._dispatch(data, request)
         else:
             self._is_deferred = True
+            queue.add(partial(self._dispatch, data, request))
+
+    def _shed(self, data: bytes) -> bool:
+        """Reject a read that has waited too long. Return False if it must be served."""
+        is_new = data.startswith(b"GET ") and (self._aiohttp is None or self._aiohttp.is_idle())
+        if not is_new or self._kind not in SHEDDABLE or self.is_closing or self._writable is not None:
+            return False
+        if not self._server.budgets.queues.try_shed():
+            return False
+        # Where a request that is not simple ends is unknown, so its connection is closed.
+        self._request = self._server.heads.recognize(data) or replace(_NO_REQUEST, closes=True)
+        self._send(encode_response(503, _OVERLOAD_HEADERS, OVERLOADED))
+        return True
+
+    def note_heartbeat(self) -> float:
+        """Return the seconds since the previous heartbeat on this connection, or since it was opened."""
+        previous, self._heartbeat_at = self._heartbeat_at, self._loop.time()
+        return self._heartbeat_at - previous
 
     def _reject_if_full(self, data: bytes) -> bool:
         """Reject a blocking query in the reserve at once, so that retrying watchers do not crowd out other requests."""
@@ -215,12 +239,14 @@ class HttpConnection(asyncio.Protocol):
         if self._held:
             self._admit(self._held.pop(0))
 
-    def _dispatch(self, data: bytes, request: RawRequest | None) -> None:
+    def _dispatch(self, data: bytes, request: RawRequest | None, is_late: bool = False) -> bool:
         self._is_deferred = False
-        self._take(data, request)
+        if not (is_shed := is_late and self._shed(data)):
+            self._take(data, request)
         # Reading may be paused because of this input, if it waited for aiohttp to become idle.
         if self._held or self._aiohttp is not None:
             self._process_buffered()
+        return is_shed
 
     def _take(self, data: bytes, request: RawRequest | None) -> None:
         """Serve a request on the fast path, or pass the bytes to aiohttp, which also handles slow clients."""

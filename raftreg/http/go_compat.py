@@ -19,7 +19,7 @@ _SUFFIX: Final = b"-Repeated"
 # Grace period after EOF. A closed connection looks the same as a half-closed one, so both get it.
 RESPONSE_S = 5.0
 BLOCKING_GRACE_S = 2.0  # for blocking queries, which clients often abandon
-_STREAMING_PATHS: Final = (
+STREAMING_PATHS: Final = (
     "/v1/agent/monitor",
     "/v1/raftreg/catalog",
     "/v1/raftreg/events",
@@ -66,7 +66,7 @@ class RepeatedHeaders:
 
 def is_blocking(target: str) -> bool:
     """Return whether a request with this target may wait for minutes."""
-    return "index=" in target or "hash=" in target or target.startswith(_STREAMING_PATHS)
+    return "index=" in target or "hash=" in target or target.startswith(STREAMING_PATHS)
 
 
 def close_after_response(transport: asyncio.Transport, activity: Callable[[], Activity]) -> bool:

@@ -15,7 +15,7 @@ from raftreg.http.buffered_response import head
 from raftreg.http.message import ClientConnection, Response
 from raftreg.http.shared_waits import SharedWaits
 from raftreg.registry.read_cache import CachedRead
-from raftreg.runtime.event_loop import LoopAdmission, spread
+from raftreg.runtime.event_loop import spread
 from raftreg.runtime.memory import untrack
 
 RESPONSES_MAX: Final = 50_000  # each takes about 500 bytes beside its key and response
@@ -95,7 +95,6 @@ class ResponseCache:
         """`is_writing` returns whether this node has writes in flight."""
         self.generation = 0  # incremented by `clear`
         self.waits = SharedWaits(is_writing)
-        self.admission = LoopAdmission(AT_ONCE)
         self._reset()
 
     def _reset(self) -> None:

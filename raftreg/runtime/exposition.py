@@ -67,6 +67,8 @@ class _AllMetrics(Collector):
         yield requests
         text = "HTTP request latency in seconds, excluding blocking queries."
         yield _histogram("raftreg_http_request_seconds", text, metrics.request_times, "family")
+        text = "Seconds that HTTP requests waited for the event loop, by queue (heartbeat, read, ...)."
+        yield _histogram("raftreg_http_queue_seconds", text, metrics.queue_times, "queue")
         text = "Probes of health checks by kind (http, tcp, ...) and status found."
         yield _counter("raftreg_check_probes", text, metrics.probes, ("kind", "status"))
         text = "Seconds from when a probe was due to its start."

@@ -20,6 +20,7 @@ _OPEN_FILES_MIN: Final = 1024
 _OPEN_FILES_ADVISED: Final = 65536
 _LOOP_LAG_S_MAX: Final = 0.05
 _RESOLVING_S_MAX: Final = 1.0
+_SHED_RECENT_S: Final = 600.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -414,6 +415,22 @@ def _busy(reports: Reports) -> Iterator[Finding]:
             )
 
 
+def _overloaded(reports: Reports) -> Iterator[Finding]:
+    for name, facts in _facts_by_node(reports):
+        # Nodes of the previous release shed no load.
+        shed = facts.get("Shed")
+        if shed and shed["Requests"] and shed["SecondsAgo"] < _SHED_RECENT_S:
+            ago = format_duration(max(1, round(shed["SecondsAgo"])))
+            yield Finding(
+                "overloaded",
+                "warning",
+                name,
+                f"it was overloaded {ago} ago, and has rejected {shed['Requests']} reads since it started",
+                "clients get 503, and not all of them retry",
+                "spread clients over more nodes, replace polling with blocking queries, or set client-rate",
+            )
+
+
 def _xds_skipped(reports: Reports) -> Iterator[Finding]:
     found = (one for _, facts in _facts_by_node(reports) for one in facts.get("XDS", {}).get("Skipped", ()))
     for what in dict.fromkeys(f"service {one['Service']}: {one['Problem']}" for one in found):
@@ -485,6 +502,7 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "name-resolution": _slow_resolution,
     "dns-port": _failing_dns,
     "busy": _busy,
+    "overloaded": _overloaded,
     "xds-skipped": _xds_skipped,
     "xds-rejected": _xds_rejected,
     "datacenter-down": _links_down,

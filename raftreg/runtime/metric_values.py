@@ -48,6 +48,7 @@ class MetricValues:
         # By method, path family (kv, catalog, ...) and status.
         self.requests: dict[tuple[str, str, int], int] = {}
         self.request_times: dict[str, Durations] = {}  # by path family; excludes blocking queries
+        self.queue_times: dict[str, Durations] = {}  # by kind of request
         self.probes: dict[tuple[str, str], Count] = {}  # by check kind and resulting status
         self.lateness = Durations(began)  # delay from a probe's scheduled time to its start
         self.questions: dict[tuple[str, str], Count] = {}  # DNS queries by response code and protocol

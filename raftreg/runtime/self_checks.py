@@ -15,6 +15,7 @@ from msgspec import field
 from raftreg.clock import Clock
 from raftreg.config import ELECTION_TIMINGS, Config
 from raftreg.runtime.connection_budget import ConnectionBudget
+from raftreg.runtime.request_queues import RequestQueues
 from raftreg.structs import FrozenStruct
 
 _SAMPLES: Final = 7
@@ -33,6 +34,7 @@ class NodeSetup(FrozenStruct, frozen=True):
     election_s: float = 0.0  # minimum election timeout
     settings: Mapping[str, str] = field(default_factory=dict)
     connections: ConnectionBudget = field(default_factory=ConnectionBudget)
+    queues: RequestQueues = field(default_factory=RequestQueues)
 
 
 def setup_of(config: Config) -> NodeSetup:

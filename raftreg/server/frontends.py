@@ -89,6 +89,8 @@ class Frontends:
         self._certificate, self._compaction = certificate, compaction
         self._budgets = ClientBudgets()
         self._budgets.add_metrics(metrics)
+        pauses = access.registry.standing.pauses
+        self._budgets.queues.since_pause_s = lambda: clock.now() - pauses.resumed_at()
         self.http_port = self.https_port = self.dns_port = 0
         self.datacenters = Datacenters(access.registry)
 
@@ -117,7 +119,7 @@ class Frontends:
             compaction=self._compaction,
             level_hold=self._duties.level_hold,
             removal_holds=self._duties.holds,
-            setup=replace(setup, connections=self._budgets.connections),
+            setup=replace(setup, connections=self._budgets.connections, queues=self._budgets.queues),
             discovery=Discovery(
                 choose, tuple(filter(None, (DOMAIN, config.dns_options.domain))), datacenters
             ),

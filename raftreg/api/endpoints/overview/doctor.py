@@ -76,6 +76,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "OpenFilesMax": self_checks.open_files_max(),
         "ClientConnections": setup.connections.used,
         "ClientConnectionsMax": setup.connections.limit,
+        "Shed": {"Requests": setup.queues.shed, "SecondsAgo": setup.queues.since_shed_s()},
         "Names": await _names(context, view),
         "DNS": await _dns(context),
         "Critical": await _critical_checks(context) if has_caught_up else [],

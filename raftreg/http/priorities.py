@@ -1,0 +1,28 @@
+"""Chooses the queue of a request (see `runtime.request_queues`) from its first bytes, before any work is done for it."""
+
+import re
+from typing import Final
+
+from raftreg.http.go_compat import STREAMING_PATHS
+
+SHEDDABLE: Final = ("cached", "expensive", "read")
+OVERLOADED: Final = b"This node is overloaded with reads. Retry on another node, or after a second."
+# Operators must be able to observe an overloaded node.
+_MONITORING: Final = "metrics|v1/(?:status/|operator/|agent/(?:self|metrics|members)|raftreg/(?:status|doctor))"
+_KINDS: Final = {
+    "heartbeat": r"PUT /(?:v1/agent/check/(?:pass|warn|fail|update)/|v1/session/renew/|eureka/"
+    r"|nacos/v[12]/ns/instance/beat)|POST /nacos/v3/client/ns/instance|GET /(?:livez|readyz)",
+    "other": rf"(?:PUT|POST|DELETE|PATCH|HEAD|OPTIONS) |GET /(?:{_MONITORING})",
+    # Never shed: a watcher expects to wait, and Consul's clients give up a lock when its query fails.
+    "blocking": rf"GET (?:{'|'.join(STREAMING_PATHS)}|[^ ?]*+\?[^ ]*?(?:index|hash)=)",
+    # These are handled one by one (see `api.admission`), and must wait where they can be shed.
+    "expensive": r"GET (?:[^ ?]*+\?[^ ]*?matches|[^ ]{1025})",
+    "read": "GET ",
+}
+_KIND: Final = re.compile("|".join(f"(?P<{kind}>{pattern})" for kind, pattern in _KINDS.items()).encode())
+
+
+def kind_of(data: bytes) -> str | None:
+    """Return the kind of the request that `data` begins, or None if it is the rest of one."""
+    found = _KIND.match(data, 0, 8192)
+    return None if found is None else found.lastgroup

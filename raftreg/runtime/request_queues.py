@@ -1,0 +1,100 @@
+"""The queues in which requests wait for the event loop, and the rule for shedding load.
+
+Each kind of request has its own queue with a share of every event loop iteration, so a flood of one kind neither delays
+the others for long nor starves them. Heartbeats have the largest share.
+"""
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from raftreg.clock import stopwatch
+from raftreg.runtime.event_loop import REQUESTS
+from raftreg.runtime.metric_values import Durations
+from raftreg.runtime.metrics import Metrics
+
+OVERLOAD_S = 2.0  # A queue that has not been empty for this long is overloaded. A shorter burst is served in full.
+WAIT_S_MAX = 1.0  # in an overloaded queue
+_RECOVERY_S: Final = 10.0  # time to work off the backlog after the process was paused
+_ITERATION_S_MAX: Final = 0.1  # The rest of a longer iteration is a pause, which does not count as waiting.
+
+# Gets whether the request has waited too long, and returns whether it was rejected for that.
+QueuedRequest = Callable[[bool], bool]
+
+
+class RequestQueue:
+    """Starts up to `at_once` requests per event loop iteration, for at most `budget_s`, in the order of arrival."""
+
+    def __init__(self, at_once: int = REQUESTS, budget_s: float = 0.002) -> None:
+        self.waits = Durations()
+        self._at_once, self._budget_s = at_once, budget_s
+        self._started = 0  # requests in this iteration
+        self._began: float | None = None  # when the first of them started
+        self._backlog_s = 0.0  # how long the queue has not been empty, without pauses
+        # With the time of arrival, and `_backlog_s` at that time.
+        self._waiting: deque[tuple[QueuedRequest, float, float]] = deque()
+
+    def try_start(self) -> bool:
+        """Return whether a request may start now. If not, the caller must `add` it."""
+        if self._began is None:
+            self._begin_iteration()
+        elif self._waiting or self._started >= self._at_once or stopwatch() - self._began >= self._budget_s:
+            return False
+        self._started += 1
+        self.waits.buckets[0] += 1
+        return True
+
+    def add(self, request: QueuedRequest) -> None:
+        self._waiting.append((request, stopwatch(), self._backlog_s))
+
+    def _begin_iteration(self) -> float:
+        asyncio.get_running_loop().call_soon(self._next_iteration)
+        self._started, self._began = 0, stopwatch()
+        return self._began
+
+    def _next_iteration(self) -> None:
+        previous, waiting = self._began, self._waiting
+        if previous is None or not waiting:
+            self._began, self._backlog_s = None, 0.0
+            return
+        now = began = self._begin_iteration()
+        self._backlog_s += min(began - previous, _ITERATION_S_MAX)
+        late_before_s = self._backlog_s - WAIT_S_MAX if self._backlog_s > OVERLOAD_S else -math.inf
+        while waiting and self._started < self._at_once and now - began < self._budget_s:
+            request, arrived_at, backlog_s = waiting.popleft()
+            self.waits.add(now - arrived_at)
+            if not request(backlog_s < late_before_s):
+                self._started += 1
+            now = stopwatch()
+
+
+class RequestQueues:
+    """The queues of a node by kind of request, and the count of requests that were shed."""
+
+    def __init__(self) -> None:
+        self.by_kind = {
+            "heartbeat": RequestQueue(8 * REQUESTS, 0.008),
+            "expensive": RequestQueue(1),
+            **{kind: RequestQueue() for kind in ("cached", "read", "blocking", "other")},
+        }
+        self.since_pause_s: Callable[[], float] = lambda: math.inf  # since the process was last paused
+        self.shed = 0
+        self._shed_at: float | None = None
+
+    def try_shed(self) -> bool:
+        """Count a late request as shed and return True, unless a pause of the process explains the backlog."""
+        if self.since_pause_s() < _RECOVERY_S:
+            return False
+        self.shed += 1
+        self._shed_at = stopwatch()
+        return True
+
+    def since_shed_s(self) -> float | None:
+        return None if self._shed_at is None else round(stopwatch() - self._shed_at, 3)
+
+    def add_metrics(self, metrics: Metrics) -> None:
+        metrics.queue_times = {kind: queue.waits for kind, queue in self.by_kind.items()}
+        text = "Reads that were rejected with 503 because the node was overloaded."
+        metrics.add_counter("http_requests_shed", text, lambda: self.shed)
