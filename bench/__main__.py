@@ -40,6 +40,7 @@ SCRIPTS = {
     "https": ("1 min", "What does HTTPS cost?"),
     "dns": ("1 min", "How many DNS queries does a node answer per second?"),
     "health_checks": ("2 min", "What do 2,000 HTTP checks cost, and do they run on time?"),
+    "heartbeats": ("3 min", "What does a heartbeat cost, and do heartbeats survive a flood of lookups?"),
     "watching": ("1 min", "What do 10,000 blocking queries cost?"),
     "mesh": ("2 min", "What do 100 sidecars cost?"),
     "eureka": ("5 min", "What do 2,000 Eureka clients cost with 10,000 instances?"),

@@ -59,6 +59,14 @@ groups:
           summary: The disk of {{ $labels.node }} takes {{ $value | humanizeDuration }} to sync the Raft log (p99).
           command: iostat -x 1
 
+      - alert: RaftregOverloaded
+        expr: sum by (node) (rate(raftreg_http_requests_shed_total[1m])) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.node }} is overloaded, and rejects {{ $value | humanize }} reads per second.
+          command: raftreg top
+
       - alert: RaftregStateNearQuota
         expr: max(raftreg_state_bytes / (raftreg_state_quota_bytes > 0)) >= 0.8
         for: 1m

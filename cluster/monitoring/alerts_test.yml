@@ -196,6 +196,20 @@ tests:
               summary: Node n3 serves no data, because it has not caught up with a leader since it started.
               command: raftreg doctor
 
+  - name: One node sheds load for minutes, and another only once
+    interval: 10s
+    input_series:
+      - {series: 'raftreg_http_requests_shed_total{node="n1"}', values: 0+500x30}
+      - {series: 'raftreg_http_requests_shed_total{node="n2"}', values: 0x20 90x10}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: RaftregOverloaded
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1}
+            exp_annotations:
+              summary: Node n1 is overloaded, and rejects 50 reads per second.
+              command: raftreg top
+
   - name: The link to one of two datacenters fails
     interval: 10s
     input_series:

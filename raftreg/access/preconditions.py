@@ -228,15 +228,15 @@ class ConditionalRegistry(Registry, ABC):
             lambda precondition: self._unguarded.write(command, precondition=precondition),
         )
 
-    async def tell_leader(self, kind: str, payload: object) -> object:
+    async def tell_leader(self, kind: str, payload: object, delay_s: float = 0.0) -> object:
         """Send a message to the leader, if the leader's state authorizes it."""
         whole = self._unguarded
         return await self._attempt(
             lambda: self._permit_message(kind, payload),
             lambda precondition: (
-                whole.tell_leader(kind, payload)
+                whole.tell_leader(kind, payload, delay_s)
                 if precondition is None
-                else whole.tell_leader_if(precondition, kind, payload)
+                else whole.tell_leader_if(precondition, kind, payload, delay_s)
             ),
         )
 

@@ -1,5 +1,6 @@
 """Heartbeats of TTL checks. Only status changes enter the Raft log; the rest go to the leader's TTL timers."""
 
+from collections.abc import Awaitable
 from typing import Final
 
 from raftreg.agent.caller import Caller
@@ -14,18 +15,29 @@ from raftreg.state.queries import CheckById
 from raftreg.versions import HOSTS
 
 OUTPUT_MAX: Final = 4096  # bytes; longer check output is truncated
+DELAY_S_MAX: Final = 0.05
+_DELAY_S_MIN: Final = 0.01
 
 
-async def heartbeat(caller: Caller, name: str, status: str, output: str) -> Check | None:
-    """Set the status of the check with the ID `name`, and reset its TTL. Return the check if nothing was written."""
+async def heartbeat(
+    caller: Caller, name: str, status: str, output: str, interval_s: float = 0.0
+) -> Check | None:
+    """Set the status of the check with the ID `name`, and reset its TTL. Return the check if nothing was written.
+
+    `interval_s` is as in `renew_ttl`.
+    """
     try:
         check = _ttl_check(caller, name)
-        if check.status != status:
-            # On a stale node, the ID may still resolve to the sender's previous instance.
-            index = caller.registry.state.index
-            await read_barrier(caller.node)
-            if caller.registry.state.index != index:
-                check = _ttl_check(caller, name)
+        if check.status == status:
+            await renew_ttl(caller.registry, check, status, output, interval_s)
+            return check
+        # A delayed heartbeat would bring the previous status back.
+        caller.registry.whole.flush_messages()
+        # On a stale node, the ID may still resolve to the sender's previous instance.
+        index = caller.registry.state.index
+        await read_barrier(caller.node)
+        if caller.registry.state.index != index:
+            check = _ttl_check(caller, name)
         return await _beat(caller, name, check, status, output, attempt=0)
     except Refused:  # The local state is stale, or the check just moved.
         await read_barrier(caller.node)
@@ -50,8 +62,22 @@ async def _beat(
         update = CheckUpdate(check.node, check.id, status, output)
         if await _write_status(caller, name, update, attempt):
             return None
-    await caller.registry.tell_leader(TTL_CALL, ttl_message(caller.registry, check, status, output))
+    await renew_ttl(caller.registry, check, status, output)
     return check
+
+
+def renew_ttl(
+    registry: Registry, check: Check, status: str, output: str, interval_s: float = 0.0
+) -> Awaitable[object]:
+    """Send a heartbeat to the leader. Unless it changes the status, it waits for others to share the round trip.
+
+    `interval_s` is the time since the previous heartbeat on the client's connection. The delay is at most a third of
+    it, and thus falls to zero for a client that sends one heartbeat after the other. It is at most 1% of the TTL.
+    """
+    ttl_s = check.probe.ttl_s if check.probe is not None and check.status == status else 0.0
+    delay_s = min(DELAY_S_MAX, interval_s / 3, ttl_s / 100)
+    message = ttl_message(registry, check, status, output)
+    return registry.tell_leader(TTL_CALL, message, delay_s if delay_s >= _DELAY_S_MIN else 0.0)
 
 
 def ttl_message(registry: Registry, check: Check, status: str, output: str) -> object:

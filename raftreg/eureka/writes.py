@@ -6,11 +6,10 @@ from urllib.parse import parse_qsl
 from msgspec.structs import replace
 
 from raftreg.agent import registration as agent
-from raftreg.agent.heartbeats import ttl_message
+from raftreg.agent.heartbeats import renew_ttl
 from raftreg.agent.registration import read_barrier, remove_check, remove_service, reset_check_timers
 from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
-from raftreg.duties.messages import TTL_CALL
 from raftreg.errors import Overloaded, Refused
 from raftreg.eureka import registration
 from raftreg.eureka.listing import app_name
@@ -23,6 +22,7 @@ from raftreg.eureka.registration import (
     service_id_of,
 )
 from raftreg.eureka.statuses import EurekaStatus, is_override
+from raftreg.http.connection import heartbeat_interval_s
 from raftreg.http.message import QueryString, Request
 from raftreg.model import Check, Service
 from raftreg.model.instances import fold_address, protocol_of
@@ -139,17 +139,20 @@ async def renew(context: ApiContext, request: Request, target: InstancePath) -> 
     # Waiting for the leader would keep the client from sending its heartbeat to another node.
     context.registry.whole.standing.check_not_cut_off()
     dirty_ms = dirty_timestamp({"lastDirtyTimestamp": target.query.get("lastDirtyTimestamp")})
+    interval_s = heartbeat_interval_s(request.connection)
     try:
-        await _renew(context, _records(context, target.app, target.id), dirty_ms)
+        await _renew(context, _records(context, target.app, target.id), dirty_ms, interval_s)
     except Refused:  # The local state may be stale, or the record has just moved.
         await _renew(context, await _find(context, target), dirty_ms)
 
 
-async def _renew(context: ApiContext, found: list[_EurekaRecord], dirty_ms: int) -> None:
+async def _renew(
+    context: ApiContext, found: list[_EurekaRecord], dirty_ms: int, interval_s: float = 0.0
+) -> None:
     leases = found[-1].checks_with_prefix(LEASE_CHECK) if found else []
     if not leases or dirty_ms > (dirty_timestamp(found[-1].fields) or context.clock.wall() * 1000):
         raise Refused(404, "the registration is outdated: register again")
-    await context.registry.tell_leader(TTL_CALL, ttl_message(context.registry, leases[0], "passing", ""))
+    await renew_ttl(context.registry, leases[0], "passing", "", interval_s)
 
 
 async def cancel(context: ApiContext, request: Request, target: InstancePath) -> None:

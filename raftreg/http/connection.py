@@ -27,13 +27,14 @@ from raftreg.http.go_compat import Activity, close_after_response, is_blocking
 from raftreg.http.head_cache import HeadCache, RawRequest
 from raftreg.http.message import TEXT_TYPE
 from raftreg.http.origins import is_loopback
-from raftreg.http.priorities import OVERLOADED, SHEDDABLE, kind_of
+from raftreg.http.priorities import SHEDDABLE, kind_of
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import ResponseCache
 from raftreg.http.shared_waits import SharedWait
 from raftreg.runtime.connection_budget import ADVICE
 from raftreg.runtime.event_loop import JobScheduler, spread
 from raftreg.runtime.logs import LogDeduplicator
+from raftreg.runtime.request_queues import OVERLOADED
 from raftreg.runtime.send_budget import Transfer
 
 log = logging.getLogger(__name__)
@@ -122,7 +123,6 @@ class HttpConnection(asyncio.Protocol):
         "_active",
         "_address",
         "_aiohttp",
-        "_heartbeat_at",
         "_held",
         "_is_deferred",
         "_kind",
@@ -138,6 +138,7 @@ class HttpConnection(asyncio.Protocol):
         "_transport",
         "_unread",
         "_writable",
+        "heartbeat_at",
         "is_closing",
         "is_in_reserve",
         "is_surplus",
@@ -150,7 +151,7 @@ class HttpConnection(asyncio.Protocol):
         self._aiohttp: AiohttpProtocol | None = None
         self._request = _NO_REQUEST  # the latest request on the fast path
         self._active = loop.time()  # when the connection was last in use
-        self._heartbeat_at = self._active
+        self.heartbeat_at = self._active
         self._kind = "other"  # of the latest request
         self._pending_response: Pending[EncodedResponse] | asyncio.Task[None] | None = None
         self._held: list[bytes] = []  # input that arrived while a request was pending
@@ -217,13 +218,8 @@ class HttpConnection(asyncio.Protocol):
             return False
         # Where a request that is not simple ends is unknown, so its connection is closed.
         self._request = self._server.heads.recognize(data) or replace(_NO_REQUEST, closes=True)
-        self._send(encode_response(503, _OVERLOAD_HEADERS, OVERLOADED))
+        self._send(encode_response(503, _OVERLOAD_HEADERS, OVERLOADED.encode()))
         return True
-
-    def note_heartbeat(self) -> float:
-        """Return the seconds since the previous heartbeat on this connection, or since it was opened."""
-        previous, self._heartbeat_at = self._heartbeat_at, self._loop.time()
-        return self._heartbeat_at - previous
 
     def _reject_if_full(self, data: bytes) -> bool:
         """Reject a blocking query in the reserve at once, so that retrying watchers do not crowd out other requests."""
@@ -576,6 +572,15 @@ class HttpConnection(asyncio.Protocol):
         if self._aiohttp is not None:
             await self._aiohttp.shutdown(timeout)
         self._close()
+
+
+def heartbeat_interval_s(transport: object) -> float:
+    """Note a heartbeat, and return the seconds since the previous one on its connection, or since that was opened."""
+    connection = transport.get_protocol() if hasattr(transport, "get_protocol") else None
+    if not isinstance(connection, HttpConnection):
+        return 0.0
+    previous, connection.heartbeat_at = connection.heartbeat_at, connection._loop.time()
+    return connection.heartbeat_at - previous
 
 
 def _add_request_headers(response: bytes, request: RawRequest) -> bytes:

@@ -78,6 +78,11 @@ class LargeBody:
         self.size = 0  # bytes encoded so far
         self.on_complete: Callable[[int], None] | None = None  # called once with the size
 
+    @property
+    def has_begun(self) -> bool:
+        """Whether another request is encoding the rest, or has done so."""
+        return self._encoding is not None
+
     def begin(self) -> bytes | None:
         """Return the whole body if it is small, else None."""
         for _ in range(AT_ONCE):

@@ -36,6 +36,7 @@ from raftreg.http.message import (
     decode_percent,
     text_response,
 )
+from raftreg.http.priorities import SHEDDABLE, kind_of
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import CachedResponse, ResponseCache
 from raftreg.http.tls_listener import TlsListener
@@ -152,6 +153,8 @@ class Listener:
         self._http_connections: HttpConnections | None = None
         self._servers: list[asyncio.Server] = []
         self._scheduler, self._medium_scheduler = JobScheduler(), JobScheduler(_MEDIUM_BETWEEN_PAUSES)
+        self._budgets.queues.by_kind["large"].is_blocked = self._scheduler.is_crowded
+        self._budgets.queues.by_kind["medium"].is_blocked = self._medium_scheduler.is_crowded
         self._responses = ResponseBudget(self._scheduler, self._budgets.responses)
         # Handlers that are reading a request body or streaming a response.
         self._streaming_tasks: set[asyncio.Task[Any]] = set()
@@ -185,8 +188,11 @@ class Listener:
         listen = partial(loop.create_server, self.connect, backlog=1024)
         self._servers.append(await listen(hosts, port, reuse_address=True))
         # uvloop accepts one connection per descriptor and iteration, which is too few for a busy loop.
-        for bound in list(self._servers[0].sockets) * (_ACCEPTED_AT_ONCE - 1):
-            self._servers.append(await listen(sock=bound.dup()))
+        copies = [bound.dup() for bound in list(self._servers[0].sockets) * (_ACCEPTED_AT_ONCE - 1)]
+        self._servers += [await listen(sock=copy) for copy in copies]
+        accept, sockets = self._budgets.connections.accept_backlog, copies[: len(self._servers[0].sockets)]
+        for queue in self._budgets.queues.by_kind.values():
+            queue.on_backlog = lambda: [accept(one, self.connect) for one in sockets]
 
     def start_https(self) -> None:
         """Listen for HTTPS, if configured. Call it after `start`. Raises OSError if the address cannot be bound."""
@@ -204,6 +210,8 @@ class Listener:
 
     async def stop(self, grace_s: float = 5.0) -> None:
         """Accept no more connections, give requests in flight `grace_s` seconds, then close the others."""
+        for queue in self._budgets.queues.by_kind.values():
+            queue.on_backlog = bool
         for server in self._servers:
             server.close()
         if self._https is not None:
@@ -235,7 +243,7 @@ class Listener:
             request.shared = plain.shared
         response = await self._handler(request)
         if response.large is not None:
-            response = await self._finish_body(request, response, response.large)
+            response = await self._finish_body(request, response, response.large, plain.whole)
         assert response.stream is None
         lines = _V1_HEADERS[self._policy()] if raw_path[:4] == "/v1/" else _SERVER_HEADERS
         if (chunks := response.pieces) is not None:
@@ -294,7 +302,8 @@ class Listener:
             else:
                 response = await self._handler(request)
             if response.large is not None:
-                response = await self._finish_body(request, response, response.large)
+                line = f"{request.method} {incoming.raw_path}".encode(errors="replace")
+                response = await self._finish_body(request, response, response.large, line)
         finally:
             self._bodies.release(request)
         _add_server_headers(request, response, self._policy())
@@ -346,13 +355,22 @@ class Listener:
         _add_server_headers(request, refusal, self._policy())
         return _to_aiohttp(incoming, request, refusal, is_last=True)
 
-    async def _finish_body(self, request: Request, response: Response, large: LargeBody) -> Response:
-        """Encode the rest of a large body into `response.pieces`, gzipped if the client accepts that."""
+    async def _finish_body(
+        self, request: Request, response: Response, large: LargeBody, line: bytes
+    ) -> Response:
+        """Encode the rest of a large body into `response.pieces`, gzipped if the client accepts that.
+
+        `line` is the request line as the client sent it.
+        """
         compressed = _accepts_gzip(request.headers.get("Accept-Encoding", ""))
         response.headers["Vary"] = "Accept-Encoding"
         if compressed:
             response.headers["Content-Encoding"] = "gzip"
         try:
+            if kind_of(line) in SHEDDABLE:
+                await self._budgets.queues.wait(
+                    "medium" if large.has_begun and large.size <= _MEDIUM_MAX else "large"
+                )
             response.pieces = await self._responses.complete(large, request.connection, compressed=compressed)
         except Exception as error:  # a filter that is too expensive for a row, or a bug
             return self._error_response(request, error)

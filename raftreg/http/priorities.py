@@ -1,4 +1,4 @@
-"""Chooses the queue of a request (see `runtime.request_queues`) from its first bytes, before any work is done for it."""
+"""Chooses the queue of a request (see `runtime.request_queues`) from its first bytes."""
 
 import re
 from typing import Final
@@ -6,9 +6,10 @@ from typing import Final
 from raftreg.http.go_compat import STREAMING_PATHS
 
 SHEDDABLE: Final = ("cached", "expensive", "read")
-OVERLOADED: Final = b"This node is overloaded with reads. Retry on another node, or after a second."
 # Operators must be able to observe an overloaded node.
-_MONITORING: Final = "metrics|v1/(?:status/|operator/|agent/(?:self|metrics|members)|raftreg/(?:status|doctor))"
+_MONITORING: Final = (
+    "metrics|v1/(?:status/|operator/|agent/(?:self|metrics|members)|raftreg/(?:status|doctor))"
+)
 _KINDS: Final = {
     "heartbeat": r"PUT /(?:v1/agent/check/(?:pass|warn|fail|update)/|v1/session/renew/|eureka/"
     r"|nacos/v[12]/ns/instance/beat)|POST /nacos/v3/client/ns/instance|GET /(?:livez|readyz)",

@@ -23,7 +23,6 @@ BYTES_MAX: Final = 32 * 1024 * 1024  # total size of cached keys, responses and 
 RESPONSE_BYTES_MAX: Final = 256 * 1024
 USUAL: Final = frozenset((b"200", b"404"))  # the status codes of cached responses
 _FREED_AT_ONCE: Final = 512  # entries per event loop iteration
-AT_ONCE: Final = 16  # responses per event loop iteration; 1 ms if all must be rebuilt
 
 
 def contact_headers(known_leader: bool, last_contact_ms: int) -> dict[str, str]:

@@ -88,6 +88,9 @@ class SlicedTransport(asyncio.Transport):
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return self._tls.get_extra_info(name, default)
 
+    def get_protocol(self) -> Any:
+        return self._protocol
+
     def pause_reading(self) -> None:
         self._tls.pause_reading()
 

@@ -13,9 +13,10 @@ from raftreg.api.context import ApiContext
 from raftreg.api.responses import json_response, local_rows_response
 from raftreg.errors import Refused
 from raftreg.formats.addresses import Address
+from raftreg.http.connection import heartbeat_interval_s
 from raftreg.http.large_json import LEFT_OUT
 from raftreg.http.message import Request, Response
-from raftreg.model import SERVER_SERVICE
+from raftreg.model import SERVER_SERVICE, Service
 from raftreg.nacos.connections import NacosSubscriptions
 from raftreg.nacos.discovery import NacosDiscovery
 from raftreg.nacos.http_forms import Form, HttpCall
@@ -48,7 +49,7 @@ class HttpNaming:
         name, instance = _writable_name(http), _instance(http.form)
         if http.version < 3 or not http.form.flag("heartBeat"):
             await self._registrations.register(http.call.registry, name, instance)
-        elif await self._registrations.beat(http.call.registry, name, instance) is None:
+        elif await self._beat(http, name, instance) is None:
             return http.failure(200, _INSTANCE_NOT_FOUND, "instance not found")
         return http.result("ok")
 
@@ -69,7 +70,7 @@ class HttpNaming:
     async def beat(self, http: HttpCall) -> Response:
         """A beat that describes its instance registers it if it is missing. npm's client relies on that."""
         name, registry, instance = _writable_name(http), http.call.registry, _beat_instance(http.form)
-        service = await self._registrations.beat(registry, name, instance)
+        service = await self._beat(http, name, instance)
         is_registered = service is not None
         if not is_registered and http.form.get("beat"):
             await self._registrations.register(registry, name, instance)
@@ -77,6 +78,10 @@ class HttpNaming:
         interval_ms = beat_interval_ms((instance.metadata if service is None else service.meta) or {})
         code = _BEAT_OK if is_registered else _BEAT_NOT_FOUND
         return json_response({"clientBeatInterval": interval_ms, "code": code, "lightBeatEnabled": True})
+
+    async def _beat(self, http: HttpCall, name: NacosName, instance: NacosInstance) -> Service | None:
+        interval_s = heartbeat_interval_s(http.request.connection)
+        return await self._registrations.beat(http.call.registry, name, instance, interval_s)
 
     def is_heartbeat(self, request: Request) -> bool:
         """Return whether the request is a beat of a registered instance. Another beat may write, and is limited."""

@@ -8,10 +8,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftreg.access import AclResolver
-from raftreg.agent.heartbeats import ttl_message
+from raftreg.agent.heartbeats import renew_ttl
 from raftreg.agent.registration import wait_for_own_node
 from raftreg.api.context import ApiContext
-from raftreg.duties.messages import AGAIN_CALL, TTL_CALL
+from raftreg.duties.messages import AGAIN_CALL
 from raftreg.errors import Overloaded, RaftregError, Refused
 from raftreg.model import SERVER_SERVICE, Check, Service
 from raftreg.model.instances import Instance
@@ -103,7 +103,9 @@ class NacosRegistrations:
         service, _ = self._find(service_id)
         return service is not None and connection_of(service) in (BY_BEATS, "")
 
-    async def beat(self, registry: Registry, name: NacosName, instance: NacosInstance) -> Service | None:
+    async def beat(
+        self, registry: Registry, name: NacosName, instance: NacosInstance, interval_s: float = 0.0
+    ) -> Service | None:
         """Restart the TTL of an instance and return it, or return None if the client must register it."""
         service_id = next(filter(self.takes_beats, self._ids_of(name, instance)), None)
         if service_id is None:
@@ -111,7 +113,7 @@ class NacosRegistrations:
         service, checks = self._find(service_id)
         lease = next((check for check in checks if check.id.startswith(LEASE)), None)
         if lease is not None:
-            await registry.tell_leader(TTL_CALL, ttl_message(registry, lease, "passing", ""))
+            await renew_ttl(registry, lease, "passing", "", interval_s)
         return service
 
     async def deregister(self, registry: Registry, name: NacosName, instance: NacosInstance) -> None:
@@ -272,7 +274,10 @@ class NacosRegistrations:
         """Renew the TTL checks, without a write. An instance that has expired or is missing is registered again."""
         await self._access.catch_up()
         leases, expired = [], []
-        async for connection, name, service_id in paced(self._renewable(connections), _AT_ONCE):
+        for count, (connection, name, service_id) in enumerate(self._renewable(connections), 1):
+            # Not `paced`, whose queue any client can fill.
+            if count % _AT_ONCE == 0:
+                await asyncio.sleep(0)
             service, checks = self._find(service_id)
             lease = next((check for check in checks if check.id.startswith(LEASE)), None)
             if service is None or (lease is not None and lease.status != "passing"):

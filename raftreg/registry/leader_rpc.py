@@ -1,12 +1,13 @@
 """Batched RPCs to the leader, outside the Raft log.
 
-Nodes forward thousands of heartbeats, so the messages of one event loop iteration share a call. The request is a list
-of [kind, payload], the response a list of [outcome, ...] in the same order. The leader responds when all handlers have
-finished, so a message with a slow handler is sent on its own.
+Nodes forward thousands of heartbeats, so the messages of one event loop iteration share a call, together with earlier
+ones that may wait. The request is a list of [kind, payload], the response a list of [outcome, ...] in the same order.
+The leader responds when all handlers have finished, so a message with a slow handler is sent on its own.
 """
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
@@ -141,6 +142,8 @@ class LeaderRpc:
         self._handlers: dict[str, LeaderCall] = {}
         self._slow_kinds: set[str] = set()  # kinds whose handlers may take long
         self._queue: list[Message] = []
+        self._flush_handle: asyncio.Handle | None = None
+        self._flush_at = math.inf  # in loop time
         self._tasks: set[asyncio.Task[None]] = set()
 
     def on_call(self, kind: str, handler: LeaderCall, *, slow: bool = False) -> None:
@@ -149,14 +152,13 @@ class LeaderRpc:
         if slow:
             self._slow_kinds.add(kind)
 
-    async def tell(self, kind: str, payload: object) -> object:
+    async def tell(self, kind: str, payload: object, delay_s: float = 0.0) -> object:
         message = Message(_pack([kind, payload]), Wake())
         if kind in self._slow_kinds:
             self._spawn([message])
         else:
-            if not self._queue:
-                asyncio.get_running_loop().call_soon(self._flush)
             self._queue.append(message)
+            self._flush_within(delay_s if len(self._queue) < BATCH_MESSAGES_MAX else 0.0)
         try:
             await message.future
         finally:
@@ -164,8 +166,23 @@ class LeaderRpc:
             message.future.cancel()
         return message.result
 
-    def _flush(self) -> None:
-        queue, self._queue = self._queue, []
+    def _flush_within(self, delay_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        at = loop.time() + delay_s if delay_s else -math.inf
+        if at < self._flush_at:
+            if self._flush_handle is not None:
+                self._flush_handle.cancel()
+            self._flush_at = at
+            self._flush_handle = (
+                loop.call_later(delay_s, self.flush) if delay_s else loop.call_soon(self.flush)
+            )
+
+    def flush(self) -> None:
+        """Send the queued messages now."""
+        if self._flush_handle is None:
+            return
+        self._flush_handle.cancel()
+        queue, self._queue, self._flush_handle, self._flush_at = self._queue, [], None, math.inf
         batch: list[Message] = []
         size = 0
         for message in queue:

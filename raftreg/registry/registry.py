@@ -285,19 +285,25 @@ class Registry:
         """Run a query on the local state without waiting. The result may be stale."""
         return self._reader.find(query)
 
-    async def tell_leader(self, kind: str, payload: object) -> object:
+    async def tell_leader(self, kind: str, payload: object, delay_s: float = 0.0) -> object:
         """Send a message to the leader and return the result of its handler for `kind`.
 
         Payload and result must be msgpack values. The call is retried after a failover, so the handler may run more
         than once. Raises NoLeader or OutcomeUnknown after the write timeout, Removed immediately, and Refused or
-        Overloaded if the handler raised it.
+        Overloaded if the handler raised it. The message may wait up to `delay_s` to share a round trip with others.
         """
         check_not_removed(self.consensus)
-        return await self._leader_rpc.tell(kind, payload)
+        return await self._leader_rpc.tell(kind, payload, delay_s)
 
-    async def tell_leader_if(self, precondition: Precondition, kind: str, payload: object) -> object:
+    async def tell_leader_if(
+        self, precondition: Precondition, kind: str, payload: object, delay_s: float = 0.0
+    ) -> object:
         """Like `tell_leader`, but raise PermissionsChanged unless the precondition holds at the leader."""
-        return await self.tell_leader(_CONDITIONAL_CALL, (precondition, kind, payload))
+        return await self.tell_leader(_CONDITIONAL_CALL, (precondition, kind, payload), delay_s)
+
+    def flush_messages(self) -> None:
+        """Send the delayed messages to the leader now, so that a write does not overtake them."""
+        self._leader_rpc.flush()
 
     async def _on_conditional_call(self, caller: str, message: object) -> object:
         row, kind, payload = cast("tuple[object, str, object]", message)

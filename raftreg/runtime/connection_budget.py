@@ -4,7 +4,8 @@ import asyncio
 import logging
 import math
 import resource
-from collections.abc import Iterator
+import socket
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache
 from typing import Final
@@ -16,6 +17,7 @@ _PROBES_MAX: Final = 1024  # concurrent health probes
 _INTERNAL_FDS_MAX: Final = 128  # Raft's connections and pending handshakes, files, listeners and links
 _REQUEST_GRACE_S: Final = 1.0  # how long a request in the reserve takes precedence over silent connections
 _WARN_EVERY_S: Final = 60.0
+_ACCEPTED_AT_ONCE: Final = 64
 
 ADVICE: Final = "Use another node, or raise the open file limit of this one."
 
@@ -49,6 +51,7 @@ class ConnectionBudget:
         # Those of the reserve that have sent nothing.
         self._idle_transports: dict[asyncio.Transport, None] = {}
         self._warned_at = -math.inf
+        self._accepting: set[asyncio.Task[object]] = set()
 
     @property
     def limit(self) -> int:
@@ -73,6 +76,21 @@ class ConnectionBudget:
                 self.limit,
             )
         return False
+
+    def accept_backlog(self, listening: socket.socket, connect: Callable[[], asyncio.Protocol]) -> None:
+        """Accept waiting connections faster than the event loop does, as far as the limit allows.
+
+        In the kernel's queue, a heartbeat cannot overtake lookups, and is dropped when that queue is full.
+        """
+        loop = asyncio.get_running_loop()
+        for _ in range(min(_ACCEPTED_AT_ONCE, self.limit - self.used - len(self._accepting))):
+            try:
+                accepted, _ = listening.accept()
+            except OSError:  # None is waiting, or the loop's own accept will meet the same error.
+                return
+            task: asyncio.Task[object] = loop.create_task(loop.connect_accepted_socket(connect, accepted))
+            self._accepting.add(task)
+            task.add_done_callback(self._accepting.discard)
 
     def admit_to_reserve(self, transport: asyncio.Transport) -> None:
         """Count a connection that `admit` rejected until `release`. If the reserve is full, another one is closed."""

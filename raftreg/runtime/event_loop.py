@@ -15,6 +15,7 @@ T = TypeVar("T")
 _OTHER_WORK_S: Final = 0.0001  # a longer gap between two steps means that the loop has other work
 _PAUSE_S: Final = 0.002
 _THROTTLE_WINDOW_S: Final = 0.05
+_JOBS_CROWDED: Final = 32
 RESPONSES: Final = 6  # responses per iteration (under 1 ms)
 REQUESTS: Final = 16  # typical requests per iteration (1 ms)
 WRITTEN: Final = 16  # write responses per iteration (under 1 ms)
@@ -182,6 +183,10 @@ class JobScheduler:
         self._ended = 0.0  # when the latest step ended
         self._has_paused = True
         self._pauses_until = 0.0
+
+    def is_crowded(self) -> bool:
+        """Return whether a further job should wait, because it would only slow down the others."""
+        return len(self._jobs) >= _JOBS_CROWDED
 
     def run(self, step: Callable[[], bool]) -> asyncio.Future[None]:
         """Call `step` repeatedly until it returns False. Cancel the returned future to stop."""

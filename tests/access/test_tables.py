@@ -106,7 +106,7 @@ async def close(node: Node) -> None:
 async def test_each_public_member_of_the_registry_is_guarded_or_listed_as_safe(node: Node):
     """Override a new member in `GuardedRegistry`, add it to `SAFE` with a reason, or list it here as internal."""
     internal = {"begin_write", "commit_times", "on_leader_call", "on_topics", "stop", "tell_leader_if"}
-    assert internal | {"recheck_blocking_queries"} == CLOSED
+    assert internal | {"flush_messages", "recheck_blocking_queries"} == CLOSED
     assert {name for name in vars(node.registry) if name[0] != "_"} <= SAFE
     await close(node)
     node.registry.added_later = "secret"

@@ -34,6 +34,7 @@ FACTS: dict[str, Any] = {
     "DNS": {"Address": "127.0.0.1:8600", "Error": None},
     "Critical": [{"Node": "n3", "CheckID": "c", "Service": "web", "Since": 99_000.0}],
     "Flapping": [],
+    "Shed": {"Requests": 7, "SecondsAgo": 601.0},
     "Time": 100_000.0,
 }
 DAY_S = 24 * 3600.0
@@ -81,6 +82,7 @@ FAULTS = {
             *planted(Node="n3")[1:],
         ],
     ),
+    "overloaded": ("warning", planted(Shed={"Requests": 7, "SecondsAgo": 30.0})),
     "busy": ("warning", planted(LateSeconds=0.2)),
     "xds-skipped": ("warning", planted(XDS={"Skipped": [{"Service": "web", "Problem": "bad port"}]})),
     "datacenter-link": ("warning", planted(Datacenters=[{"Name": "dc2", "State": "up", "Warnings": ["x"]}])),

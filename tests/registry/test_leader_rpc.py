@@ -7,6 +7,7 @@ import pytest
 
 from raftreg.errors import OutcomeUnknown, Refused
 from raftreg.http.eager_tasks import begin
+from raftreg.registry.leader_rpc import BATCH_MESSAGES_MAX
 from tests.asynchronous import async_test
 from tests.fake_cluster import FakeCluster, run
 
@@ -66,6 +67,20 @@ async def test_messages_of_one_loop_iteration_share_an_rpc(cluster: FakeCluster)
     assert 2 == len(calls)
     assert [0, 2, 4] == answers[::2]
     assert ["1 is odd", "internal error: ZeroDivisionError"] == [str(answer) for answer in answers[1::2]]
+
+
+@pytest.mark.real_time
+@async_test(run)
+async def test_delayed_messages_leave_with_the_first_that_is_due(cluster: FakeCluster) -> None:
+    leader, follower = cluster.registry("a"), cluster.registry("b")
+    leader.on_leader_call("even", _even)
+    for delay_s in (0.0, 0.01):
+        delayed = asyncio.create_task(follower.tell_leader("even", 2, 600.0))
+        await asyncio.sleep(0.01)
+        assert not delayed.done()
+        assert (4, 2) == (await follower.tell_leader("even", 4, delay_s), await delayed)
+    full_batch = (follower.tell_leader("even", 0, 600.0) for _ in range(BATCH_MESSAGES_MAX))
+    assert {0} == set(await asyncio.gather(*full_batch))
 
 
 async def _even(caller: str, payload: object) -> object:

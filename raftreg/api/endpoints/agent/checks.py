@@ -29,6 +29,7 @@ from raftreg.api.schema.agent import CHECK_DEFINITION, CHECK_UPDATE, STATUSES, c
 from raftreg.api.schema.decode import decode_body
 from raftreg.api.schema.encode import agent_check_json
 from raftreg.errors import Refused
+from raftreg.http.connection import heartbeat_interval_s
 from raftreg.http.large_json import OBJECT
 from raftreg.http.message import Request, Response
 from raftreg.model import Check, Service
@@ -147,8 +148,8 @@ async def put_update(context: ApiContext, request: Request) -> Response:
 
 
 async def _heartbeat(context: ApiContext, request: Request, status: str, output: str) -> Response:
-    output = truncate_output(output)
-    unchanged = await heartbeat(HttpCaller(context, request), request.rest, status, output)
+    output, interval_s = truncate_output(output), heartbeat_interval_s(request.connection)
+    unchanged = await heartbeat(HttpCaller(context, request), request.rest, status, output, interval_s)
     if unchanged is not None:
         context.check_outputs.note(unchanged, output)
     return empty_response()
