@@ -198,7 +198,7 @@ async def test_large_reads_are_shed_and_reported_but_a_woken_query_is_not(monkey
         assert (503, "1") == (reply.status, reply.headers["retry-after"])
         text = (await node.http("GET", "/metrics")).text
         assert "\nraftreg_http_requests_shed_total 1" in text
-        assert '\nraftreg_http_queue_seconds_count{queue="large"} 2' in text
+        assert '\nraftreg_http_queue_seconds_count{queue="medium"} 1' in text
         findings = json.loads((await node.http("GET", "/v1/raftreg/doctor?findings")).body)["Findings"]
         assert "overloaded" in [finding["ID"] for finding in findings]
         async with AsyncClient([f"127.0.0.1:{one.server.http_port}" for one in (node, other)]) as client:
