@@ -172,7 +172,10 @@ class ClusterDuty:
 
 
 class NodeStatsDuty:
-    """Reports this node's statistics to the leader, and passes the leader's history to `take_over` once."""
+    """Reports this node's statistics to the leader, and passes the leader's history to `take_over`.
+
+    Each node measures a failover differently. All adopt the leader's measurement, so that it outlasts that leader.
+    """
 
     name = "node figures"
 
@@ -185,6 +188,7 @@ class NodeStatsDuty:
     ) -> None:
         self._registry, self._free_bytes, self._take_over = registry, free_bytes, take_over
         self._on_samples = on_samples
+        self._copied_term: int | None = None
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         pass
@@ -197,9 +201,11 @@ class NodeStatsDuty:
             samples = await self._registry.tell_leader(STATS_CALL, measurements)
             if self._on_samples is not None:
                 self._on_samples(samples)
-            if self._take_over is not None:
-                self._take_over(await self._registry.tell_leader(VIEW_CALL, None))
-                self._take_over = None
+            if self._take_over is not None and self._copied_term != status.term:
+                # Samples are needed only from before this node started.
+                view = await self._registry.tell_leader(VIEW_CALL, None if self._copied_term is None else 0)
+                self._take_over(view)
+                self._copied_term = view.get("Term") if isinstance(view, dict) else None
         return _STATS_INTERVAL_S
 
 

@@ -99,6 +99,26 @@ async def test_restarted_node_inherits_the_leaders_history(node: Node):
 
 
 @async_test(run)
+async def test_a_follower_adopts_the_failover_time_of_each_new_leader(node: Node):
+    """Otherwise it would report its own measurement once it leads."""
+    await node.registry.write(LevelRaise(LEVEL_MAX))
+    follower, term = ClusterDuty(node.registry), node.registry.consensus.status().term
+    leaders_view = {"Term": term - 1, "Samples": [], "Elections": []}
+
+    async def view(caller: str, payload: object) -> object:
+        return leaders_view
+
+    node.registry.on_leader_call(VIEW_CALL, view)
+    node.registry.on_leader_call(STATS_CALL, follower.on_figures)
+    duty = NodeStatsDuty(node.registry, lambda: 7, follower.take_over)
+    await duty.step()
+    follower._elections.append([830, term, "n2", "n1", 120])
+    leaders_view |= {"Term": term, "Elections": [[800, term, "n2", "n1", 90]]}
+    await duty.step()
+    assert [[800, term, "n2", "n1", 90]] == follower.view()["Elections"]
+
+
+@async_test(run)
 async def test_a_follower_copies_the_leaders_commit_latencies_and_lags(node: Node):
     await node.registry.write(LevelRaise(LEVEL_MAX))
     leader, follower = ClusterDuty(node.registry), ClusterDuty(node.registry)
