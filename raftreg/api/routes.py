@@ -31,6 +31,7 @@ from raftreg.api.endpoints import (
     txn,
     unsupported,
     web_ui,
+    weight,
     xds_rest,
 )
 from raftreg.api.endpoints.acl import bootstrap
@@ -141,6 +142,7 @@ ROUTES: tuple[Route, ...] = (
     Route("/v1/raftreg/members/remove", "operator", {"POST": members.post_remove}),
     Route("/v1/raftreg/members/replace", "operator", {"POST": members.post_replace}),
     Route("/v1/raftreg/services", REGISTRY, {"GET": summaries.get_services}),
+    Route("/v1/raftreg/weight", REGISTRY, {"PUT": weight.put_weight}),
     Route("/v1/raftreg/locks", REGISTRY, {"GET": summaries.get_locks}),
     Route("/v1/raftreg/sessions", REGISTRY, {"GET": summaries.get_sessions}),
     Route("/v1/raftreg/cluster", "agent", {"GET": summaries.get_cluster}),

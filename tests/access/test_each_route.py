@@ -101,6 +101,9 @@ ROWS = {
     "GET /v1/agent/health/service/id/{id...}": Row("web", (WEB,)),
     "GET /v1/agent/health/service/name/{name...}": Row("web", (WEB,)),
     "PUT /v1/catalog/register": Row("", (rule("node", "n2"),), {"Node": "n2", "Address": "10.0.0.2"}),
+    "PUT /v1/raftreg/weight": Row(
+        "", (WRITES_WEB,), {"Node": "n1", "Service": "web", "ID": "web", "Weight": 2}
+    ),
     "PUT /v1/catalog/deregister": Row("", (WRITES_WEB,), {"Node": "n1", "ServiceID": "web"}),
     "GET /v1/catalog/nodes": Row("", (N1,)),
     "GET /v1/catalog/services": Row("", (WEB,)),
