@@ -203,6 +203,9 @@ class _Demo:
             self._shop.fill()
             click.echo(f"three nodes are running; the web UI is at http://127.0.0.1:{self._base_port}/ui/")
             click.echo("8 services are registered; order discovers and calls user, and search-2 flaps")
+            click.echo(
+                f"payment has a canary and a rollout: http://127.0.0.1:{self._base_port}/ui/service?name=payment"
+            )
             while True:
                 self._move_leadership()
                 self._call_for(kill_every)

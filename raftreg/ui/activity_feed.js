@@ -1,7 +1,7 @@
 // A list of recent changes: loaded from the node's buffer, then extended from the event stream.
 
 import * as api from "./api.js";
-import { BUILT_IN_CHECK, BUILT_IN_SERVICE, MEMBER_CHECK, age, badge, clock, dateTime, emptyList, link, name, viewUrl } from "./components.js";
+import { BUILT_IN_CHECK, BUILT_IN_SERVICE, MEMBER_CHECK, age, badge, clock, dateTime, emptyList, instanceLink, link, name, viewUrl } from "./components.js";
 import { icon } from "./icons.js";
 import { html } from "./render.js";
 
@@ -44,12 +44,12 @@ export const withElections = (events, elections) =>
 /** Return the subject of an event, and what happened to it. */
 function describe(t, event) {
   const isDeleted = event.Action === "delete";
-  const instance = (id) => html`<a href=${viewUrl("service", { name: event.Service })}>${name(id)}</a>`;
+  const instance = (id) => instanceLink(event.Service, event.Node, id);
   switch (event.Kind) {
     case "election":
       return [html`<a href=${viewUrl("cluster")}>${name(event.Leader)}</a>`, t.events.elected(event.Term, event.GapMs)];
     case "service":
-      return [instance(event.ID), isDeleted ? t.events.deregistered : t.events.registered];
+      return [instance(event.ID), isDeleted ? t.events.deregistered : t.events.registeredOrUpdated];
     case "node":
       return [link("node", event.Node), isDeleted ? t.events.deregistered : t.events.registered];
     case "check": {
@@ -81,7 +81,7 @@ function item(t, event) {
   const author = [event.Who, event.Why].filter(Boolean).join(": ");
   return html`
     <li data-event=${event.Kind}>
-      <span class=${`event-icon ${event.Kind === "check" ? (event.Status ?? "") : ""}`}>${icon(ICONS[event.Kind] ?? "file")}</span>
+      <span class=${`event-icon ${event.Kind !== "check" ? "" : event.CheckID.startsWith(api.MAINTENANCE) ? "maintenance" : (event.Status ?? "")}`}>${icon(ICONS[event.Kind] ?? "file")}</span>
       <span class="event-text">${subject} <span>${text}</span> ${author && html`<span>· <bdi>${author}</bdi></span>`}</span>
       ${event.Time && html`<time datetime=${event.Time} title=${dateTime(t, event.Time)}><span class="clock">${clock(t, event.Time)}</span> ${t.ago(age(t, event.Time))}</time>`}
     </li>`;

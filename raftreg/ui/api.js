@@ -28,8 +28,9 @@ export const datacenter = {
   isLinkDown: () => datacenter.copy?.isUp === false,
 };
 
+const withParameter = (url, parameter) => `${url}${url.includes("?") ? "&" : "?"}${parameter}`;
 /** Address a request to the datacenter of this page. */
-export const inDatacenter = (url) => (datacenter.isRemote() ? `${url}${url.includes("?") ? "&" : "?"}dc=${encode(datacenter.name)}` : url);
+export const inDatacenter = (url) => (datacenter.isRemote() ? withParameter(url, `dc=${encode(datacenter.name)}`) : url);
 
 const tokenKey = () => (datacenter.isRemote() ? `${TOKEN} ${datacenter.name}` : TOKEN);
 const localToken = () => sessionStorage.getItem(TOKEN) ?? "";
@@ -48,7 +49,10 @@ export const authHeaders = (secret = token.get()) => (secret ? { "X-Consul-Token
 /** An error response, or no response at all (`status` 0). */
 export class ApiError extends Error {
   constructor(status, text, headers) {
-    super(text);
+    const body = headers?.get("Content-Type")?.startsWith("application/json") && text.startsWith("{") ? parseJson(text) : null;
+    super(typeof body?.Error === "string" ? body.Error : text);
+    /** The response, if it is a JSON object. */
+    this.body = body;
     this.status = status;
     this.hint = headers?.get("X-Raftreg-Hint");
     this.missingPermission = headers?.get("X-Raftreg-Missing");
@@ -103,15 +107,15 @@ async function request(url, { method = "GET", body, reason, secret, isLocal = fa
 }
 
 /** Read remote catalog data from its cluster, or from this node's copy while the link is down. Each is the other's fallback. */
-function liveOrCopy(live, copy) {
+export function liveOrCopy(live, copy) {
   const [first, second] = datacenter.isLinkDown() ? [copy, live] : [live, copy];
   return first().catch((error) => (error.isNoPath ? second() : Promise.reject(error)));
 }
 
 // The local cluster authorizes lookups in a copy.
 const fromCopy = (url) => request(url, { secret: localToken() });
-/** Read a URL without parameters below /v1/catalog/ or /v1/health/. */
-const lookup = (url) => (datacenter.isRemote() ? liveOrCopy(() => request(`${url}?consistent`), () => fromCopy(url)) : request(url));
+/** Read a URL below /v1/catalog/ or /v1/health/. */
+const lookup = (url) => (datacenter.isRemote() ? liveOrCopy(() => request(withParameter(url, "consistent")), () => fromCopy(url)) : request(url));
 
 /** Resolve to the value of a request, or to `fallback` if it is denied or needs a higher feature level. */
 export const optional = (pending, fallback = null) =>
@@ -178,14 +182,18 @@ export async function cluster(samples) {
 const writeCatalog = (action, body) => put(`/v1/catalog/${action}`, { ...body, Datacenter: datacenter.name });
 
 export const services = (names = []) => request(`/v1/raftreg/services${query({ name: names })}`);
+export const copiedServices = () => fromCopy("/v1/catalog/services");
 export const instances = (name) => lookup(path("health/service", name));
-export const checks = (name) => lookup(path("health/checks", name));
+export const unhealthyInstances = async (name) =>
+  ((await lookup(path("health/service", name, { filter: 'Checks.Status != "passing"' }))).value ?? []).filter(({ Checks }) => Checks.some((one) => one.Status !== "passing"));
 export const explain = (name) => request(path("raftreg/explain", name));
 export const nodes = () => lookup("/v1/catalog/nodes");
 export const checksWithStatus = (state) => lookup(`/v1/health/state/${state}`);
 export const nodeServices = (name) => lookup(path("catalog/node-services", name));
 export const nodeChecks = (name) => lookup(path("health/node", name));
 export const deregister = (node, id) => writeCatalog("deregister", { Node: node, ServiceID: id });
+
+export const setWeight = (Node, Service, ID, Weight) => put("/v1/raftreg/weight", { Node, Service, ID, Weight });
 
 /** Enable or disable maintenance mode for an instance on any node, with the same check as the agent API. */
 export function setMaintenance(node, id, isEnabled, reason) {
@@ -198,6 +206,7 @@ export function setMaintenance(node, id, isEnabled, reason) {
 // Traffic routing.
 
 export const configEntry = (kind, name) => request(path(`config/${kind}`, name));
+export const configEntries = (kind) => request(`/v1/config/${kind}`);
 export const saveConfigEntry = (entry, cas) => put(`/v1/config${query({ cas })}`, entry);
 export const deleteConfigEntry = (kind, name) => del(path(`config/${kind}`, name));
 
@@ -269,8 +278,10 @@ export async function transact(operations) {
     await put("/v1/txn", operations);
     return null;
   } catch (error) {
-    if (error.status !== 409) throw error;
-    return parseJson(error.message).Errors;
+    if (!error.body?.Errors) throw error;
+    // A denied operation is not a conflict that the caller could skip.
+    if (error.missingPermission) throw Object.assign(error, { status: 403, message: error.body.Errors[0].What });
+    return error.body.Errors;
   }
 }
 
@@ -280,6 +291,11 @@ export const history = (name) => request(path("raftreg/kv/history", name));
 /** Read a key as an instance sees it, with the values of a running rollout. It does not count as a fetch. */
 export const stagedKey = (name, instance) => request(path("raftreg/kv/value", name, { instance, peek: "" })).then(({ value }) => ({ value: value?.[0] }));
 export const rollback = (Key, To, Why) => post("/v1/raftreg/kv/rollback", { Key, To, Why });
+export const folderHistory = (prefix, limit) => request(path("raftreg/kv/history", prefix, { recurse: "", limit }));
+export const folderDiff = (prefix, from, to) => request(path("raftreg/kv/diff", prefix, { recurse: "", from, to }));
+export const previewRollback = (body) => post("/v1/raftreg/kv/rollback/preview", body);
+export const rollbackFolder = (body) => post("/v1/raftreg/kv/rollback", body);
+export const rollout = (id) => request(path("raftreg/kv/rollouts", id));
 export const rollouts = (filter) => request(`/v1/raftreg/kv/rollouts${query(filter)}`);
 /** `action` is "promote" or "abort". */
 export const endRollout = (id, action) => post(`${path("raftreg/kv/rollouts", id)}/${action}`, {});

@@ -35,14 +35,17 @@ export function pathOf(points, { from, to, top, gap = Infinity }) {
 /** Close each segment of a path down to the x axis. */
 const areaOf = (path) => path.replace(/M([\d.]+)[^M]*/g, (segment, x) => `${segment}V${HEIGHT}H${x}Z`);
 
-export const timeAxis = (from, to, clock) =>
-  html`<div class="x-axis" aria-hidden="true">${[0, 0.5, 1].map((share) => html`<span>${clock(from + share * (to - from))}</span>`)}</div>`;
+export function timeAxis(from, to, clock) {
+  const [first, middle, last] = [from, (from + to) / 2, to].map(clock);
+  const labels = new Set(middle === first || middle === last ? [first, last] : [first, middle, last]);
+  return html`<div class="x-axis" aria-hidden="true">${[...labels].map((label) => html`<span>${label}</span>`)}</div>`;
+}
 
 /**
  * Draw `series`, a list of {colour, points, isDashed}, with a vertical line at each time in `marks`.
  * `cursor` is the time under the pointer or null, and `onCursor(time)` reports changes. `value` is the readout in the caption.
  */
-export function lineChart({ title, value, legend, series, from, to, marks, cursor, onCursor, format, clock, topMin = 0 }) {
+export function lineChart({ title, value, legend, series, from, to, marks, cursor, onCursor, unit = "", number, clock, topMin = 0.1 }) {
   const top = roundedUp(Math.max(topMin, ...series.flatMap((line) => line.points.map((point) => point[1] ?? 0))));
   const x = (time) => (((time - from) / (to - from)) * WIDTH).toFixed(1);
   const vertical = (kind, time) => svg`<line class=${kind} x1=${x(time)} x2=${x(time)} y1="0" y2="100"></line>`;
@@ -58,7 +61,7 @@ export function lineChart({ title, value, legend, series, from, to, marks, curso
     <section class="card chart">
       <div class="card-header"><h2>${title}</h2><span class="readout">${cursor !== null && html`<span class="muted">${clock(cursor)}</span>`} ${value}</span></div>
       <div class="plot">
-        <div class="y-axis" aria-hidden="true">${[top, top / 2, 0].map((tick) => html`<span>${format(tick)}</span>`)}</div>
+        <div class="y-axis" aria-hidden="true">${[top, top / 2, 0].map((tick) => html`<span>${number(tick)}${unit}</span>`)}</div>
         <svg viewBox=${`0 0 ${WIDTH} ${HEIGHT}`} preserveAspectRatio="none" role="img" aria-label=${`${title}: ${value}`} .onpointermove=${track} .onpointerleave=${() => onCursor(null)}>
           <path class="grid" d="M0 0H1000M0 50H1000M0 100H1000"></path>
           ${marks.map((time) => vertical("election", time))} ${series.map(draw)} ${cursor !== null && vertical("cursor", cursor)}

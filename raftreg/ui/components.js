@@ -4,7 +4,6 @@ import * as api from "./api.js";
 import { html } from "./render.js";
 import { linkable, shownName } from "./text.js";
 
-export const STATUSES = ["critical", "warning", "passing"];
 export const RANK = { critical: 0, warning: 1, passing: 2 };
 /** The service and the check that every raftreg node registers for itself. */
 export const BUILT_IN_SERVICE = "consul";
@@ -45,14 +44,22 @@ export const clock = (t, time) => (clocks[t.locale] ??= new Intl.DateTimeFormat(
 export const dateTime = (t, time) => (time ? new Date(time).toLocaleString(t.locale) : "");
 export const hostPort = (host, port) => `${host.includes(":") ? `[${host}]` : host}:${port}`;
 
+// The colour and symbol of each service health and instance state.
+const TONES = { down: "critical", degraded: "warning", healthy: "passing", maintenance: "maintenance", critical: "critical", warning: "warning", passing: "passing" };
+
 /** A status symbol, which differs by shape as well as colour. `label` is for screen readers. */
 export const mark = (status, label) =>
-  html`<span class=${`mark ${status}`} role=${label ? "img" : null} aria-label=${label} aria-hidden=${label ? null : "true"}></span>`;
+  html`<span class=${`mark ${TONES[status] ?? status}`} role=${label ? "img" : null} aria-label=${label} aria-hidden=${label ? null : "true"}></span>`;
 export const badge = (t, status, text = t.statuses[status] ?? status) =>
-  html`<span class=${`badge ${status in RANK ? status : "warning"}`}>${mark(status)}${text}</span>`;
+  html`<span class=${`badge ${TONES[status] ?? "warning"}`}>${mark(status)}${text}</span>`;
 export const name = (text) => html`<bdi class="name">${shownName(text)}</bdi>`;
 export const chip = (text) => html`<bdi class="chip">${shownName(text)}</bdi>`;
 export const link = (view, text) => html`<a href=${viewUrl(view, { name: text })}>${name(text)}</a>`;
+
+/** The ID of a Nacos instance repeats the name of its service. */
+export const instanceLabel = (service, id) => (id.startsWith(`${service}/`) ? id.slice(service.length + 1) : id);
+export const instanceLink = (service, node, id, { isInService = false } = {}) =>
+  html`<a href=${viewUrl("instance", { service, node, id })}>${name(isInService ? instanceLabel(service, id) : id)}</a>`;
 
 /** A metadata value: a link if it is an HTTP URL, otherwise text. */
 function metaValue(text) {
@@ -60,9 +67,9 @@ function metaValue(text) {
   return target ? html`<a href=${target} target="_blank" rel="noopener noreferrer">${text}</a>` : html`<bdi>${text}</bdi>`;
 }
 
-export const metadata = (meta) =>
+export const metadata = (meta, layout = "meta") =>
   Object.keys(meta ?? {}).length > 0 &&
-  html`<dl class="meta">${Object.entries(meta).map(([key, text]) => html`<div><dt>${name(key)}</dt><dd>${metaValue(text)}</dd></div>`)}</dl>`;
+  html`<dl class=${layout}>${Object.entries(meta).map(([key, text]) => html`<div><dt>${name(key)}</dt><dd>${metaValue(text)}</dd></div>`)}</dl>`;
 
 /** `kind` is "primary", "danger" or "small". */
 export const button = (id, text, onclick, { kind = null, disabled = false } = {}) =>
@@ -95,15 +102,15 @@ export const empty = (text, command) =>
 /** The empty state of a list that ACLs may have filtered. */
 export const emptyList = ({ t, auth }, text, command) => (auth.seesEverything() ? empty(text, command) : empty(t.nothingVisible));
 
-/** A bar that shows the shares of passing, warning and critical instances. */
-export const healthBar = ({ Passing, Warning, Critical }) => html`
-  <span class="health-bar" aria-hidden="true">${Object.entries({ passing: Passing, warning: Warning, critical: Critical }).map(
-    ([status, count]) => count > 0 && html`<i class=${status} style=${`flex-grow:${count}`}></i>`,
+/** A bar that shows the share of each status in `counts`. */
+export const healthBar = (counts) => html`
+  <span class="health-bar" aria-hidden="true">${Object.entries(counts).map(
+    ([status, count]) => count > 0 && html`<i class=${TONES[status]} style=${`flex-grow:${count}`}></i>`,
   )}</span>`;
 
-export const checkItem = (t, check) => html`
+export const checkItem = (t, check, state = check.Status) => html`
   <li data-check=${check.CheckID} data-state=${check.Status}>
-    ${mark(check.Status, t.statuses[check.Status] ?? check.Status)} ${name(check.Name || check.CheckID)}
+    ${mark(state, t.statuses[state] ?? state)} ${name(check.Name || check.CheckID)}
     ${check.Since && html`<span class="muted">${t.since(age(t, check.Since))}</span>`}
     ${Boolean(check.Output?.trim()) && html`<pre class="output" tabindex="0">${check.Output.trim()}</pre>`}
   </li>`;

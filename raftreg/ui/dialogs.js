@@ -5,13 +5,22 @@ import { button, errorNotice, errorText } from "./components.js";
 import { LANGUAGES, setLanguage } from "./locales/index.js";
 import { html } from "./render.js";
 
-export const modal = (title, body, close, { isWide = false } = {}) => html`
-  <dialog class=${isWide ? "wide" : null} .onclose=${close} aria-labelledby="dialog-title"><h2 id="dialog-title">${title} <bdi class="chip">${api.datacenter.name}</bdi></h2>${body}</dialog>`;
+export const modal = (title, body, close, { isWide = false, oncancel = null } = {}) => html`
+  <dialog class=${isWide ? "wide" : null} .onclose=${close} .oncancel=${oncancel} data-unsaved=${Boolean(oncancel)} aria-labelledby="dialog-title"><h2 id="dialog-title">${title} <bdi class="chip">${api.datacenter.name}</bdi></h2>${body}</dialog>`;
 
-/** Open a form. If `submit()` throws ApiError, the form stays open with the input and shows the error. */
+/** Open a form. If `submit()` throws ApiError, the form stays open with the input and shows the error. Escape asks before it discards input. */
 export function openForm({ t, open, refresh }, { title, body, submit, label = t.save, kind = "primary", isWide, isAllowed = () => true }) {
   let error = "";
   let isPending = false;
+  let isEdited = false;
+  let isLeaving = false;
+  const setLeaving = (value) => ((isLeaving = value), refresh());
+  const onInput = () => ((isEdited = true), setLeaving(false));
+  function onCancel(event) {
+    event.preventDefault();
+    setLeaving(!isLeaving);
+    requestAnimationFrame(() => document.querySelector("dialog [name=keep]")?.focus());
+  }
   async function onSubmit(event, close) {
     event.preventDefault();
     if (isPending) return;
@@ -29,10 +38,17 @@ export function openForm({ t, open, refresh }, { title, body, submit, label = t.
     }
   }
   open((close) => modal(title, html`
-    <form .onsubmit=${(event) => onSubmit(event, close)}>${body()} ${errorNotice(error)}
+    <form .onsubmit=${(event) => onSubmit(event, close)} .oninput=${onInput}>${body()} ${errorNotice(error)}
+      ${isLeaving && html`<p class="notice warning" role="alert">${t.unsavedChanges}
+        ${button("keep", t.keepEditing, () => setLeaving(false), { kind: "small" })}${button("discard", t.discard, close, { kind: "small" })}</p>`}
       <div class="actions">${button("cancel", t.cancel, close)}<button name="confirm" class=${kind} disabled=${!isAllowed()}>${label}</button></div>
-    </form>`, close, { isWide }));
+    </form>`, close, { isWide, oncancel: isEdited ? onCancel : null }));
 }
+
+const unsavedForm = () => document.querySelector("dialog[open][data-unsaved]");
+export const hasUnsavedForm = () => Boolean(unsavedForm());
+/** Make an open form with input ask whether to discard it. Return whether there is one. */
+export const askToDiscard = () => unsavedForm()?.dispatchEvent(new Event("cancel", { cancelable: true })) === false;
 
 /** Ask for confirmation of a destructive action. */
 export const confirm = (app, label, question, submit) =>

@@ -1,12 +1,14 @@
-// Fetches the failing check of each unhealthy service that is on screen.
+// Fetches the failing instance of each unhealthy service that is on screen.
 
 import * as api from "./api.js";
+import { instanceLabel } from "./components.js";
+import { STATES, countsOf, isMaintenance, stateOf } from "./health.js";
 import { html } from "./render.js";
 
 const CONCURRENCY = 4;
 
 export function failingChecks(refresh) {
-  // By service name: {index, check}.
+  // By service name: {index, instance, state, check}.
   const cache = new Map();
   let wanted = new Map();
   let isFetching = false;
@@ -27,9 +29,10 @@ export function failingChecks(refresh) {
 
   async function fetchOne(row) {
     try {
-      const { value } = await api.checks(row.Name);
-      const check = value.find((one) => one.Status === "critical") ?? value.find((one) => one.Status !== "passing");
-      cache.set(row.Name, { index: row.Index, check });
+      const failing = (await api.unhealthyInstances(row.Name)).map((instance) => ({ instance, state: stateOf(instance.Checks) }));
+      const [worst] = failing.sort((a, b) => STATES.indexOf(a.state) - STATES.indexOf(b.state));
+      const isCause = (check) => (worst.state === "maintenance" ? isMaintenance(check) : stateOf([check]) === worst.state);
+      cache.set(row.Name, { index: row.Index, ...worst, check: worst?.instance.Checks.find(isCause) });
     } catch (error) {
       if (!(error instanceof api.ApiError)) throw error;
       // The row is shown without a reason.
@@ -40,15 +43,19 @@ export function failingChecks(refresh) {
   return {
     /** Call before each render, to drop pending rows that are no longer visible. */
     begin: () => (wanted = new Map()),
-    /** Describe the failing check of a service, once it is known. */
+    /** Name the worst instance of a service and its failing check, once they are loaded. */
     describe(t, row) {
-      const { index, check } = cache.get(row.Name) ?? {};
+      const { index, instance, state, check } = cache.get(row.Name) ?? {};
       if (index !== row.Index) {
         wanted.set(row.Name, row);
         fetchWanted();
       }
-      const output = check && (check.Output || check.Notes).trim().split("\n")[0];
-      return check && html`<span class="reason">${check.Name || check.CheckID} ${t.onNode} ${check.Node}${output && `: ${output}`}</span>`;
+      if (!check) return null;
+      const others = countsOf(row)[state] - 1;
+      const output = (check.Output || check.Notes).trim().split("\n")[0];
+      const subject = [instanceLabel(row.Name, instance.Service.ID), others > 0 && t.andOthers(others)].filter(Boolean).join(" ");
+      const text = `${subject}: ${[state !== "maintenance" && (check.Name || check.CheckID), output].filter(Boolean).join(" · ") || t.statuses[state]}`;
+      return html`<span class="reason" title=${text}>${text}</span>`;
     },
   };
 }

@@ -15,6 +15,7 @@ const PATHS = {
   folder: "M3 6h6l2 2.5h10V19H3z",
   file: "M6 3h8l4 4v14H6zM14 3v4h4",
   passing: "M5 12.5l4.5 4.5L19 7.5",
+  maintenance: "M9.5 7.5v9M14.5 7.5v9",
   warning: "M12 6v8M12 18h.01",
   critical: "M7 7l10 10M17 7L7 17",
 };

@@ -1,5 +1,7 @@
 // Keyboard shortcuts. The help dialog lists them.
 
+import { askToDiscard } from "./dialogs.js";
+
 const AFTER_G_MS = 1500;
 const isTyping = (element) => element?.matches?.("input, textarea, select");
 
@@ -8,6 +10,8 @@ export function listenToKeys(actions) {
   let pressedG = 0;
   document.addEventListener("keydown", (event) => {
     if (event.ctrlKey || event.metaKey || event.altKey || event.isComposing) return;
+    // Browsers close a dialog on the second Escape, even if its cancel event is prevented.
+    if (event.key === "Escape" && askToDiscard()) return event.preventDefault();
     if (document.querySelector("dialog[open]")) return;
     const focused = document.activeElement;
     if (event.key === "Escape") {

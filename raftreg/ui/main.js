@@ -1,13 +1,13 @@
 // The application shell: layout, routing, sign-in, and the event stream that keeps the current view up to date.
 //
 // A view is a function that takes `app` and returns {title, filters, load(), change(changes), draw()}, and optionally
-// tick() and hasUnsavedChanges(). `filters` selects its changes from the event stream.
+// tick(), hasUnsavedChanges() and parentUrl. `filters` selects its changes from the event stream.
 
 import * as api from "./api.js";
 import { createAuth } from "./auth.js";
 import { button, errorNotice, errorText, infoNotice, name, viewUrl } from "./components.js";
 import { datacenterNotice, datacenterSelector, loadDatacenters } from "./datacenters.js";
-import { confirm, helpDialog, modal, signInForm } from "./dialogs.js";
+import { askToDiscard, confirm, hasUnsavedForm, helpDialog, modal, signInForm } from "./dialogs.js";
 import { icon, logo } from "./icons.js";
 import { listenToKeys } from "./keyboard.js";
 import { messages } from "./locales/index.js";
@@ -17,7 +17,9 @@ import { openStream } from "./stream.js";
 import { throttled } from "./throttle.js";
 import { access } from "./views/access.js";
 import { activity } from "./views/activity.js";
+import { changes as folderChanges } from "./views/changes.js";
 import { cluster } from "./views/cluster.js";
+import { instance } from "./views/instance.js";
 import { intentions } from "./views/intentions.js";
 import { key } from "./views/key.js";
 import { keys } from "./views/keys.js";
@@ -25,13 +27,14 @@ import { locks } from "./views/locks.js";
 import { node } from "./views/node.js";
 import { nodes } from "./views/nodes.js";
 import { overview } from "./views/overview.js";
+import { rollout } from "./views/rollout.js";
 import { service } from "./views/service.js";
 import { services } from "./views/services.js";
 
-const VIEWS = { overview, services, service, nodes, node, keys, key, locks, intentions, activity, cluster, access };
+const VIEWS = { overview, services, service, instance, rollout, nodes, node, keys, key, changes: folderChanges, locks, intentions, activity, cluster, access };
 // The views in the navigation, with the letter of their shortcut.
 const MENU = { overview: "o", services: "s", nodes: "n", keys: "k", locks: "l", intentions: "i", activity: "a", cluster: "c", access: "t" };
-const PARENT = { service: "services", node: "nodes", key: "keys" };
+const PARENT = { service: "services", instance: "services", rollout: "services", node: "nodes", key: "keys", changes: "keys" };
 const NO_LEADER = "No cluster leader";
 const MEMBERS_POLL_MS = 5000;
 // How long the first load waits for the stream to open.
@@ -110,6 +113,8 @@ function failureNotice() {
   const outage = membership.isIncomplete() ? t.notCaughtUp : error?.message.startsWith(NO_LEADER) && t.leaderless;
   // The cluster view explains an outage itself.
   if (outage) return viewName !== "cluster" && html`<p class="notice critical" role="alert" data-outage>${outage} <a href=${viewUrl("cluster")}>${t.seeWhy}</a></p>`;
+  // The notice of the link says more.
+  if (error?.isNoPath && api.datacenter.isLinkDown()) return infoNotice([t.onlyCopy, " ", error.hint]);
   return error?.status > 0 && !error.isDenied && errorNotice(t.requestFailed(errorText(t, error)));
 }
 
@@ -247,13 +252,14 @@ document.addEventListener("click", (event) => {
   event.preventDefault();
   go(url.pathname + url.search);
 });
+const hasUnsavedInput = () => hasUnsavedForm() || view.hasUnsavedChanges?.();
 window.addEventListener("popstate", () => {
   const target = location.pathname + location.search;
-  if (!view.hasUnsavedChanges?.()) return show(target);
+  if (!hasUnsavedInput()) return show(target);
   history.pushState(null, "", currentUrl);
-  return go(target);
+  return askToDiscard() || go(target);
 });
-window.addEventListener("beforeunload", (event) => view.hasUnsavedChanges?.() && event.preventDefault());
+window.addEventListener("beforeunload", (event) => hasUnsavedInput() && event.preventDefault());
 window.addEventListener("scroll", refresh, { passive: true });
 window.addEventListener("resize", refresh);
 listenToKeys({
@@ -263,7 +269,7 @@ listenToKeys({
     return Boolean(item);
   },
   help: () => open(helpDialog(t)),
-  back: () => viewName !== "overview" && go(urlOf(PARENT[viewName] ?? "overview")),
+  back: () => viewName !== "overview" && go(view.parentUrl ?? urlOf(PARENT[viewName] ?? "overview")),
 });
 document.documentElement.lang = t.language;
 

@@ -1,7 +1,7 @@
 // The banner of a running rollout, which the views of its service and of its keys show.
 
 import * as api from "./api.js";
-import { button, chip, infoNotice, link, name } from "./components.js";
+import { button, chip, infoNotice, link, name, viewUrl } from "./components.js";
 import { openForm } from "./dialogs.js";
 import { diffView, displayed } from "./editor.js";
 import { html, keyed } from "./render.js";
@@ -24,7 +24,7 @@ export function pollRollouts(filter, current, update) {
   };
 }
 
-export function rolloutBanner(app, rollout, reload) {
+export function rolloutBanner(app, rollout, reload, { hasLink = true } = {}) {
   const { t, auth } = app;
   const disabled = rollout.Keys.filter((key) => !auth.mayWrite("key", key)).length > 0;
   const progress = rollout.Waiting && t.rolloutProgress(rollout.Waiting);
@@ -45,6 +45,6 @@ export function rolloutBanner(app, rollout, reload) {
       <div><b>${t.rolloutRunning(rollout.Percent)}</b> ${link("service", rollout.Service)} ${rollout.Instances.slice(0, INSTANCES_SHOWN).map(chip)}
         <p>${rollout.Keys.map((key) => [link("key", key), " "])} <bdi>${[rollout.Who, rollout.Why].filter(Boolean).join(": ")}</bdi></p>
         ${progress && html`<p data-progress>${progress}</p>`}</div>
-      <div class="actions">${button("promote", t.promote, end("promote"), { kind: "primary", disabled })}${button("abort", t.abort, end("abort"), { disabled })}</div>
+      <div class="actions">${hasLink && html`<a href=${viewUrl("rollout", { id: rollout.ID })}>${t.whichValue}</a>`}${button("promote", t.promote, end("promote"), { kind: "primary", disabled })}${button("abort", t.abort, end("abort"), { disabled })}</div>
     </div>`);
 }

@@ -53,11 +53,12 @@ def test_the_demo_shows_services_and_a_new_leader(tmp_path: Path) -> None:
     with subprocess.Popen(words, env=environ, stdout=subprocess.PIPE, text=True) as demo:
         try:
             assert demo.stdout is not None
-            lines = [demo.stdout.readline() for _ in range(3)]
+            lines = [demo.stdout.readline() for _ in range(4)]
             assert f"the web UI is at http://127.0.0.1:{base}/ui/\n" in lines[0]
-            assert lines[2].startswith(("killed the leader n2", "killed the leader n3"))
+            assert f"a canary and a rollout: http://127.0.0.1:{base}/ui/service?name=payment" in lines[2]
+            assert lines[3].startswith(("killed the leader n2", "killed the leader n3"))
             check_shop(base)
-            assert "failed" in lines[2]
+            assert "failed" in lines[3]
             assert request(base + 22, "GET", "/").text in ("order-1 asked user-1", "order-1 asked user-2")
         finally:
             demo.send_signal(signal.SIGINT)

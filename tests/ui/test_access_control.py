@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from datetime import datetime, timedelta
 
 import pytest
 from playwright.sync_api import Page, expect
@@ -17,6 +18,7 @@ MARKUP = "<img src=x onerror=alert(1)>"
 LONG = "narrow" * 20
 VIEWS = (
     "", "services", f"service?name={LONG}", "nodes", "node?name=host", "keys?under=app/", f"key?name=app/{LONG}.json",
+    f"instance?service={LONG}&node=host&id={LONG}-1", "changes?under=app/", "rollout?id=none",
     "locks", "intentions", "activity", "cluster", "access",
 )  # fmt: skip
 
@@ -34,6 +36,11 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevNode]:
         registry.put("/v1/raftreg/kv/rules/app/", {})
         for number in (1, 2):
             registry.store(f"app/{LONG}.json", b'{"%s": %d}' % (b"e" * 300, number))
+        registry.put("/v1/agent/service/register", {"Name": "paused"})
+        registry.put("/v1/agent/service/maintenance/paused?enable=true")
+        registry.store("app/staged", b"old")
+        rollout = {"Service": "web", "Changes": [{"Key": "app/staged", "Value": "new"}], "Percent": 100}
+        registry.put("/v1/raftreg/kv/rollouts", rollout, method="POST")
         yield running
 
 
@@ -124,6 +131,79 @@ def test_a_token_made_in_the_ui_gets_only_its_permissions(page: Page, node: DevN
     expect(reader.locator(".gate")).to_contain_text("invalid or has expired")
 
 
+def test_the_servers_warnings_and_a_missing_permission_are_shown(page: Page, node: DevNode):
+    page.goto("/ui/access?tab=policies")
+    _sign_in(page, SECRET)
+    page.click("button[name=new]")
+    _submit(page, Name="typo", value='key_prefx "team/" { policy = "write" }')
+    expect(page.locator("[data-warning]")).to_contain_text("key_prefx")
+    page.click("[data-record=typo] button[name=edit]")
+    _submit(page, value='key_prefix "team/" { policy = "write" }')
+    expect(page.locator("[data-warning], dialog")).to_have_count(0)
+
+    _navigate(page, "service?name=web")
+    page.click("[data-traffic=service-resolver] button[name=edit]")
+    _submit(page, value='{"Failover": {"*": {"Datacenters": ["dc2"]}}}')
+    expect(page.locator("[data-warning]")).to_contain_text("Datacenters")
+    page.click("button[name=dismiss]")
+    expect(page.locator("[data-warning]")).to_have_count(0)
+
+    page.click("button[name=sign-out]")
+    _sign_in(page, RegistryClient(node.address, SECRET).put("/v1/acl/token", {})["SecretID"])
+    expect(page.locator(".gate")).to_have_count(0)
+    _navigate(page, "access")
+    expect(page.get_by_role("alert")).to_contain_text("Missing permission: acl:read")
+
+
+def test_a_token_creates_the_first_key_of_its_prefix(page: Page, node: DevNode):
+    registry = RegistryClient(node.address, SECRET)
+    registry.put("/v1/acl/policy", {"Name": "first", "Rules": 'key_prefix "team/" { policy = "write" }'})
+    page.goto("/ui/keys")
+    _sign_in(page, registry.put("/v1/acl/token", {"Policies": [{"Name": "first"}]})["SecretID"])
+    expect(page.locator(".gate")).to_have_count(0)
+    page.click("button[name=new]")
+    _submit(page, name="other/a")
+    expect(page.locator("dialog [role=alert]")).to_contain_text("may not write the key other/a")
+    _submit(page, name="team/a")
+    page.click("button[name=edit]")
+    page.fill("textarea[name=value]", "x")
+    page.click("button[name=review]")
+    page.click("button[name=save]")
+    expect(page.get_by_text("Saved.")).to_be_visible()
+    assert "eA==" == registry.entry("team/a")["Value"]
+
+
+@pytest.mark.parametrize("has_clipboard_api", [True, False])
+def test_a_token_gets_identities_and_a_lifetime_in_days(page: Page, node: DevNode, has_clipboard_api: bool):
+    if not has_clipboard_api:
+        page.add_init_script("delete Navigator.prototype.clipboard")
+    page.goto("/ui/access")
+    _sign_in(page, SECRET)
+    page.click("button[name=new]")
+    _submit(page, services="web, api", nodes="host", ExpirationTTL="30d")
+    page.click("button[name=copy]")
+    expect(page.get_by_text("Copied.")).to_be_visible()
+    page.click("button[name=close]")
+    page.focus("input[name=q]")
+    page.keyboard.press("ControlOrMeta+v")
+    expect(page.locator("input[name=q]")).not_to_be_empty()
+    token = RegistryClient(node.address, page.input_value("input[name=q]")).get("/v1/acl/token/self")
+    assert ["api", "web"] == sorted(one["ServiceName"] for one in token["ServiceIdentities"])
+    assert [{"NodeName": "host", "Datacenter": "dc1"}] == token["NodeIdentities"]
+    created, expires = (datetime.fromisoformat(token[field]) for field in ("CreateTime", "ExpirationTime"))
+    assert timedelta(days=30) == expires - created
+
+
+def test_editing_a_token_keeps_the_datacenters_of_its_identities(page: Page, node: DevNode):
+    registry, limited = RegistryClient(node.address, SECRET), {"ServiceName": "web", "Datacenters": ["dc2"]}
+    token = registry.put("/v1/acl/token", {"ServiceIdentities": [limited, {"ServiceName": "old"}]})
+    page.goto(f"/ui/access?id={token['AccessorID']}")
+    _sign_in(page, SECRET)
+    _submit(page, services="web")
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    assert [limited] == registry.get(f"/v1/acl/token/{token['AccessorID']}")["ServiceIdentities"]
+
+
 @needs("axe")
 @pytest.mark.parametrize(("width", "language"), [(360, "zh"), (1280, "en")])
 def test_every_view_fits_the_screen_and_passes_axe(page: Page, width: int, language: str):
@@ -152,6 +232,13 @@ def test_every_view_fits_the_screen_and_passes_axe(page: Page, width: int, langu
         _navigate(page, view)
         audit(view)
     page.click("button[name=new]")
-    expect(page.get_by_role("dialog")).to_be_visible()
+    page.fill("dialog [name=Description]", "x")
+    page.keyboard.press("Escape")
+    expect(page.locator("dialog [role=alert]")).to_be_visible()
     audit("dialog")
+    page.click("button[name=discard]")
+    _navigate(page, "service?name=web")
+    page.click("[data-rollout] .actions a")
+    expect(page.locator("[data-value]")).to_be_visible()
+    audit("rollout")
     assert [] == problems

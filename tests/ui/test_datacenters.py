@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 from playwright.sync_api import Page, expect
@@ -60,6 +61,23 @@ def test_a_remote_view_reads_and_changes_only_its_datacenter(
     expect(page).to_have_url(re.compile(r"/ui/services\?dc=dc1$"))
     expect(page.locator("[data-service=web]")).to_be_visible()
     expect(page.locator("[data-link]")).to_have_count(0)
+
+
+def test_the_copy_is_shown_with_its_age_while_the_link_is_down(page: Page):
+    with ExitStack() as stack:
+        far = stack.enter_context(DevNode(dc="dc2"))
+        RegistryClient(far.address).register("copied")
+        with DevNode(datacenters=f"dc2={far.address}") as near:
+            page.goto(f"http://{near.address}/ui/?dc=dc2")
+            expect(page.locator("[data-link=up]")).to_be_visible()
+            expect(page.locator("[data-verdict=passing]")).to_be_visible()
+            stack.close()
+            expect(page.locator("[data-link=down]")).to_contain_text(re.compile(r"is \d+ s old"))
+            expect(page.locator("[data-verdict]")).to_have_count(0)
+            page.goto(f"http://{near.address}/ui/services?dc=dc2")
+            page.get_by_role("link", name="copied").click()
+            expect(page.locator("[data-instance=copied-1]")).to_be_visible()
+            expect(page.locator(".view")).to_have_css("filter", "grayscale(1)")
 
 
 def test_a_datacenter_without_a_link_shows_no_data(page: Page, remote: RegistryClient):

@@ -176,6 +176,22 @@ def test_charts_leave_gaps_where_values_are_missing(modules):
     assert "M0.0 100.0h0L100.0 0.0M300.0 50.0h4M1000.0 0.0h4" == _call(modules, "chart.js", body, points)
 
 
+def test_axis_labels_are_distinct(modules):
+    body = """
+        const { render } = await import("/ui/render.js");
+        const { number } = (await import("/ui/locales/en.js")).default;
+        const element = document.createElement("div");
+        return a.flatMap(([to, value]) => {
+            const series = [{ points: [[0, value]] }], clock = (time) => Math.floor(time / 1000);
+            render(element, m.lineChart({ series, from: 0, to, marks: [], cursor: null, number, clock }));
+            const labels = (axis) => [...element.querySelectorAll(`${axis} span`)].map((one) => one.textContent);
+            return [".x-axis", ".y-axis"].map(labels);
+        })"""
+    axes = _call(modules, "chart.js", body, [[900, 0], [1000, 0.0004], [1900, 0.08], [9000, 3]])
+    assert ["0", "4", "9"] == axes[-2]
+    assert [] == [labels for labels in axes if len(set(labels)) < len(labels)]
+
+
 def test_both_languages_have_the_same_message_keys(modules):
     body = """
         const shape = (value) => {
@@ -240,5 +256,5 @@ def test_health_history_is_reconstructed_from_events(modules):
     ]
     body = "return m.healthHistory([{CheckID: 'c', Status: 'passing'}], a, 55000, {createIndex: 7, bars: 5})"
     assert ["none", "passing", "critical", "critical", "passing"] == _call(
-        modules, "views/service.js", body, events
+        modules, "instances.js", body, events
     )

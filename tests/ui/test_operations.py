@@ -27,8 +27,8 @@ def test_overview_shows_problems_and_changes(page: Page, registry: RegistryClien
     expect(page.locator("[data-verdict]")).to_contain_text("All services are healthy")
     for status in ("passing", "critical") * 3:
         registry.register("omega", status)
-    expect(page.locator("[data-verdict=critical]")).to_contain_text("1 service with critical checks")
-    expect(page.locator("[data-service]").first).to_contain_text("alive on host: refused")
+    expect(page.locator("[data-verdict=critical]")).to_contain_text("1 service down")
+    expect(page.locator("[data-service]").first).to_contain_text("omega-1: alive · refused")
     expect(page.locator("[data-service=consul]")).to_have_count(0)
     page.reload()
     expect(page.locator("[data-finding=flapping]")).to_contain_text("omega")
@@ -84,7 +84,7 @@ def test_traffic_and_instances_are_managed_from_the_service(page: Page, registry
     for state in ("critical", "passing"):
         page.click("button[name=maintenance]")
         expect(page.locator("[data-instance]")).to_have_attribute("data-state", state)
-    expect(page.locator(".strip .critical").first).to_be_visible()
+    expect(page.locator(".strip .maintenance").first).to_be_visible()
     _confirm(page, "button[name=deregister]")
     assert [] == registry.get("/v1/catalog/service/shop")
 

@@ -31,7 +31,7 @@ def test_services_are_shown_worst_first(page: Page, registry: RegistryClient):
         "all => all.map(one => one.dataset.state)"
     )
     expect(rows.nth(1)).to_contain_text("2 of 3 available")
-    expect(rows.nth(1)).to_contain_text("alive on host: refused")
+    expect(rows.nth(1)).to_contain_text("worst-web-2: alive · refused")
     page.get_by_role("button", name="Service").click()
     expect(rows.nth(1)).to_have_attribute("data-service", "worst-none")
     rows.nth(2).click()
@@ -129,6 +129,23 @@ def test_leaving_unsaved_text_needs_confirmation(page: Page, registry: RegistryC
     page.get_by_role("link", name="Nodes").click()
     page.click("button[name=confirm]")
     expect(page.get_by_role("heading", name="Nodes")).to_be_visible()
+
+
+def test_escape_asks_before_it_discards_the_input_of_a_form(page: Page):
+    page.goto("/ui/keys")
+    page.click("button[name=new]")
+    expect(page.get_by_role("dialog")).to_be_visible()
+    page.keyboard.press("Escape")
+    expect(page.get_by_role("dialog")).to_have_count(0)
+    page.click("button[name=new]")
+    page.fill("dialog input", "typed")
+    for is_asking in (True, False, True):
+        expect(page.locator("dialog[data-unsaved]")).to_be_visible()
+        page.keyboard.press("Escape")
+        expect(page.locator("dialog [role=alert]")).to_have_count(int(is_asking))
+    expect(page.locator("dialog input")).to_have_value("typed")
+    page.click("button[name=discard]")
+    expect(page.get_by_role("dialog")).to_have_count(0)
 
 
 def test_a_folder_is_deleted_and_restored(page: Page, registry: RegistryClient):

@@ -12,7 +12,7 @@ from raftreg.http.message import Request, Response, decode_percent
 HOME = "/ui/"
 VIEWS = frozenset(
     {"", "services", "service", "nodes", "node", "keys", "key", "locks", "cluster", "activity", "access"}
-    | {"intentions"}
+    | {"intentions", "instance", "changes", "rollout"}
 )
 _FOLDER = Path(__file__).resolve().parents[2] / "ui"
 _FILE_NAME = re.compile(r"(\w+/)?\w+\.(css|html|js)", re.ASCII)  # prevents path traversal
@@ -65,6 +65,8 @@ def _view_url(kind: str, names: list[str]) -> str:
             return f"{HOME}key?name={_quoted('/'.join(names[:-1]))}"
         under = "/".join(names[:-1])  # what follows is "create" or nothing
         return f"{HOME}keys" + (f"?under={_quoted(under + '/')}" if under else "")
+    if kind == "services" and names[1:2] == ["instances"] and len(names) >= 4:
+        return f"{HOME}instance?service={_quoted(names[0])}&node={_quoted(names[2])}&id={_quoted(names[3])}"
     if kind in ("services", "nodes") and any(names[:1]):
         return f"{HOME}{kind[:-1]}?name={_quoted(names[0])}"
     if kind == "acls":

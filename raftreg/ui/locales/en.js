@@ -2,7 +2,6 @@
 
 const numbers = new Intl.NumberFormat("en");
 const number = (value) => (value === null || value === undefined ? "" : numbers.format(value));
-const counts = (pairs) => pairs.filter(([count]) => count).map(([count, label]) => `${number(count)} ${label}`).join(" · ");
 const plural = (count, one, many = `${one}s`) => `${number(count)} ${count === 1 ? one : many}`;
 
 export default {
@@ -69,6 +68,7 @@ export default {
   linkDown: (name, local) => `The link from ${local} to ${name} is down. Services and nodes may be outdated.`,
   copyAge: (age) => `This node's copy of the catalog is ${age} old.`,
   noCopy: "This node has no copy of the catalog.",
+  onlyCopy: "Only the copied catalog is available until the datacenter responds again.",
 
   // Common words.
   actions: "Actions",
@@ -105,13 +105,13 @@ export default {
   gib: (size) => `${number(Math.round(size * 10) / 10)} GiB`,
 
   // Overview.
-  allHealthy: "All services are healthy",
-  needsAttention: "Needs attention",
   clusterHasNoLeader: "The cluster has no leader",
   membersDown: (count) => `${plural(count, "member")} failed`,
-  servicesWith: (count, status) => `${plural(count, "service")} with ${status} checks`,
+  headlines: { critical: "Outage", warning: "Needs attention", maintenance: "Planned maintenance", passing: "All services are healthy" },
+  servicesAre: (count, health) => `${plural(count, "service")} ${health}`,
+  servicesDrained: (count) => `${plural(count, "service")} with every instance in maintenance`,
+  instancesInMaintenance: (count) => `${plural(count, "instance")} in maintenance`,
   findingCount: (count) => `${plural(count, "diagnostic finding")}`,
-  statusCounts: (passing, warning, critical) => counts([[critical, "critical"], [warning, "warning"], [passing, "passing"]]),
   membersUp: "Members up",
   electedAgo: (term, age) => `term ${number(term)} · elected ${age} ago`,
   diagnostics: "Diagnostics",
@@ -142,6 +142,7 @@ export default {
   events: {
     elected: (term, gap) => `was elected leader in term ${number(term)}${gap ? `, failover ${number(gap)} ms` : ""}`,
     registered: "was registered",
+    registeredOrUpdated: "was registered or updated",
     deregistered: "was deregistered",
     changedTo: "changed to",
     maintenanceStarted: "entered maintenance",
@@ -156,8 +157,8 @@ export default {
   },
 
   // Services and nodes.
-  statuses: { critical: "critical", warning: "warning", passing: "passing" },
   service: "Service",
+  statuses: { critical: "critical", warning: "warning", passing: "passing", maintenance: "maintenance", down: "down", degraded: "degraded", healthy: "healthy" },
   instance: "Instance",
   instances: "Instances",
   node: "Node",
@@ -166,10 +167,15 @@ export default {
   metadata: "Metadata",
   weight: "Weight",
   statusAge: "Unchanged for",
-  tagsAndChecks: "Tags and failing checks",
+  tagsAndChecks: "Reason and tags",
   available: (count, all) => `${number(count)} of ${number(all)} available`,
   searchServices: "Search name, tag or node",
   onlyTag: (tag) => `Showing only services with the tag ${tag}.`,
+  onlyStatus: (status) => `Showing only services whose worst check is ${status}.`,
+  andOthers: (count) => `and ${number(count)} more`,
+  canary: (percent) => `canary ${number(percent)}%`,
+  split: (weights) => `split ${weights.join("/")}`,
+  rollout: "rollout",
   noServices: "No services are registered. To add one, run:",
   orderFrozen: "The order has changed. It updates when the pointer leaves the table.",
   noInstances: "This service has no instances.",
@@ -194,6 +200,13 @@ export default {
   maintenanceReason: "Enabled in the web UI",
   deregister: "Deregister",
   confirmDeregister: (id) => `Remove the instance ${id} from the registry?`,
+  registeredThrough: "Registered through",
+  consulApi: "Consul API",
+  warningWeight: (weight) => `${number(weight)} with a warning`,
+  weightHint: "Clients that use weights send requests in proportion to them. To send none, start maintenance.",
+  weightUntilRegistration: "The instance's next registration overwrites this weight.",
+  noChecks: "This instance has no checks, so it counts as passing until it is deregistered.",
+  noSuchInstance: (node) => `This instance is not registered on node ${node}.`,
   searchNodes: "Search name or address",
   failingChecks: "Failing checks",
   raftRole: "Raft role",
@@ -218,6 +231,14 @@ export default {
   promote: "Promote",
   abort: "Abort",
   confirmRollout: { promote: "Apply the new values to all instances?", abort: "Return all instances to the old values?" },
+  rolloutTitle: "Rollout",
+  whichValue: "Values by instance",
+  rolloutValues: { new: "new value", pending: "chosen, not fetched yet", current: "current value" },
+  fetched: (age) => `fetched ${age} ago`,
+  gone: "gone",
+  currentToNew: "From the current value to the new one",
+  rolloutEnded: { promoted: "This rollout was promoted.", aborted: "This rollout was aborted." },
+  noSuchRollout: "This rollout does not exist.",
 
   // Keys.
   key: "Key",
@@ -263,6 +284,8 @@ export default {
   yourValue: "Your value",
   unsavedChanges: "You have unsaved changes.",
   discard: "Discard changes",
+  keepEditing: "Keep editing",
+  mayNotWrite: (key) => `This token may not write the key ${key}. It needs key:write for that name.`,
   hiddenCharacters: "The text contains invisible characters. The review shows them.",
   versions: "Versions",
   current: "current",
@@ -270,6 +293,25 @@ export default {
   restore: "Restore",
   restoreVersion: (index) => `Restore version #${index}`,
   restored: "Restored.",
+  created: "Created",
+  flagsChanged: (before, after) => `flags ${before} → ${after}`,
+  noFolderHistory: "This folder has no history. Enable it in the folder to record future changes.",
+  noDiff: "These keys cannot be compared",
+  preview: "Preview",
+  rollBack: "Roll back",
+  rollBackTo: (point) => `Roll back to ${point}`,
+  rollBackToHere: "Roll back to here",
+  rollBackToTime: "Roll back to a time",
+  rollbackPoint: "Time ago (30m, 2h), RFC 3339 time or index",
+  undoChange: (index) => `Undo change #${index}`,
+  rollbackChanges: (count) => `This changes ${plural(count, "key")} in one step.`,
+  nothingToRollBack: "No key would change.",
+  rollbackSkips: "The rollback leaves out these keys",
+  rollbackAborts: (count) => `This also aborts ${plural(count, "running rollout")}.`,
+  rolledBack: (count, aborted) => `Rolled back ${plural(count, "key")}${aborted ? ` and aborted ${plural(aborted, "rollout")}` : ""}.`,
+  previewOutdated: "Nothing was rolled back, because keys changed in the meantime. Check the updated preview.",
+  changedSince: (keys) => `This change cannot be undone, because these keys have changed since: ${keys}`,
+  omissionReasons: { "no-history": "its history does not go back that far", "deleted-keys": "deleted keys have no history here", "no-rule": "it has no history", locked: "it is a lock", held: "a session holds it", restored: "a restore discarded changes" },
   syntaxErrors: {
     notJson: (line) => `Line ${line}: this is not valid JSON.`,
     yamlTab: (line) => `Line ${line}: YAML must be indented with spaces, not tabs.`,
@@ -343,7 +385,7 @@ export default {
   aclModes: { allow: "default allow", deny: "default deny" },
   accessTabs: { tokens: "Tokens", policies: "Policies", roles: "Roles", missing: "Missing permissions" },
   accessColumns: {
-    tokens: ["Description", "Accessor ID", "Policies and roles", "Expires", "Actions"],
+    tokens: ["Description", "Accessor ID", "Grants", "Expires", "Actions"],
     policies: ["Name", "Description", "ID", "Actions"],
     roles: ["Name", "Description", "Policies", "Actions"],
     missing: ["Client", "Permission", "Requests", "Last request"],
@@ -354,6 +396,12 @@ export default {
   rules: "Rules",
   never: "never",
   expiresAfter: "Expires after (optional)",
+  serviceIdentities: "Service identities",
+  nodeIdentities: "Node identities",
+  identitiesHint: "An identity may register the service or node with its name, and discover all services.",
+  copy: "Copy",
+  copied: "Copied.",
+  notCopied: "The browser denied access to the clipboard. Copy the selected text.",
   tokenCreated: "Token created",
   secretShownOnce: "Copy the secret now. The web UI does not show it again.",
 };

@@ -16,6 +16,36 @@ const POLL_MS = 10_000;
 const BUILT_IN = /^0{8}-0{4}-0{4}-0{4}-0{11}[12]$/;
 const NEW_RULES = 'service_prefix "" {\n  policy = "read"\n}\n';
 
+const HOURS = { w: 168, d: 24 };
+
+/** The API, like Consul's, has no unit above hours. */
+const inHours = (duration) => duration.replace(/\s/g, "").replace(/(\d*\.?\d+)([wd])/g, (_, count, unit) => `${Number((count * HOURS[unit]).toFixed(6))}h`);
+const wordsOf = (text) => [...new Set(text.split(/[\s,]+/).filter(Boolean))];
+
+/** Format the identities of a token or role for its form. */
+const identityTexts = ({ ServiceIdentities, NodeIdentities }) => ({
+  services: [...new Set(ServiceIdentities?.map((one) => one.ServiceName))].join(", "),
+  nodes: (NodeIdentities ?? []).map((one) => `${one.NodeName}:${one.Datacenter}`).join(", "),
+});
+
+/** The reverse of `identityTexts`. A service identity that `record` already has stays limited to its datacenters. */
+const parseIdentities = ({ services, nodes }, record) => ({
+  ServiceIdentities: wordsOf(services).flatMap((ServiceName) => {
+    const existing = record.ServiceIdentities?.filter((one) => one.ServiceName === ServiceName);
+    return existing?.length ? existing : [{ ServiceName }];
+  }),
+  NodeIdentities: wordsOf(nodes).map((word) => {
+    const [NodeName, ...datacenter] = word.split(":");
+    return { NodeName, Datacenter: datacenter.join(":") || api.datacenter.name };
+  }),
+});
+
+/** Copy the text of an element. The clipboard API exists only with HTTPS and on localhost. */
+async function copyText(element) {
+  window.getSelection().selectAllChildren(element);
+  return navigator.clipboard?.writeText(element.textContent).then(() => true, () => document.execCommand("copy")) ?? document.execCommand("copy");
+}
+
 const idOf = (record) => record.AccessorID ?? record.ID;
 const labelOf = (record) => record.Name || record.Description || idOf(record);
 
@@ -49,29 +79,43 @@ export function access(app) {
 
   async function edit(record) {
     const id = record && idOf(record);
-    // Fields that the form does not show, such as identities, are sent back unchanged.
+    // Fields that the form does not show, such as templated policies, are sent back unchanged.
     const { SecretID, Hash, ...values } = record ? ((await api.aclRead(kind, id)).value ?? record) : kind === "policy" ? { Rules: NEW_RULES } : {};
     const [policies, roles] = await Promise.all(["policies", "roles"].map((plural) => api.optional(api.aclList(plural), [])));
+    const identities = identityTexts(values);
     const oninput = (typed) => ((values.Rules = typed), refresh());
     const body = () => [
       kind !== "token" && field(t.name, values, "Name", { required: true }),
       field(t.description, values, "Description"),
-      kind === "token" && !record && field(t.expiresAfter, values, "ExpirationTTL", { placeholder: "24h" }),
+      kind === "token" && !record && field(t.expiresAfter, values, "ExpirationTTL", { placeholder: "12h, 30d" }),
+      kind !== "policy" && [
+        field(t.serviceIdentities, identities, "services", { placeholder: "web, api" }),
+        field(t.nodeIdentities, identities, "nodes", { placeholder: `host-1, host-2:${api.datacenter.name}` }),
+        html`<p class="muted">${t.identitiesHint}</p>`,
+      ],
       kind === "policy" ? html`<div class="field">${t.rules}${editor({ label: t.rules, text: values.Rules, format: "toml", oninput })}</div>`
         : picker(t.accessTabs.policies, policies, values, "Policies"),
       kind === "token" && picker(t.accessTabs.roles, roles, values, "Roles"),
     ];
     async function submit() {
-      const { value } = await api.aclSave(kind, id, { ...values, ExpirationTTL: values.ExpirationTTL || undefined });
+      const ExpirationTTL = inHours(values.ExpirationTTL ?? "") || undefined;
+      const { value } = await api.aclSave(kind, id, { ...values, ...(kind !== "policy" && parseIdentities(identities, values)), ExpirationTTL });
       if (kind === "token" && !record) showSecret(value.SecretID);
       await load();
     }
     openForm(app, { title: record ? labelOf(record) : t.newRecord[kind], body, submit, isWide: kind === "policy", isAllowed: () => auth.mayWrite("acl") });
   }
 
-  const showSecret = (secret) => app.open((close) => modal(t.tokenCreated, html`
-    <div><p>${t.secretShownOnce}</p><code class="command" data-secret>${secret}</code>
-      <div class="actions">${button("close", t.close, close, { kind: "primary" })}</div></div>`, close));
+  function showSecret(secret) {
+    let result = "";
+    const copy = async () => {
+      result = (await copyText(document.querySelector("[data-secret]"))) ? t.copied : t.notCopied;
+      refresh();
+    };
+    app.open((close) => modal(t.tokenCreated, html`
+      <div><p>${t.secretShownOnce}</p><code class="command" data-secret>${secret}</code>
+        <div class="actions"><span role="status">${result}</span>${button("copy", t.copy, copy, { kind: "primary" })}${button("close", t.close, close)}</div></div>`, close));
+  }
 
   function actions(record) {
     const isDenied = !auth.mayWrite("acl");

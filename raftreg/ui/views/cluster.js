@@ -103,14 +103,14 @@ export function cluster(app) {
     const members = membership.cluster.Members.map((member) => member.Name).sort();
     const legend = [members.map(nodeLabel), html`<span><i class="key-election"></i>${t.election}</span>`];
     const marks = shown.map((term) => term.start).filter((start) => start > from);
-    const shared = { from, to, marks, cursor, legend, clock: time, format: t.number, onCursor: (at) => ((cursor = at), refresh()) };
+    const shared = { from, to, marks, cursor, legend, clock: time, number: t.number, onCursor: (at) => ((cursor = at), refresh()) };
     const lagOf = (member) => ({ colour: colourOf(member), points: samples.map((sample, at) => [times[at], sample.Lags?.[member]]) });
     return [
       card(t.leadership, html`<div class="card-body"><ol class="terms">${shown.map(span)}</ol>${timeAxis(from, to, time)}</div>`, html`<span class="muted">${t.leadershipHint}</span>`),
       html`<div class="charts">
         ${lineChart({ ...shared, title: t.throughput, value: t.writesPerSecond(current.Writes), series: byLeader("Writes") })}
         ${lineChart({
-          ...shared, title: t.commitLatency, value: `p50 ${t.ms(current.CommitP50Ms)}`, format: t.ms,
+          ...shared, title: t.commitLatency, value: `p50 ${t.ms(current.CommitP50Ms)}`, unit: " ms",
           series: [...byLeader("CommitP50Ms"), ...byLeader("CommitP99Ms", true)],
           legend: [legend, html`<span><i class="key-solid"></i>p50</span>`, html`<span><i class="key-dashed"></i>p99</span>`],
         })}

@@ -6,7 +6,8 @@ import { confirm, openForm } from "../dialogs.js";
 import { UNDO_MAX, exportText, parseExport, removeAll, restoreAll, storeAll } from "../folder.js";
 import { icon } from "../icons.js";
 import { html } from "../render.js";
-import { tableHeader, virtualTable } from "../tables.js";
+import { rowLink } from "../short_names.js";
+import { virtualTable } from "../tables.js";
 
 /** Return the rule with the longest prefix of a key, or null. */
 export async function ruleFor(key) {
@@ -29,12 +30,14 @@ export function keys(app) {
   let names = null;
   // All keys with the prefix, loaded only for a search.
   let allKeys = null;
+  let labels = [];
   let rule = null;
   let message = null;
 
   async function load() {
     [names, rule] = await Promise.all([api.keys(prefix).then(({ value }) => value ?? []), ruleFor(prefix)]);
     allKeys = text ? ((await api.keys(prefix, true)).value ?? []) : null;
+    labels = (allKeys ?? names).map(labelOf);
   }
 
   function search(typed) {
@@ -45,7 +48,11 @@ export function keys(app) {
 
   function create() {
     const values = { name: prefix };
-    const submit = () => go(viewUrl("key", values));
+    async function submit() {
+      const permission = `key:write:${values.name}`;
+      if (!(await api.allowed([permission])).value[permission]) throw new api.ApiError(403, t.mayNotWrite(values.name));
+      go(viewUrl("key", values));
+    }
     openForm(app, { title: t.newKey, body: () => field(t.name, values, "name", { required: true }), submit, label: t.create });
   }
 
@@ -98,24 +105,28 @@ export function keys(app) {
     openForm(app, { title: t.enableHistory, body, submit, label: t.enableHistory });
   }
 
+  const labelOf = (key) => (key === prefix ? key : key.slice(prefix.length));
+
   function line(key) {
     const isFolder = !text && key.endsWith("/") && key !== prefix;
     const href = isFolder ? viewUrl("keys", { under: key }) : viewUrl("key", { name: key });
     return html`
       <tr data-key=${key}>
-        <td><a class="row" href=${href}>${icon(isFolder ? "folder" : "file")} ${name(key === prefix ? key : key.slice(prefix.length))}</a></td>
+        <td>${rowLink(href, labelOf(key), labels, icon(isFolder ? "folder" : "file"))}</td>
         <td class="muted">${isFolder ? t.folder : t.key}</td>
       </tr>`;
   }
 
   function toolbar() {
-    const disabled = !auth.mayWrite("key", prefix);
+    // The token may be allowed to write a prefix below this one, which is not listed until it has a key.
+    const disabled = !auth.mode;
     return [
       searchField(t.searchKeys, text, search),
+      button("changes", t.changes, () => go(viewUrl("changes", { under: prefix }))),
       !rule?.History && button("history", t.enableHistory, enableHistory, { disabled: !auth.mayWrite("operator") }),
       button("import", t.import, importFile, { disabled }),
       button("export", t.export, () => run(exportFolder), { disabled: !names?.length }),
-      prefix && button("delete", t.delete, () => run(removeFolder), { disabled: disabled || !names?.length }),
+      prefix && button("delete", t.delete, () => run(removeFolder), { disabled: !auth.mayWrite("key", prefix) || !names?.length }),
       button("new", t.newKey, create, { kind: "primary", disabled }),
     ];
   }
@@ -140,7 +151,7 @@ export function keys(app) {
           ${pageHeader(breadcrumbs(t, prefix), rule && [rule.History > 0 && chip(t.keepsVersions(rule.History)), rule.Format && chip(rule.Format)], toolbar())}
           ${infoNotice(message)}
           <div class="card">
-            ${shown?.length > 0 && virtualTable("keys", tableHeader([t.name, t.type]), shown, (key) => key, line)}
+            ${shown?.length > 0 && virtualTable("keys", html`<thead><tr><th scope="col">${t.name}</th><th scope="col" class="col-type">${t.type}</th></tr></thead>`, shown, (key) => key, line)}
             ${shown?.length === 0 && (text ? empty(t.noMatches) : emptyList(app, t.noKeys, "raftreg kv put app/greeting hello"))}
           </div>
         </div>`;

@@ -25,7 +25,7 @@ export function locks(app) {
 
   const lockRow = (lock) => keyed(lock.Key, html`
     <tr data-lock=${lock.Key} data-session=${lock.Session}>
-      <td>${link("key", lock.Key)}</td><td>${name(lock.Name || lock.Session)}</td><td>${link("node", lock.Node)}</td>
+      <td class="wrap">${link("key", lock.Key)}</td><td>${name(lock.Name || lock.Session)}</td><td>${link("node", lock.Node)}</td>
       <td>${lock.Since && age(t, lock.Since)}</td><td>${t.number(lock.Token)}</td>
       <td>${action("release", t.release, t.confirmRelease, () => api.release(lock), auth.mayWrite("key", lock.Key))}</td>
     </tr>`);

@@ -1,7 +1,8 @@
 // One node: its checks, its metadata, and the instances registered on it.
 
 import * as api from "../api.js";
-import { BUILT_IN_SERVICE, RANK, badge, card, checkItem, chip, emptyList, hostPort, isNodeCheck, metadata, name, pageHeader, viewUrl, worstStatus } from "../components.js";
+import { BUILT_IN_SERVICE, badge, card, checkItem, chip, emptyList, hostPort, instanceLink, isNodeCheck, metadata, name, pageHeader, viewUrl } from "../components.js";
+import { STATES, stateOf } from "../health.js";
 import { html, keyed } from "../render.js";
 import { table, tableHeader } from "../tables.js";
 
@@ -17,8 +18,8 @@ export function node(app) {
   function line({ service, status }) {
     return keyed(service.ID, html`
       <tr data-service=${service.Service} data-instance=${service.ID} data-state=${status}>
-        <td><a class="row" href=${viewUrl("service", { name: service.Service })}>${name(service.Service)}</a></td>
-        <td>${badge(t, status)}</td><td>${name(service.ID)}</td>
+        <td class="wrap"><a class="row" href=${viewUrl("service", { name: service.Service })}>${name(service.Service)}</a></td>
+        <td>${badge(t, status)}</td><td class="wrap">${instanceLink(service.Service, nodeName, service.ID, { isInService: true })}</td>
         <td><code>${hostPort(service.Address || record.Node.Address, service.Port)}</code></td><td>${service.Tags?.map(chip)}</td>
       </tr>`);
   }
@@ -30,8 +31,8 @@ export function node(app) {
     const failing = checks.filter((one) => one.Status !== "passing");
     services = (record?.Services ?? [])
       .filter((service) => service.Service !== BUILT_IN_SERVICE)
-      .map((service) => ({ service, status: worstStatus(failing.filter((one) => one.ServiceID === service.ID || !one.ServiceID)) }))
-      .sort((a, b) => RANK[a.status] - RANK[b.status]);
+      .map((service) => ({ service, status: stateOf(failing.filter((one) => one.ServiceID === service.ID || !one.ServiceID)) }))
+      .sort((a, b) => STATES.indexOf(a.status) - STATES.indexOf(b.status));
   }
 
   return {
@@ -45,10 +46,10 @@ export function node(app) {
       const meta = metadata(Object.fromEntries(Object.entries(record?.Node.Meta ?? {}).filter(([, value]) => value)));
       return html`
         <div class="view">
-          ${pageHeader(name(nodeName), record && [badge(t, worstStatus(own)), html`<code>${record.Node.Address}</code>`])}
+          ${pageHeader(name(nodeName), record && [badge(t, stateOf(own)), html`<code>${record.Node.Address}</code>`])}
           ${record === null && html`<div class="card">${emptyList(app, t.noSuchNode)}</div>`}
           ${record && card(t.services, services.length ? table(t.services, header, services.map(line)) : emptyList(app, t.noServicesOnNode))}
-          ${own.length > 0 && card(t.checks, html`<ul class="checks card-body">${own.map((check) => checkItem(t, check))}</ul>`)}
+          ${own.length > 0 && card(t.checks, html`<ul class="checks card-body">${own.map((check) => checkItem(t, check, stateOf([check])))}</ul>`)}
           ${meta && card(t.metadata, html`<div class="card-body">${meta}</div>`)}
         </div>`;
     },

@@ -1,8 +1,10 @@
 // The table of all nodes in the catalog, by default with the failing ones first.
 
 import * as api from "../api.js";
-import { RANK, badge, empty, emptyList, isNodeCheck, name, pageHeader, searchField, viewUrl, worstStatus } from "../components.js";
+import { RANK, badge, empty, emptyList, isNodeCheck, pageHeader, searchField, viewUrl, worstStatus } from "../components.js";
+import { STATES, isMaintenance, stateOf } from "../health.js";
 import { html } from "../render.js";
+import { rowLink } from "../short_names.js";
 import { sortedRows, virtualTable } from "../tables.js";
 
 const keyOf = (node) => node.Node;
@@ -11,17 +13,19 @@ export function nodes(app) {
   const { t, query, replace, membership } = app;
   const filter = { q: query.get("q") ?? "", sort: query.get("sort") ?? "" };
   let all = null;
+  let names = [];
   // By node name: the checks that are not passing.
   let failing = new Map();
   const checksOf = (node) => failing.get(node.Node) ?? [];
   // As in the node's own view, the checks of its services do not count towards its status.
-  const statusOf = (node) => worstStatus(checksOf(node).filter(isNodeCheck));
-  const severity = (node) => RANK[statusOf(node)] * 3 + RANK[worstStatus(checksOf(node))];
+  const statusOf = (node) => stateOf(checksOf(node).filter(isNodeCheck));
+  const failuresOf = (node) => checksOf(node).filter((check) => !isMaintenance(check));
+  const severity = (node) => STATES.indexOf(statusOf(node)) * 3 + RANK[worstStatus(failuresOf(node))];
   const columns = [
     { id: "name", label: t.node, class: "col-name", by: keyOf },
     { id: "status", label: t.status, class: "col-status", by: severity },
     { id: "address", label: t.address, class: "optional", by: (node) => node.Address },
-    { id: "failing", label: t.failingChecks, class: "optional", by: (node) => -checksOf(node).length },
+    { id: "failing", label: t.failingChecks, class: "optional", by: (node) => -failuresOf(node).length },
     { id: "role", label: t.raftRole, class: "optional" },
   ];
   const onSort = (sort) => replace(viewUrl("nodes", Object.assign(filter, { sort })));
@@ -39,10 +43,10 @@ export function nodes(app) {
     const member = membership.cluster.Members.find((one) => one.Name === node.Node);
     return html`
       <tr data-node=${node.Node} data-state=${status}>
-        <td><a class="row" href=${viewUrl("node", { name: node.Node })}>${name(node.Node)}</a></td>
+        <td>${rowLink(viewUrl("node", { name: node.Node }), node.Node, names)}</td>
         <td>${badge(t, status)}</td>
         <td class="optional"><code>${node.Address}</code></td>
-        <td class="optional">${checksOf(node).length ? badge(t, worstStatus(checksOf(node)), t.number(checksOf(node).length)) : "–"}</td>
+        <td class="optional">${failuresOf(node).length ? badge(t, worstStatus(failuresOf(node)), t.number(failuresOf(node).length)) : "–"}</td>
         <td class="optional muted">${member ? membership.roleOf(member) : "–"}</td>
       </tr>`;
   }
@@ -50,6 +54,7 @@ export function nodes(app) {
   async function load() {
     const [listed, ...checks] = await Promise.all([api.nodes(), api.checksWithStatus("critical"), api.checksWithStatus("warning")]);
     all = listed.value;
+    names = all.map(keyOf);
     failing = new Map(all.map((node) => [node.Node, []]));
     for (const check of checks.flatMap(({ value }) => value)) failing.get(check.Node)?.push(check);
     order.set(all.filter(matches));

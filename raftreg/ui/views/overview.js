@@ -2,12 +2,14 @@
 
 import { activityFeed, timeline, withElections } from "../activity_feed.js";
 import * as api from "../api.js";
-import { age, badge, card, empty, emptyList, healthBar, link, mark, pageHeader, statusOf, viewUrl } from "../components.js";
+import { age, badge, card, empty, emptyList, healthBar, mark, pageHeader, statusOf, viewUrl } from "../components.js";
 import { failingChecks } from "../failing_checks.js";
+import { HEALTHS, STATES, availableCount, countsOf, healthOf, instanceCount, severity } from "../health.js";
 import { icon } from "../icons.js";
 import { memberStatus } from "../membership.js";
 import { html, keyed } from "../render.js";
-import { availableCount, instanceCount, serviceList, severity } from "../service_list.js";
+import { serviceList } from "../service_list.js";
+import { rowLink } from "../short_names.js";
 import { compare } from "../tables.js";
 
 const SERVICES_SHOWN = 10;
@@ -25,8 +27,8 @@ export function overview(app) {
   const list = serviceList((all) => (rows = all.sort((a, b) => severity(a) - severity(b) || compare(a.Name, b.Name))));
   const feed = activityFeed({}, undefined, 100);
   const reasons = failingChecks(refresh);
-  const count = (status) => rows.filter((row) => statusOf(row) === status).length;
-  const sum = (field) => rows.reduce((total, row) => total + row[field], 0);
+  const count = (health) => rows?.filter((row) => healthOf(row) === health).length;
+  const sum = (state) => rows.reduce((total, row) => total + countsOf(row)[state], 0);
 
   async function diagnose() {
     diagnosedAt = Date.now();
@@ -38,18 +40,22 @@ export function overview(app) {
     const { Leader, Members } = membership.cluster;
     const down = Members.filter((member) => !member.Alive).length;
     const errors = doctor?.Findings.filter((finding) => finding.Level !== "note") ?? [];
+    const drained = rows?.filter((row) => healthOf(row) === "maintenance" && !availableCount(row)).length;
     const problems = [
       Members.length > 0 && !Leader && ["critical", t.clusterHasNoLeader],
-      down > 0 && ["critical", t.membersDown(down)],
-      rows && count("critical") > 0 && ["critical", t.servicesWith(count("critical"), t.statuses.critical)],
-      rows && count("warning") > 0 && ["warning", t.servicesWith(count("warning"), t.statuses.warning)],
+      count("down") > 0 && ["critical", t.servicesAre(count("down"), t.statuses.down)],
+      down > 0 && ["warning", t.membersDown(down)],
+      count("degraded") > 0 && ["warning", t.servicesAre(count("degraded"), t.statuses.degraded)],
+      drained > 0 && ["warning", t.servicesDrained(drained)],
       errors.length > 0 && ["warning", t.findingCount(errors.length)],
+      rows && sum("maintenance") > 0 && ["maintenance", t.instancesInMaintenance(sum("maintenance"))],
     ].filter(Boolean);
-    if (!problems.length && !(rows && app.auth.seesEverything() && !membership.isStale())) return null;
     const status = problems[0]?.[0] ?? "passing";
+    const isComplete = rows && app.auth.seesEverything() && !membership.isStale();
+    if (!isComplete && (status === "passing" || status === "maintenance")) return null;
     return html`
       <div class=${`verdict ${status}`} data-verdict=${status}><span class="verdict-icon">${icon(status)}</span>
-        <p><b>${problems.length ? t.needsAttention : t.allHealthy}</b> <span>${problems.map(([, text]) => text).join(" · ")}</span></p>
+        <p><b>${t.headlines[status]}</b> <span>${problems.map(([, text]) => text).join(" · ")}</span></p>
       </div>`;
   }
 
@@ -59,26 +65,32 @@ export function overview(app) {
   function tiles() {
     const { Leader, Term, Members, Elections } = membership.cluster;
     const members = (status) => Members.filter((member) => memberStatus(member) === status).length;
-    const byStatus = (Passing, Warning, Critical) => [t.statusCounts(Passing, Warning, Critical), healthBar({ Passing, Warning, Critical })];
+    /** The total, legend and bar for the statuses in `names`, worst first. */
+    const breakdown = (names, countOf) => {
+      const counts = names.map((one) => [one, countOf(one)]).filter(([, number]) => number > 0);
+      const legend = counts.map(([one, number]) => html`<span class="share">${mark(one)}${t.number(number)} <span>${t.statuses[one]}</span></span>`);
+      return [t.number(counts.reduce((total, [, number]) => total + number, 0)), legend, healthBar(Object.fromEntries(counts.reverse()))];
+    };
     const election = Elections.at(-1);
     return html`
       <div class="tiles">
         ${rows?.length > 0 && [
-          tile(viewUrl("services"), t.services, t.number(rows.length), ...byStatus(count("passing"), count("warning"), count("critical"))),
-          tile(viewUrl("services"), t.instances, t.number(sum("Passing") + sum("Warning") + sum("Critical")), ...byStatus(sum("Passing"), sum("Warning"), sum("Critical"))),
+          tile(viewUrl("services"), t.services, ...breakdown(HEALTHS, count)),
+          tile(viewUrl("services"), t.instances, ...breakdown(STATES, sum)),
         ]}
         ${Members.length > 0 && [
           tile(viewUrl("cluster"), t.membersUp, `${Members.length - members("critical")} / ${Members.length}`, Members.map((member) => member.Name).join(" · "),
-            healthBar({ Passing: members("passing"), Warning: members("warning"), Critical: members("critical") })),
+            healthBar({ passing: members("passing"), warning: members("warning"), critical: members("critical") })),
           tile(viewUrl("cluster"), t.roles.leader, Leader || "–", Leader && election ? t.electedAgo(Term, age(t, election.Time)) : t.noLeader),
         ]}
       </div>`;
   }
 
   const serviceItem = (row) => keyed(row.Name, html`
-    <li data-service=${row.Name} data-state=${statusOf(row)}>
-      <span class="subject">${link("service", row.Name)} ${statusOf(row) !== "passing" && reasons.describe(t, row)}</span>
-      <span class="muted">${availableCount(row)} / ${instanceCount(row)}</span> ${healthBar(row)} ${badge(t, statusOf(row))}
+    <li data-service=${row.Name} data-state=${statusOf(row)} data-health=${healthOf(row)}>
+      <span class="subject">${rowLink(viewUrl("service", { name: row.Name }), row.Name, list.names)}
+        <span class="notes">${list.marks(t, row)}${healthOf(row) !== "healthy" && reasons.describe(t, row)}</span></span>
+      <span class="muted count">${availableCount(row)} / ${instanceCount(row)}</span> ${healthBar(countsOf(row))} <span class="status">${badge(t, healthOf(row))}</span>
     </li>`);
 
   const finding = (one) => html`

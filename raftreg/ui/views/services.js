@@ -1,9 +1,11 @@
 // The table of all services, by default with the failing ones first.
 
-import { STATUSES, age, badge, chip, empty, emptyList, healthBar, infoNotice, mark, name, pageHeader, searchField, statusOf, viewUrl } from "../components.js";
+import { RANK, age, badge, chip, empty, emptyList, healthBar, infoNotice, mark, pageHeader, searchField, statusOf, viewUrl } from "../components.js";
 import { failingChecks } from "../failing_checks.js";
+import { HEALTHS, availableCount, countsOf, healthOf, instanceCount, severity } from "../health.js";
 import { html } from "../render.js";
-import { CATALOG_FILTERS, availableCount, instanceCount, serviceList, severity } from "../service_list.js";
+import { CATALOG_FILTERS, serviceList } from "../service_list.js";
+import { rowLink } from "../short_names.js";
 import { sortedRows, virtualTable } from "../tables.js";
 
 const keyOf = (row) => row.Name;
@@ -15,7 +17,7 @@ export function services(app) {
     { id: "name", label: t.service, class: "col-name", by: keyOf },
     { id: "status", label: t.status, class: "col-status", by: severity },
     { id: "instances", label: t.instances, class: "col-instances optional", by: instanceCount },
-    { id: "since", label: t.statusAge, class: "col-age optional", by: (row) => -(Date.parse(row.Since) || 0) },
+    { id: "since", label: t.statusAge, class: "col-age optional wide-only", by: (row) => -(Date.parse(row.Since) || 0) },
     { id: "details", label: t.tagsAndChecks, class: "optional" },
   ];
   const onSort = (sort) => replace(viewUrl("services", Object.assign(filter, { sort })));
@@ -26,12 +28,13 @@ export function services(app) {
   let builtIn;
   const list = serviceList((all, own) => {
     [rows, builtIn] = [all, own];
-    for (const status of STATUSES) counts[status] = rows.filter((row) => statusOf(row) === status).length;
+    for (const health of HEALTHS) counts[health] = rows.filter((row) => healthOf(row) === health).length;
     arrange();
   });
 
   function matches(row) {
-    if (filter.state && statusOf(row) !== filter.state) return false;
+    // Links of earlier releases select by the worst check.
+    if (filter.state && (filter.state in RANK ? statusOf(row) : healthOf(row)) !== filter.state) return false;
     if (filter.tag && !row.Tags.includes(filter.tag)) return false;
     const text = filter.q.toLowerCase();
     return !text || [row.Name, ...row.Tags, ...row.Nodes].some((one) => one.toLowerCase().includes(text));
@@ -52,25 +55,27 @@ export function services(app) {
     </a>`;
 
   const line = (row) => html`
-    <tr data-service=${row.Name} data-state=${statusOf(row)}>
-      <td><a class="row" href=${viewUrl("service", { name: row.Name })}>${name(row.Name)}</a></td>
-      <td>${badge(t, statusOf(row))}</td>
-      <td class="optional">${healthBar(row)} ${t.available(availableCount(row), instanceCount(row))}</td>
-      <td class="optional muted">${row.Since && age(t, row.Since)}</td>
-      <td class="optional">${row.Tags.slice(0, 20).map(chip)} ${statusOf(row) !== "passing" && reasons.describe(t, row)}</td>
+    <tr data-service=${row.Name} data-state=${statusOf(row)} data-health=${healthOf(row)}>
+      <td><div class="named">${rowLink(viewUrl("service", { name: row.Name }), row.Name, list.names)}${list.marks(t, row)}</div></td>
+      <td>${badge(t, healthOf(row))}<span class="muted phone-count">${availableCount(row)} / ${instanceCount(row)}</span></td>
+      <td class="optional">${healthBar(countsOf(row))} ${t.available(availableCount(row), instanceCount(row))}</td>
+      <td class="optional wide-only muted">${row.Since && age(t, row.Since)}</td>
+      <td class="optional">${healthOf(row) !== "healthy" && [reasons.describe(t, row), " "]}${row.Tags.slice(0, 20).map(chip)}</td>
     </tr>`;
 
   return {
     title: t.services,
     filters: CATALOG_FILTERS,
-    ...list,
+    load: list.load,
+    change: list.change,
     draw() {
       const shown = order.get();
       reasons.begin();
       return html`
         <div class="view">
-          ${pageHeader(t.services, html`<div class="tabs">${["", ...STATUSES].map(tab)}</div>`, searchField(t.searchServices, filter.q, search))}
+          ${pageHeader(t.services, html`<div class="tabs">${["", ...HEALTHS].map(tab)}</div>`, searchField(t.searchServices, filter.q, search))}
           ${infoNotice(filter.tag && [t.onlyTag(filter.tag), html`<a href=${viewUrl("services", { ...filter, tag: "" })}>${t.showAll}</a>`])}
+          ${infoNotice(filter.state in RANK && [t.onlyStatus(t.statuses[filter.state]), html`<a href=${viewUrl("services", { ...filter, state: "" })}>${t.showAll}</a>`])}
           <div class="card">
             ${shown.length > 0 && virtualTable("services", order.header(), shown, keyOf, line)}
             ${rows && !shown.length && (rows.length || filter.q ? empty(t.noMatches) : emptyList(app, t.noServices, "raftreg services register web --port 8080"))}

@@ -52,7 +52,7 @@ async def test_views_share_one_file_and_unknown_paths_redirect(api: LocalApi):
         ("dc1/acls/policies/a1", "/ui/access?tab=policies&id=a1"),
         ("dc1/acls/auth-methods/a", "/ui/access?tab=tokens"),
         ("dc1/services/web", "/ui/service?name=web"),
-        ("dc1/services/web/instances/n1/web-1/health-checks", "/ui/service?name=web"),
+        ("dc1/services/web/instances/n1/web-1/health-checks", "/ui/instance?service=web&node=n1&id=web-1"),
         ("_default/dc1/services/a%2Fb%3F", "/ui/service?name=a/b%3F"),
         ("dc1/nodes", "/ui/nodes"),
         ("dc1/nodes/n1/health-checks", "/ui/node?name=n1"),

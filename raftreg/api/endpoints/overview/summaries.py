@@ -18,7 +18,8 @@ from raftreg.duties.sessions import TIMES_CALL, TIMES_MAX
 from raftreg.errors import NoLeader, OutcomeUnknown, RaftregError, Refused
 from raftreg.http.large_json import LEFT_OUT
 from raftreg.http.message import Request, Response
-from raftreg.model.instances import Instance, state_of
+from raftreg.model import Check
+from raftreg.model.instances import NODE_MAINTENANCE, SERVICE_MAINTENANCE, Instance, state_of
 from raftreg.state import State
 from raftreg.state.queries import CatalogChange, HeldLocks, ServiceOverview, Sessions, prepare
 from raftreg.versions import TIMES
@@ -179,7 +180,10 @@ def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> 
     nodes: dict[str, Mapping[str, int]] = {}  # node -> check ID -> time of its last status change
     times = defaultdict[str, list[int]](list)  # status -> times of the last status changes
     for count, (node, service, checks) in enumerate(instances, 1):
-        states[state_of(checks)] += 1
+        status = state_of(checks)
+        states[status] += 1
+        if status == "critical" and any(map(_is_maintenance, checks)):
+            states["maintenance"] += 1
         tags.update(service.tags or ())
         existing = nodes.get(node.name)
         if existing is None:
@@ -195,10 +199,17 @@ def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> 
         "Passing": states["passing"],
         "Warning": states["warning"],
         "Critical": states["critical"],
+        **({"Maintenance": states["maintenance"]} if states["maintenance"] else {}),
         "Nodes": list(nodes),
         "Index": index,
         "Since": time_text(_worst_since(times)),
     }
+
+
+def _is_maintenance(check: Check) -> bool:
+    return check.status == "critical" and (
+        check.id == NODE_MAINTENANCE or check.id.startswith(SERVICE_MAINTENANCE)
+    )
 
 
 def _worst_since(times: Mapping[str, list[int]]) -> int:

@@ -1,0 +1,36 @@
+// How bad it is: the state of an instance, and the health of a service.
+
+import { worstStatus } from "./components.js";
+
+/** The health of a service, worst first. */
+export const HEALTHS = ["down", "degraded", "maintenance", "healthy"];
+/** The states of an instance, worst first. */
+export const STATES = ["critical", "warning", "maintenance", "passing"];
+
+export const isMaintenance = (check) => check.Status === "critical" && /^_(service_maintenance:|node_maintenance$)/.test(check.CheckID);
+
+/** An instance in maintenance is expected to fail its other checks too. */
+export const stateOf = (checks) => (checks.some(isMaintenance) ? "maintenance" : worstStatus(checks));
+
+/** Count entries of /v1/health/service as /v1/raftreg/services does: `Critical` includes `Maintenance`. */
+export function summarize(instances) {
+  const states = instances.map((instance) => stateOf(instance.Checks));
+  const count = (...some) => states.filter((state) => some.includes(state)).length;
+  return { Passing: count("passing"), Warning: count("warning"), Critical: count("critical", "maintenance"), Maintenance: count("maintenance") };
+}
+
+/** The number of instances in each state. */
+export const countsOf = ({ Passing, Warning, Critical, Maintenance = 0 }) =>
+  ({ passing: Passing, maintenance: Maintenance, warning: Warning, critical: Critical - Maintenance });
+
+export const instanceCount = (row) => row.Passing + row.Warning + row.Critical;
+export const availableCount = (row) => row.Passing + row.Warning;
+
+export function healthOf(row) {
+  const { critical, warning, maintenance } = countsOf(row);
+  if (critical && !availableCount(row)) return "down";
+  return critical || warning ? "degraded" : maintenance ? "maintenance" : "healthy";
+}
+
+/** A sort key that puts the worst health first, then the smallest share of available instances. */
+export const severity = (row) => HEALTHS.indexOf(healthOf(row)) * 2 + availableCount(row) / instanceCount(row);
