@@ -58,7 +58,7 @@ export function intentions(app) {
   }
 
   function content() {
-    if (disabledAt) return empty(t.meshDisabled, "raftreg mesh enable");
+    if (disabledAt) return emptyList(app, t.meshDisabled, "raftreg mesh enable");
     if (!rules) return null;
     const matching = rules.filter((rule) => `${labelOf(rule)}\n${rule.Description}`.toLowerCase().includes(text.toLowerCase()));
     if (!matching.length) return text ? empty(t.noMatches) : emptyList(app, t.noIntentions, "raftreg intention allow web db");
