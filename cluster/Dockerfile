@@ -6,7 +6,7 @@ FROM ${BASE} AS build
 COPY . /src
 # A separate virtual environment, so that packages installed by derived images cannot break raftreg.
 RUN python -m venv --without-pip /opt/raftreg \
-    && pip --python /opt/raftreg/bin/python install --no-cache-dir '/src[nacos,xds]'
+    && pip --python /opt/raftreg/bin/python install --no-cache-dir '/src[kubernetes,nacos,xds]'
 
 FROM ${BASE}
 COPY --from=build /opt/raftreg /opt/raftreg

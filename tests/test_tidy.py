@@ -22,7 +22,7 @@ MODULE_LINES_MAX = 800
 LAYERS: tuple[frozenset[str], ...] = (
     frozenset({"__main__", "_compat"}),
     frozenset({"cli", "sim"}),
-    frozenset({"bench"}),
+    frozenset({"bench", "kubernetes"}),
     frozenset({"verify"}),
     frozenset({"testing"}),
     frozenset({"client", "server"}),
@@ -74,6 +74,7 @@ FORBIDDEN: dict[str, frozenset[str]] = {
     "client": frozenset(f"raftreg.{part}" for part in SERVER_PARTS),
     # The verifier sees what a client sees.
     "verify": frozenset(f"raftreg.{part}" for part in SERVER_PARTS),
+    "kubernetes": frozenset(f"raftreg.{part}" for part in SERVER_PARTS),
     "bench": frozenset(f"raftreg.{part}" for part in SERVER_PARTS),
 }
 JOINS_STATE_AND_CONSENSUS = frozenset({"registry", "server", "sim"})

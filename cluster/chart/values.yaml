@@ -53,3 +53,21 @@ backup:
   keep: 48
   # Size of the backup volume.
   size: 5Gi
+
+nodes:
+  # Set to false to install only the sync, for nodes that run elsewhere.
+  enabled: true
+
+sync:
+  # Synchronize the labelled Services of this namespace with the registry. See docs/kubernetes.md.
+  enabled: false
+  # A name for this Kubernetes cluster that no other one uses with the same registry. Required.
+  cluster: ""
+  # The nodes, as in RAFTREG_HTTP_ADDR. Defaults to those of this release. With https://, caSecret and settings.dc apply.
+  address: ""
+  # Secret that holds the sync's token under "token". Defaults to tokenSecret.
+  tokenSecret: ""
+  resources:
+    requests:
+      cpu: 50m
+      memory: 128Mi

@@ -1,6 +1,5 @@
 """`raftreg export kubernetes`: prints manifests that let pods reach services outside Kubernetes."""
 
-import ipaddress
 import json
 import re
 from collections import defaultdict
@@ -15,8 +14,8 @@ from raftreg.cli.instances import passes
 from raftreg.cli.options import CommandGroup, http_address
 from raftreg.cli.transport import CommandFailed
 from raftreg.formats.addresses import canonical_host
+from raftreg.kubernetes.endpoints import ENDPOINTS_MAX, endpoint_problem, family_of
 
-_ENDPOINTS_MAX: Final = 1000  # in one EndpointSlice
 _NAME_MAX: Final = 63
 _MANAGED_LABELS: Final = {"app.kubernetes.io/managed-by": "raftreg"}
 _PORT: Final = {"name": "main", "protocol": "TCP"}
@@ -88,12 +87,12 @@ def make_manifests(name: str, instances: list[dict[str, Any]], port: int | None 
     for instance in instances:
         found = instance["Service"]
         address = canonical_host(found["Address"] or instance["Node"]["Address"])
-        why = _endpoint_problem(address, found["Port"])
+        why = endpoint_problem(address, found["Port"])
         if why:
             output.warn(f"skipped {found['ID']}: {why}")
             continue
         endpoint = {"addresses": [address], "conditions": {"ready": passes(instance)}}
-        slices[f"IPv{ipaddress.ip_address(address).version}", found["Port"]].append(endpoint)
+        slices[family_of(address), found["Port"]].append(endpoint)
     if not slices:
         remark = "" if port else ", and its Service is not printed: add --port"
         output.warn(f"{name} has no instance that pods can reach, so it gets no endpoints{remark}")
@@ -103,10 +102,10 @@ def make_manifests(name: str, instances: list[dict[str, Any]], port: int | None 
     made = [_service(name, sorted({kind for kind, _ in slices}), called)]
     for kind in ("IPv4", "IPv6"):
         parts = [
-            (number, endpoints[begin : begin + _ENDPOINTS_MAX])
+            (number, endpoints[begin : begin + ENDPOINTS_MAX])
             for (found_kind, number), endpoints in sorted(slices.items(), key=lambda item: item[0])
             if found_kind == kind
-            for begin in range(0, len(endpoints), _ENDPOINTS_MAX)
+            for begin in range(0, len(endpoints), ENDPOINTS_MAX)
         ]
         for place, (number, endpoints) in enumerate(parts):
             # The name includes the address family, because a slice's addressType is immutable.
@@ -146,17 +145,6 @@ def _name(service: str) -> str:
             f"most {_NAME_MAX} characters"
         )
     return name
-
-
-def _endpoint_problem(address: str, port: int) -> str:
-    """Return why this address cannot be a Kubernetes endpoint, or "" if it can."""
-    try:
-        found = ipaddress.ip_address(address)
-    except ValueError:
-        return f"{address} is a host name, but Kubernetes needs an IP address"
-    if found.is_loopback or found.is_link_local or found.is_multicast or found.is_unspecified:
-        return f"pods cannot reach {address}"
-    return "" if port else "it has no port"
 
 
 def _yaml(value: object, indent: str = "") -> Iterator[str]:

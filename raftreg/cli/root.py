@@ -22,6 +22,7 @@ _SECTIONS = {
         "explain": "explain",
         "maint": "maint",
         "run": "run",
+        "kubernetes": "kubernetes",
     },
     "Keys and locks": {"kv": "kv", "lock": "lock", "session": "session"},
     "Follow changes": {"watch": "watch", "events": "events"},

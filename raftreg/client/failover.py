@@ -195,6 +195,10 @@ class Sender(ABC, Generic[A]):
         """Return the error for a request to which no node responded."""
 
     @property
+    def has_token(self) -> bool:
+        return bool(self._token())
+
+    @property
     def stats(self) -> Stats:
         return Stats(**self._counts)
 

@@ -12,6 +12,7 @@ Level = Literal["note", "warning", "error"]
 _LAG_MAX: Final = 1000  # log entries
 _SKEW_S_MAX: Final = 0.5
 _SYNC_S_MAX: Final = 0.05
+SYNC_SERVICE: Final = "raftreg-sync"  # registered by `raftreg kubernetes sync`
 _INODES_MIN: Final = 1000
 _FREE_MIN: Final = 1 << 30  # bytes
 _FREE_CRITICAL: Final = 100 << 20
@@ -357,6 +358,19 @@ def _long_critical(reports: Reports, after_s: float) -> Iterator[Finding]:
             )
 
 
+def _failing_syncs(reports: Reports) -> Iterator[Finding]:
+    for check in _latest_checks(reports, "Critical"):
+        if check["Service"] == SYNC_SERVICE:
+            yield Finding(
+                "kubernetes-sync",
+                "warning",
+                "",
+                f"{_name(check)} is critical",
+                "pods and instances are not synchronized, so callers may get outdated addresses",
+                f"run raftreg explain {SYNC_SERVICE}, and read the log of the sync",
+            )
+
+
 def _removals_held(reports: Reports) -> Iterator[Finding]:
     # The leader's setting decides. Older releases do not send the field.
     facts_by_node = sorted(
@@ -498,6 +512,7 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "no-cluster-key": _no_cluster_key,
     "even-voters": _even_voters,
     "flapping": _flapping,
+    "kubernetes-sync": _failing_syncs,
     "removals-held": _removals_held,
     "name-resolution": _slow_resolution,
     "dns-port": _failing_dns,

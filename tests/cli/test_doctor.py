@@ -75,6 +75,10 @@ FAULTS = {
         "warning",
         planted(AppliedIndex=5000, Critical=[FACTS["Critical"][0] | {"Since": 100_000 - DAY_S - 1}]),
     ),
+    "kubernetes-sync": (
+        "warning",
+        planted(AppliedIndex=5000, Critical=[FACTS["Critical"][0] | {"Service": "raftreg-sync"}]),
+    ),
     "removals-held": (
         "warning",
         [

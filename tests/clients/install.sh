@@ -92,7 +92,7 @@ install_kubernetes() {
 install_images() {
     local home=$root/images
     type mmdebstrap && mkdir -p "$home/source" && cp -r LICENSE README.md pyproject.toml setup.py raftreg "$home/source" &&
-        "$(python_of 3.11)" -m pip wheel -q -w "$home/wheels" "$home/source[nacos,xds]" -r cluster/services/requirements.txt 'setuptools>=77' &&
+        "$(python_of 3.11)" -m pip wheel -q -w "$home/wheels" "$home/source[kubernetes,nacos,xds]" -r cluster/services/requirements.txt 'setuptools>=77' &&
         rm -r "$home"/wheels/raftreg-* "$home/source" &&
         mmdebstrap --quiet --variant=minbase --include=python3-pip,python3-venv \
             --customize-hook='ln -s python3 "$1/usr/bin/python" && rm "$1"/usr/lib/python3*/EXTERNALLY-MANAGED' \

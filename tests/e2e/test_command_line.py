@@ -52,6 +52,7 @@ ELSEWHERE |= {"intention"}  # tests/cli/test_intention.py
 ELSEWHERE |= {"run", "ready"}  # tests/deploy
 ELSEWHERE |= {"acl bootstrap", "acl missing", "acl policy", "acl role", "acl set-agent-token"}  # tests/cli
 ELSEWHERE |= {"acl auth-method", "acl binding-rule", "acl templated-policy", "acl token", "login", "logout"}
+ELSEWHERE |= {"kubernetes"}
 ELSEWHERE |= {"demo", "doctor", "envoy", "events", "explain", "export", "fault", "maint", "tls", "top"}
 FOLLOWING = {"watch services": '"web"', "monitor": "rejected a request from"}
 CHANGES = [

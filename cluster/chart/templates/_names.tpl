@@ -76,3 +76,17 @@ capabilities:
 {{- define "raftreg.serverName" -}}
 server.{{ .Values.settings.dc | default "dc1" | toString | lower }}.consul
 {{- end }}
+
+{{/* Not empty unless nodes.enabled is false. The reused values of an older release lack the key. */}}
+{{- define "raftreg.hasNodes" -}}
+{{- if ne (toString (.Values.nodes).enabled) "false" }}true
+{{- else if or .Values.backup.enabled .Values.monitoring.enabled (not (.Values.sync).enabled) }}
+{{- fail "nodes.enabled=false installs only the sync: set sync.enabled, and neither backup.enabled nor monitoring.enabled" }}
+{{- end }}
+{{- end }}
+
+{{/* These differ from the nodes' labels, so that the nodes' Services do not select the sync. */}}
+{{- define "raftreg.syncLabels" -}}
+app.kubernetes.io/name: raftreg-sync
+app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end }}

@@ -1,4 +1,4 @@
-{{- if not .Values.clusterKeySecret }}
+{{- if and (include "raftreg.hasNodes" .) (not .Values.clusterKeySecret) }}
 {{- $name := include "raftreg.keySecret" . }}
 {{- $data := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
 apiVersion: v1

@@ -1,3 +1,4 @@
+{{- if include "raftreg.hasNodes" . }}
 {{- $ports := include "raftreg.ports" . | fromJson }}
 {{- $settings := mergeOverwrite (dict "admit" "auto" "rejoin" "auto") (.Values.settings | default dict) }}
 apiVersion: apps/v1
@@ -180,3 +181,4 @@ spec:
   selector:
     matchLabels:
       {{- include "raftreg.labels" . | nindent 6 }}
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if include "raftreg.hasNodes" . }}
 {{- $ports := include "raftreg.ports" . | fromJson }}
 # For clients: routes to any ready node.
 apiVersion: v1
@@ -41,3 +42,4 @@ spec:
     - name: raft
       port: 8300
       targetPort: raft
+{{- end }}

@@ -122,7 +122,9 @@ async def _names(context: ApiContext, view: Status) -> dict[str, object]:
 
 
 async def _critical_checks(context: ApiContext) -> list[dict[str, object]]:
-    """Return the checks that have been critical the longest. `Since` is in Unix seconds."""
+    """Return the critical checks of Kubernetes syncs, then the oldest others. `Since` is in Unix seconds."""
+    from raftreg.runtime.findings import SYNC_SERVICE  # deferred for faster startup
+
     found = context.registry.local(StateChecks("critical")).value
     rows = []
     for count, (node, check) in enumerate(found, 1):
@@ -135,7 +137,8 @@ async def _critical_checks(context: ApiContext) -> list[dict[str, object]]:
         if count % _AT_ONCE == 0:
             await asyncio.sleep(0)
     names = ("Since", "Node", "CheckID", "Service", "DeregisterSeconds")
-    return [dict(zip(names, row, strict=True)) for row in nsmallest(_LISTED_MAX, rows)]
+    listed = nsmallest(_LISTED_MAX, rows, key=lambda row: (row[3] != SYNC_SERVICE, row))
+    return [dict(zip(names, row, strict=True)) for row in listed]
 
 
 async def _flapping(context: ApiContext) -> list[dict[str, object]]:
