@@ -34,6 +34,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevNode]:
         registry.register(MARKUP, "warning")
         registry.register(LONG, "critical", Tags=["a" * 60, MARKUP], Meta={"b" * 60: "c" * 200})
         registry.put("/v1/raftreg/kv/rules/app/", {})
+        registry.put("/v1/connect/ca/configuration", {})
+        registry.put(f"/v1/connect/intentions/exact?source={LONG}&destination=web", {"Action": "deny"})
         for number in (1, 2):
             registry.store(f"app/{LONG}.json", b'{"%s": %d}' % (b"e" * 300, number))
         registry.put("/v1/agent/service/register", {"Name": "paused"})
