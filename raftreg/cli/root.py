@@ -27,7 +27,7 @@ _SECTIONS = {
     "Keys and locks": {"kv": "kv", "lock": "lock", "session": "session"},
     "Follow changes": {"watch": "watch", "events": "events"},
     "Traffic routing": {"envoy": "envoy", "fault": "fault", "export": "export"},
-    "Mutual TLS": {"intention": "intention"},
+    "Mutual TLS": {"mesh": "mesh", "intention": "intention"},
     "Set up a cluster": {
         "agent": "agent",
         "init": "init",

@@ -28,6 +28,7 @@ from raftreg.client.environment import node_urls, tls_from, token_source
 from raftreg.client.errors import LockLost
 from raftreg.client.events import RegistryChange, changes
 from raftreg.client.failover import Stats
+from raftreg.client.identity import MeshIdentity
 from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.locks import Lock
@@ -35,6 +36,7 @@ from raftreg.client.records import Instances, ServiceInstance
 from raftreg.client.registration import InstanceSpec, RegisteredProgram, WorkerGroup
 from raftreg.client.transport import Requests
 from raftreg.clock import SystemClock
+from raftreg.errors import RaftregError
 
 log = logging.getLogger("raftreg.client")
 
@@ -67,6 +69,7 @@ class AsyncClient:
         self._disk_cache = DiskCache(cache_dir, clock)
         self._lookups = Lookups(self._requests, self._disk_cache, timeout)
         self._config_watches: list[FollowedSettings[Any]] = []
+        self._identities: dict[str, MeshIdentity] = {}
         self._sessions: dict[Hashable, aiohttp.ClientSession] = {}
         self.kv = AsyncKeyValues(self._requests, timeout)
 
@@ -85,13 +88,22 @@ class AsyncClient:
         self._sessions.clear()
         for settings in self._config_watches:
             await settings.close()
+        while self._identities:
+            await self._identities.popitem()[1]._stop()
         await self._lookups.close()
         await self._requests.close()
         await asyncio.sleep(0)  # transports close in the next event loop iteration
 
     async def _inherit(self, previous: "AsyncClient") -> None:
-        """Take over the cached lookups of the parent process's client after a fork."""
+        """Take over the cached lookups and the identities of the parent process's client after a fork."""
         self._lookups.inherit(previous._lookups)
+        self._identities = previous._identities
+        for identity in self._identities.values():
+            identity._start(self._requests)
+            try:
+                await identity._load(self._requests, min(self._timeout_s, 1.0))
+            except RaftregError as error:
+                log.warning("the identity %s may be outdated: %s", identity.service, error)
 
     @property
     def stats(self) -> Stats:
@@ -203,6 +215,18 @@ class AsyncClient:
         self._config_watches.append(settings)
         await settings.begin(self._timeout_s)
         return settings
+
+    async def identity(self, service: str) -> MeshIdentity:
+        """Return TLS contexts for mutual TLS as `service`, which follow renewals until this client is closed.
+
+        The token needs write on the service. Raises Denied, Refused or Unavailable if there is no first certificate.
+        """
+        if service not in self._identities:
+            identity = MeshIdentity(service)
+            await identity._load(self._requests, self._timeout_s)
+            if self._identities.setdefault(service, identity) is identity:
+                identity._start(self._requests)
+        return self._identities[service]
 
     def lock(
         self, key: str, *, wait: float | None = None, ttl: float = 10.0

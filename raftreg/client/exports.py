@@ -14,6 +14,7 @@ from raftreg.client.errors import (
 )
 from raftreg.client.events import RegistryChange
 from raftreg.client.failover import Stats, Try
+from raftreg.client.identity import MeshIdentity
 from raftreg.client.load_balancing import consistent_hash, least_latency, random, round_robin, weighted
 from raftreg.client.records import Entry, HistoryEntry, Instances, RolledBack, ServiceInstance
 from raftreg.client.sync import Client
@@ -30,6 +31,7 @@ __all__ = [
     "HistoryEntry",
     "Instances",
     "LockLost",
+    "MeshIdentity",
     "NoInstance",
     "RaftregError",
     "Refused",

@@ -10,6 +10,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 from raftreg.client.client import AsyncClient
 from raftreg.client.discovery import HttpSession
 from raftreg.client.failover import Stats
+from raftreg.client.identity import MeshIdentity
 from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.loop_thread import LoopThread, _caller_state, shared_loop_thread
@@ -186,6 +187,12 @@ class Client(Blocking):
     config = called(AsyncClient.config)
     lock = entered(AsyncClient.lock)
     events = iterated(AsyncClient.events)
+
+    def identity(self, service: str) -> MeshIdentity:
+        """Return TLS contexts for mutual TLS as `service`. See `AsyncClient.identity`."""
+        identity = shared_loop_thread().run(self._wrapped().identity(service))
+        identity._before_use = self._wrapped
+        return identity
 
     def leader(self, key: str, *, ttl: float = 10.0) -> Callable[[Callable[P, T]], Callable[P, T]]:
         """Return a decorator for leader election: the function starts once this program holds the lock `key`.

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from raftreg.clock import Clock
 from raftreg.errors import Refused
+from raftreg.mesh.names import DISABLED
 from raftreg.registry import Registry
 from raftreg.state import Topic
 from raftreg.state.features.mesh_ca import CaRoot, MeshCa, MeshCaSet
@@ -26,8 +27,6 @@ _ROTATE_BEFORE_S: Final = 365 * DAY_S
 # A node whose clock is ahead, or that has not applied a rotation yet, may still start a period with the old root.
 _RETIRE_MARGIN_S: Final = 5
 _POLL_S: Final = 2.0
-# Consul's text, which its clients recognize.
-DISABLED: Final = "Connect must be enabled in order to use this endpoint"
 
 
 class CaChange(FrozenStruct, frozen=True):

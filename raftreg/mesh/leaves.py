@@ -7,13 +7,12 @@ Whoever sends a private key must check `is_private_channel`, and get the leaf fr
 """
 
 import hashlib
-import re
 from functools import lru_cache
 from typing import Final
 
 from raftreg.formats.addresses import Address
 from raftreg.mesh.authority import BACKDATE_S, enabled
-from raftreg.mesh.names import check_name, spiffe_id
+from raftreg.mesh.names import check_name, dns_name, spiffe_id
 from raftreg.registry import ReadOptions, Registry
 from raftreg.runtime.event_loop import wait_for_slot
 from raftreg.state.features.mesh_ca import MeshCa, MeshCaGet
@@ -21,9 +20,6 @@ from raftreg.structs import FrozenStruct
 
 CACHED_MAX: Final = 4096  # leaves of about 2 KB each
 _SIGNATURES_PER_ITERATION: Final = 4
-_DNS_LABEL: Final = "[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
-# The nodes' own certificates have the name consul.service.consul.
-_NODE_SERVICE: Final = "consul"
 PLAIN_TEXT: Final = (
     "A private key is not sent over plain HTTP to another machine. Connect to the node's HTTPS port "
     "(the setting https), or to a node on this machine."
@@ -65,10 +61,9 @@ def _issue(ca: MeshCa, datacenter: str, service: str, start_s: int, index: int) 
     from raftreg.mesh.certificates import leaf_certificate, signer
 
     root, uri = ca.roots[0], spiffe_id(ca.trust_domain, datacenter, service)
-    has_dns_name = service != _NODE_SERVICE and re.fullmatch(_DNS_LABEL, service)
-    dns_name = f"{service}.service.consul" if has_dns_name else ""
+    issuer = signer(root.pem, ca.key_pem)
     validity = (start_s - BACKDATE_S, start_s + ca.leaf_ttl_s)
-    cert_pem, key_pem, serial = leaf_certificate(signer(root.pem, ca.key_pem), uri, dns_name, validity)
+    cert_pem, key_pem, serial = leaf_certificate(issuer, uri, dns_name(service), validity)
     chain = cert_pem + root.cross_signed_pem
     next_change_s = start_s + ca.leaf_ttl_s // 3
     return Leaf(service, uri, serial, chain, key_pem, *validity, next_change_s, index, ca.modify_index)

@@ -8,6 +8,9 @@ from raftreg.structs import FrozenStruct
 
 WILDCARD: Final = "*"
 SERVICE_NAME_MAX: Final = 128
+# Consul's error text, which its clients recognize.
+DISABLED: Final = "Connect must be enabled in order to use this endpoint"
+_DNS_LABEL: Final = "[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 _NAME: Final = "[A-Za-z0-9_.-]+"
 _SPIFFE_ID: Final = rf"spiffe://({_NAME})/ns/default/dc/({_NAME})/svc/({_NAME})"
 
@@ -32,6 +35,11 @@ def check_name(name: str, field: str = "service name", *, allow_wildcard: bool =
     allowed = f"1 to {SERVICE_NAME_MAX} letters, digits, '-', '_' and '.'"
     wildcard = ", or '*' alone" if allow_wildcard else ""
     raise Refused(400, f"Invalid {field} {name[: SERVICE_NAME_MAX + 1]!a}. Use {allowed}{wildcard}.")
+
+
+def dns_name(service: str) -> str:
+    """Return the host name in a service's certificate, or "". That of `consul` belongs to the nodes."""
+    return f"{service}.service.consul" if service != "consul" and re.fullmatch(_DNS_LABEL, service) else ""
 
 
 def spiffe_id(trust_domain: str, datacenter: str, service: str) -> str:

@@ -495,6 +495,18 @@ def _link_warnings(reports: Reports) -> Iterator[Finding]:
             )
 
 
+def _open_mesh(reports: Reports) -> Iterator[Finding]:
+    if any(facts.get("MeshOpen") for _, facts in _facts_by_node(reports)):
+        yield Finding(
+            "mesh-open",
+            "warning",
+            "",
+            "mutual TLS is enabled, but clients need no token for certificates",
+            "anyone who reaches a node can get the certificate of any service",
+            "enable default-deny ACLs, and give the anonymous and default tokens no write on services",
+        )
+
+
 CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "not-member": _non_members,
     "node-unreachable": _unreachable,
@@ -510,6 +522,7 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "version-differs": _differing_versions,
     "timing": _tight_timing,
     "no-cluster-key": _no_cluster_key,
+    "mesh-open": _open_mesh,
     "even-voters": _even_voters,
     "flapping": _flapping,
     "kubernetes-sync": _failing_syncs,

@@ -54,6 +54,7 @@ ELSEWHERE |= {"acl bootstrap", "acl missing", "acl policy", "acl role", "acl set
 ELSEWHERE |= {"acl auth-method", "acl binding-rule", "acl templated-policy", "acl token", "login", "logout"}
 ELSEWHERE |= {"kubernetes"}
 ELSEWHERE |= {"demo", "doctor", "envoy", "events", "explain", "export", "fault", "maint", "tls", "top"}
+ELSEWHERE |= {"mesh"}  # tests/mesh
 FOLLOWING = {"watch services": '"web"', "monitor": "rejected a request from"}
 CHANGES = [
     ("kv rule set b", 'stored the rule for "b"'),

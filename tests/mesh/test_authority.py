@@ -7,7 +7,8 @@ import shutil
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
-from raftreg.mesh.authority import DAY_S, DISABLED, ROOTS_MAX, RootDuty
+from raftreg.mesh.authority import DAY_S, ROOTS_MAX, RootDuty
+from raftreg.mesh.names import DISABLED
 from raftreg.state import State
 from raftreg.state.commands import LevelRaise
 from raftreg.tls.derived_ca import pem_of

@@ -238,6 +238,20 @@ def _is_private(request: Request) -> bool:
     return is_private_channel(is_tls, remote_address(connection), own[0] if isinstance(own, tuple) else None)
 
 
+def is_open_to_anyone(context: ApiContext) -> bool:
+    """Return whether the mesh is enabled, and a client without a token gets the leaves of arbitrary services."""
+    access = context.access
+    if context.registry.state.mesh_ca.record is None:
+        return False
+    if access is None or access.mode != "deny":
+        return True
+    try:
+        return access.enter("", "").has_permission("service", "write", "")
+    except Refused:
+        # The node's default token was deleted.
+        return False
+
+
 def _indexes(created: int, modified: int) -> dict[str, object]:
     return {"CreateIndex": created, "ModifyIndex": modified}
 

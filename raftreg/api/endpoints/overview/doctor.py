@@ -16,6 +16,7 @@ from raftreg.api.space_usage import largest_consumers
 from raftreg.errors import NoLeader
 from raftreg.formats.addresses import parse_address
 from raftreg.http.message import Request, Response
+from raftreg.mesh.api.ca import is_open_to_anyone
 from raftreg.registry import ReadOptions, Status
 from raftreg.registry.member_advice import non_member_reason
 from raftreg.runtime import self_checks
@@ -83,6 +84,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "Flapping": await _flapping(context),
         "RemovalsHeld": None if (hold := context.removal_hold) is None else hold.json(),
         "XDS": await diagnose(context.discovery, context.registry) if has_caught_up else {},
+        "MeshOpen": is_open_to_anyone(context),
         "Datacenters": links_json(context),
         "DatacenterWarnings": [] if context.datacenters is None else list(context.datacenters.warnings),
         "Time": round(context.registry.clock.local.wall(), 3),  # last, to be close to the response time

@@ -1,0 +1,212 @@
+"""A service's identity in the mesh: TLS contexts that follow its certificate, and the intentions for its callers."""
+
+import asyncio
+import json
+import logging
+import socket
+import ssl
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+from raftreg.client.failover import RegistryRequest, Reply
+from raftreg.client.transport import Requests, follow
+from raftreg.errors import Denied, RaftregError, Refused
+from raftreg.mesh.names import WILDCARD, check_name, dns_name, parse_spiffe_id
+
+log = logging.getLogger("raftreg.client")
+
+_SETTINGS: Final = ("check_hostname", "minimum_version", "maximum_version")
+# A certificate with its key, and the roots.
+Credentials = tuple[str, str]
+
+
+class _FollowingContext(ssl.SSLContext):
+    """Creates each connection with a context for the current credentials.
+
+    A context cannot be updated in place: it never drops a root, and another thread could use the new certificate with
+    the old key. The delegates have this class too, since a listening socket uses its own context for `accept`.
+    """
+
+    credentials: Callable[[], Credentials]
+    server_name: str | None = None
+    _owner: "_FollowingContext | None" = None
+    _delegate: "tuple[Credentials, _FollowingContext] | None" = None
+    _alpn: tuple[str, ...] = ()
+
+    def set_alpn_protocols(self, alpn_protocols: Iterable[str]) -> None:
+        self._alpn = tuple(alpn_protocols)
+
+    def wrap_socket(
+        self,
+        sock: socket.socket,
+        server_side: bool = False,
+        do_handshake_on_connect: bool = True,
+        suppress_ragged_eofs: bool = True,
+        server_hostname: str | bytes | None = None,
+        session: ssl.SSLSession | None = None,
+    ) -> ssl.SSLSocket:
+        name = self.server_name or server_hostname
+        return ssl.SSLContext.wrap_socket(
+            self._current(), sock, server_side, do_handshake_on_connect, suppress_ragged_eofs, name, session
+        )
+
+    def wrap_bio(
+        self,
+        incoming: ssl.MemoryBIO,
+        outgoing: ssl.MemoryBIO,
+        server_side: bool = False,
+        server_hostname: str | bytes | None = None,
+        session: ssl.SSLSession | None = None,
+    ) -> ssl.SSLObject:
+        name = self.server_name or server_hostname
+        return ssl.SSLContext.wrap_bio(self._current(), incoming, outgoing, server_side, name, session)
+
+    def _current(self) -> ssl.SSLContext:
+        if self._owner is not None:
+            return self._owner._current()
+        credentials, delegate = self.credentials(), self._delegate
+        if delegate is None or delegate[0] != credentials:
+            from raftreg.tls.derived_ca import private_file
+
+            context = _FollowingContext(self.protocol)
+            context._owner, context.verify_mode = self, ssl.CERT_REQUIRED
+            context.load_verify_locations(cadata=credentials[1])
+            with private_file(credentials[0]) as path:
+                context.load_cert_chain(path)
+            delegate = self._delegate = credentials, context
+        for name in _SETTINGS:
+            setattr(delegate[1], name, getattr(self, name))
+        if self._alpn:
+            ssl.SSLContext.set_alpn_protocols(delegate[1], self._alpn)
+        return delegate[1]
+
+
+class MeshIdentity:
+    """The certificate of one service, which watches keep current. Its methods send no requests."""
+
+    def __init__(self, service: str) -> None:
+        self.service = check_name(service)
+        self._leaf_pem = self._roots_pem = self._trust_domain = ""
+        self._rules: dict[str, bool] = {}  # by source, in lower case
+        self._contexts: dict[tuple[int, str | None], _FollowingContext] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+        self._before_use: Callable[[], object] = lambda: None  # restarts the watches after a fork
+
+    def server_context(self) -> ssl.SSLContext:
+        """Return a context that requires a certificate of the mesh from each client. Check the client with `allows`."""
+        return self._context(ssl.PROTOCOL_TLS_SERVER, None)
+
+    def client_context(self, service: str | None = None) -> ssl.SSLContext:
+        """Return a context that accepts only a server with the certificate of `service`, whatever its address.
+
+        Without `service`, the host name of each connection must be NAME.service.consul. Raises ValueError if the
+        service's certificate has no such name.
+        """
+        if service is not None and not dns_name(service):
+            raise ValueError(
+                f"{service!r} is not a lower-case DNS label. Use client_context() with check_hostname = False, "
+                "and compare peer_name after connecting."
+            )
+        return self._context(ssl.PROTOCOL_TLS_CLIENT, service and dns_name(service))
+
+    def peer_name(self, connection: Any) -> str | None:
+        """Return the service at the other end of a TLS socket, or of an asyncio transport or stream writer.
+
+        Returns None unless the peer has a verified certificate of this trust domain.
+        """
+        if hasattr(connection, "get_extra_info"):
+            certificate = connection.get_extra_info("peercert")
+        else:
+            certificate = connection.getpeercert() if hasattr(connection, "getpeercert") else None
+        for kind, value in (certificate or {}).get("subjectAltName", ()):
+            peer = parse_spiffe_id(value) if kind == "URI" else None
+            if peer is not None and peer.trust_domain == self._trust_domain:
+                return peer.service
+        return None
+
+    def allows(self, connection: Any) -> bool:
+        """Return whether the intentions allow the peer to call this service. An outage keeps the last intentions."""
+        self._before_use()
+        name, rules = self.peer_name(connection), self._rules
+        return name is not None and rules.get(name.lower(), rules.get(WILDCARD, False))
+
+    def _context(self, protocol: int, server_name: str | None) -> ssl.SSLContext:
+        if (protocol, server_name) not in self._contexts:
+            context = self._contexts[protocol, server_name] = _FollowingContext(protocol)
+            context.credentials, context.server_name = self._credentials, server_name
+            context.verify_mode = ssl.CERT_REQUIRED
+        return self._contexts[protocol, server_name]
+
+    def _credentials(self) -> Credentials:
+        self._before_use()
+        return self._leaf_pem, self._roots_pem
+
+    def _sources(self) -> list[tuple[RegistryRequest, Callable[[Any], None]]]:
+        match = {"by": "destination", "name": self.service}
+        return [
+            (RegistryRequest("GET", f"/v1/agent/connect/ca/leaf/{self.service}"), self._take_leaf),
+            (RegistryRequest("GET", "/v1/connect/ca/roots"), self._take_roots),
+            (RegistryRequest("GET", "/v1/connect/intentions/match", match), self._take_rules),
+        ]
+
+    async def _load(self, requests: Requests, timeout_s: float) -> None:
+        for request, take in self._sources():
+            # A program that only makes calls needs no intentions. The watch reports the missing permission.
+            with suppress(*([Denied] if take == self._take_rules else [])):
+                _decode(await requests.send(request, timeout_s), take)
+
+    def _start(self, requests: Requests) -> None:
+        self._tasks = [
+            asyncio.create_task(self._follow(requests, *source), name=f"raftreg: identity {self.service}")
+            for source in self._sources()
+        ]
+
+    async def _stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        # Nothing would report a new deny any more.
+        self._rules, self._before_use = {}, lambda: None
+
+    async def _follow(
+        self, requests: Requests, request: RegistryRequest, take: Callable[[Any], None]
+    ) -> None:
+        reported = ""
+
+        def on_error(error: RaftregError) -> None:
+            nonlocal reported
+            if isinstance(error, Denied) and take == self._take_rules:
+                self._rules = {}
+            if str(error) != reported:
+                reported = str(error)
+                log.warning("the identity %s cannot be updated: %s", self.service, error)
+
+        async for reply in follow(requests, request, on_error):
+            try:
+                _decode(reply, take)
+                reported = ""
+            except Refused as error:
+                on_error(error)
+
+    def _take_leaf(self, leaf: Any) -> None:
+        self._leaf_pem = leaf["PrivateKeyPEM"] + leaf["CertPEM"]
+
+    def _take_roots(self, roots: Any) -> None:
+        self._roots_pem = "".join(root["RootCert"] for root in roots["Roots"])
+        self._trust_domain = roots["TrustDomain"]
+
+    def _take_rules(self, matches: Any) -> None:
+        """The rules come in order of precedence, so none after the first wildcard can decide."""
+        rules: dict[str, bool] = {}
+        for rule in matches[self.service]:
+            if WILDCARD not in rules:
+                rules.setdefault(rule["SourceName"].lower(), rule["Action"] == "allow")
+        self._rules = rules
+
+
+def _decode(reply: Reply, take: Callable[[Any], None]) -> None:
+    try:
+        take(json.loads(reply.body))
+    except (KeyError, TypeError, ValueError):
+        raise Refused(502, f"{reply.node} did not return a valid registry response") from None

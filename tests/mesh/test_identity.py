@@ -1,0 +1,156 @@
+"""`Client.identity`: mutual TLS from Python."""
+
+import asyncio
+import json
+import os
+import ssl
+import urllib.request
+from urllib.error import HTTPError, URLError
+
+import pytest
+
+from raftreg.client import AsyncClient, Client, Refused
+from tests.asynchronous import until
+from tests.dev_node import DevNode
+from tests.e2e.cluster import request, wait_until
+from tests.mesh.harness import CONFIGURATION, ROTATE
+from tests.web_server import WebServer
+
+
+class MeshServer(WebServer):
+    """Responds with the caller's name if the intentions allow the call."""
+
+    def __init__(self, identity):
+        super().__init__()
+        self.identity = identity
+        self.socket = identity.server_context().wrap_socket(self.socket, server_side=True)
+
+    def respond(self, request):
+        status = 200 if self.identity.allows(request.connection) else 403
+        return status, self.identity.peer_name(request.connection).encode(), {}
+
+    def call(self, context):
+        """Return the body, the status of an error, or "rejected" if the handshake fails."""
+        opener = urllib.request.build_opener(
+            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+        )
+        try:
+            with opener.open(f"https://{self.address}/", timeout=20) as response:
+                return response.read().decode()
+        except HTTPError as error:
+            with error:
+                return error.code
+        except (URLError, OSError):
+            return "rejected"
+
+
+def set_intentions(node, destination, **actions):
+    sources = [{"Name": name.replace("ALL", "*"), "Action": action} for name, action in actions.items()]
+    entry = {"Kind": "service-intentions", "Name": destination, "Sources": sources}
+    assert request(node.port, "PUT", "/v1/config", json.dumps(entry).encode()).status == 200
+
+
+@pytest.fixture
+def node():
+    with DevNode() as running:
+        assert request(running.port, "PUT", CONFIGURATION, b"{}").status == 200
+        set_intentions(running, "db", web="allow")
+        yield running
+
+
+def test_identity_needs_the_mesh_and_a_valid_name():
+    with DevNode() as node, Client(node.address) as registry:
+        with pytest.raises(Refused, match="raftreg mesh enable"):
+            registry.identity("web")
+        with pytest.raises(Refused, match="Invalid service name"):
+            registry.identity("../roots")
+
+
+def test_calls_follow_the_intentions(node):
+    with Client(node.address) as registry, MeshServer(registry.identity("db")) as server:
+        contexts = [registry.identity(name).client_context("db") for name in ("web", "Web", "api")]
+        assert [server.call(context) for context in contexts] == ["web", "Web", 403]
+        set_intentions(node, "*", web="allow", ALL="allow")
+        set_intentions(node, "db", WEB="deny")
+        wait_until(
+            "the new rules", lambda: [server.call(context) for context in contexts] == [403, 403, "api"]
+        )
+        set_intentions(node, "db", ALL="deny")
+        wait_until("the wildcard", lambda: [server.call(context) for context in contexts] == [403] * 3)
+
+
+def test_the_handshake_rejects_other_services_and_other_authorities(node):
+    with Client(node.address) as registry, MeshServer(registry.identity("db")) as server:
+        web = registry.identity("web")
+        assert [server.call(context) for context in (web.client_context("api"), web.client_context())] == [
+            "rejected"
+        ] * 2
+        anonymous = ssl.create_default_context()
+        anonymous.check_hostname, anonymous.verify_mode = False, ssl.CERT_NONE
+        assert server.call(anonymous) == "rejected"
+        with DevNode() as other, Client(other.address) as foreign:
+            request(other.port, "PUT", CONFIGURATION, b"{}")
+            impostor = foreign.identity("web")
+            impostor._roots_pem = web._roots_pem
+            assert server.call(impostor.client_context("db")) == "rejected"
+        with pytest.raises(ValueError, match="DNS label"):
+            web.client_context("a_b")
+        web.client_context().check_hostname = False
+        assert server.call(web.client_context()) == "web"
+
+
+def test_contexts_follow_a_rotation_and_drop_a_revoked_root(node):
+    with Client(node.address) as registry, MeshServer(registry.identity("db")) as server:
+        context = registry.identity("web").client_context("db")
+        with Client(node.address) as closed:
+            outdated = closed.identity("web").client_context("db")
+        assert request(node.port, "POST", ROTATE).status == 200
+        wait_until("the new leaf", lambda: "".join(server.identity._credentials()).count("BEGIN CERT") == 4)
+        assert (server.call(context), server.call(outdated)) == ("web", "web")
+        request(node.port, "POST", f"{ROTATE}?revoke")
+        wait_until(
+            "the revocation", lambda: (server.call(context), server.call(outdated)) == ("web", "rejected")
+        )
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_an_identity_is_renewed_in_a_forked_child(node):
+    with Client(node.address) as registry:
+        identity = registry.identity("web")
+        first = identity._credentials()
+        child = os.fork()
+        if child == 0:
+            try:
+                request(node.port, "POST", ROTATE)
+                wait_until("the new leaf", lambda: identity._credentials()[0] != first[0], 10)
+                os._exit(0)
+            finally:
+                os._exit(1)
+        assert os.waitpid(child, 0)[1] == 0
+
+
+async def test_asyncio_streams_with_alpn(node):
+    async with AsyncClient(node.address) as registry:
+        db, web = await registry.identity("db"), await registry.identity("web")
+        contexts, seen = (db.server_context(), web.client_context("db")), []
+        for context in contexts:
+            context.set_alpn_protocols(["h2"])
+
+        async def serve(reader, writer):
+            await reader.readline()
+            peer = db.peer_name(writer), db.allows(writer.transport)
+            writer.close()
+            await writer.wait_closed()
+            seen.append(peer)
+
+        async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=contexts[0]) as server:
+            reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname(), ssl=contexts[1])
+            assert web.peer_name(writer) == "db"
+            assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "h2"
+            writer.write(b"\n")
+            await reader.read()
+            writer.close()
+            await writer.wait_closed()
+            await until(lambda: seen)
+        assert seen == [("web", True)]
