@@ -1,6 +1,7 @@
 """The certificates of services."""
 
 import asyncio
+from itertools import pairwise
 
 import pytest
 from cryptography import x509
@@ -165,3 +166,15 @@ async def test_a_key_never_crosses_the_network_in_plain_text(node, *, peer, is_t
         Request("GET", path, path, headers=headers, connection=Connection(peer, is_tls))
     )
     assert (response.status, b"HTTPS port" in response.body, response.repeat) == (status, status == 403, None)
+
+
+@async_test(run)
+async def test_many_new_leaves_are_signed_a_few_per_event_loop_iteration(node):
+    await enable(node)
+    replies = asyncio.gather(*(node.get(f"{LEAF}service-{number}") for number in range(100)))
+    counts = []
+    while not replies.done():
+        counts.append(leaves._issue.cache_info().misses)
+        await asyncio.sleep(0)
+    assert {reply.status for reply in await replies} == {200}
+    assert 0 < max(after - before for before, after in pairwise(counts)) <= 8
