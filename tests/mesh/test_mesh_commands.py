@@ -34,10 +34,10 @@ def test_enable_rotate_and_status(cli):
     assert "disabled" in cli.output("mesh", "status")
     assert "raftreg mesh enable" in cli.failure("mesh", "rotate")
     assert "30s to 720h" in cli.failure("mesh", "enable", "--leaf-ttl", "10s")
-    assert "mesh-open" not in cli.run("doctor", "--json").stdout
+    assert '"ID": "mesh-open"' not in cli.run("doctor", "--json").stdout
     result = cli.run("mesh", "enable", "--leaf-ttl", "2h")
     assert (result.exit_code, "default-deny" in result.stderr) == (0, True)
-    assert "mesh-open" in cli.run("doctor", "--json").stdout
+    assert '"ID": "mesh-open"' in cli.run("doctor", "--json").stdout
     new_root = cli.output("mesh", "rotate").split()[-1]
     assert "five minutes" in cli.failure("mesh", "rotate")
     lines = [line.split() for line in cli.output("mesh", "status").splitlines()]
