@@ -186,20 +186,15 @@ def _fixed_hint(text: str) -> Callable[[re.Match[str], Request], str]:
 
 
 # By cause: a pattern for the error text, and the function that builds the hint.
-def _mesh_hint(found: re.Match[str], request: Request) -> str | None:
-    return "run `raftreg mesh enable`" if "/connect/ca/" in request.path else None
-
-
 _HINTS: Final[Mapping[str, tuple[re.Pattern[str], Callable[[re.Match[str], Request], str | None]]]] = {
     "field": (lazy_pattern(r'json: unknown field "([^"]{1,60})"'), _field_hint),
     "mesh": (
         lazy_pattern("^Connect must be enabled"),
-        lambda found, request: "run `raftreg mesh enable`" if "/intentions" in request.path else None,
+        lambda found, request: "run `raftreg mesh enable`" if "/connect/" in request.path else None,
     ),
     "unit": (lazy_pattern(r'missing unit in duration "(-?[0-9.]{1,20})"'), _unit_hint),
     "wait": (lazy_pattern("Invalid wait time|Invalid max_stale"), _wait),
     "type": (lazy_pattern(r"cannot unmarshal \w+ into Go struct field (\S+) of type (\S+)"), _type),
-    "mesh": (lazy_pattern("^Connect must be enabled"), _mesh_hint),
     "scripts": (
         lazy_pattern("^Scripts are disabled"),
         _fixed_hint(

@@ -33,6 +33,7 @@ class CaChange(FrozenStruct, frozen=True):
     """What an operator requests. A root with a new key is added if `key_pem` is new, or with `rotate`."""
 
     leaf_ttl_s: int | None = None
+    leaf_ttl_text: str = ""
     key_pem: str = ""
     rotate: bool = False
     revoke: bool = False  # drop all old roots
@@ -54,17 +55,17 @@ def roots_pem(ca: MeshCa) -> str:
 def changed_ca(ca: MeshCa | None, change: CaChange, clock: Clock, now_s: int) -> MeshCa:
     """Return the CA after the change, which is `ca` itself if nothing changes. Raises Refused (409)."""
     if ca is None:
-        created = MeshCa(f"{clock.uuid()}.consul", change.leaf_ttl_s or LEAF_TTL_S, (), "", now_s)
-        return _with_new_root(created, change, clock)
+        ca = MeshCa(f"{clock.uuid()}.consul", change.leaf_ttl_s or LEAF_TTL_S, (), "", now_s)
+        return _with_new_root(replace(ca, leaf_ttl_text=change.leaf_ttl_text or "24h"), change, clock)
     is_rotation = change.rotate or change.key_pem not in ("", ca.key_pem)
-    ttl_s = change.leaf_ttl_s or ca.leaf_ttl_s
-    if not is_rotation and ttl_s == ca.leaf_ttl_s:
+    ttl_s, text = change.leaf_ttl_s or ca.leaf_ttl_s, change.leaf_ttl_text or ca.leaf_ttl_text
+    if not is_rotation and (ttl_s, text) == (ca.leaf_ttl_s, ca.leaf_ttl_text):
         return ca
     if is_rotation and not change.revoke:
         _check_rotation(ca, now_s)
     active = ca.roots[0]
     active = replace(active, leaves_expire_s=max(active.leaves_expire_s, now_s + ca.leaf_ttl_s))
-    ca = replace(ca, leaf_ttl_s=ttl_s, roots=(active, *ca.roots[1:]), changed_s=now_s)
+    ca = replace(ca, leaf_ttl_s=ttl_s, leaf_ttl_text=text, roots=(active, *ca.roots[1:]), changed_s=now_s)
     return _with_new_root(ca, change, clock) if is_rotation else ca
 
 

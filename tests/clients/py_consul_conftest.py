@@ -21,10 +21,8 @@ _KINDS = ("service-defaults", "proxy-defaults", "service-resolver")
 _LEFT_OUT = {  # expected failures by name prefix, with the reason
     "test_acl_policy_delete": "it wants 404 for a policy that is gone, and release 1.8.7 answers 403",
     "test_agent_self": "it wants the port of the mesh's proxies, and there is none",
-    "test_ca_update_configuration": "there is no service mesh, so no certificates for it",
-    "test_catalog_gateway_services": "there is no service mesh, so no gateways into it",
-    "test_discovery_chain_get": "there is no service mesh, so no routes in it",
-    "test_intentions_": "there is no service mesh, so no intentions in it",
+    "test_catalog_gateway_services": "raftreg has no gateways",
+    "test_discovery_chain_get": "raftreg has no discovery chains",
 }
 _NOT_LEFT_OUT = ("test_acl_token_list_filters", "test_acl_token_create_templated")
 _LAST = "test_agent_leave"  # it stops the node
@@ -99,5 +97,6 @@ def acl_consul_instance() -> tuple[Instance, str]:
             if not each["ID"].startswith("00000000-0000-0000-0000-"):
                 _call("DELETE", f"/v1/acl/{kind}/{each['ID']}", base=_CLOSED)
     _call("PUT", "/v1/agent/token/default", {"Token": ""}, _CLOSED)
+    _call("PUT", "/v1/connect/ca/configuration", {"Provider": "consul"}, _CLOSED)
     version = _call("GET", "/v1/agent/version", base=_CLOSED)["HumanVersion"]
     return Instance(None, int(os.environ["CLOSED_PORT"]), version), _TOKEN

@@ -8,15 +8,14 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from raftreg.versions import MESH
 from tests.clients.installed import CONSUL, needs, needs_program
-from tests.clients.managed import MANAGEMENT_TOKEN, call
+from tests.clients.managed import call
 from tests.dev_node import DevNode
-from tests.e2e.cluster import Cluster, free_ports, request, wait_until
+from tests.e2e.cluster import free_ports, request, wait_until
+from tests.mesh.cluster import ADMIN, mesh_cluster
 from tests.web_server import WebServer
 
 pytestmark = [needs("consul"), needs_program("curl")]
-ADMIN = {"X_Consul_Token": MANAGEMENT_TOKEN}
 
 
 class Service(WebServer):
@@ -83,14 +82,8 @@ def curl(folder, port, leaf_port, roots):
 @pytest.mark.timeout(240)
 def test_only_allowed_calls_pass_and_none_fails(tmp_path):
     with ExitStack() as stack:
-        cluster, service = stack.enter_context(Cluster(tmp_path, acl="deny")), stack.enter_context(Service())
-        for node in cluster.nodes.values():
-            node.environ["RAFTREG_ACL_MANAGEMENT_TOKEN"] = MANAGEMENT_TOKEN
-        cluster.start()
-        leader, (first, second) = cluster.leader(), cluster.followers()
-        wait_until("the token", lambda: first.get("/v1/acl/token/self", **ADMIN).status == 200)
-        wait_until("the level", lambda: call(first, "raftreg/status")["FeatureLevel"] >= MESH)
-        put(first, "connect/ca/configuration", {"Provider": "consul", "Config": {"LeafCertTTL": "30s"}})
+        leader, first, second = stack.enter_context(mesh_cluster(tmp_path, "30s"))
+        service = stack.enter_context(Service())
         set_intention(first, "allow")
         inbound, unused, upstream = free_ports(3)
         upstreams = {"Upstreams": [{"DestinationName": "db", "LocalBindPort": upstream}]}

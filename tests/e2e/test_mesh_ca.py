@@ -4,26 +4,18 @@ import json
 
 import pytest
 
-from raftreg.versions import MESH
 from tests.cli.test_cli import Runner
-from tests.clients.managed import MANAGEMENT_TOKEN, call
+from tests.clients.managed import call
 from tests.dev_node import DevNode
-from tests.e2e.cluster import Cluster, finish_get, request, start_get, wait_until
-from tests.mesh.harness import CONFIGURATION, LEAF, ROOTS, ROTATE
-
-ADMIN = {"X_Consul_Token": MANAGEMENT_TOKEN}
+from tests.e2e.cluster import finish_get, request, start_get
+from tests.mesh.cluster import ADMIN, mesh_cluster
+from tests.mesh.harness import LEAF, ROOTS, ROTATE
 
 
 @pytest.mark.slow
 def test_leaves_on_three_nodes(tmp_path):
-    with Cluster(tmp_path, acl="deny") as cluster:
-        for node in cluster.nodes.values():
-            node.environ["RAFTREG_ACL_MANAGEMENT_TOKEN"] = MANAGEMENT_TOKEN
-        cluster.start()
-        leader, nodes = cluster.leader(), cluster.running()
-        wait_until("the token", lambda: leader.get("/v1/acl/token/self", **ADMIN).status == 200)
-        wait_until("the level", lambda: call(leader, "raftreg/status")["FeatureLevel"] >= MESH)
-        assert leader.put(CONFIGURATION, b'{"Config": {"LeafCertTTL": "720h"}}', **ADMIN).status == 200
+    with mesh_cluster(tmp_path, "720h") as nodes:
+        leader, survivor, other = nodes
         assert leader.request("POST", ROTATE, **ADMIN).status == 200
         token = call(leader, "acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]})
         path = f"{LEAF}web?stale&cached&token={token['SecretID']}"
@@ -36,7 +28,6 @@ def test_leaves_on_three_nodes(tmp_path):
         assert all("ACL not found" in finish_get(connection) for connection in waiting)
 
         backup = leader.get("/v1/snapshot", **ADMIN).body
-        survivor, other = cluster.followers()
         leader.kill()
         other.kill()
         reply = survivor.get(f"{LEAF}web?stale", **ADMIN)

@@ -42,7 +42,7 @@ async def test_enabling_needs_the_feature_level(node):
 async def test_enabling_again_changes_nothing(node):
     await enable(node, LeafCertTTL="1h")
     index, configuration = node.registry.state.index, (await node.get(CONFIGURATION)).json
-    assert configuration["Config"] == {"LeafCertTTL": "1h0m0s"}
+    assert configuration["Config"] == {"LeafCertTTL": "1h"}
     for body in ({}, configuration):
         assert (await node.put(CONFIGURATION, body)).status == 200
     assert node.registry.state.index == index

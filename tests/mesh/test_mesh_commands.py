@@ -41,7 +41,7 @@ def test_enable_rotate_and_status(cli):
     new_root = cli.output("mesh", "rotate").split()[-1]
     assert "five minutes" in cli.failure("mesh", "rotate")
     lines = [line.split() for line in cli.output("mesh", "status").splitlines()]
-    assert (lines[1][-1], lines[-2][:2], lines[-1][1]) == ("2h0m0s", [new_root, "active"], "old")
+    assert (lines[1][-1], lines[-2][:2], lines[-1][1]) == ("2h", [new_root, "active"], "old")
     assert "Calls may fail" in cli.run("mesh", "rotate", "--revoke").stderr
     assert len(json.loads(cli.output("mesh", "status", "--json"))["Roots"]) == 1
 

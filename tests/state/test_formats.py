@@ -179,7 +179,7 @@ REQUESTS["evict histories"] = c.WriteRequest(b"9.e", 1, HistoryEvict(1000))
 REQUESTS["intention"] = c.WriteRequest(b"10.i", 1, IntentionSet("db", {"Name": "web", "Action": "deny"}))
 REQUESTS["delete intention"] = c.WriteRequest(b"10.d", 1, IntentionDelete("db", "api", "id"))
 REQUESTS["mesh CA"] = c.WriteRequest(
-    b"10.c", 1, MeshCaSet(MeshCa("a.consul", 30, (CaRoot("root", "cross", 1, 2),), "key", 3, 4, 5), 0)
+    b"10.c", 1, MeshCaSet(MeshCa("a.consul", 30, (CaRoot("root", "cross", 1, 2),), "key", 3, 4, 5, "30s"), 0)
 )
 
 

@@ -30,6 +30,7 @@ from raftreg.state.features.mesh_ca import CaRoot, MeshCa, MeshCaGet, MeshCaSet
 log = logging.getLogger(__name__)
 
 _ATTEMPTS: Final = 4
+_DURATION_MAX: Final = 64  # characters
 _WITHOUT_EFFECT: Final = (
     *("RotationPeriod", "IntermediateCertTTL", "RootCertTTL"),
     *("CSRMaxPerSecond", "CSRMaxConcurrent"),
@@ -60,7 +61,7 @@ async def get_configuration(context: ApiContext, request: Request) -> Response:
     context.registry.require("operator", "write")
     body = {
         "Provider": "consul",
-        "Config": {"LeafCertTTL": format_duration(ca.leaf_ttl_s)},
+        "Config": {"LeafCertTTL": ca.leaf_ttl_text},
         "State": None,
         "ForceWithoutCrossSigning": False,
     }
@@ -83,7 +84,7 @@ async def put_configuration(context: ApiContext, request: Request) -> Response:
             raise Refused(400, f"Invalid {field}. Only EC keys on the curve P-256 are supported.")
     key_pem = str(config.get("PrivateKey", ""))
     change = CaChange(
-        _parse_leaf_ttl(config.get("LeafCertTTL")),
+        *_parse_leaf_ttl(config.get("LeafCertTTL")),
         key_pem and normalize_key(key_pem),
         cross_sign=not body.get("ForceWithoutCrossSigning"),
     )
@@ -96,17 +97,18 @@ async def put_configuration(context: ApiContext, request: Request) -> Response:
     return response
 
 
-def _parse_leaf_ttl(value: object) -> int | None:
-    """Accept a duration, or nanoseconds as Go encodes them."""
+def _parse_leaf_ttl(value: object) -> tuple[int | None, str]:
+    """Return the seconds and their text. Accept a duration, or nanoseconds as Go encodes them."""
     if value is None or value == "":
-        return None
+        return None, ""
+    text = f"{value}ns" if type(value) is int else str(value)
     try:
-        ttl_s = parse_duration(f"{value}ns" if type(value) is int else str(value))
+        ttl_s = parse_duration(text) if len(text) <= _DURATION_MAX else 0
     except ValueError:
         ttl_s = 0
     if not LEAF_TTL_S_MIN <= ttl_s <= LEAF_TTL_S_MAX:
         raise Refused(400, "Invalid LeafCertTTL. Use a duration from 30s to 720h (30 days).")
-    return int(ttl_s)
+    return int(ttl_s), text if text == value else format_duration(ttl_s)
 
 
 async def post_rotate(context: ApiContext, request: Request) -> Response:

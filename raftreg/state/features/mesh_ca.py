@@ -36,6 +36,7 @@ class MeshCa(FrozenStruct, frozen=True):
     changed_s: int
     create_index: int = 0
     modify_index: int = 0
+    leaf_ttl_text: str = ""  # as the operator wrote it, since clients compare it with what they sent
 
     def __repr__(self) -> str:
         """Omit the key, so that it reaches no log file."""
