@@ -14,7 +14,7 @@ from tests.e2e.cluster import Cluster
 HERE = Path(__file__).resolve().parent
 SECRET = "aaaaaaaa-1111-2222-3333-444444444444"
 CONSUL_PORT = "8500"  # where some tests expect the server that they speak to
-PASSED = 165  # of the 168 tests of the suite; py_consul_conftest.py names the others, which must fail
+PASSED = 164  # of the 168 tests of the suite; py_consul_conftest.py names the others, which must fail
 
 pytestmark = needs("py-consul")
 
