@@ -168,18 +168,24 @@ def measure_overload(checkout: Path, seconds: float, role: str, lookup: str, *, 
         lookups = (Request("GET", lookup.format(n)).encode() for n in itertools.count())
         flood = OpenLoop([address], lookups, CONNECTIONS_MAX)
 
-        async def run() -> None:
+        async def run() -> int:
             await asyncio.sleep(1.0)
             if kills:
                 asyncio.get_running_loop().call_later(max(0.0, seconds - 10), leader.kill)
-            await flood.run(3 * capacity, seconds)
+            flooding = asyncio.create_task(flood.run(3 * capacity, seconds))
+            await asyncio.sleep(seconds)
+            last_term = await asyncio.to_thread(newest_term, cluster)
+            await flooding
+            return last_term
 
-        uvloop.run(run())
-        (rows, expired), elections = beating.result(), newest_term(cluster) - term
+        elections = uvloop.run(run()) - term
+        (rows, expired), later = beating.result(), newest_term(cluster) - term - elections
     print(f"capacity of the {role}: {capacity:,.0f} lookups per second; offered: three times that\n")
     head = ["Requests", "Served", "Shed", "Failed", "Not sent", "p50, ms", "p99, ms", "Worst, ms"]
     print(table(head, [*rows, ["lookups", *flood.cells()]]))
-    print(f"\nexpired TTLs: {expired}, elections: {elections}")
+    print(
+        f"\nexpired TTLs: {expired}, elections: {elections}, and {later} when all clients disconnected at once"
+    )
     is_bounded = max(flood.served_s, default=SERVED_S_MAX) < SERVED_S_MAX
     return 0 if is_bounded and not expired and (kills or not elections) else 1
 
