@@ -3,7 +3,7 @@
 Time is divided into periods of a third of a leaf's lifetime, which start at a different time for each service. A leaf
 follows from the CA, the service and the period, so every node computes the same one.
 
-Whoever sends a private key must check `is_private_channel`, and get the leaf from `authorized_leaf`.
+Code that sends a private key must check `is_private_channel`, and get the leaf from `authorized_leaf`.
 """
 
 import hashlib

@@ -74,6 +74,7 @@ def test_certs_follows_a_rotation_and_repeats_a_failed_command(cli, tmp_path):
             wait_until("the first files", lambda: count.exists() and count.read_text() == "2\n")
             cli.output("mesh", "rotate")
             wait_until("the new files", lambda: count.read_text() == "4\n")
+            assert process.poll() is None
         finally:
             process.kill()
 

@@ -1,3 +1,5 @@
+"""Service names and SPIFFE IDs."""
+
 import pytest
 
 from raftreg.errors import Refused

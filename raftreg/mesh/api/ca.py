@@ -49,8 +49,12 @@ _PROVIDER_CONFIG: Final = Object(
 _PROVIDER: Final = Object("CAConfiguration", {"Provider": STRING}, strict=False)
 _CONFIGURATION: Final = Object(
     "CAConfiguration",
-    {"Provider": STRING, "Config": _PROVIDER_CONFIG, "ForceWithoutCrossSigning": BOOL}
-    | dict.fromkeys(("State", "CreateIndex", "ModifyIndex"), ANY),
+    {
+        "Provider": STRING,
+        "Config": _PROVIDER_CONFIG,
+        "ForceWithoutCrossSigning": BOOL,
+        **dict.fromkeys(("State", "CreateIndex", "ModifyIndex"), ANY),
+    },
 )
 
 

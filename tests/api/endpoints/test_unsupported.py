@@ -35,7 +35,7 @@ async def test_empty_lists_support_blocking_queries(node: Node, *, target: str) 
     ("method", "target"),
     [
         ("GET", "/v1/connect/ca/roots"),
-        ("PUT", "/v1/connect/ca/configuration"),
+        ("GET", "/v1/connect/ca/configuration"),
         ("POST", "/v1/connect/intentions"),
         ("DELETE", "/v1/connect/intentions/exact?source=a&destination=b"),
         ("GET", "/v1/agent/connect/ca/leaf/web"),
