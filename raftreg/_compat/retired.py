@@ -12,6 +12,7 @@ from raftreg.agent import registration
 from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.records import local_checks, local_services
+from raftreg.api.endpoints.catalog import parse_registration
 from raftreg.api.endpoints.near import all_coordinates, distance
 from raftreg.api.filter import Filter
 from raftreg.api.schema import encode, snapshot_archive
@@ -21,6 +22,7 @@ from raftreg.client.environment import DEFAULT_PORT, THIS_MACHINE
 from raftreg.clock import Clock
 from raftreg.dns.server import DnsService
 from raftreg.dns.zone import reverse_digits
+from raftreg.errors import Refused
 from raftreg.formats.addresses import Address
 from raftreg.http.message import Request
 from raftreg.model import Check, KVEntry, Node, Service, Session
@@ -229,3 +231,12 @@ def load(
         raise TypeError("load() needs the argument limits")
     given = pieces if data is None else data
     return snapshot.load([given] if isinstance(given, bytes) else given, limits, size_max)
+
+
+def parse_simple_registration(context: ApiContext, body: bytes) -> Register | None:
+    """Parse a registration. Return None if it is invalid or needs a read first."""
+    try:
+        command, skips_node = parse_registration(context, Request("PUT", "", "", body=body))
+    except Refused:
+        return None
+    return None if skips_node else command

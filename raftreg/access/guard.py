@@ -178,13 +178,18 @@ class GuardedRegistry(ConditionalRegistry):
         caller = self.caller
         return caller.strict is None and caller.rights.level(resource, name) >= LEVELS[access]
 
-    def permit_key_write(self, key: str) -> Precondition | None:
-        """Return the precondition for `begin_write` of a key, or None if only `write` can decide."""
-        if self.caller.expires_ns or self.state.level < PRECONDITIONS:
+    def permit_key(self, access: str, key: str) -> Precondition | None:
+        """Return the precondition for access to a key, or None if only `read` or `write` can decide.
+
+        That includes access that only the default policy allows, because they report it as a missing permission.
+        """
+        self.refresh()
+        caller, level = self.caller, LEVELS[access]
+        if self.state.level < PRECONDITIONS or caller.rights.level("key", key) < level:
             return None
-        if not self._is_explicitly_allowed("key", "write", key):
+        if caller.strict is not None and caller.strict.level("key", key) < level:
             return None
-        return Precondition(self.caller.accessor, self.caller.version)
+        return Precondition(caller.accessor, caller.version)
 
     def _note(self, missing: Collection[object]) -> None:
         if missing:

@@ -335,9 +335,9 @@ class AclResolver:
             guard.refresh()
         return guard
 
-    def known(self, secret: str) -> GuardedRegistry | None:
-        """Return the cached registry view of a token, if the ACLs have not changed since `enter` created it."""
-        return self._by_secret.get(secret)
+    def known(self, secret: str, client: str = "") -> GuardedRegistry | None:
+        """Return the cached result of `enter`, if the ACLs have not changed since."""
+        return self._by_secret.get(secret) if secret else self._by_client_address.get(client)
 
     def stranger(self, client: str, status: int) -> GuardedRegistry:
         """Return the registry view for an unknown token, which rejects every operation with `status`."""

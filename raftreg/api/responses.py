@@ -35,10 +35,17 @@ def unknown_response() -> Response:
     return Response(200, {FOUND: "false"})
 
 
+def written_fields(written: Ok) -> str:
+    return f"Content-Type: {JSON_TYPE}\r\nX-Consul-Index: {written.index}\r\n"
+
+
 def written_response(written: Ok) -> Response:
     """Return the result of a write as JSON, with the index at which it was applied."""
-    headers = {"Content-Type": JSON_TYPE, "X-Consul-Index": str(written.index)}
-    return Response(200, headers, json_bytes(written.value))
+    return Response(200, as_headers(written_fields(written)), json_bytes(written.value))
+
+
+def as_headers(fields: str) -> dict[str, str]:
+    return dict(line.split(": ") for line in fields.splitlines())
 
 
 def index_headers(

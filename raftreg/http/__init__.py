@@ -6,7 +6,7 @@ steps, in `connection`:
     step    what it does                                                                module
     parse   validates the head, and builds a key from the target and relevant headers   head_cache
     reuse   sends the cached response for that key, or joins a blocking query with it   response_cache, shared_waits
-    run     otherwise starts the handler without a task, or a common write directly     listener, eager_tasks
+    run     otherwise serves a hot route, or starts the handler without a task          listener, eager_tasks
     send    adds X-Request-Id and `Connection: close`                                   connection
 
 aiohttp (`aiohttp_protocol`) passes all other requests to the same handler: large or split bodies, streams, pipelining

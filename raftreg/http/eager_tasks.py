@@ -5,7 +5,7 @@ current task until the first suspension, or after waiting for a `Wake`. The coro
 or a task group then.
 """
 
-from asyncio import CancelledError
+from asyncio import CancelledError, Event
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import copy_context
 from types import coroutine
@@ -14,6 +14,7 @@ from typing import Any, Generic, TypeVar
 from raftreg.runtime.event_loop import Wake
 
 T = TypeVar("T")
+_NOT_ENDED, _CONTEXT = object(), copy_context()
 
 
 class Pending(Generic[T]):
@@ -56,6 +57,43 @@ class Pending(Generic[T]):
     def close(self, _: object = None) -> None:
         """Close the coroutine. A task that is cancelled before its first step would leave it suspended."""
         self._coroutine.close()
+
+
+class Deferred(Pending[T]):
+    """A `Pending` without a coroutine. Once `end` was called, `finish` gets its argument and `arguments`."""
+
+    __slots__ = ("_arguments", "_finish", "_on_end")
+
+    def __init__(self, finish: Callable[..., "T | Pending[T]"], *arguments: object) -> None:
+        self._finish, self._arguments, self._awaited, self.context = finish, arguments, _NOT_ENDED, _CONTEXT
+        self._on_end: Callable[[], None] | None = None
+
+    def end(self, error: object = None) -> None:
+        self._awaited = error
+        if self._on_end is not None:
+            self._on_end()
+
+    def when_woken(self, go_on: Callable[[], None] | None) -> bool:
+        self._on_end = go_on
+        return True
+
+    def go_on(self) -> "T | Pending[T]":
+        # Drop the callbacks, which form reference cycles.
+        finish, self._finish, self._on_end = self._finish, later, None
+        return finish(self._awaited, *self._arguments)
+
+    def close(self, _: object = None) -> None:
+        """Drop the result. The awaited operation goes on."""
+        self._on_end, self._finish = None, later
+
+    cancel = close
+
+    async def result(self) -> T:
+        if self._awaited is _NOT_ENDED:
+            self._on_end = (ended := Event()).set
+            await ended.wait()
+        result = self.go_on()
+        return await result.result() if isinstance(result, Pending) else result
 
 
 def begin(running: Coroutine[Any, Any, T]) -> T | Pending[T]:

@@ -13,7 +13,7 @@ from urllib.parse import quote_from_bytes
 from multidict import CIMultiDict, CIMultiDictProxy
 
 from raftreg.http.aiohttp_server import RawRequestMessage
-from raftreg.http.message import ID_PATTERN
+from raftreg.http.message import ID_PATTERN, NO_QUERY, ClientConnection, QueryString, Request, decode_percent
 from raftreg.http.shared_waits import SharedWait
 from raftreg.structs import FrozenStruct
 
@@ -61,7 +61,7 @@ class RawRequest(FrozenStruct, frozen=True):
     headers: Mapping[str, str]
     body: bytes
     whole: bytes
-    is_usual: bool  # whether the headers allow the fast path for writes
+    is_usual: bool  # whether the headers allow the listener's shortcut
     shared: SharedWait | None = None  # set for blocking queries
     has_waited: bool = False  # it already blocked in a shared wait, and must not block again
     # The error of a write that failed on the fast path. The handler reports it instead of writing again.
@@ -69,6 +69,12 @@ class RawRequest(FrozenStruct, frozen=True):
     key: bytes = b""  # equal for reads that get the same response; empty unless it is a GET without a body
     closes: bool = False  # whether the client sent `Connection: close`
     id: bytes = b""  # a valid X-Request-Id
+
+    def parse(self, connection: ClientConnection | None) -> Request:
+        raw_path, _, raw_query = self.target.partition("?")
+        query = QueryString.parse(raw_query) if raw_query else NO_QUERY
+        path = decode_percent(raw_path) if "%" in raw_path else raw_path
+        return Request(self.method, path, raw_path, query, self.headers, self.body, "", connection)
 
     def all_headers(self) -> Mapping[str, str]:
         whole = self.whole

@@ -27,7 +27,6 @@ from raftreg.http.go_compat import is_blocking
 from raftreg.http.head_cache import HeadCache, RawRequest
 from raftreg.http.large_json import LargeBody
 from raftreg.http.message import (
-    NO_QUERY,
     REQUEST_ID,
     ClientConnection,
     QueryString,
@@ -66,20 +65,16 @@ _SERVER_HEADERS = f"Server: {_SERVER}\r\n"
 _V1_HEADERS = {policy: f"{_SERVER_HEADERS}{_POLICY_HEADER}: {policy}\r\n" for policy in ("allow", "deny")}
 _COMPRESSED_TYPE = "application/x-gzip"  # compressed already
 
+Reply = EncodedResponse | Pending[EncodedResponse]
+Fallback = Callable[[RawRequest, ClientConnection | None], Reply]  # passes a request to its handler
 
-class WriteShortcut(Protocol):
-    """Starts common writes without their handlers."""
 
-    def is_usual(self, headers: Mapping[str, str]) -> bool:
-        """Return whether a write with these headers may take the shortcut."""
+class Shortcuts(Protocol):
+    """Serves common requests without their handlers."""
 
-    def begin(
-        self,
-        plain: RawRequest,
-        fail: Callable[[RawRequest], EncodedResponse | Pending[EncodedResponse]],
-        connection: ClientConnection,
-    ) -> Pending[EncodedResponse] | None:
-        """Start the write, or return None if it needs its handler. `fail` builds the response to a failed write."""
+    def is_usual(self, headers: Mapping[str, str]) -> bool: ...
+
+    def begin(self, plain: RawRequest, fail: Fallback, connection: ClientConnection) -> Reply | None: ...
 
 
 def _default_error_response(request: Request, error: Exception) -> Response:
@@ -108,7 +103,7 @@ class Listener:
         connections_max: int | None = None,
         on_refusal: Callable[[Request, Response], object] | None = None,
         known: ResponseCache | None = None,
-        writes: WriteShortcut | None = None,
+        writes: Shortcuts | None = None,
         admit: Admit | None = None,
         error_response: Callable[[Request, Exception], Response] = _default_error_response,
         needs_all_headers: Callable[[], bool] = lambda: True,
@@ -126,7 +121,7 @@ class Listener:
             connections_max: The connection limit per client address.
             on_refusal: Called for requests that are rejected before they reach `answer`.
             known: The response cache. The caller is responsible for clearing it.
-            writes: The fast path for common writes, which skips `answer`.
+            writes: Serves common writes and reads without `answer`.
             admit: May reject a request before its body is read.
             error_response: Handles errors that are raised while a large body is encoded.
             needs_all_headers: If it returns False, a simple request has only the headers in `head_cache.RELEVANT`.
@@ -228,16 +223,13 @@ class Listener:
         await closing
         self._cache.clear()
 
-    async def _respond_plain(self, plain: RawRequest, connection: ClientConnection) -> EncodedResponse:
+    async def _respond_plain(self, plain: RawRequest, connection: ClientConnection | None) -> EncodedResponse:
         """Run the handler and return the encoded response: bytes, or chunks if it is large."""
-        generation = self._cache.generation
-        raw_path, _, raw_query = plain.target.partition("?")
-        query = QueryString.parse(raw_query) if raw_query else NO_QUERY
+        generation, request = self._cache.generation, plain.parse(connection)
         if plain.has_waited:
-            query = query.without("index", "hash")
-        path = decode_percent(raw_path) if "%" in raw_path else raw_path
-        headers = plain.all_headers() if self._needs_all_headers() else plain.headers
-        request = Request(plain.method, path, raw_path, query, headers, plain.body, "", connection)
+            request.query = request.query.without("index", "hash")
+        if self._needs_all_headers():
+            request.headers = plain.all_headers()
         request.failure = plain.failure
         if self._caches_responses:
             request.shared = plain.shared
@@ -245,7 +237,7 @@ class Listener:
         if response.large is not None:
             response = await self._finish_body(request, response, response.large, plain.whole)
         assert response.stream is None
-        lines = _V1_HEADERS[self._policy()] if raw_path[:4] == "/v1/" else _SERVER_HEADERS
+        lines = _V1_HEADERS[self._policy()] if plain.target[:4] == "/v1/" else _SERVER_HEADERS
         if (chunks := response.pieces) is not None:
             first = head(response.status, response.headers, sum(map(len, chunks)), lines=lines)
             held_chunks = self._responses.hold(chunks, connection)
@@ -264,16 +256,12 @@ class Listener:
             self._cache.keep(plain.key, cached, len(cached.encoded) + held, generation)
         return cached.encoded
 
-    def _serve_fast_path(
-        self, plain: RawRequest, connection: ClientConnection
-    ) -> EncodedResponse | Pending[EncodedResponse]:
+    def _serve_fast_path(self, plain: RawRequest, connection: ClientConnection) -> Reply:
         """Handle a request that bypasses aiohttp. Return the encoded response, or a `Pending` for it."""
-        if plain.is_usual and plain.method == "PUT" and self._writes is not None:
-            written = self._writes.begin(
-                plain, partial(self._serve_fast_path, connection=connection), connection
-            )
-            if written is not None:
-                return written
+        reply = self._writes and self._writes.begin(plain, self._begin_handler, connection)
+        return reply or self._begin_handler(plain, connection)
+
+    def _begin_handler(self, plain: RawRequest, connection: ClientConnection | None) -> Reply:
         return begin(self._respond_plain(plain, connection))
 
     async def _handle(self, incoming: web.BaseRequest) -> web.StreamResponse:
@@ -492,6 +480,18 @@ def _add_server_headers(request: Request, response: Response, policy: str) -> No
     if request.raw_path[:4] == "/v1/":
         added[_POLICY_HEADER] = policy
     response.headers = added | response.headers
+
+
+def encode_whole(request: Request, policy: str, status: int, fields: str, body: bytes) -> bytes:
+    """Encode a 200 or 404 under /v1. `fields` are header lines without any text of a client."""
+    if len(body) >= GZIP_MIN:
+        response = Response(status, {}, body)
+        body = _encode_body(request, response)
+        fields += "".join(f"{name}: {value}\r\n" for name, value in response.headers.items())
+    return (
+        f"HTTP/1.1 {'200 OK' if status == 200 else '404 Not Found'}\r\n{_V1_HEADERS[policy]}{fields}"
+        f"Date: {web.rfc822_formatted_time()}\r\nContent-Length: {len(body)}\r\n\r\n"
+    ).encode() + body
 
 
 def _encode_body(request: Request, response: Response) -> bytes:

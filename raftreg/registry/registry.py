@@ -204,11 +204,10 @@ class Registry:
     ) -> PendingWrite:
         """Start a client's write without waiting. Errors before the proposal are raised; later ones go to `ended`.
 
-        Without a `precondition`, the write fails with OUTDATED if ACLs are enabled before it is applied. It fails with
-        RULES_CHANGED if its key has a rule.
+        With ACLS_OFF or no `precondition`, the write fails with OUTDATED if ACLs are enabled before it is applied.
+        It fails with RULES_CHANGED if its key has a rule.
         """
-        if precondition is None and self.state.level >= PRECONDITIONS:
-            precondition = ACLS_OFF
+        precondition = (precondition or ACLS_OFF) if self.state.level >= PRECONDITIONS else None
         data = b"".join(self._encode(command, None, precondition))
         return self._writer.begin(
             data, ended, timing=timing, cascade=command_effort(self.state.catalog, command)

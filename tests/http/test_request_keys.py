@@ -106,11 +106,11 @@ def test_parsed_headers_are_bounded(monkeypatch):
 @async_test(run)
 async def test_traced_requests_share_a_cached_response(cluster, leader, follower):
     for door in (leader, follower):
-        first = await door.ask(get("/v1/kv/a", "traceparent: 1", "X-Request-Id: one"))
-        cached = door.answers.find(get("/v1/kv/a"))
+        first = await door.ask(get("/v1/kv/a?keys", "traceparent: 1", "X-Request-Id: one"))
+        cached = door.answers.find(get("/v1/kv/a?keys"))
         client = Wire(door.known.connect())
-        second = await door.ask(get("/v1/kv/a", "X-Request-Id: two", "Connection: close"), client)
-        assert door.answers.find(get("/v1/kv/a")) is cached is not None
+        second = await door.ask(get("/v1/kv/a?keys", "X-Request-Id: two", "Connection: close"), client)
+        assert door.answers.find(get("/v1/kv/a?keys")) is cached is not None
         assert second == first.replace(b"X-Request-Id: one", b"Connection: close\r\nX-Request-Id: two")
         assert (False, True) == (door.client.closed, client.closed)
 

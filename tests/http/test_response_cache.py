@@ -1,6 +1,7 @@
 """The response cache returns what the handler would return."""
 
 import asyncio
+from base64 import b64encode
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -34,7 +35,7 @@ ADMIN = "bbbbbbbb-2222-3333-4444-555555555555"
 
 
 class Door:
-    """A node with two listeners, each with one client: `known` caches responses and `fresh` uses only aiohttp."""
+    """A node with two listeners, each with one client: `known` has the fast paths and `fresh` uses only aiohttp."""
 
     def __init__(self, cluster, name, limits, audit, certificate=None):
         self.node, self.registry = cluster.nodes[name], cluster.registry(name)
@@ -47,7 +48,7 @@ class Door:
         listening = (calls.answer, body_limit(), "127.0.0.1", 0)
         options = {"eager": EAGER, "policy": self.access.policy, "needs_all_headers": calls.needs_all_headers}
         self.answers = calls.known
-        self.known = Listener(*listening, **options, known=self.answers)
+        self.known = Listener(*listening, **options, known=self.answers, writes=calls.writes)
         self.fresh = Listener(*listening, policy=self.access.policy)
 
     async def start(self):
@@ -69,10 +70,11 @@ class Door:
         return DATE.sub(b"", client.answers)
 
     async def teach(self, data):
-        """Repeat the request until its response is cached, and return it."""
+        """Repeat the request until it takes a fast path, and return the response. Single keys are not cached."""
         for _ in range(3):
             answer = await self.ask(data)
-        assert self.answers.find(data) is not None
+        is_key = data.startswith(b"GET /v1/kv/") and b"keys" not in data and b"recurse" not in data
+        assert is_key == (self.answers.find(data) is None)
         return answer
 
 
@@ -155,26 +157,28 @@ def test_cached_response_equals_a_fresh_one(steps):
     run(scenario)
 
 
+@pytest.mark.parametrize("form", ["", "&recurse"])
 @async_test(run)
-async def test_follower_catches_up_before_serving_from_the_cache(cluster, leader, follower):
-    for mode in ("", "&consistent"):
-        await leader.registry.write(KVSet("a", b"old" + mode.encode()))
-        assert (await follower.teach(get(f"/v1/kv/a?raw{mode}"))).endswith(b"old" + mode.encode())
+async def test_follower_catches_up_before_it_responds(cluster, leader, follower, *, form):
+    for mode in (form, form + "&consistent"):
+        await leader.registry.write(KVSet("a", b"old"))
+        assert b64encode(b"old") in await follower.teach(get(f"/v1/kv/a?{mode}"))
         follower.node.lags = True
         await leader.registry.write(KVSet("a", b"new"))
         follower.client.answers = b""
-        follower.client.say(get(f"/v1/kv/a?raw{mode}"))
+        follower.client.say(get(f"/v1/kv/a?{mode}"))
         await turns()
         assert b"" == follower.client.answers
         follower.node.lags = False
         follower.node.catch_up()
-        await until(lambda: follower.client.answers.endswith(b"new"))
+        await until(lambda: b64encode(b"new") in follower.client.answers)
 
 
+@pytest.mark.parametrize("form", ["raw", "keys"])
 @async_test(run)
-async def test_concurrent_reads_share_one_read_index_round(cluster, leader, follower):
+async def test_concurrent_reads_share_one_read_index_round(cluster, leader, follower, *, form):
     await leader.registry.write(KVSet("a", b"1"))
-    question = get("/v1/kv/a?raw")
+    question = get(f"/v1/kv/a?{form}")
     await follower.teach(question)
     clients = [Wire(follower.known.connect()) for _ in range(10)]
     await turns()
@@ -184,28 +188,30 @@ async def test_concurrent_reads_share_one_read_index_round(cluster, leader, foll
     for client in clients:
         client.answers = b""
         client.say(question)
-    await until(lambda: all(client.answers.endswith(b"1") for client in clients))
+    await until(lambda: all(b" 200 OK" in client.answers for client in clients))
     assert [False] == follower.node.read_indexes
 
 
+@pytest.mark.parametrize("form", ["", "&keys"])
 @async_test(run)
-async def test_without_a_leader_only_stale_reads_are_served_from_the_cache(cluster, leader, follower):
+async def test_without_a_leader_only_stale_reads_are_served(cluster, leader, follower, *, form):
     await leader.registry.write(KVSet("a", b"1"))
     for mode in ("stale", "pretty"):
-        await follower.teach(get(f"/v1/kv/a?{mode}"))
+        await follower.teach(get(f"/v1/kv/a?{mode}{form}"))
     cluster.elect(None)
     await asyncio.sleep(0.01)  # Leader contact is checked periodically.
-    assert b"X-Consul-KnownLeader: false" in await follower.ask(get("/v1/kv/a?stale"))
-    follower.client.say(get("/v1/kv/a?pretty"))
+    assert b"X-Consul-KnownLeader: false" in await follower.ask(get(f"/v1/kv/a?stale{form}"))
+    follower.client.say(get(f"/v1/kv/a?pretty{form}"))
     await turns()
     follower.client.answers = b""
     cluster.elect("a")
     await until(lambda: b"X-Consul-KnownLeader: true" in follower.client.answers)
 
 
+@pytest.mark.parametrize("form", ["", "&keys"])
 @async_test(run)
-async def test_cached_stale_read_reports_the_current_last_contact(cluster, leader, follower):
-    question = get("/v1/kv/a?stale")
+async def test_stale_read_reports_the_current_last_contact(cluster, leader, follower, *, form):
+    question = get(f"/v1/kv/a?stale{form}")
     await follower.teach(question)
     follower.node.leader_contact_s = 0.25
     await asyncio.sleep(0.01)
@@ -220,7 +226,7 @@ async def test_enabling_acls_invalidates_the_cache(cluster, leader, follower):
         TokenPut(AclToken("a" * 36, ADMIN, "admin", (MANAGEMENT,)), is_new=True),
     ):
         await leader.registry.write(command)
-    question, of_admin = get("/v1/kv/a?raw"), get("/v1/kv/a?raw", f"X-Consul-Token: {ADMIN}")
+    question, of_admin = get("/v1/kv/a?recurse"), get("/v1/kv/a?recurse", f"X-Consul-Token: {ADMIN}")
     for door in (leader, follower):
         await door.teach(question)
     generation = leader.answers.generation
@@ -228,8 +234,8 @@ async def test_enabling_acls_invalidates_the_cache(cluster, leader, follower):
     await leader.registry.write(AclModeSet("deny"))
     leader.answers.keep(question, answer, 1, generation)
     for door in (leader, follower):
-        assert b" 403 Forbidden" in await door.ask(question)
-        assert (await door.teach(of_admin)).endswith(b"treasure")
+        assert b" 404 " in await door.ask(question)
+        assert b64encode(b"treasure") in await door.teach(of_admin)
 
 
 @async_test(run)
@@ -269,12 +275,13 @@ async def test_requests_with_the_cached_parameter_bypass_the_cache(cluster, lead
     assert [False, True, True, True] == [b"X-Cache: HIT" in answer for answer in found]
 
 
+@pytest.mark.parametrize("form", ["raw", "keys"])
 @async_test(run)
-async def test_cache_hits_are_counted_in_the_metrics(cluster, leader, follower):
+async def test_fast_reads_are_counted_in_the_metrics(cluster, leader, follower, *, form):
     for door in (leader, follower):
-        await door.teach(get("/v1/kv/a?raw"))
+        await door.teach(get(f"/v1/kv/a?{form}"))
         for _ in range(5):
-            await door.ask(get("/v1/kv/a?raw"))
+            await door.ask(get(f"/v1/kv/a?{form}"))
         text = door.metrics.render().decode()
         assert 'raftreg_http_requests_total{family="kv",method="GET",status="404"} 8.0' in text
         assert 'raftreg_http_request_seconds_count{family="kv"} 8.0' in text
@@ -305,15 +312,17 @@ def test_cache_is_bounded_by_count_and_size(name, most, monkeypatch):
     async def scenario(cluster, leader, follower):
         for number in range(30):
             await leader.registry.write(KVSet(str(number), bytes(80)))
-            await leader.teach(get(f"/v1/kv/{number}"))
-        kept = sum(leader.answers.find(get(f"/v1/kv/{number}")) is not None for number in range(30))
+            await leader.teach(get(f"/v1/kv/{number}?recurse"))
+        kept = sum(leader.answers.find(get(f"/v1/kv/{number}?recurse")) is not None for number in range(30))
         assert 0 < kept <= 10
 
     run(scenario)
 
 
 @pytest.mark.parametrize(
-    "target", ["/v1/kv/h?keys&separator={}", "/v1/kv/a{}%F0%9F%98%80" + "k" * 900], ids=["hidden", "wide"]
+    "target",
+    ["/v1/kv/h?keys&separator={}", "/v1/kv/a{}%F0%9F%98%80" + "k" * 900 + "?keys"],
+    ids=["hidden", "wide"],
 )
 def test_size_limit_includes_what_a_cached_read_holds(target, monkeypatch):
     """Each read holds over 3,000 bytes beside its response: the names of missing permissions, or a decoded key."""
@@ -343,19 +352,19 @@ def test_least_recently_used_response_is_evicted(monkeypatch):
     async def scenario(cluster, *doors):
         for door in doors:
             for key in "abac":
-                await door.ask(get(f"/v1/kv/{key}"))
-            assert ["a", "c"] == [key for key in "abc" if door.answers.find(get(f"/v1/kv/{key}"))]
+                await door.ask(get(f"/v1/kv/{key}?keys"))
+            assert ["a", "c"] == [key for key in "abc" if door.answers.find(get(f"/v1/kv/{key}?keys"))]
 
     run(scenario)
 
 
 @async_test(run)
 async def test_cached_response_has_the_current_date(cluster, leader, follower):
-    await leader.registry.write(KVSet("a", b"\r\nDate: in the body\r\n"))
-    await leader.teach(get("/v1/kv/a?raw"))
+    await leader.registry.write(KVSet("a", b""))
+    await leader.teach(get("/v1/kv/a?keys"))
     before = leader.client.answers
     with patch.object(module, "rfc822_formatted_time", lambda: "tomorrow"):
-        await leader.ask(get("/v1/kv/a?raw"))
+        await leader.ask(get("/v1/kv/a?keys"))
     assert DATE.sub(b"Date: tomorrow\r\n", before, 1) == leader.client.answers
 
 

@@ -46,7 +46,7 @@ def topics(door):
 async def test_identical_blocking_queries_share_one_read(cluster, leader, follower):
     await leader.registry.write(KVSet("a", b"old"))
     for number, door in enumerate((leader, follower)):
-        await door.teach(PLAIN)
+        await door.ask(PLAIN)
         some = await clients(door, 100)
         question = waiting(door)
         before = door.metrics.render()
@@ -75,7 +75,7 @@ def counted(metrics):
 
 @async_test(run)
 async def test_shared_read_lasts_until_its_last_client_leaves(cluster, leader, follower):
-    await leader.teach(PLAIN)
+    await leader.ask(PLAIN)
     for leaving in (1, 3):
         some = await clients(leader, 3)
         question = waiting(leader)
@@ -92,7 +92,7 @@ async def test_shared_read_lasts_until_its_last_client_leaves(cluster, leader, f
 @async_test(run)
 async def test_each_client_keeps_its_own_wait_time(cluster, leader, follower):
     loop = asyncio.get_running_loop()
-    await leader.teach(PLAIN)
+    await leader.ask(PLAIN)
     first, second = await clients(leader, 2)
     question = waiting(leader, "200ms")
     first.say(question)
@@ -108,7 +108,7 @@ async def test_each_client_keeps_its_own_wait_time(cluster, leader, follower):
 @async_test(run)
 async def test_lagging_follower_catches_up_before_blocking(cluster, leader, follower):
     await leader.registry.write(KVSet("a", b"old"))
-    await follower.teach(PLAIN)
+    await follower.ask(PLAIN)
     first, second = await clients(follower, 2)
     question = waiting(follower)
     first.say(question)
@@ -127,7 +127,7 @@ async def test_lagging_follower_catches_up_before_blocking(cluster, leader, foll
 async def test_enabling_acls_reauthorizes_waiting_clients(cluster, leader, follower):
     await leader.registry.write(LevelRaise(LEVEL_MAX))
     await leader.registry.write(TokenPut(AclToken("a" * 36, ADMIN, "admin", (MANAGEMENT,)), is_new=True))
-    await leader.teach(PLAIN)
+    await leader.ask(PLAIN)
     some = await clients(leader, 3)
     for client in some:
         client.say(waiting(leader))
@@ -170,7 +170,7 @@ async def test_filtered_queries_of_one_token_share_a_read(cluster, leader, follo
 
 @async_test(run)
 async def test_shutdown_responds_to_all_waiting_clients(cluster, leader, follower):
-    await leader.teach(PLAIN)
+    await leader.ask(PLAIN)
     some = await clients(leader, 100)
     for client in some:
         client.say(waiting(leader))
@@ -183,7 +183,7 @@ async def test_shutdown_responds_to_all_waiting_clients(cluster, leader, followe
 @async_test(run)
 async def test_response_is_sent_in_the_iteration_that_applies_the_change(cluster, leader, follower):
     await leader.registry.write(KVSet("a", b"old"))
-    await follower.teach(PLAIN)
+    await follower.ask(PLAIN)
     (client,) = await clients(follower, 1)
     client.say(waiting(follower, more="&stale"))
     follower.node.lags = True
@@ -202,7 +202,7 @@ async def test_response_is_sent_in_the_iteration_that_applies_the_change(cluster
 @async_test(run)
 async def test_first_request_of_a_connection_can_share_a_read(cluster, leader, follower):
     await leader.registry.write(KVSet("a", b"old"))
-    await leader.teach(PLAIN)
+    await leader.ask(PLAIN)
     question = waiting(leader)
     some = [Wire(leader.known.connect()) for _ in range(20)]
     for client in some:
@@ -228,11 +228,11 @@ class ArrivedAt(Wire):
 @async_test(run)
 async def test_dns_rebinding_request_cannot_join_a_shared_read(cluster, leader, follower):
     await leader.registry.write(KVSet("a", b"treasure"))
-    foreign = get("/v1/kv/a?raw").replace(b"Host: x", b"Host: page.example")
+    foreign = get("/v1/kv/a?keys").replace(b"Host: x", b"Host: page.example")
     elsewhere, here = (ArrivedAt(address, leader.known.connect()) for address in ("10.0.0.1", "127.0.0.1"))
     await turns()
     for _ in range(3):
-        assert b"treasure" in await leader.ask(foreign, elsewhere)
+        assert b'["a"]' in await leader.ask(foreign, elsewhere)
     assert leader.answers.find(foreign) is not None
     assert b" 403 " in await leader.ask(foreign, here)
 
@@ -244,13 +244,16 @@ def test_name_that_leaves_the_certificate_gets_no_cached_or_shared_response(tmp_
 
     async def scenario(cluster, leader, follower):
         await leader.registry.write(KVSet("a", b"treasure"))
-        read, wait = (one.replace(b"Host: x", b"Host: old.example") for one in (PLAIN, waiting(leader)))
+        requests = PLAIN, get("/v1/kv/a?keys"), waiting(leader)
+        read, listing, wait = (one.replace(b"Host: x", b"Host: old.example") for one in requests)
         first, second = (ArrivedAt("127.0.0.1", leader.known.connect()) for _ in range(2))
         assert b"treasure" in await leader.ask(read, first)
+        assert b" 200 " in await leader.ask(listing, first)
         first.say(wait)
         await until(lambda: leader.answers.waits.open)
         await certificate.reload(load(flags, key))
         assert b" 403 " in await leader.ask(read, second)
+        assert b" 403 " in await leader.ask(listing, second)
         assert b" 403 " in await leader.ask(wait, second)
 
     run(scenario, certificate=certificate)

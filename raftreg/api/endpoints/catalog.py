@@ -34,26 +34,19 @@ _ROW_COST = 4000  # filter cost that takes about as long as encoding one row
 
 async def register(context: ApiContext, request: Request) -> Response:
     """PUT /v1/catalog/register: atomically register a node with an optional service and checks."""
-    body = decode_body(request.body, REGISTER)
-    if "WriteRequest" in body and context.registry.is_guarded:  # A token there would grant nothing.
-        raise Refused(400, 'Request decode failed: json: unknown field "WriteRequest"')
-    check_datacenter(context, str(body.get("Datacenter", "")))
-    command = register_command(body, partial(foreign_instance, context))
-    if body.get("SkipNodeUpdate") and await _is_registered(context, command.node_name):
+    command, skips_node = parse_registration(context, request)
+    if skips_node and await _is_registered(context, command.node_name):
         command = replace(command, node=None)
     return written_response(await write_in_body_datacenter(context, request, command))
 
 
-def parse_simple_registration(context: ApiContext, body: bytes) -> Register | None:
-    """Parse a registration for the fast path. Return None if it is invalid or needs a read first."""
-    try:
-        given = decode_body(body, REGISTER)
-        check_datacenter(context, str(given.get("Datacenter", "")))
-        if given.get("SkipNodeUpdate"):
-            return None
-        return register_command(given, partial(foreign_instance, context))
-    except Refused:
-        return None
+def parse_registration(context: ApiContext, request: Request) -> tuple[Register, bool]:
+    """Return the command, and whether it has to leave an existing node unchanged."""
+    body = decode_body(request.body, REGISTER)
+    if "WriteRequest" in body and context.registry.is_guarded:  # A token there would grant nothing.
+        raise Refused(400, 'Request decode failed: json: unknown field "WriteRequest"')
+    check_datacenter(context, str(body.get("Datacenter", "")))
+    return register_command(body, partial(foreign_instance, context)), bool(body.get("SkipNodeUpdate"))
 
 
 async def _is_registered(context: ApiContext, node_name: str) -> bool:

@@ -1,22 +1,19 @@
 """/v1/kv: the key-value store and its session locks."""
 
-from base64 import b64encode
+from binascii import b2a_base64
+from typing import cast
 
 from raftreg.api.context import ApiContext
 from raftreg.api.registry_calls import read, write
 from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options, parse_unsigned
-from raftreg.api.responses import (
-    index_headers,
-    result_response,
-    rows_response,
-    shared_response,
-    written_response,
-)
+from raftreg.api.responses import as_headers, index_headers, rows_response, shared_response, written_response
 from raftreg.errors import Refused
+from raftreg.formats.json_text import json_bytes
 from raftreg.http.large_json import LARGE_ROW_BYTES, ConcatenatedBody
 from raftreg.http.message import Request, Response
 from raftreg.model import KVEntry
 from raftreg.model.limits import check_length
+from raftreg.state import State
 from raftreg.state.commands import KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock
 from raftreg.state.locks import lookup_error
 from raftreg.state.queries import KVGet, KVKeys, KVList
@@ -28,6 +25,8 @@ RAW_HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "Content-Security-Policy": "sandbox",
 }
+_RAW_FIELDS = "".join(f"{name}: {value}\r\n" for name, value in RAW_HEADERS.items())
+_ENCODED_VALUE_MAX = LARGE_ROW_BYTES // 2  # base64 adds a third
 
 
 async def get_key(context: ApiContext, request: Request) -> Response:
@@ -42,18 +41,40 @@ async def get_key(context: ApiContext, request: Request) -> Response:
     if not request.rest:
         raise Refused(400, "Missing key name")
     result = await read(context, options, KVGet(request.rest))
-    entry = result.value
-    if entry is None:
-        return Response(404, index_headers(options, result, effective=False), repeat=result.repeat)
+    # Only blocking queries share a response.
+    result.repeat = result.repeat if options.read.index else None
+    if found := read_key(context.registry.state, request, result.known_leader, result.last_contact_ms):
+        status, fields, body = found
+        return Response(status, as_headers(fields), body, repeat=result.repeat)
+    entry = cast("KVEntry", result.value)
     if "raw" in request.query:
         headers = index_headers(options, result, effective=False) | RAW_HEADERS
-        if len(entry.value) >= LARGE_ROW_BYTES:
-            return shared_response(result, "raw", headers, lambda: ConcatenatedBody(iter([entry.value])))
-        return Response(200, headers, entry.value, repeat=result.repeat)
-    # Base64 adds a third. The path for rows costs too much for usual values.
-    if len(entry.value) >= LARGE_ROW_BYTES // 2:
-        return rows_response(options, result, lambda: map(entry_json, [entry]), effective=False)
-    return result_response(options, result, lambda: [entry_json(entry)], effective=False)
+        return shared_response(result, "raw", headers, lambda: ConcatenatedBody(iter([entry.value])))
+    return rows_response(options, result, lambda: map(entry_json, [entry]), effective=False)
+
+
+def read_key(
+    state: State, request: Request, has_leader: bool, contact_ms: int
+) -> tuple[int, str, bytes] | None:
+    """Read a key, and return the status, the header lines and the body. None means that the body needs chunks.
+
+    The caller has just checked that the state is fresh enough, and that the token may read the key.
+    """
+    entry, query = state.kv.get(request.rest), request.query
+    if entry is None:
+        status, index, content, body = 404, KVGet(request.rest).index(state), "", b""
+    elif len(entry.value) >= (LARGE_ROW_BYTES if "raw" in query else _ENCODED_VALUE_MAX):
+        return None
+    elif "raw" in query:
+        status, index, content, body = 200, entry.modify_index, _RAW_FIELDS, entry.value
+    else:
+        status, index, content = 200, entry.modify_index, "Content-Type: application/json\r\n"
+        body = json_bytes([entry_json(entry)], "pretty" in query)
+    fields = (
+        f"X-Consul-Index: {index}\r\nX-Consul-KnownLeader: {'true' if has_leader else 'false'}\r\n"
+        f"X-Consul-LastContact: {contact_ms}\r\nX-Consul-Query-Backend: blocking-query\r\n{content}"
+    )
+    return status, fields, body
 
 
 async def _get_keys(context: ApiContext, request: Request, options: RequestOptions) -> Response:
@@ -72,19 +93,23 @@ async def _get_tree(context: ApiContext, request: Request, options: RequestOptio
 
 async def put_key(context: ApiContext, request: Request) -> Response:
     """PUT /v1/kv/KEY: store the body. `cas` makes it a check-and-set; `acquire` and `release` lock and unlock."""
+    return written_response(await write(context, request, parse_write(context, request)))
+
+
+def parse_write(context: ApiContext, request: Request) -> KVSet | KVLock | KVUnlock:
     if not request.rest:
         raise Refused(400, "Missing key name")
     if len(request.rest) > _SHORT_KEY_MAX:
         check_length(request.rest)
     query = request.query
     if not query:
-        return written_response(await write(context, request, KVSet(request.rest, request.body)))
+        return KVSet(request.rest, request.body)
     _check_conflicts(request, ("cas", "acquire", "release"))
     flags = parse_unsigned(query.get("flags")) if "flags" in query else 0
     cas = parse_unsigned(query.get("cas")) if "cas" in query else None
     if "acquire" in query or "release" in query:
-        return written_response(await write(context, request, _lock_command(context, request, flags)))
-    return written_response(await write(context, request, KVSet(request.rest, request.body, flags, cas)))
+        return _lock_command(context, request, flags)
+    return KVSet(request.rest, request.body, flags, cas)
 
 
 async def delete_key(context: ApiContext, request: Request) -> Response:
@@ -105,7 +130,7 @@ def entry_json(entry: KVEntry) -> dict[str, object]:
         "LockIndex": entry.lock_index,
         "Key": entry.key,
         "Flags": entry.flags,
-        "Value": b64encode(entry.value).decode("ascii") if entry.value else None,
+        "Value": b2a_base64(entry.value, newline=False).decode() if entry.value else None,
     }
     if entry.session is not None:
         body["Session"] = entry.session

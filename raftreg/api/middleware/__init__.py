@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 from raftreg.access import AclResolver
 from raftreg.api.context import ApiContext
-from raftreg.api.direct_writes import DirectWrites
 from raftreg.api.dispatch import HttpHandler, create_admission, create_handler
+from raftreg.api.hot_routes import HotRoutes
 from raftreg.api.middleware.audit import Auditor
 from raftreg.api.middleware.metrics import measured
 from raftreg.api.middleware.rate_limit import limited
@@ -31,13 +31,13 @@ from raftreg.tracing import Tracer
 class ListenerCalls(NamedTuple):
     """The callbacks of a listener: `answer` handles requests, and `refused` records those that the listener rejects.
 
-    `known` is the response cache. `writes` is the fast path for writes, or None if middleware must see every request.
+    `known` is the response cache. `writes` serves the hot routes, unless middleware must see every request.
     """
 
     answer: HttpHandler
     refused: Callable[[Request, Response], None]
     known: ResponseCache
-    writes: DirectWrites | None
+    writes: HotRoutes | None
     admit: Admit | None = None  # may reject a request before its body is read
     needs_all_headers: Callable[[], bool] = lambda: True
 
@@ -88,6 +88,7 @@ def listener_calls(
     if context.certificate is not None:
         context.certificate.on_lost_names.append(cache.forget_hosts)
     is_recorded = audit is not None or tracer is not None
+    has_shortcut = tracer is None and limits.rate is None and context.access is not None
     links = {} if context.datacenters is None else context.datacenters.links
     # The rate limit needs the address of a linked node's client.
     relays = None if limits.rate is None else context.proxies.relays
@@ -95,7 +96,7 @@ def listener_calls(
         handle_with_identity,
         refused,
         cache,
-        writes=None if is_recorded or limits.rate is not None else DirectWrites(context, metrics),
+        writes=HotRoutes(context, metrics, audit) if has_shortcut else None,
         admit=lambda request, size: admit(with_identity(request), size),
         needs_all_headers=lambda: is_recorded or has_proxies or bool(links or relays),
     )

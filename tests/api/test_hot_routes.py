@@ -1,8 +1,9 @@
-"""The write fast path, which uses no coroutine, gives the same responses as the handlers."""
+"""The hot routes, which use no coroutine, give the same responses as the handlers."""
 
 import asyncio
 import json
 import re
+from types import SimpleNamespace
 
 import pytest
 
@@ -26,24 +27,38 @@ from tests.http.test_bypass import Wire, said, turns
 pytestmark = pytest.mark.real_time
 
 CHANGING = re.compile(rb"(Date|Server-Timing|X-Consul-Index): [^\r]+")  # from one write to the next
+SESSION = "11111111-2222-3333-4444-555555555555"
 NODE = {"Node": "n", "Address": "10.0.0.1"}
 
 
 class Door:
     """A node with two listeners: `direct` uses the write fast path and `usual` does not."""
 
-    def __init__(self, cluster, name, limits=ClientLimits()):  # noqa: B008 - it is frozen
+    def __init__(self, cluster, name, limits=ClientLimits(), audit=None):  # noqa: B008 - it is frozen
         self.node, self.registry = cluster.nodes[name], cluster.registry(name, timeout_s=0.2)
         self.access, self.metrics = AclResolver(self.registry, SystemClock()), Metrics()
         context = ApiContext(self.registry, SystemClock(), name, "id", access=self.access)
-        calls = listener_calls(context, self.metrics, limits, None)
-        self.begun = 0
+        calls = listener_calls(context, self.metrics, limits, audit)
+        self.begun = self.handled = 0
+        self._handler = calls.answer
         begin = self.registry.begin_write
         self.registry.begin_write = lambda *given: self._count() or begin(*given)
         self.direct, self.usual = (
-            Listener(calls.answer, body_limit(), "127.0.0.1", 0, eager=EAGER, writes=writes)
+            Listener(
+                self._handle,
+                body_limit(),
+                "127.0.0.1",
+                0,
+                eager=EAGER,
+                writes=writes,
+                policy=self.access.policy,
+            )
             for writes in (calls.writes, None)
         )
+
+    def _handle(self, request):
+        self.handled += 1
+        return self._handler(request)
 
     def _count(self):
         self.begun += 1
@@ -108,11 +123,18 @@ def put(target, body=b"1", *headers):
         (put("/v1/kv/a/b"), True),
         (put("/v1/kv/a", b"1", b"traceparent: 1", b"X-Request-Id: r", b"X-Other: 1"), True),
         (put("/v1/kv/"), False),
-        (put("/v1/kv/a%2Fb"), False),
+        (put("/v1/kv/a%2Fb"), True),
         (put("/v1/kv/a%2"), False),
         (put("/v1/kv/a//b"), False),
         (put("/v1/kv/./b"), False),
-        (put("/v1/kv/a?cas=0"), False),
+        (put("/v1/kv/a?cas=0"), True),
+        (put("/v1/kv/a?flags=1&dc=dc1"), True),
+        (put("/v1/kv/a?acquire=" + SESSION), True),
+        (put("/v1/kv/a?release=" + SESSION), True),
+        (put("/v1/kv/a?cas=0&acquire=" + SESSION), False),
+        (put("/v1/kv/a?dc=dc2"), False),
+        (put("/v1/kv/a?ns=other"), False),
+        (put("/v1/catalog/register/a", json.dumps(NODE).encode()), False),
         (put("/v1/kv/a?flags=x"), False),
         (put("/v1/kv/a", b"1", b"Idempotency-Key: k"), False),
         (put("/v1/kv/a", b"1", b"Origin: http://elsewhere.example"), False),
@@ -201,7 +223,6 @@ async def test_a_token_writes_keys_directly_until_it_is_deleted(cluster, door):
         AclModeSet("deny"),
     ):
         await leader.write(command)
-    door.direct._policy = door.usual._policy = door.access.policy
     allowed, other = (put(f"/v1/kv/{key}", b"1", b"X-Consul-Token: secret") for key in "ab")
     wire, usual = await door.client(door.direct, allowed), await door.client(door.usual, allowed)
     assert await heard(usual, allowed) == await heard(wire, allowed)
@@ -234,3 +255,101 @@ async def test_rate_limit_applies_to_every_write(cluster, door):
     wire = await door.client(door.direct, put("/v1/kv/a"))
     assert b"200 OK" in await heard(wire, put("/v1/kv/a"))
     assert 0 == door.begun
+
+
+def get(target, *headers):
+    return said(b"GET", target.encode(), b"Host: x", *headers)
+
+
+async def needs_handler(door, request):
+    """Return whether a repeated request runs its handler. Its response must be the handler's either way."""
+    usual, direct = [await door.client(listener, request) for listener in (door.usual, door.direct)]
+    expected, handled = await heard(usual, request), door.handled
+    assert expected == await heard(direct, request)
+    return door.handled > handled
+
+
+@pytest.mark.parametrize("names", ["a", "ab"], ids=["leader", "follower"])
+def test_key_reads_match_the_handlers(names):
+    direct = [
+        *(get(f"/v1/kv/{key}") for key in ("a", "absent", "a/", "empty", "medium", "%C3%A4", "%FF")),
+        *(get(f"/v1/kv/a?{query}") for query in ("raw", "stale", "consistent", "pretty", "dc=dc1", "dc=")),
+        get("/v1/kv/medium", b"Accept-Encoding: gzip"),
+        get("/v1/kv/a", b"X-Request-Id: r", b"traceparent: 1"),
+        said(b"GET", b"/v1/kv/a", b"Host: registry.example.com"),
+    ]
+    handled = [
+        *(get(f"/v1/kv/{key}") for key in ("", "large", "a//b", "./a", "%2")),
+        *(get(f"/v1/kv/a?{query}") for query in ("keys", "dc=dc2", "stale&consistent", "ns=b", "wait=x")),
+        get("/v1/kv/a", b"X-Raftreg-Min-Index: x"),
+        get("/v1/catalog/register"),
+        said(b"GET", b"/v1/kv/a", b"Host: x", body=b"1"),
+    ]
+
+    async def scenario(cluster, door):
+        values = {"a": b"1", "empty": b"", "medium": bytes(2000), "large": bytes(200_000)}
+        for key, value in (values | {"ä": b"2", "\udcff": b"3"}).items():
+            await cluster.registry("a").write(KVSet(key, value))
+        assert handled == [request for request in direct + handled if await needs_handler(door, request)]
+
+    run(scenario, names)
+
+
+async def enable_acls(registry, mode):
+    """Create the token `secret`, which may read the key `a`."""
+    for command in (
+        LevelRaise(LEVEL_MAX),
+        *(KVSet(key, b"treasure") for key in "ab"),
+        TokenPut(AclToken("admin", "root", "", (MANAGEMENT,)), True),
+        PolicyPut(AclPolicy("p", "p", rules='key "a" { policy = "read" }'), True),
+        TokenPut(AclToken("some", "secret", "", ("p",)), True),
+        AclModeSet(mode),
+    ):
+        await registry.write(command)
+
+
+@pytest.mark.parametrize("mode", ["allow", "deny"])
+@async_test(run)
+async def test_only_a_rule_lets_a_token_skip_the_handler(cluster, door, *, mode):
+    """The handler reports the permissions that are missing, also if the default policy allows the request."""
+    await enable_acls(door.registry, mode)
+    token = b"X-Consul-Token: secret"
+    direct = [get("/v1/kv/a", token), get("/v1/kv/a?token=secret"), put("/v1/kv/c?token=root")]
+    handled = [get("/v1/kv/b", token), get("/v1/kv/a"), get("/v1/kv/a?token=x"), put("/v1/kv/a", b"", token)]
+    assert handled == [request for request in direct + handled if await needs_handler(door, request)]
+
+
+@async_test(run, names=("a", "b"))
+async def test_a_read_is_authorized_after_the_follower_has_caught_up(cluster, door):
+    leader, request = cluster.registry("a"), get("/v1/kv/a", b"X-Consul-Token: secret")
+    for change in (lambda: enable_acls(leader, "deny"), lambda: leader.write(TokenDelete("some"))):
+        sent = request if door.access.mode == "deny" else get("/v1/kv/a")
+        wire = await door.client(door.direct, sent)
+        door.node.lags = True
+        await change()
+        asyncio.get_running_loop().call_later(0.02, door.node.catch_up)
+        assert b"403 Forbidden" in await heard(wire, sent)
+
+
+@async_test(run, names=("a", "b"))
+async def test_read_without_a_leader_times_out(cluster, door):
+    wires = [await door.client(listener, get("/v1/kv/a")) for listener in (door.usual, door.direct)]
+    cluster.elect(None)
+    usual, direct = [await heard(wire, get("/v1/kv/a")) for wire in wires]
+    assert usual == direct
+    assert b"500 Internal Server Error" in direct
+
+
+def test_audit_log_gets_every_write_and_after_a_reload_every_read():
+    events = []
+    audit = SimpleNamespace(has_reads=False, note=events.append)
+
+    async def scenario(cluster, door):
+        wire = await door.client(door.direct, put("/v1/kv/a"))
+        await heard(wire, get("/v1/kv/a"))
+        assert (1, 1) == (len(events), door.handled)
+        audit.has_reads = True
+        await heard(wire, get("/v1/kv/a"))
+        assert 2 == len(events)
+
+    run(scenario, audit=audit)
