@@ -11,10 +11,10 @@ from raftreg.access import AclResolver
 from raftreg.agent import registration
 from raftreg.api.callers import HttpCaller
 from raftreg.api.context import ApiContext
-from raftreg.api.endpoints.agent.records import local_checks, local_services
 from raftreg.api.endpoints.catalog import parse_registration
 from raftreg.api.endpoints.near import all_coordinates, distance
 from raftreg.api.filter import Filter
+from raftreg.api.responses import FOUND
 from raftreg.api.schema import encode, snapshot_archive
 from raftreg.api.schema.encode import Json
 from raftreg.cli.environment import client_for
@@ -24,8 +24,8 @@ from raftreg.dns.server import DnsService
 from raftreg.dns.zone import reverse_digits
 from raftreg.errors import Refused
 from raftreg.formats.addresses import Address
-from raftreg.http.message import Request
-from raftreg.model import Check, KVEntry, Node, Service, Session
+from raftreg.http.message import Request, Response
+from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, KVEntry, Node, Service, Session
 from raftreg.model.acl import AclToken
 from raftreg.model.instances import Instance
 from raftreg.registry import Registry
@@ -37,7 +37,7 @@ from raftreg.state.commands import COMMAND_TYPES, Register
 from raftreg.state.features import acl, autopilot, config_entries, coordinates, events, prepared_queries
 from raftreg.state.index_times import Times
 from raftreg.state.kv import KVTable
-from raftreg.state.queries import ServiceNodes
+from raftreg.state.queries import NodeChecks, NodeServices, ServiceNodes
 from raftreg.state.removed_hosts import Departures
 from raftreg.state.results import Results
 from raftreg.state.sessions import SessionTable
@@ -240,3 +240,20 @@ def parse_simple_registration(context: ApiContext, body: bytes) -> Register | No
     except Refused:
         return None
     return None if skips_node else command
+
+
+def local_services(context: ApiContext) -> list[Service]:
+    """Return the services that were registered through this node, by id, without the cluster's own service."""
+    found = context.registry.whole.local(NodeServices(context.node_name)).value
+    return [] if found is None else [service for service in found[1] if service.id != SERVER_SERVICE]
+
+
+def local_checks(context: ApiContext) -> list[Check]:
+    """Return the checks registered through this node, sorted by ID, with their replicated output."""
+    rows = context.registry.whole.local(NodeChecks(context.node_name)).value
+    return [check for _, check in rows if check.id != SERF_HEALTH]
+
+
+def unknown_response() -> Response:
+    """Return an empty 200 for deleting a missing record, as Consul's clients expect, with X-Raftreg-Found: false."""
+    return Response(200, {FOUND: "false"})

@@ -16,6 +16,7 @@ from raftreg.api.endpoints import catalog, kv
 from raftreg.api.request_options import parse_options
 from raftreg.api.responses import json_bytes, written_fields
 from raftreg.errors import RaftregError
+from raftreg.http.connection import EncodedResponse
 from raftreg.http.eager_tasks import Deferred
 from raftreg.http.head_cache import RawRequest
 from raftreg.http.listener import Fallback, Reply, encode_whole
@@ -107,7 +108,7 @@ class HotRoutes:
             return None
         mode = parse_options(self._context, request).read.mode if request.query else "default"
         if not (is_fresh or freshness.is_fresh(mode)):
-            pending = Deferred(self._resume_read, plain, request, fail, began)
+            pending: Deferred[EncodedResponse] = Deferred(self._resume_read, plain, request, fail, began)
             freshness.when_fresh(mode, pending.end)
             return pending
         has_leader, contact_ms = freshness.contact(mode) if mode == "stale" else (True, 0)
@@ -146,7 +147,7 @@ class HotRoutes:
                 error = None if isinstance(result.error(), Outdated) else result.error()
             return fail(replace(plain, failure=error), request.connection)
 
-        pending = Deferred(finish)
+        pending: Deferred[EncodedResponse] = Deferred(finish)
         try:
             write = self._registry.begin_write(command, pending, timing, precondition)
         except RaftregError as error:

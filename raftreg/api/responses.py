@@ -30,11 +30,6 @@ def empty_response(status: int = 200) -> Response:
     return Response(status)
 
 
-def unknown_response() -> Response:
-    """Return an empty 200 for deleting a missing record, as Consul's clients expect, with X-Raftreg-Found: false."""
-    return Response(200, {FOUND: "false"})
-
-
 def written_fields(written: Ok) -> str:
     return f"Content-Type: {JSON_TYPE}\r\nX-Consul-Index: {written.index}\r\n"
 

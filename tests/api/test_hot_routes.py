@@ -289,7 +289,7 @@ def test_key_reads_match_the_handlers(names):
     async def scenario(cluster, door):
         values = {"a": b"1", "empty": b"", "medium": bytes(2000), "large": bytes(200_000)}
         for key, value in (values | {"ä": b"2", "\udcff": b"3"}).items():
-            await cluster.registry("a").write(KVSet(key, value))
+            await door.registry.write(KVSet(key, value))
         assert handled == [request for request in direct + handled if await needs_handler(door, request)]
 
     run(scenario, names)

@@ -14,19 +14,13 @@ from raftreg.api.responses import FILTERED
 from raftreg.api.schema.catalog import Body, main_port, service_weights
 from raftreg.errors import Refused
 from raftreg.http.message import Request, Response
-from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Service
+from raftreg.model import Check, Service
 from raftreg.model.acl import ANONYMOUS
 from raftreg.model.instances import ZERO_WEIGHT, protocol_of
 from raftreg.state import StateQuery
 from raftreg.state.changes import fold
 from raftreg.state.instance_lookup import services_called
-from raftreg.state.queries import ChecksCalled, NodeChecks, NodeServices, ServiceNodes, ServicesCalled
-
-
-def local_services(context: ApiContext) -> list[Service]:
-    """Return the services that were registered through this node, by id, without the cluster's own service."""
-    found = context.registry.whole.local(NodeServices(context.node_name)).value
-    return [] if found is None else [service for service in found[1] if service.id != SERVER_SERVICE]
+from raftreg.state.queries import ChecksCalled, ServiceNodes, ServicesCalled
 
 
 def mark_filtered(context: ApiContext, response: Response, *, hidden: int) -> Response:
@@ -34,12 +28,6 @@ def mark_filtered(context: ApiContext, response: Response, *, hidden: int) -> Re
     if hidden and context.registry.accessor != ANONYMOUS:
         response.headers[FILTERED] = "true"
     return response
-
-
-def local_checks(context: ApiContext) -> list[Check]:
-    """Return the checks registered through this node, sorted by ID, with their replicated output."""
-    rows = context.registry.whole.local(NodeChecks(context.node_name)).value
-    return [check for _, check in rows if check.id != SERF_HEALTH]
 
 
 def readable(context: ApiContext, records: list[Record]) -> list[Record]:
