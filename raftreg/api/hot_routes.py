@@ -28,6 +28,7 @@ from raftreg.registry.write_timing import WriteTiming
 from raftreg.runtime.audit_log import AuditFile
 from raftreg.runtime.metrics import Metrics
 from raftreg.state.commands import ACLS_OFF, Command, Failed, Outdated, Precondition
+from raftreg.state.queries import KVGet
 
 _REGISTER: Final = "/v1/catalog/register"
 _TARGET_MAX: Final = 1024  # the dispatcher limits and paces longer ones
@@ -112,7 +113,8 @@ class HotRoutes:
             freshness.when_fresh(mode, pending.end)
             return pending
         has_leader, contact_ms = freshness.contact(mode) if mode == "stale" else (True, 0)
-        if (found := kv.read_key(self._registry.state, request, has_leader, contact_ms)) is None:
+        result = KVGet(request.rest).run(self._registry.state)
+        if (found := kv.read_key(request, result.index, result.value, has_leader, contact_ms)) is None:
             return None
         status, fields, body = found
         self._counter("GET", "kv", status)(self._now() - began)

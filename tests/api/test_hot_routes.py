@@ -287,9 +287,11 @@ def test_key_reads_match_the_handlers(names):
     ]
 
     async def scenario(cluster, door):
+        leader = door.registry if names == "a" else cluster.registry("a")
         values = {"a": b"1", "empty": b"", "medium": bytes(2000), "large": bytes(200_000)}
         for key, value in (values | {"ä": b"2", "\udcff": b"3"}).items():
-            await door.registry.write(KVSet(key, value))
+            await leader.write(KVSet(key, value))
+        assert (await heard(await door.client(door.direct, direct[0]), get("/v1/kv/a?raw"))).endswith(b"\n1")
         assert handled == [request for request in direct + handled if await needs_handler(door, request)]
 
     run(scenario, names)

@@ -13,7 +13,6 @@ from raftreg.http.large_json import LARGE_ROW_BYTES, ConcatenatedBody
 from raftreg.http.message import Request, Response
 from raftreg.model import KVEntry
 from raftreg.model.limits import check_length
-from raftreg.state import State
 from raftreg.state.commands import KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock
 from raftreg.state.locks import lookup_error
 from raftreg.state.queries import KVGet, KVKeys, KVList
@@ -43,7 +42,7 @@ async def get_key(context: ApiContext, request: Request) -> Response:
     result = await read(context, options, KVGet(request.rest))
     # Only blocking queries share a response.
     result.repeat = result.repeat if options.read.index else None
-    if found := read_key(context.registry.state, request, result.known_leader, result.last_contact_ms):
+    if found := read_key(request, result.index, result.value, result.known_leader, result.last_contact_ms):
         status, fields, body = found
         return Response(status, as_headers(fields), body, repeat=result.repeat)
     entry = cast("KVEntry", result.value)
@@ -54,21 +53,18 @@ async def get_key(context: ApiContext, request: Request) -> Response:
 
 
 def read_key(
-    state: State, request: Request, has_leader: bool, contact_ms: int
+    request: Request, index: int, entry: KVEntry | None, has_leader: bool, contact_ms: int
 ) -> tuple[int, str, bytes] | None:
-    """Read a key, and return the status, the header lines and the body. None means that the body needs chunks.
-
-    The caller has just checked that the state is fresh enough, and that the token may read the key.
-    """
-    entry, query = state.kv.get(request.rest), request.query
+    """Return the status, header lines and body for the read of one key. None means that the body needs chunks."""
+    query = request.query
     if entry is None:
-        status, index, content, body = 404, KVGet(request.rest).index(state), "", b""
+        status, content, body = 404, "", b""
     elif len(entry.value) >= (LARGE_ROW_BYTES if "raw" in query else _ENCODED_VALUE_MAX):
         return None
     elif "raw" in query:
-        status, index, content, body = 200, entry.modify_index, _RAW_FIELDS, entry.value
+        status, content, body = 200, _RAW_FIELDS, entry.value
     else:
-        status, index, content = 200, entry.modify_index, "Content-Type: application/json\r\n"
+        status, content = 200, "Content-Type: application/json\r\n"
         body = json_bytes([entry_json(entry)], "pretty" in query)
     fields = (
         f"X-Consul-Index: {index}\r\nX-Consul-KnownLeader: {'true' if has_leader else 'false'}\r\n"
