@@ -17,10 +17,14 @@ tracing.trace(app)
 
 def fetch_user(user_id):
     """Try the instances of "user" in random order. Return the first response below 500, or None."""
-    instances = registry.find("user")
+    # With `raftreg run --mesh`, the sidecar picks the instance.
+    proxy = os.environ.get("SERVICE_PROXY")
+    instances = [proxy] if proxy else registry.find("user")
     for address in random.sample(instances, len(instances)):
         try:
-            response = requests.get(f"http://{address}/user", params={"id": user_id}, timeout=(1, 20))
+            response = requests.get(
+                f"http://{address}/user", params={"id": user_id}, headers={"Host": "user"}, timeout=(1, 20)
+            )
             if response.status_code < 500:
                 return response
         except requests.RequestException as error:
@@ -39,6 +43,8 @@ def create():
     response = fetch_user(body["user"])
     if response is None:
         return {"error": "the user service is unavailable: try again later"}, 503
+    if response.status_code == 403:
+        return {"error": "no intention allows calls from order to user"}, 502
     if not response.ok:
         return response.json(), response.status_code
     order = {"id": uuid4().hex, "user": response.json(), "item": body["item"]}
@@ -57,4 +63,6 @@ def read():
 
 
 if __name__ == "__main__":
-    serve(app, port=int(os.environ.get("SERVICE_PORT", "5000")))
+    serve(
+        app, host=os.environ.get("SERVICE_BIND", "0.0.0.0"), port=int(os.environ.get("SERVICE_PORT", "5000"))
+    )

@@ -33,4 +33,6 @@ def read():
 
 
 if __name__ == "__main__":
-    serve(app, port=int(os.environ.get("SERVICE_PORT", "5000")))
+    serve(
+        app, host=os.environ.get("SERVICE_BIND", "0.0.0.0"), port=int(os.environ.get("SERVICE_PORT", "5000"))
+    )

@@ -1,8 +1,10 @@
 """`raftreg envoy` prints configurations for Envoy."""
 
+import json
 import socket
 import ssl
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -11,14 +13,17 @@ import click
 from raftreg.cli import output
 from raftreg.cli.environment import client_for, find_place, find_token
 from raftreg.cli.options import CommandGroup, always_json, http_address, tls_files
+from raftreg.cli.transport import Client, CommandFailed, Unreachable
 from raftreg.client.environment import parse_node
 from raftreg.config.dns import DOMAIN
-from raftreg.errors import ConfigError
+from raftreg.errors import ConfigError, Refused
 from raftreg.formats.addresses import Address, HttpsAddress, parse_address, parse_seeds
+from raftreg.mesh.names import check_name
 from raftreg.model import HTTP_META, HTTPS_META, SERVER_SERVICE
 from raftreg.xds import bootstrap as bootstraps
-from raftreg.xds.bootstrap import ClientTlsFiles
-from raftreg.xds.envoy import is_ip
+from raftreg.xds.bootstrap import ClientTlsFiles, SidecarIdentity
+from raftreg.xds.envoy import Json, is_ip
+from raftreg.xds.mutual_tls import LEAF, ROOTS
 
 _SYSTEM_CAS: Final = "/etc/ssl/certs/ca-certificates.crt"
 
@@ -28,8 +33,10 @@ def envoy() -> None:
     """Generate the configuration that connects Envoy or gRPC clients to the cluster."""
 
 
-def _own_address(context: click.Context, parameter: click.Parameter, text: str) -> Address:
+def listen_address(context: click.Context, parameter: click.Parameter, text: str | None) -> Address | None:
     """Option callback: parse an Envoy listen address, or a bare port on 127.0.0.1."""
+    if text is None:
+        return None
     try:
         address = parse_address(f"127.0.0.1:{text}" if text.isdigit() else text)
     except ValueError as error:
@@ -43,7 +50,7 @@ def _own_address(context: click.Context, parameter: click.Parameter, text: str) 
     return address
 
 
-def _nodes_of(context: click.Context, parameter: click.Parameter, text: str | None) -> list[Address]:
+def xds_addresses(context: click.Context, parameter: click.Parameter, text: str | None) -> list[Address]:
     """Option callback: parse a comma-separated list of xDS addresses."""
     try:
         return [_xds_address(part.strip()) for part in text.split(",")] if text else []
@@ -64,20 +71,20 @@ def _xds_address(text: str) -> Address:
     "--listen",
     default="127.0.0.1:9001",
     metavar="IP:PORT",
-    callback=_own_address,
+    callback=listen_address,
     help="Address on which Envoy accepts requests for services.  [127.0.0.1:9001]",
 )
 @click.option(
     "--admin",
     default="127.0.0.1:9901",
     metavar="IP:PORT",
-    callback=_own_address,
+    callback=listen_address,
     help="Address of Envoy's admin interface.  [127.0.0.1:9901]",
 )
 @click.option(
     "--xds",
     metavar="HOST:PORT,...",
-    callback=_nodes_of,
+    callback=xds_addresses,
     help="Use xDS over gRPC at these addresses (the nodes' xds setting), which scales to hundreds of "
     "services. Prefix each with https:// if the nodes use TLS.",
 )
@@ -87,10 +94,31 @@ def _xds_address(text: str) -> Address:
     help="Print the bootstrap file for gRPC clients of xds:///NAME instead. Requires --xds. The output "
     "contains this command's token.",
 )
+@click.option("--service", metavar="NAME", help="Use mutual TLS with the identity of this service.")
+@click.option(
+    "--inbound",
+    metavar="IP:PORT",
+    callback=listen_address,
+    help="Address on which Envoy accepts callers of --service. Requires --app.",
+)
+@click.option(
+    "--app", type=click.IntRange(1, 65535), metavar="PORT", help="Port of the program on 127.0.0.1."
+)
+@click.option(
+    "--certs", metavar="DIR", help="With --grpc-client and --service, the directory of `raftreg mesh certs`."
+)
 @always_json
 @http_address
 def bootstrap(
-    listen: Address, admin: Address, xds: list[Address], grpc_client: bool, http_addr: str | None
+    listen: Address,
+    admin: Address,
+    xds: list[Address],
+    grpc_client: bool,
+    http_addr: str | None,
+    service: str | None = None,
+    inbound: Address | None = None,
+    app: int | None = None,
+    certs: str | None = None,
 ) -> None:
     """Print the bootstrap configuration of an Envoy sidecar that routes requests to services by name.
 
@@ -102,21 +130,93 @@ def bootstrap(
       curl -H 'Host: user' localhost:9001/user?id=1
       export GRPC_XDS_BOOTSTRAP_CONFIG="$(raftreg envoy bootstrap --grpc-client --xds consul.service.consul:8502)"
     """
-    host = socket.gethostname()
+    _check_identity_options(service, inbound, app, certs, is_grpc=grpc_client)
     if grpc_client:
         if not xds:
             raise click.UsageError("--grpc-client requires --xds HOST:PORT,...")
         if tls_files().get("TLS_SERVER_NAME"):
             raise ConfigError("gRPC clients do not support --tls-server-name: use that name in --xds")
-        output.show_json(bootstraps.grpc_client(host, xds, trust=_tls_files(xds), token=find_token()()))
+        directory = str(Path(certs or "").expanduser().absolute())
+        document = bootstraps.grpc_client(
+            socket.gethostname(),
+            xds,
+            trust=_tls_files(xds),
+            token=find_token()(),
+            service=service or "",
+            certificates=directory,
+        )
+        output.show_json(document)
         for warning in _grpc_warnings(xds):
             click.echo(f"warning: {warning}", err=True)
         return
-    nodes = xds or _nodes(http_addr)
-    name = f"{host}-{listen}"
-    trust, token = _tls_files(nodes), _token()
-    document = bootstraps.sidecar(name, listen, admin, nodes, trust=trust, token=token, by_grpc=bool(xds))
-    output.show_json(document)
+    identity = SidecarIdentity(service, inbound, app or 0) if service else None
+    nodes = xds or member_addresses(client_for(http_addr))
+    output.show_json(sidecar_bootstrap(listen, admin, nodes, identity, by_grpc=bool(xds)))
+    # Envoy logs the errors of a gRPC stream, but not the body of a REST response.
+    if service and not xds:
+        try:
+            check_identity(client_for(http_addr), service)
+        except CommandFailed as failure:
+            click.echo(f"warning: Envoy will get no configuration: {failure}", err=True)
+
+
+def sidecar_bootstrap(
+    listen: Address,
+    admin: Address,
+    nodes: Sequence[Address],
+    identity: SidecarIdentity | None,
+    *,
+    by_grpc: bool,
+) -> Json:
+    """Return a sidecar's bootstrap with the token and the TLS files of the current command."""
+    if identity is not None and identity.inbound is not None:
+        ports = [listen.port, admin.port, identity.inbound.port, identity.app_port]
+        if (
+            identity.app_port in ports[:2]
+            or identity.inbound.port in ports[:2]
+            or (
+                identity.inbound.port == identity.app_port
+                and identity.inbound.host in ("127.0.0.1", "0.0.0.0", "::")
+            )
+        ):
+            raise ConfigError("Envoy's listeners and the program need different ports")
+    name, trust = f"{socket.gethostname()}-{listen}", _tls_files(list(nodes))
+    return bootstraps.sidecar(
+        name, listen, admin, nodes, trust=trust, token=_token(), by_grpc=by_grpc, identity=identity
+    )
+
+
+def check_service_name(service: str) -> None:
+    try:
+        check_name(service, "--service")
+    except Refused as error:
+        raise ConfigError(str(error)) from None
+
+
+def _check_identity_options(
+    service: str | None, inbound: Address | None, app: int | None, certs: str | None, *, is_grpc: bool
+) -> None:
+    if service is not None:
+        check_service_name(service)
+    elif inbound or app or certs:
+        raise click.UsageError("--inbound, --app and --certs require --service NAME")
+    if is_grpc and (inbound or app):
+        raise click.UsageError("--inbound and --app are for Envoy: a gRPC server opens its own port")
+    if (inbound is None) != (app is None):
+        raise click.UsageError("--inbound IP:PORT and --app PORT require each other")
+    if certs and not is_grpc:
+        raise click.UsageError("--certs requires --grpc-client: Envoy gets its certificates from the nodes")
+    if is_grpc and service and not certs:
+        raise click.UsageError("--grpc-client with --service requires --certs DIR")
+
+
+def check_identity(client: Client, service: str, *, with_key: bool = True) -> None:
+    """Raise CommandFailed if the nodes reject a sidecar of this service. An outage is no rejection."""
+    body = {"node": {"metadata": {"service": service}}, "resource_names": [LEAF if with_key else ROOTS]}
+    with suppress(Unreachable):
+        client.call(
+            "POST", "/v3/discovery:secrets", body=json.dumps(body).encode(), accept=(200, 304, 500, 503)
+        )
 
 
 def _grpc_warnings(nodes: list[Address]) -> Iterator[str]:
@@ -142,9 +242,8 @@ def xds_lines(diagnosis: Mapping[str, Any]) -> Iterator[str]:
         yield f"client {one['Client']!r} rejected the {one['Type']}: {one['Message']!r}"
 
 
-def _nodes(http_addr: str | None) -> list[Address]:
+def member_addresses(client: Client) -> list[Address]:
     """Return the addresses in --http-addr. If there is only one, add the other members that it knows."""
-    client = client_for(http_addr)
     named = client.addresses
     if len(named) > 1:
         return list(named)

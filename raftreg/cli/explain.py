@@ -16,10 +16,18 @@ from raftreg.formats.addresses import Address
 @click.argument("name")
 @click.argument("service_id", required=False, metavar="[ID]")
 @click.option("--node", metavar="NAME", help="Only instances on this node.")
+@click.option(
+    "--from", "source", metavar="SERVICE", help="Also explain mutual TLS for calls from this service."
+)
 @output
 @http_address
 def explain(
-    name: str, service_id: str | None, node: str | None, as_json: bool, http_addr: str | None
+    name: str,
+    service_id: str | None,
+    node: str | None,
+    as_json: bool,
+    http_addr: str | None,
+    source: str | None = None,
 ) -> None:
     """Explain why each instance of a service is or is not discoverable.
 
@@ -28,8 +36,9 @@ def explain(
     \b
       raftreg explain web
       raftreg explain web web-1
+      raftreg explain db --from web
     """
-    parameters = {"id": service_id, "node": node}
+    parameters = {"id": service_id, "node": node, "from": source}
     client = client_for(http_addr)
     response = client.call("GET", f"/v1/raftreg/explain/{name}", parameters, accept=(200, 404))
     if response.status == 404:
@@ -42,7 +51,7 @@ def explain(
         instance = f"instance {service_id or ''}".strip()
         what = f"{instance} of {name}" if service_id or node else f"service {name}"
         raise client.not_found(f"no such {what}", similar and f"did you mean {similar}?")
-    found = response.table("Summary", "Instances")
+    found = response.table("Summary", "Instances", *(() if source is None else ("Call",)))
     if as_json:
         table.show_json(found)
         return
@@ -56,6 +65,32 @@ def explain(
     for instance in found["Instances"]:
         _print_instance(instance)
     _print_rejected(found)
+    if source is not None:
+        _print_call(found["Call"])
+
+
+def _print_call(call: dict[str, Any]) -> None:
+    if not call["MeshEnabled"]:
+        table.say("Mutual TLS is not enabled, so no intention is enforced. Run `raftreg mesh enable`.")
+        return
+    for one in call["Destinations"]:
+        rule, verdict = one["Rule"], "allowed" if one["Allowed"] else "denied"
+        reason = (
+            f"by the intention {rule['Source']} => {rule['Destination']}"
+            if rule
+            else "because no intention matches"
+        )
+        table.say(f"{call['Source']} => {one['Service']}: {verdict} {reason}")
+        table.say(f"  mutual TLS: {', '.join(one['MutualTLS']) or 'none'}")
+        if one["Unhealthy"]:
+            table.say(
+                f"  no traffic, because the instance or its sidecar is unhealthy: {', '.join(one['Unhealthy'])}"
+            )
+        plain = [*one["PlainText"], *(f"all in datacenter {name}" for name in one["PlainTextDatacenters"])]
+        if plain:
+            table.say(f"  plain text, where intentions do not apply: {', '.join(plain)}")
+        else:
+            table.say(f"  plain text: none{' (strict)' if one['Strict'] else ''}")
 
 
 def _print_rejected(found: dict[str, Any]) -> None:

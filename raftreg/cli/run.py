@@ -7,11 +7,12 @@ deregisters the instance before it forwards a stop signal.
 import asyncio
 import os
 import queue
+import shutil
 import signal
 import socket
 import sys
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -22,6 +23,15 @@ import click
 
 from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
+from raftreg.cli.envoy import (
+    check_identity,
+    check_service_name,
+    listen_address,
+    member_addresses,
+    sidecar_bootstrap,
+    xds_addresses,
+)
+from raftreg.cli.envoy_process import EnvoyProcess, unused_ports
 from raftreg.cli.instances import host_problem
 from raftreg.cli.options import http_address, parse_pairs, seconds
 from raftreg.cli.process_group import ProcessGroup, exit_code
@@ -31,6 +41,8 @@ from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import LOOPBACK, Address, address_towards, is_here, likely_address
 from raftreg.model import Probe, Status
+from raftreg.xds.bootstrap import SidecarIdentity
+from raftreg.xds.envoy import is_ip
 
 # --- The service instance
 
@@ -55,6 +67,7 @@ class Instance:
     port: int
     tags: tuple[str, ...] = ()
     meta: Mapping[str, str] | None = None
+    sidecar_port: int = 0
 
     @property
     def life_check(self) -> str:
@@ -78,6 +91,12 @@ class Instance:
         }
         check_name = f"port {self.port} answers"
         port = {"CheckID": self.port_check, "Name": check_name, "TTL": ttl, "Status": _INITIAL_STATUS[status]}
+        connect = {}
+        if self.sidecar_port:
+            # The sidecar is registered after the instance, which must not get plain text in between.
+            port["Status"] = "warning" if status == "critical" else "critical"
+            alias = {"Name": f"health of {self.id}", "AliasService": self.id}
+            connect = {"Connect": {"SidecarService": {"Port": self.sidecar_port, "Checks": [alias]}}}
         return {
             "Name": self.name,
             "ID": self.id,
@@ -86,6 +105,7 @@ class Instance:
             "Tags": list(self.tags),
             "Meta": dict(self.meta or {}),
             "Checks": [life, port],
+            **connect,
         }
 
     def environment(self) -> dict[str, str]:
@@ -340,11 +360,19 @@ LEAVE_S: Final = 3.0
 class InstanceReporter:
     """Probes an instance and reports to the registry. `keep` and `leave` run in different threads."""
 
-    def __init__(self, client: Client, instance: Instance, check: str, *, is_guess: bool) -> None:
+    def __init__(
+        self,
+        client: Client,
+        instance: Instance,
+        check: str,
+        *,
+        is_guess: bool,
+        envoy: EnvoyProcess | None = None,
+    ) -> None:
         """`check` is the --check value. `is_guess` means that no node name resolved, so the address may be wrong."""
         self._client, self._check, self._address_guessed = client, check, is_guess
         self._registration = Registration(client, instance)
-        self._clock = SystemClock()
+        self._clock, self._envoy = SystemClock(), envoy
         self._ended = threading.Event()
 
     def keep(self) -> None:
@@ -379,6 +407,8 @@ class InstanceReporter:
     def _prober(self) -> Callable[[], LocalProbeResult]:
         """Return a probe of the advertised address, or of loopback if that address is not local (port forwarding)."""
         instance = self._registration.instance
+        if self._envoy is not None:
+            return _MeshProbe(instance, self._check, self._envoy)
         if not is_here(instance.address):
             return prober(self._check, Address(LOOPBACK, instance.port))
         probe = prober(self._check, Address(instance.address, instance.port))
@@ -400,6 +430,27 @@ class _LoopbackWarning:
             one = self._instance
             say(f"{one.id} listens on {LOOPBACK}, but clients connect to {one.address}: bind it to 0.0.0.0")
         return seen
+
+
+class _MeshProbe:
+    """Probes a program and its sidecar, and warns once if callers can bypass the sidecar."""
+
+    def __init__(self, instance: Instance, check: str, envoy: EnvoyProcess) -> None:
+        self._instance, self._envoy = instance, envoy
+        self._probe = prober(check, Address(LOOPBACK, instance.port))
+        self._has_tried_bypass = instance.address == LOOPBACK or not is_here(instance.address)
+
+    def __call__(self) -> LocalProbeResult:
+        if problem := self._envoy.problem():
+            return LocalProbeResult("critical", problem, answers=False)
+        result, one = self._probe(), self._instance
+        if result.answers and not self._has_tried_bypass:
+            self._has_tried_bypass = True
+            if prober(TCP, Address(one.address, one.port))().answers:
+                say(
+                    f"{one.id} listens on {one.address}, where callers can bypass its sidecar: bind it to {LOOPBACK}"
+                )
+        return result
 
 
 # --- The command
@@ -452,6 +503,27 @@ _DNS_TIMEOUT_S: Final = 1.0  # DNS resolution timeout
     metavar="DURATION",
     help="Delay between deregistration and the signal that stops COMMAND.  [1s]",
 )
+@click.option(
+    "--mesh", is_flag=True, help="Start an Envoy sidecar that uses mutual TLS. Needs envoy in PATH."
+)
+@click.option(
+    "--listen",
+    metavar="IP:PORT",
+    callback=listen_address,
+    help="With --mesh, the address for the requests of COMMAND.  [a free port on 127.0.0.1]",
+)
+@click.option(
+    "--inbound",
+    metavar="IP:PORT",
+    callback=listen_address,
+    help="With --mesh, the address for callers.  [a free port on --address]",
+)
+@click.option(
+    "--xds",
+    metavar="HOST:PORT,...",
+    callback=xds_addresses,
+    help="With --mesh, use xDS over gRPC at these addresses.",
+)
 @http_address
 def run(
     command: tuple[str, ...],
@@ -464,6 +536,10 @@ def run(
     check: str,
     drain: float,
     http_addr: str | None,
+    mesh: bool = False,
+    listen: Address | None = None,
+    inbound: Address | None = None,
+    xds: Sequence[Address] = (),
 ) -> None:
     """Run COMMAND and keep it registered as a service instance while it runs.
 
@@ -471,7 +547,8 @@ def run(
     COMMAND and its child processes after --drain. Other signals are forwarded immediately.
 
     COMMAND gets SERVICE_NAME, SERVICE_ID, SERVICE_ADDRESS, SERVICE_PORT, SERVICE_TAGS and SERVICE_META in its
-    environment. Exits with the exit code of COMMAND.
+    environment. With --mesh it should listen on SERVICE_BIND, and send its requests to SERVICE_PROXY. Exits with the
+    exit code of COMMAND.
 
     \b
       raftreg run --service web --port 8080 -- python app.py
@@ -484,6 +561,8 @@ def run(
         raise ConfigError(f'--check: expected http:/PATH, tcp or none, got "{check}"')
     if problem := host_problem(address or ""):
         raise ConfigError(f"--address: {problem}")
+    if not mesh and (listen or inbound or xds):
+        raise ConfigError("--listen, --inbound and --xds require --mesh")
     client = client_for(http_addr, _TIMEOUTS)
     own_address = address or call_with_timeout(_DNS_TIMEOUT_S, partial(address_towards, client.addresses))
     instance = Instance(
@@ -496,8 +575,56 @@ def run(
     )
     warn_about_name(name)
     warn_about_lists(instance.tags, instance.meta)
-    keeper = InstanceReporter(client, instance, check, is_guess=own_address is None)
-    sys.exit(_run(command, os.environ | instance.environment(), keeper, drain))
+    environ, envoy = os.environ | instance.environment(), None
+    if mesh:
+        envoy = _start_envoy(client, instance, listen, inbound, xds, is_guess=own_address is None)
+        instance = replace(instance, sidecar_port=envoy.inbound)
+        environ |= {"SERVICE_BIND": LOOPBACK, "SERVICE_PROXY": str(envoy.listen)}
+    try:
+        keeper = InstanceReporter(client, instance, check, is_guess=own_address is None, envoy=envoy)
+        sys.exit(_run(command, environ, keeper, drain))
+    finally:
+        if envoy is not None:
+            envoy.stop()
+
+
+def _start_envoy(
+    client: Client,
+    instance: Instance,
+    listen: Address | None,
+    inbound: Address | None,
+    xds: Sequence[Address],
+    *,
+    is_guess: bool,
+) -> EnvoyProcess:
+    """Start the sidecar, unless it is certain that it cannot work."""
+    check_service_name(instance.name)
+    program = shutil.which("envoy")
+    if program is None:
+        raise ConfigError("--mesh needs Envoy: install it, so that `envoy` is in PATH")
+    check_identity(client, instance.name, with_key=not xds)
+    try:
+        nodes = xds or member_addresses(client)
+    except CommandFailed as failure:
+        say(f"Envoy cannot fail over to other nodes, because they could not be listed: {failure}")
+        nodes = client.addresses
+    host = instance.address
+    if is_guess or not is_ip(host) or not is_here(host):
+        host = "::" if ":" in host else "0.0.0.0"
+    listen_port, inbound_port, admin_port = unused_ports(3)
+    listen, inbound = listen or Address(LOOPBACK, listen_port), inbound or Address(host, inbound_port)
+    if inbound.host not in (host, "0.0.0.0", "::") and is_here(instance.address):
+        raise ConfigError(
+            f"callers connect to {instance.address}: use --inbound {Address(host, inbound.port)}"
+        )
+    admin, identity = Address(LOOPBACK, admin_port), SidecarIdentity(instance.name, inbound, instance.port)
+    bootstrap = sidecar_bootstrap(listen, admin, nodes, identity, by_grpc=bool(xds))
+    envoy = EnvoyProcess(program, bootstrap, listen, inbound.port, admin)
+    try:
+        envoy.start()
+    except OSError as error:
+        raise ConfigError(f"{program} cannot be run: {error.strerror}") from None
+    return envoy
 
 
 def _run(command: tuple[str, ...], environ: dict[str, str], keeper: InstanceReporter, drain_s: float) -> int:

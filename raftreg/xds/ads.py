@@ -18,12 +18,15 @@ from raftreg.errors import NoLeader, Refused
 from raftreg.formats.addresses import Address
 from raftreg.http.budgets import ClientBudgets
 from raftreg.http.grpc_listener import GrpcListener, GrpcMethod, IncomingCall
+from raftreg.mesh.leaves import is_private_channel
 from raftreg.registry import Registry
 from raftreg.structs import MutableStruct
 from raftreg.xds import steps
 from raftreg.xds.cache import Discovery
 from raftreg.xds.caches import SizedCache, size_of
-from raftreg.xds.envoy import ROUTES, TYPE_URLS, WILDCARD, Kind
+from raftreg.xds.envoy import ALL_TYPE_URLS, ROUTES, WILDCARD, Kind
+from raftreg.xds.identity import IDENTITY_FIELDS, ClientIdentity, parse_identity, wait_for_mesh_change
+from raftreg.xds.mutual_tls import INBOUND
 from raftreg.xds.protobuf import PROXYLESS, WIRE, DiscoveryRequest, response
 from raftreg.xds.rejections import Rejections
 from raftreg.xds.resources import (
@@ -134,6 +137,7 @@ class Subscription(MutableStruct):
     # the last result of `Resources.all_of`; while it is unchanged, there is nothing to send
     seen: object = None
     has_named: bool = False  # Once a client has named a resource, an empty list means none instead of all.
+    private: bytes = b""  # the resources of its identity that the client was last sent
 
     def is_confirmed(self, request: bytes) -> bool:
         """Return whether `request` is the previous one plus the last response's version and nonce.
@@ -151,7 +155,7 @@ class Subscription(MutableStruct):
 
 
 class Subscriptions(MutableStruct):
-    """All subscriptions of one stream. `listen` is the sidecar's listen address."""
+    """All subscriptions of one stream. `listen` and `inbound` are the sidecar's addresses."""
 
     listen: Address = LISTEN
     kinds: dict[Kind, Subscription] = field(default_factory=dict)
@@ -159,6 +163,7 @@ class Subscriptions(MutableStruct):
     warming: frozenset[str] = frozenset()  # new clusters that Envoy has to load before it gets routes
     warming_until: float = math.inf
     listeners: ListenerWarming = field(default_factory=ListenerWarming)
+    inbound: Address | None = None
 
     @property
     def due(self) -> float:
@@ -187,10 +192,11 @@ class Subscriptions(MutableStruct):
                 subscription.sent = subscription.sent.without(
                     sorted(subscription.sent.resources.keys() - asked.names)
                 )
-            subscription.seen = None
+            subscription.seen, subscription.private = None, b""
         elif is_current and subscription.is_answered:
             # A repeated request: Envoy sends one after replacing a cluster.
             subscription.sent = subscription.seen = None
+            subscription.private = b""
         subscription.asked = asked
         subscription.has_named |= bool(asked.names)
         subscription.is_answered |= is_current
@@ -214,8 +220,8 @@ class Subscriptions(MutableStruct):
             subscription.seen is whole and (kind != "listeners" or self.due == math.inf)
         ):
             return None
-        is_unsubscribed = not subscription.asked.names and (subscription.has_named or kind == "endpoints")
-        resource_request = ResourceRequest(kind, subscription.asked.names, self.listen)
+        resource_request = ResourceRequest(kind, self.names(kind), self.listen, self.inbound)
+        is_unsubscribed = not resource_request.names and (subscription.has_named or kind == "endpoints")
         found = NOTHING if is_unsubscribed else (yield from resources.selecting(resource_request))
         if kind == "listeners":
             found = yield from self.listeners.staged(found, resources, now, self._has_endpoints)
@@ -235,9 +241,26 @@ class Subscriptions(MutableStruct):
             return None
         if kind == "clusters":
             self._on_clusters(names, sent, now)
+        return self._next_nonce(subscription), news
+
+    def next_private(self, kind: Kind, resources: bytes) -> tuple[str, bytes] | None:
+        """Like `next`, for the resources of the client's identity. They are never held back.
+
+        A response may have only some routes or secrets, so these get one of their own.
+        """
+        subscription = self.kinds[kind]
+        if resources == subscription.private:
+            return None
+        subscription.private = resources
+        return self._next_nonce(subscription), resources
+
+    def names(self, kind: Kind) -> tuple[str, ...]:
+        return self.kinds[kind].asked.names if kind in self.kinds else ()
+
+    def _next_nonce(self, subscription: Subscription) -> str:
         self.responses += 1
         subscription.nonce, subscription.is_answered = str(self.responses), False
-        return subscription.nonce, news
+        return subscription.nonce
 
     def _on_clusters(self, changed: Collection[str], before: Selection | None, now: float) -> None:
         endpoints = self.kinds.get("endpoints")
@@ -272,7 +295,8 @@ class Subscriptions(MutableStruct):
 
 
 _METHOD: Final = "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources"
-_KINDS: Final[dict[str, Kind]] = {url: kind for kind, url in TYPE_URLS.items()}
+_KINDS: Final[dict[str, Kind]] = {url: kind for kind, url in ALL_TYPE_URLS.items()}
+_STATUSES: Final = {400: Status.INVALID_ARGUMENT, 409: Status.FAILED_PRECONDITION}
 _REQUEST_BYTES_MAX: Final = 1 << 20
 _HANG_UP_S: Final = 0.2  # delay between sending a stream's error status and closing its connection
 _REJECT_FOR_S: Final = 3.0  # longer than a client's reconnect delay
@@ -280,6 +304,8 @@ _HANG_UPS_MAX: Final = 3  # consecutive connections closed per host, if its clie
 _ID_MAX: Final = 200  # characters
 _HOSTS_MAX: Final = 10_000
 _START_S: Final = 5.0  # On a partitioned node, the time that a new client has for each further request.
+_MESH_WAIT_S: Final = 60.0
+_LEAF_RETRY_S: Final = 0.25  # while there is no leader
 _REQUEST_CACHE: Final[SizedCache[bytes, RequestedNames]] = SizedCache(8 << 20)
 _NO_TOKEN: Final = "a client without a token can read no service here: print its bootstrap again with a token"
 
@@ -326,6 +352,8 @@ class _Client:
         self.wanted, self.changed = Subscriptions(), asyncio.Event()
         self.form = WIRE
         self.is_envoy = False
+        self.identity: ClientIdentity | None = None
+        self.secrets_due = math.inf
         self._id, self._rejections = "", rejections
         self._has_rejected: set[Kind] = set()
 
@@ -336,6 +364,13 @@ class _Client:
                 self.changed.set()
             await asyncio.sleep(0)  # Buffered requests are returned without yielding.
 
+    async def watch_mesh(self, find: Callable[[], Registry]) -> None:
+        """Wake the stream when the CA or the intentions change, without waiting for the shared resources."""
+        index = 0
+        while not (registry := find()).stopping:
+            if index != (index := await wait_for_mesh_change(registry, index, _MESH_WAIT_S)):
+                self.changed.set()
+
     def note(self, encoded: bytes) -> bool:
         """Handle a DiscoveryRequest. Return whether a response may be needed."""
         if not self._has_rejected and self.wanted.on_confirmation(encoded):
@@ -344,7 +379,8 @@ class _Client:
         if request.HasField("node"):
             self._note_node(request.node)
         kind = _KINDS.get(request.type_url)
-        if kind is None:  # Envoy also requests other types, such as secrets, and starts without them.
+        # Envoy also requests other types, and starts without them.
+        if kind is None or (kind == "secrets" and self.identity is None):
             return False
         check_names(kind, request.resource_names)
         nonce = request.response_nonce
@@ -417,8 +453,7 @@ class AdsServer:
         except (NoLeader, Refused) as error:
             status = error.status if isinstance(error, Refused) else 503
             if status < 500:
-                code = Status.INVALID_ARGUMENT if status == 400 else Status.PERMISSION_DENIED
-                raise GRPCError(code, str(error)) from None
+                raise GRPCError(_STATUSES.get(status, Status.PERMISSION_DENIED), str(error)) from None
             if not client.is_envoy:  # Envoy picks a node for each new stream by itself.
                 self._gate.reject_host(stream.peer, was_served=bool(client.wanted.responses))
             asyncio.get_running_loop().call_later(_HANG_UP_S, stream.transport.close)
@@ -450,31 +485,39 @@ class AdsServer:
         loop = asyncio.get_running_loop()
         subscriptions, changed = client.wanted, client.changed
         find()  # Authorize first, so that a client without read access cannot report a NACK.
+        request = DiscoveryRequest.FromString(first)
+        client.identity = _identity_of(stream, request.node)
         # For a client that has no resources yet, stale ones are better than none.
-        start_until = 0.0 if DiscoveryRequest.FromString(first).version_info else loop.time() + _START_S
+        start_until = 0.0 if request.version_info else loop.time() + _START_S
+        del request
         await asyncio.sleep(0)
         client.note(first)
-        reading = asyncio.create_task(client.read(stream))
-        reading.add_done_callback(lambda _: changed.set())
+        tasks = [asyncio.create_task(client.read(stream))]
+        if client.identity is not None:
+            subscriptions.inbound = client.identity.inbound
+            tasks.append(asyncio.create_task(client.watch_mesh(find)))
+        for task in tasks:
+            task.add_done_callback(lambda _: changed.set())
         try:
             while True:
                 changed.clear()
                 registry = find()
-                if reading.done() or registry.stopping:
+                if any(task.done() for task in tasks) or registry.stopping:
                     break
                 is_cut_off = registry.standing.is_cut_off()
                 if await self._send_updates(stream, client, registry, start_until) and is_cut_off:
                     start_until = loop.time() + _START_S
-                due = min(subscriptions.due, start_until if is_cut_off else math.inf)
+                due = min(subscriptions.due, client.secrets_due, start_until if is_cut_off else math.inf)
                 with suppress(TimeoutError):
                     async with asyncio.timeout_at(None if due == math.inf else due):
                         await changed.wait()
         finally:
-            reading.cancel()
+            # This also retrieves the errors of the tasks if the loop has raised one of its own.
+            errors = [task.exception() for task in tasks if not task.cancel() and not task.cancelled()]
             self._discovery.leave(changed)
-            self._discovery.rejections.clear(client, *ORDER)
-        if reading.done() and not reading.cancelled():
-            reading.result()
+            self._discovery.rejections.clear(client, *ALL_TYPE_URLS)
+        for error in filter(None, errors):
+            raise error
 
     async def _send_updates(
         self, stream: IncomingCall, client: _Client, registry: Registry, start_until: float
@@ -482,7 +525,11 @@ class AdsServer:
         """Send all pending updates. Return whether there were any."""
         form, subscriptions, responses = client.form, client.wanted, client.wanted.responses
         is_starting = asyncio.get_running_loop().time() < start_until
-        resources = await self._discovery.follow(registry, form, client.changed, is_starting=is_starting)
+        identity = client.identity
+        trust_domain = "" if identity is None else identity.authorize(registry).trust_domain
+        resources = await self._discovery.follow(
+            registry, form, client.changed, is_starting=is_starting, trust_domain=trust_domain
+        )
         for kind in ORDER:
             if form is not client.form:
                 break
@@ -491,7 +538,41 @@ class AdsServer:
             )
             if found is not None:
                 await stream.send(response(kind, *found))
+        if identity is not None:
+            await _send_private(stream, client, identity, registry)
         return subscriptions.responses > responses
+
+
+async def _send_private(
+    stream: IncomingCall, client: _Client, identity: ClientIdentity, registry: Registry
+) -> None:
+    """Send the inbound rules and the secrets, if they changed. Without a leader the client keeps its secrets."""
+    subscriptions, loop = client.wanted, asyncio.get_running_loop()
+    if INBOUND in subscriptions.names("routes") and (
+        found := subscriptions.next_private("routes", identity.inbound_routes(registry, client.form))
+    ):
+        await stream.send(response("routes", *found))
+    names = subscriptions.names("secrets")
+    client.secrets_due = loop.time() + _LEAF_RETRY_S if names else math.inf
+    if not names or not registry.consensus.has_leader():
+        return
+    if not subscriptions.kinds["secrets"].private:
+        identity.forget_leaf()
+    with suppress(NoLeader):
+        secrets = b"".join(await identity.secrets(registry, client.form, names))
+        client.secrets_due = loop.time() + min(identity.renewal_in_s(registry), _MESH_WAIT_S)
+        if found := subscriptions.next_private("secrets", secrets):
+            await stream.send(response("secrets", *found))
+
+
+def _identity_of(stream: IncomingCall, node: Any) -> ClientIdentity | None:
+    """Return the identity in a stream's first request. Later requests cannot change it."""
+    fields, transport = node.metadata.fields, stream.transport
+    is_tls = transport.get_extra_info("sslcontext") is not None
+    is_private = is_private_channel(is_tls, stream.peer, (transport.get_extra_info("sockname") or (None,))[0])
+    return parse_identity(
+        {key: fields[key].string_value for key in IDENTITY_FIELDS if key in fields}, is_private=is_private
+    )
 
 
 def _secret_of(metadata: Mapping[str, Any], first: bytes) -> str:

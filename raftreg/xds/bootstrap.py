@@ -2,17 +2,27 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from ipaddress import ip_address
+from pathlib import PurePath
 from typing import Final
 
 from raftreg.formats.addresses import Address
 from raftreg.structs import FrozenStruct
-from raftreg.xds import envoy
+from raftreg.xds import envoy, mutual_tls
 from raftreg.xds.envoy import Json, address_json, typed
 
 _TOKEN: Final = "token"  # name of the secret
 PROBE_INTERVAL: Final = "2s"  # interval of Envoy's health checks and keepalive pings to the nodes
 # Envoy's default of 100 is too small for a regex that matches a UUID.
 _RUNTIME: Final = {"re2.max_program_size.error_level": envoy.PROGRAM_SIZE_MAX}
+_CERTIFICATE_REFRESH: Final = "2s"
+
+
+class SidecarIdentity(FrozenStruct, frozen=True):
+    """The service that a sidecar stands for. It accepts callers at `inbound`, and forwards them to `app_port`."""
+
+    service: str
+    inbound: Address | None = None
+    app_port: int = 0
 
 
 class ClientTlsFiles(FrozenStruct, frozen=True):
@@ -33,6 +43,7 @@ def sidecar(
     trust: ClientTlsFiles | None = None,
     token: Json | None = None,
     by_grpc: bool = False,
+    identity: SidecarIdentity | None = None,
 ) -> Json:
     """Return the bootstrap configuration of an Envoy sidecar that routes to the registry's services.
 
@@ -48,11 +59,21 @@ def sidecar(
             "set_node_on_first_message_only": True,
             "grpc_services": [{"envoy_grpc": {"cluster_name": envoy.REGISTRY}}],
         }
-    static: Json = {"clusters": [_registry(nodes, trust, has_token=bool(token), by_grpc=by_grpc)]}
+    filters = [_TOKEN_FILTER] if token else []
+    if identity is not None and not by_grpc:
+        filters.append(_NOT_FORWARDED_FILTER)
+    clusters = [_registry(nodes, trust, filters, by_grpc=by_grpc)]
+    metadata = {"listen": str(listen)}
+    if identity is not None:
+        metadata["service"] = identity.service
+        if identity.inbound is not None:
+            metadata["inbound"] = str(identity.inbound)
+            clusters += mutual_tls.program_clusters(identity.app_port)
+    static: Json = {"clusters": clusters}
     if token:
         static["secrets"] = [{"name": _TOKEN, "generic_secret": {"secret": token}}]
     return {
-        "node": {"id": name, "cluster": "raftreg", "metadata": {"listen": str(listen)}},
+        "node": {"id": name, "cluster": "raftreg", "metadata": metadata},
         "admin": {"address": address_json(admin)},
         "layered_runtime": {"layers": [{"name": "raftreg", "static_layer": _RUNTIME}]},
         "dynamic_resources": dynamic,
@@ -60,31 +81,37 @@ def sidecar(
     }
 
 
-_TOKEN_FILTERS: Final[Sequence[Json]] = (
-    {
-        "name": "envoy.filters.http.credential_injector",
-        "typed_config": typed(
-            "filters.http.credential_injector.v3.CredentialInjector",
-            overwrite=True,
-            credential={
-                "name": "envoy.http.injected_credentials.generic",
-                "typed_config": typed(
-                    "http.injected_credentials.generic.v3.Generic",
-                    credential={"name": _TOKEN},
-                    header="X-Consul-Token",
-                ),
-            },
-        ),
-    },
-    {
-        "name": "envoy.filters.http.upstream_codec",
-        "typed_config": typed("filters.http.upstream_codec.v3.UpstreamCodec"),
-    },
-)
+_TOKEN_FILTER: Final[Json] = {
+    "name": "envoy.filters.http.credential_injector",
+    "typed_config": typed(
+        "filters.http.credential_injector.v3.CredentialInjector",
+        overwrite=True,
+        credential={
+            "name": "envoy.http.injected_credentials.generic",
+            "typed_config": typed(
+                "http.injected_credentials.generic.v3.Generic",
+                credential={"name": _TOKEN},
+                header="X-Consul-Token",
+            ),
+        },
+    ),
+}
+# Envoy adds this header to its own requests. A node would take it for a plain-text proxy, and send no private key.
+_NOT_FORWARDED_FILTER: Final[Json] = {
+    "name": "envoy.filters.http.header_mutation",
+    "typed_config": typed(
+        "filters.http.header_mutation.v3.HeaderMutation",
+        mutations={"request_mutations": [{"remove": "x-forwarded-for"}]},
+    ),
+}
+_CODEC_FILTER: Final[Json] = {
+    "name": "envoy.filters.http.upstream_codec",
+    "typed_config": typed("filters.http.upstream_codec.v3.UpstreamCodec"),
+}
 
 
 def _registry(
-    nodes: Collection[Address], trust: ClientTlsFiles | None, *, has_token: bool, by_grpc: bool
+    nodes: Collection[Address], trust: ClientTlsFiles | None, filters: Sequence[Json], *, by_grpc: bool
 ) -> Json:
     """Return the Envoy cluster of the registry's nodes. Envoy avoids nodes that are not ready."""
     cluster: Json = {
@@ -98,8 +125,8 @@ def _registry(
     pings = {"connection_keepalive": {"interval": PROBE_INTERVAL, "timeout": "1s"}}
     protocol: Json = {"http2_protocol_options": pings} if by_grpc else {"http_protocol_options": {}}
     options = typed("upstreams.http.v3.HttpProtocolOptions", explicit_http_config=protocol)
-    if has_token:
-        options["http_filters"] = _TOKEN_FILTERS
+    if filters:
+        options["http_filters"] = (*filters, _CODEC_FILTER)
     cluster["typed_extension_protocol_options"] = {envoy.HTTP2_OPTIONS: options}
     if not by_grpc:
         cluster["close_connections_on_host_health_failure"] = True
@@ -139,13 +166,20 @@ def _tls(trust: ClientTlsFiles) -> Mapping[str, object]:
 
 
 def grpc_client(
-    name: str, nodes: Sequence[Address], *, trust: ClientTlsFiles | None = None, token: str = ""
+    name: str,
+    nodes: Sequence[Address],
+    *,
+    trust: ClientTlsFiles | None = None,
+    token: str = "",
+    service: str = "",
+    certificates: str = "",
 ) -> Json:
     """Return the bootstrap configuration of proxyless gRPC clients, which resolve xds:///NAME.
 
     `nodes` are xDS addresses. A client that has all its resources stays with its first server even if that is down
     (gRFC A71), so failover needs a first server with several addresses. A host name provides that in all languages. For
     IP addresses the first server is a list of all of them, which Go and Java cannot parse and no certificate matches.
+    With `service`, the program has that identity, and `certificates` is the directory of `raftreg mesh certs`.
     """
     servers = [str(node) for node in nodes]
     for version in (4, 6):
@@ -153,8 +187,20 @@ def grpc_client(
             servers.insert(0, f"ipv{version}:{','.join(map(str, nodes))}")
     channel = {"type": "insecure"} if trust is None else {"type": "tls", "config": _grpc_tls(trust)}
     features = {"channel_creds": [channel], "server_features": ["xds_v3"]}
-    node: Json = {"id": name, "metadata": {"token": token}} if token else {"id": name}
-    return {"xds_servers": [{"server_uri": uri, **features} for uri in servers], "node": node}
+    metadata = {key: value for key, value in (("token", token), ("service", service)) if value}
+    node: Json = {"id": name, "metadata": metadata} if metadata else {"id": name}
+    document: Json = {"xds_servers": [{"server_uri": uri, **features} for uri in servers], "node": node}
+    if service:
+        files = {
+            "certificate_file": str(PurePath(certificates, "cert.pem")),
+            "private_key_file": str(PurePath(certificates, "key.pem")),
+            "ca_certificate_file": str(PurePath(certificates, "ca.pem")),
+            "refresh_interval": _CERTIFICATE_REFRESH,
+        }
+        provider = {"plugin_name": "file_watcher", "config": files}
+        document["certificate_providers"] = {mutual_tls.CERTIFICATE_PROVIDER: provider}
+        document["server_listener_resource_name_template"] = mutual_tls.SERVER_LISTENER + "%s"
+    return document
 
 
 def _grpc_tls(trust: ClientTlsFiles) -> Json:

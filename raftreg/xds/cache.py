@@ -55,6 +55,7 @@ class _LongPolls(MutableStruct):
 class _View(MutableStruct):
     """The resources and waiting clients for all tokens with the same permissions."""
 
+    trust_domain: str = ""  # "" for clients without an identity
     resources: Resources | None = None
     making: asyncio.Lock = field(default_factory=asyncio.Lock)
     held: dict[ResourceRequest, _LongPolls] = field(default_factory=dict)  # REST long polls
@@ -118,12 +119,16 @@ class Discovery:
         self, choose: Chooser, domains: tuple[str, ...] = (DOMAIN,), datacenters: Datacenters | None = None
     ) -> None:
         """`choose` evaluates subset filters. `domains` are the DNS domains that the node serves."""
-        self._choose, self._domains = choose, domains
+        self.choose, self._domains = choose, domains
         self._views: dict[Hashable, _View] = {}
         self.rejections = Rejections()
         self._datacenters = datacenters
         if datacenters is not None:
             datacenters.on_topics(self._on_remote_topics)
+
+    @property
+    def has_links(self) -> bool:
+        return self._datacenters is not None and bool(self._datacenters.links)
 
     def _on_remote_topics(self, datacenter: str, topics: Sequence[Topic]) -> None:
         for view in self._views.values():
@@ -146,9 +151,9 @@ class Discovery:
             if view.resources is not None and (is_followed or view.resources.index == index):
                 yield from view.resources.problems
 
-    def _view(self, registry: Registry, form: ResourceEncoding) -> _View:
-        key = registry.rights, form.source
-        view = self._views.pop(key, None) or _View()
+    def _view(self, registry: Registry, form: ResourceEncoding, trust_domain: str = "") -> _View:
+        key = registry.rights, form.source, trust_domain
+        view = self._views.pop(key, None) or _View(trust_domain)
         self._views[key] = view  # LRU order: most recently used last.
         if len(self._views) > _VIEWS_MAX:
             idle = next((at for at, one in self._views.items() if one.is_idle and one is not view), None)
@@ -156,16 +161,22 @@ class Discovery:
                 self._views.pop(idle).polled_at = -math.inf
         return view
 
-    async def current(self, registry: Registry) -> Resources:
+    async def current(self, registry: Registry, trust_domain: str = "") -> Resources:
         """Return the resources visible to the token of `registry`, built from the local state.
 
-        Raises Refused (503) while this node's state is incomplete.
+        Raises Refused (503) while this node's state is incomplete. `trust_domain` is for clients with an identity.
         """
         await registry.check_complete()
-        return await self._rebuild(self._view(registry, JSON), registry, JSON)
+        return await self._rebuild(self._view(registry, JSON, trust_domain), registry, JSON)
 
     async def follow(
-        self, registry: Registry, form: ResourceEncoding, changed: asyncio.Event, *, is_starting: bool = False
+        self,
+        registry: Registry,
+        form: ResourceEncoding,
+        changed: asyncio.Event,
+        *,
+        is_starting: bool = False,
+        trust_domain: str = "",
     ) -> Resources:
         """Return the resources for a stream, and set `changed` once when they or the permissions may have changed.
 
@@ -175,7 +186,7 @@ class Discovery:
         await registry.check_complete()
         if not is_starting:
             check_connected(registry)
-        view = self._view(registry, form)
+        view = self._view(registry, form, trust_domain)
         if view.resources is None or view.following is None or view.following.done():
             await self._rebuild(view, registry, form)
         assert view.resources is not None
@@ -200,14 +211,25 @@ class Discovery:
             view.remote_topics = {}
             for _ in prepare(whole.state):
                 await asyncio.sleep(0)
+            # No write can be applied between these two, so an instance is never seen without its sidecar.
+            catalog = whole.local(ServiceOverview()).value if view.trust_domain else ()
             services = (await registry.read(ServiceOverview(), _LOCAL)).value
             entries = (await registry.read(ConfigList(""), _LOCAL)).value
             now = registry.clock.wall()
             faults, until = await steps.run(_faults(whole.local(KVList(FAULTS)).value, now))
-            has_links = self._datacenters is not None and self._datacenters.links
-            remote = cache(partial(self._remote, view, registry)) if has_links else None
+            remote = cache(partial(self._remote, view, registry)) if self.has_links else None
             traffic = Traffic(
-                services, entries, faults, self._choose, self._domains, whole.datacenter, form, now, remote
+                services,
+                entries,
+                faults,
+                self.choose,
+                self._domains,
+                whole.datacenter,
+                form,
+                now,
+                remote,
+                view.trust_domain,
+                catalog,
             )
             made = await steps.run(make(traffic, previous))
             made.index, made.until = index, min(made.until, until)
@@ -220,9 +242,11 @@ class Discovery:
             view.resources = made
             return made
 
-    async def wait(self, registry: Registry, wanted: ResourceRequest, version: str, wait_s: float) -> None:
+    async def wait(
+        self, registry: Registry, wanted: ResourceRequest, version: str, wait_s: float, trust_domain: str = ""
+    ) -> None:
         """Block until the response may differ from `version`, `wait_s` seconds pass, or the node stops."""
-        view = self._view(registry, JSON)
+        view = self._view(registry, JSON, trust_domain)
         view.polled_at = registry.clock.now()
         self._start(view, registry, JSON)
         resources = view.resources

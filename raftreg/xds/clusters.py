@@ -5,9 +5,10 @@ from typing import Final, NamedTuple
 
 from raftreg.formats.addresses import Address
 from raftreg.model.instances import Instance
-from raftreg.xds import envoy
+from raftreg.xds import envoy, mutual_tls
 from raftreg.xds.encoding import ResourceEncoding
 from raftreg.xds.envoy import ClusterOptions, Json
+from raftreg.xds.mesh_instances import TlsService
 from raftreg.xds.routing import Problem
 from raftreg.xds.steps import Steps, batches
 
@@ -52,6 +53,7 @@ def encode(
     ips: dict[Address, int] = {}
     problems: list[Problem] = []
     by_dns = False
+    marks: dict[Address, str] = {}  # the service of each address that needs TLS
     for batch in batches(instances, INSTANCES_AT_ONCE):
         problems += skipped(batch, only_ips=is_grpc)
         # Failing instances count too, so that the cluster's type does not change with their health.
@@ -60,16 +62,23 @@ def encode(
             places.setdefault(at, weight)
             if envoy.is_ip(at.host):
                 ips.setdefault(at, weight)
+        if options.peers and not is_grpc:
+            secure = (one for one in batch if isinstance(one[1], TlsService))
+            marks |= dict.fromkeys(envoy.places_of(secure), batch[0][1].name)
         yield
     # The ring hash policy of gRPC does use the weights of endpoints.
     by_weight = is_grpc and options.policy.lower() not in envoy.HASH_POLICIES
     endpoints = form.resource(
-        "endpoints", (yield from _assignment(form, zone, name, ips, by_weight=by_weight))
+        "endpoints", (yield from _assignment(form, zone, name, ips, marks, by_weight=by_weight))
     )
     yield
-    named = (yield from _assignment(form, zone, name, places, by_weight=False)) if by_dns else None
-    cluster = form.resource("clusters", envoy.cluster(name, form.source, named, options))
-    return Encoded(cluster, endpoints, by_dns, tuple(problems))
+    named = (yield from _assignment(form, zone, name, places, marks, by_weight=False)) if by_dns else None
+    fields = envoy.cluster(name, form.source, named, options)
+    # After a failover, the mode of the other service applies.
+    is_secure = isinstance(instances[0][1], TlsService) if options.peers and instances else options.is_strict
+    if options.peers and (is_secure or not is_grpc):
+        fields |= mutual_tls.upstream_fields(form.source, options.peers)
+    return Encoded(form.resource("clusters", fields), endpoints, by_dns, tuple(problems))
 
 
 def _has_host_name(instance: Instance) -> bool:
@@ -79,7 +88,13 @@ def _has_host_name(instance: Instance) -> bool:
 
 
 def _assignment(
-    form: ResourceEncoding, zone: str, name: str, places: Mapping[Address, int], *, by_weight: bool
+    form: ResourceEncoding,
+    zone: str,
+    name: str,
+    places: Mapping[Address, int],
+    marks: Mapping[Address, str],
+    *,
+    by_weight: bool,
 ) -> Steps[Json]:
     """Build a ClusterLoadAssignment.
 
@@ -94,7 +109,11 @@ def _assignment(
     for weight, group in sorted(groups.items()):
         parts = []
         for batch in batches(group, form.endpoints_at_once):
-            parts.append(form.endpoints(envoy.endpoints_of(batch)))
+            endpoints = envoy.endpoints_of(batch)
+            for (address, _), endpoint in zip(batch, endpoints, strict=True) if marks else ():
+                if address in marks:
+                    endpoint["metadata"] = mutual_tls.endpoint_metadata(marks[address])
+            parts.append(form.endpoints(endpoints))
             yield
         sub_zone, share = (f"weight-{weight}", weight * len(group)) if by_weight else ("", 1)
         localities.append(

@@ -5,7 +5,11 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final
 
+from raftreg.mesh.intentions import deciding_rule
+from raftreg.mesh.names import check_name
 from raftreg.model import ConfigEntry
+from raftreg.model.acl_rules import INTENTION
+from raftreg.model.instances import Instance, is_passing
 from raftreg.registry import ReadOptions, Registry
 from raftreg.runtime.metrics import Metrics
 from raftreg.state.catalog import ServiceRow
@@ -14,9 +18,10 @@ from raftreg.state.queries import ServiceOverview, TrafficChange, prepare
 from raftreg.xds import clusters, steps
 from raftreg.xds.cache import Discovery
 from raftreg.xds.envoy import NAME_MAX, WILDCARD, Json, cluster_name, is_routable
+from raftreg.xds.mesh_instances import MeshInstances, TlsService
 from raftreg.xds.rejections import Rejection
 from raftreg.xds.resources import rules_of, services_of
-from raftreg.xds.routing import Problem
+from raftreg.xds.routing import Problem, Services, Target
 
 _LISTED_MAX: Final = 20
 _REDACTED_TEXT: Final = "the client's message needs operator:read"
@@ -32,6 +37,8 @@ async def diagnose(discovery: Discovery, registry: Registry, service: str = "") 
     problems = dict.fromkeys(
         (*await steps.run(_find_problems(rows, entries, service)), *_client_problems(discovery, registry))
     )
+    if registry.state.mesh_ca.record is not None:
+        problems |= dict.fromkeys((await _mesh_view(registry, entries))[0].problems)
     skipped = (
         {"Service": one.service[:NAME_MAX], "Problem": visible_text(one, registry)}
         for one in problems
@@ -45,6 +52,57 @@ async def diagnose(discovery: Discovery, registry: Registry, service: str = "") 
         if not service or _concerns(one, service.lower())
     )
     return {"Skipped": list(islice(skipped, _LISTED_MAX)), "Rejected": list(islice(rejected, _LISTED_MAX))}
+
+
+async def _mesh_view(registry: Registry, entries: Sequence[ConfigEntry]) -> tuple[MeshInstances, Services]:
+    """Return the services as a sidecar with an identity and this token sees them."""
+    for _ in prepare(registry.state):
+        await asyncio.sleep(0)
+    catalog = registry.whole.local(ServiceOverview()).value
+    rows = (await registry.read(ServiceOverview(), ReadOptions("stale"))).value
+    mesh, (services, _) = MeshInstances(entries), await steps.run(services_of(rows))
+    return mesh, await steps.run(mesh.replaced(services, catalog))
+
+
+async def explain_call(discovery: Discovery, registry: Registry, source: str, service: str) -> Json:
+    """Return, for each service to which routes and failovers lead, who decides a call and what stays plain text."""
+    check_name(source, "from")
+    entries = (await registry.read(ConfigList(""), ReadOptions("stale"))).value
+    mesh, services = await _mesh_view(registry, entries)
+    rules = rules_of(entries, services, discovery.choose, registry.datacenter if discovery.has_links else "")
+    used = {name for action in await steps.run(rules.compile(service)) for name, _ in action.clusters}
+    reached: dict[str, dict[tuple[str, str], Instance]] = {}
+    datacenters: dict[str, list[str]] = {}
+
+    def remote(datacenter: str, name: str) -> Sequence[Instance]:
+        datacenters.setdefault(name, []).append(datacenter)
+        return ()
+
+    for target in [one for one in rules.targets if str(one) in used] or [Target(service)]:
+        for members in rules.candidates(target, services, mesh.without_strict(remote)):
+            instances = await steps.run(rules.instances([members]))
+            reached.setdefault(members.service, {}).update(
+                {(one[0].name, one[1].id): one for one in instances}
+            )
+    calls = []
+    for name, found in reached.items():
+        registry.require(INTENTION, "read", name)
+        rule = deciding_rule(registry.state.config, source, name)
+        secure = [one for one in found.values() if isinstance(one[1], TlsService)]
+        calls.append(
+            {
+                "Service": name,
+                "Allowed": rule is not None and rule.allows,
+                "Rule": None if rule is None else {"Source": rule.source, "Destination": rule.destination},
+                "Strict": mesh.is_strict(name),
+                "MutualTLS": [one[1].id for one in secure if is_passing(one[2])],
+                "Unhealthy": [one[1].id for one in secure if not is_passing(one[2])],
+                "PlainText": [one[1].id for one in found.values() if not isinstance(one[1], TlsService)],
+                "PlainTextDatacenters": sorted(set(datacenters.get(name, ()))),
+            }
+        )
+        await asyncio.sleep(0)
+    return {"Source": source, "MeshEnabled": registry.state.mesh_ca.record is not None, "Destinations": calls}
 
 
 def visible_text(problem: Problem, registry: Registry) -> str:

@@ -8,7 +8,7 @@ from typing import Final, Literal, Protocol
 
 import msgspec
 
-from raftreg.xds.envoy import TYPE_URLS, Json, Kind, Source, locality, route_configuration
+from raftreg.xds.envoy import ALL_TYPE_URLS, Json, Kind, Source, locality, route_configuration
 
 Repeated = Literal["endpoints", "lb_endpoints", "routes", "virtual_hosts"]
 encode_json: Final = msgspec.json.Encoder().encode
@@ -16,6 +16,9 @@ encode_json: Final = msgspec.json.Encoder().encode
 
 class ResourceEncoding(Protocol):
     """An encoding of xDS resources, together with the config source that they refer to."""
+
+    def __hash__(self) -> int:
+        return id(self)
 
     @property
     def source(self) -> Source:
@@ -62,7 +65,7 @@ class JsonEncoding(ResourceEncoding):
     separator = b","
 
     def resource(self, kind: Kind, fields: Json) -> bytes:
-        return encode_json({"@type": TYPE_URLS[kind], **fields})
+        return encode_json({"@type": ALL_TYPE_URLS[kind], **fields})
 
     def elements(self, field: Repeated, some: Sequence[Json]) -> bytes:
         """Encode some elements of a list, without the brackets."""

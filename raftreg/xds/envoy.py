@@ -19,7 +19,7 @@ from raftreg.xds.headers import Edit, fields_of
 from raftreg.xds.validation import GRPC_RETRY_ON, UNAVAILABLE_RETRY_ON
 
 Json = dict[str, object]
-Kind = Literal["clusters", "endpoints", "routes", "listeners"]
+Kind = Literal["clusters", "endpoints", "routes", "listeners", "secrets"]
 
 _TYPE: Final = "@type"
 _TYPE_URL_PREFIX: Final = "type.googleapis.com/envoy."
@@ -29,6 +29,11 @@ TYPE_URLS: Final[Mapping[Kind, str]] = {
     "endpoints": _TYPE_URL_PREFIX + "config.endpoint.v3.ClusterLoadAssignment",
     "routes": _TYPE_URL_PREFIX + "config.route.v3.RouteConfiguration",
     "listeners": _TYPE_URL_PREFIX + "config.listener.v3.Listener",
+}
+# Secrets are only for clients with an identity, and are never cached.
+ALL_TYPE_URLS: Final[Mapping[Kind, str]] = {
+    **TYPE_URLS,
+    "secrets": _EXTENSIONS + "transport_sockets.tls.v3.Secret",
 }
 HTTP2_OPTIONS: Final = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 ROUTES: Final = "services"  # name of the route configuration, and of the listener
@@ -53,7 +58,7 @@ _RESERVED: Final = frozenset("%/:")  # the escape character, and the separators 
 NAME_MAX: Final = 512  # characters of a service name; DNS allows half as many
 _IP_MAX: Final = 45  # characters
 _PORTS: Final = range(1, 65_536)
-_MANAGER: Final = "filters.network.http_connection_manager.v3.HttpConnectionManager"
+MANAGER: Final = "filters.network.http_connection_manager.v3.HttpConnectionManager"
 _FAULT: Final = "envoy.filters.http.fault"
 _HTTP_FAULT: Final = "filters.http.fault.v3.HTTPFault"
 
@@ -177,6 +182,9 @@ class ClusterOptions(NamedTuple):
     speaks_http2: bool = False
     connect_timeout_s: float = 0.0  # 0: the default
     policy: str = ""  # load balancing policy
+    # For a caller with an identity: the SPIFFE IDs of the service and of its failover targets, and the service's mode.
+    peers: tuple[str, ...] = ()
+    is_strict: bool = False
 
 
 HASH_POLICIES: Final = frozenset({"ring_hash", "maglev"})
@@ -320,16 +328,17 @@ def route_configuration(virtual_hosts: object) -> Json:
     return {"name": ROUTES, "virtual_hosts": virtual_hosts, "ignore_port_in_host_matching": True}
 
 
-_FILTERS: Final[Sequence[Json]] = (
-    {"name": _FAULT, "typed_config": typed(_HTTP_FAULT)},
-    {"name": "envoy.filters.http.router", "typed_config": typed("filters.http.router.v3.Router")},
-)
+ROUTER: Final[Json] = {
+    "name": "envoy.filters.http.router",
+    "typed_config": typed("filters.http.router.v3.Router"),
+}
+_FILTERS: Final[Sequence[Json]] = ({"name": _FAULT, "typed_config": typed(_HTTP_FAULT)}, ROUTER)
 
 
 def listener(address: Address, source: Source) -> Json:
     """Return a sidecar's listener, which accepts requests for all services."""
     manager = typed(
-        _MANAGER,
+        MANAGER,
         stat_prefix=ROUTES,
         rds={"route_config_name": ROUTES, "config_source": SOURCES[source]},
         http_filters=_FILTERS,
@@ -349,7 +358,7 @@ def api_listener(name: str, routes: object, fault: Json | None) -> Json:
     """Return the listener of a gRPC client, whose routes may be encoded already."""
     host = host_with(name, [WILDCARD], routes, fault)
     config = {"name": name, "virtual_hosts": [host]}
-    manager = typed(_MANAGER, stat_prefix=ROUTES, route_config=config, http_filters=_FILTERS)
+    manager = typed(MANAGER, stat_prefix=ROUTES, route_config=config, http_filters=_FILTERS)
     return {"name": name, "api_listener": {"api_listener": manager}}
 
 

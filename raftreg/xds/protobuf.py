@@ -13,18 +13,22 @@ from envoy.config.cluster.v3 import cluster_pb2 as cluster_pb2
 from envoy.config.endpoint.v3 import endpoint_components_pb2, endpoint_pb2
 from envoy.config.listener.v3 import listener_pb2 as listener_pb2
 from envoy.config.route.v3 import route_components_pb2, route_pb2
+from envoy.extensions.access_loggers.stream.v3 import stream_pb2 as stream_pb2
 from envoy.extensions.filters.http.fault.v3 import fault_pb2 as fault_pb2
+from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as rbac_pb2
 from envoy.extensions.filters.http.router.v3 import router_pb2 as router_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import (
     http_connection_manager_pb2 as http_connection_manager_pb2,
 )
 from envoy.extensions.retry.host.previous_hosts.v3 import previous_hosts_pb2 as previous_hosts_pb2
+from envoy.extensions.transport_sockets.tls.v3 import secret_pb2 as secret_pb2
+from envoy.extensions.transport_sockets.tls.v3 import tls_pb2 as tls_pb2
 from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2 as http_protocol_options_pb2
 from envoy.service.discovery.v3 import discovery_pb2
-from google.protobuf import descriptor_pool, message_factory
+from google.protobuf import descriptor_pool, message_factory, struct_pb2
 
 from raftreg.xds.encoding import Repeated, ResourceEncoding
-from raftreg.xds.envoy import TYPE_URLS, Json, Kind, Source
+from raftreg.xds.envoy import ALL_TYPE_URLS, Json, Kind, Source
 
 DiscoveryRequest = discovery_pb2.DiscoveryRequest
 DiscoveryResponse = discovery_pb2.DiscoveryResponse
@@ -53,7 +57,9 @@ class ProtobufEncoding(ResourceEncoding):
 
     def resource(self, kind: Kind, fields: Json) -> bytes:
         """Encode a resource. Raises on a field that is not in Envoy's API."""
-        return b"".join(_spliced(DiscoveryResponse, {"resources": [{"@type": TYPE_URLS[kind], **fields}]}))
+        return b"".join(
+            _spliced(DiscoveryResponse, {"resources": [{"@type": ALL_TYPE_URLS[kind], **fields}]})
+        )
 
     def elements(self, field: Repeated, some: Sequence[Json]) -> bytes:
         """Encode some elements of a repeated field, as fields of the message that contains it."""
@@ -119,6 +125,8 @@ def _fill(message: Any, fields: Any) -> None:
         message.FromJsonString(fields)  # a Duration
     elif not isinstance(fields, dict):
         message.value = fields  # a wrapper such as UInt32Value
+    elif type(message) is struct_pb2.Struct:
+        message.update(fields)
     elif "@type" in fields:
         message.type_url = fields["@type"]
         inner = {name: value for name, value in fields.items() if name != "@type"}
@@ -140,7 +148,7 @@ def _set(message: Any, name: str, value: Any) -> None:
     elif described.message_type is None:
         enum = described.enum_type
         setattr(message, name, value if enum is None else enum.values_by_name[value].number)
-    elif isinstance(present, MutableMapping):
+    elif isinstance(present, MutableMapping) and type(present) is not struct_pb2.Struct:
         for key, element in value.items():
             _fill(present[key], element)
     else:
@@ -155,5 +163,5 @@ def _class_of(type_url: str) -> Any:
 
 def response(kind: Kind, version: str, resources: bytes) -> bytes:
     """Return an encoded response, whose nonce is its version."""
-    rest = DiscoveryResponse(version_info=version, nonce=version, type_url=TYPE_URLS[kind])
+    rest = DiscoveryResponse(version_info=version, nonce=version, type_url=ALL_TYPE_URLS[kind])
     return bytes(rest.SerializeToString()) + resources

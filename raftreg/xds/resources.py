@@ -7,6 +7,7 @@ import hashlib
 import math
 from collections import Counter
 from collections.abc import Collection, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from itertools import chain, islice
 from typing import Final, NamedTuple, TypeVar
@@ -17,15 +18,18 @@ from msgspec import field
 from raftreg.errors import Refused
 from raftreg.formats.addresses import Address, parse_address
 from raftreg.formats.lazy_regex import lazy_pattern
+from raftreg.mesh.names import is_valid_name, spiffe_id
 from raftreg.model import ConfigEntry
 from raftreg.state.catalog import ServiceRow
 from raftreg.structs import FrozenStruct
-from raftreg.xds import clusters, envoy
+from raftreg.xds import clusters, envoy, mutual_tls
 from raftreg.xds.caches import SizedCache, size_of
 from raftreg.xds.encoding import JSON, ResourceEncoding
 from raftreg.xds.envoy import WILDCARD, Action, Json, Kind
 from raftreg.xds.fault_injection import Fault
 from raftreg.xds.grpc_matches import for_grpc
+from raftreg.xds.mesh_instances import MeshInstances
+from raftreg.xds.mutual_tls import INBOUND, SERVER_LISTENER
 from raftreg.xds.routing import Chooser, Problem, Remote, Rules, Services, Target, choose_all
 from raftreg.xds.steps import Steps, batches, finish
 from raftreg.xds.validation import SPLITS_MAX
@@ -89,6 +93,7 @@ _NAMES_MAX: Final[Mapping[Kind, int]] = {
     "endpoints": 20_000,
     "routes": 500,
     "listeners": 500,
+    "secrets": 500,
 }
 _SPELLINGS_MAX: Final = 8  # listeners per host in one request, differing in port or case
 _LISTEN_MAX: Final = 100  # characters; more than any valid address has
@@ -104,7 +109,8 @@ class Traffic(FrozenStruct, frozen=True):
 
     `faults` is keyed by lowercased service name. `choose` evaluates subset filters, `domains` are the DNS domains,
     `form` is the output encoding, and `now` is the Unix time. `remote` returns the instances in other datacenters,
-    and is None without links.
+    and is None without links. `trust_domain` is set for clients with an identity, and then `catalog` has all
+    services, including those that the token may not read.
     """
 
     services: Sequence[ServiceRow]
@@ -116,14 +122,17 @@ class Traffic(FrozenStruct, frozen=True):
     form: ResourceEncoding = JSON
     now: float = 0.0
     remote: Remote | None = None
+    trust_domain: str = ""
+    catalog: Sequence[ServiceRow] = ()
 
 
 class ResourceRequest(NamedTuple):
-    """A request for resources of one type: those in `names`, or all. `listen` is the sidecar's address."""
+    """A request for resources of one type: those in `names`, or all. The addresses are the sidecar's."""
 
     kind: Kind
     names: tuple[str, ...] = ()
     listen: Address = LISTEN
+    inbound: Address | None = None
 
 
 def parse_listen(text: str) -> Address:
@@ -196,7 +205,7 @@ class Resources:
         self.pieces: dict[str, tuple[object, clusters.Encoded]] = {}  # by cluster, with its inputs
         self.draining: dict[Target, tuple[Rules, float]] = {}  # deleted subsets: their rules and expiry time
         self.cluster_added_at = 0.0  # when a cluster was last added
-        self._encoding = traffic.form
+        self._encoding, self._trust_domain = traffic.form, traffic.trust_domain
         # Weak, so that a selection lives only while a client refers to it.
         self._selections: WeakValueDictionary[ResourceRequest, Selection] = WeakValueDictionary()
         self._previous_selections: WeakValueDictionary[ResourceRequest, Selection] = self._selections
@@ -234,7 +243,7 @@ class Resources:
 
     def answering(self, resource_request: ResourceRequest) -> Steps[tuple[str, bytes]]:
         """Like `answer`, in steps."""
-        kind, names, _ = resource_request
+        kind, names = resource_request.kind, resource_request.names
         is_all = kind != "listeners" and (
             not names or WILDCARD in names or (kind == "routes" and envoy.ROUTES in names)
         )
@@ -243,7 +252,7 @@ class Resources:
         cache = self.answers if is_all else self._cache_by_name[kind]
         found = cache.get(resource_request)
         if found is None:
-            found = yield from _response(kind, (yield from self._choose(resource_request)).values())
+            found = yield from json_response(kind, (yield from self._choose(resource_request)).values())
             if is_all:
                 self.answers[resource_request] = found
             else:
@@ -289,11 +298,27 @@ class Resources:
         for name in resource_request.names:
             if host := self.host(name):
                 found[name] = yield from self.listener(name, host)
+            elif self._trust_domain and name.startswith(SERVER_LISTENER):
+                with suppress(ValueError):
+                    found[name] = self._inbound(name, parse_listen(name.removeprefix(SERVER_LISTENER)))
+                yield
         is_named = envoy.ROUTES in resource_request.names and not found and self._encoding.source != "grpc"
         if not resource_request.names or WILDCARD in resource_request.names or is_named:
             sidecar = envoy.listener(resource_request.listen, self._encoding.source)
+            if self._trust_domain:
+                # Two sidecars that shared a port would send each other's requests with the wrong identity.
+                sidecar["enable_reuse_port"] = False
             found[envoy.ROUTES] = self._encoding.resource("listeners", sidecar)
+            if resource_request.inbound is not None:
+                found[INBOUND] = self._inbound(INBOUND, resource_request.inbound)
         return found
+
+    def _inbound(self, name: str, address: Address) -> bytes:
+        """Encode a listener for callers. It is the same for all services, because the rules are in its routes."""
+        form = self._encoding
+        return form.resource(
+            "listeners", mutual_tls.inbound_listener(name, address, form.source, self._trust_domain)
+        )
 
     def host(self, target: str) -> ServiceRoutes | None:
         """Return the service for a gRPC client's xds:///TARGET."""
@@ -310,7 +335,7 @@ class Resources:
         return form.resource("listeners", envoy.api_listener(name, form.joined(parts), host.fault))
 
 
-def _response(kind: Kind, resources: Iterable[bytes]) -> Steps[tuple[str, bytes]]:
+def json_response(kind: Kind, resources: Iterable[bytes]) -> Steps[tuple[str, bytes]]:
     """Return a version, which is a hash of the resources, and the DiscoveryResponse in JSON."""
     digest = hashlib.blake2b(digest_size=8)
     parts: list[bytes] = []
@@ -323,7 +348,7 @@ def _response(kind: Kind, resources: Iterable[bytes]) -> Steps[tuple[str, bytes]
             digest.update(memoryview(resource)[at : at + _HASHED_AT_ONCE])
             yield
     version = digest.hexdigest()
-    head = f'{{"version_info":"{version}","type_url":"{envoy.TYPE_URLS[kind]}","resources":['
+    head = f'{{"version_info":"{version}","type_url":"{envoy.ALL_TYPE_URLS[kind]}","resources":['
     return version, b"".join((head.encode(), *parts, b"]}"))
 
 
@@ -346,12 +371,15 @@ def make(traffic: Traffic, former: Resources | None = None) -> Generator[None, N
     """
     before = former or Resources(traffic, {"clusters": {}, "endpoints": {}, "routes": {}})
     services, skipped = yield from services_of(traffic.services)
+    mesh = MeshInstances(traffic.entries) if traffic.trust_domain else None
+    if mesh is not None:
+        services = yield from mesh.replaced(services, traffic.catalog, is_grpc=traffic.form.source == "grpc")
     routing = yield from _build_routes(traffic, services, before.routing)
     made = Resources(traffic, {"routes": routing.routes})
     made.routing, made.hosts, made.services = routing, routing.hosts, services
     made.draining = _draining_rules(traffic.now, routing.rules, before)
     made.until = min((end for _, end in made.draining.values()), default=math.inf)
-    yield from _make_clusters(traffic, routing.rules, made, before)
+    yield from _make_clusters(traffic, routing.rules, made, before, mesh)
     made.problems = [*made.problems, *map(clusters.unroutable, skipped)]
     yield
     has_no_new_cluster = made.pieces.keys() <= before.pieces.keys()
@@ -373,8 +401,11 @@ def _draining_rules(now: float, rules: Rules, before: Resources) -> dict[Target,
     return {target: drain for target, drain in draining.items() if not rules.defines(target)}
 
 
-def _make_clusters(traffic: Traffic, rules: Rules, made: Resources, before: Resources) -> Steps[None]:
+def _make_clusters(
+    traffic: Traffic, rules: Rules, made: Resources, before: Resources, mesh: MeshInstances | None
+) -> Steps[None]:
     """Add a cluster for each service and subset, and for every other destination of a route."""
+    remote = traffic.remote if mesh is None else mesh.without_strict(traffic.remote)
     todo = rules.targets | dict.fromkeys(made.draining)
     names: Iterable[str] = made.services
     if made.routing is before.routing and made.draining == before.draining:
@@ -384,10 +415,15 @@ def _make_clusters(traffic: Traffic, rules: Rules, made: Resources, before: Reso
     for target in chain((target for target in map(Target, names) if target not in todo), todo):
         its_rules = made.draining[target][0] if target in made.draining else rules
         name = str(target)
-        made_from = (
-            its_rules.candidates(target, made.services, traffic.remote),
+        candidates, options = (
+            its_rules.candidates(target, made.services, remote),
             its_rules.options(target.service),
         )
+        if mesh is not None:
+            sources = dict.fromkeys(one.service.lower() for one in candidates if is_valid_name(one.service))
+            peers = tuple(spiffe_id(traffic.trust_domain, traffic.datacenter, source) for source in sources)
+            options = options._replace(peers=peers, is_strict=mesh.is_strict(candidates[0].service))
+        made_from = candidates, options
         chunk = before.pieces.get(name)
         if chunk is None or chunk[0] != made_from:
             instances = yield from its_rules.instances(made_from[0])

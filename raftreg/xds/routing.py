@@ -90,6 +90,7 @@ class _Members(NamedTuple):
 
     instances: Sequence[Instance]
     filter: str = ""
+    service: str = ""
 
 
 class Rules:
@@ -201,7 +202,7 @@ class Rules:
     ) -> tuple[_Members, ...]:
         """Return the candidate instance sets of a target: its own, then those of its failover targets."""
         if target.service.lower() not in self._routed and not target.subset:
-            return (_Members(services.get(target.service, ())),)
+            return (_Members(services.get(target.service, ()), "", target.service),)
         datacenter = ""
         if self._is_remote(
             (self._body("resolver", target.service).get("Redirect") or {}).get("Datacenter", "")
@@ -226,11 +227,11 @@ class Rules:
     ) -> _Members:
         subset = self._subsets(target.service).get(target.subset) if target.subset else {}
         if subset is None:
-            return _Members(())
+            return _Members((), "", target.service)
         instances = services.get(target.service, ())
         if remote is not None and self._is_remote(datacenter):
             instances = remote(datacenter, target.service)
-        return _Members(instances, subset.get("Filter", ""))
+        return _Members(instances, subset.get("Filter", ""), target.service)
 
     def instances(self, candidates: Sequence[_Members]) -> Steps[Sequence[Instance]]:
         """Return the instances of the first candidate that has a passing one, or else of the first."""

@@ -37,6 +37,7 @@ ROWS = {
     "GET /v1/raftreg/targets": Row("?service=web", (WEB, N1)),
     **{f"POST /v3/discovery:{kind}": Row("", (WEB, N1), {}) for kind in ("clusters", "endpoints", "routes")},
     "POST /v3/discovery:listeners": Row("", (), {"node": {"metadata": {"listen": "192.0.2.1:80"}}}),
+    "POST /v3/discovery:secrets": Row("", (WRITES_WEB,), {"node": {"metadata": {"service": "web"}}}),
     "GET /v1/raftreg/locks": Row("", (read("key", "a/lock"), read("session", "n1"))),
     "GET /v1/raftreg/sessions": Row("", (read("session", "n1"),)),
     "GET /v1/raftreg/explain/{name...}": Row("web", (WEB, N1)),

@@ -168,6 +168,8 @@ if [[ $* == --all ]]; then names=(); else slow=(); fi
     helm etcd kubernetes services nats istio axe grpc-go go-api grpc-java)
 # The base image contains the wheels of the dependencies.
 [[ pyproject.toml -nt $root/images/installed ]] && rm -f "$root/images/installed"
+cmp -s tests/clients/grpc_clients/go/main.go "$root/grpc-go/main.go" || rm -f "$root/grpc-go/installed"
+cmp -s tests/clients/grpc_clients/java/Client.java "$root/grpc-java/Client.java" || rm -f "$root/grpc-java/installed"
 for name in "${names[@]}" "${slow[@]}"; do
     [[ -e $root/$name/installed ]] && continue
     rm -rf "${root:?}/$name"

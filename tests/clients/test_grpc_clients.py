@@ -1,7 +1,8 @@
 """grpc-go, grpc-java and grpcio find services by xds:/// at three nodes with ACLs and TLS.
 
 The clients are in grpc_clients/. Each reads lines of `TARGET METHOD COUNT [HEADER VALUE]...`, makes that many calls,
-and prints one line with the responses, or the status codes of calls that failed.
+and prints one line with the responses, or the status codes of calls that failed. With the argument `secure` it
+uses xDS credentials, and with `serve PORT` it is a server.
 """
 
 import json

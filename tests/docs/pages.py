@@ -21,7 +21,7 @@ _BLOCK = re.compile(
     r"|^<!-- test: (?P<hidden_how>run|background)\n(?P<hidden>.*?)^-->$",
     re.DOTALL | re.MULTILINE,
 )
-_PORTS = re.compile(r"\b(8500|8501|8502|8300|8600|5000|5001|9001|9901|50051)\b")
+_PORTS = re.compile(r"\b(8500|8501|8502|8300|8600|5000|5001|5002|5003|9001|9901|50051)\b")
 _IGNORED = shutil.ignore_patterns(".*", "__pycache__", "data", "bench-results", "build", "*.egg-info")
 _PATIENCE_S = 20.0
 _SYSTEM = "/usr/local/bin:/usr/bin:/bin:/usr/sbin"

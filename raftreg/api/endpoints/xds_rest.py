@@ -14,12 +14,15 @@ from raftreg.api.context import ApiContext, Handler
 from raftreg.errors import NoLeader, Refused
 from raftreg.formats.addresses import Address
 from raftreg.http.message import Request, Response
+from raftreg.mesh.api.ca import is_private_request
 from raftreg.registry import ReadOptions
 from raftreg.state.queries import TrafficChange
 from raftreg.structs import MutableStruct
 from raftreg.xds import steps
 from raftreg.xds.cache import check_connected
-from raftreg.xds.envoy import TYPE_URLS, Kind
+from raftreg.xds.envoy import ALL_TYPE_URLS, Kind
+from raftreg.xds.identity import parse_identity, poll_private
+from raftreg.xds.mutual_tls import INBOUND
 from raftreg.xds.resources import LISTEN, WARM_UP_S, ResourceRequest, check_names, parse_listen
 
 _TIMEOUT_HEADER: Final = "x-envoy-expected-rq-timeout-ms"  # Envoy's request timeout
@@ -62,8 +65,11 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
     """Return the xDS resources of one kind, or 304 if they do not change before the client's timeout."""
     discovery_request, wait_s = _parse(request), _parse_wait(request)
     check_names(kind, discovery_request.resource_names or ())
+    metadata = (discovery_request.node and discovery_request.node.metadata) or {}
+    identity = parse_identity(metadata, is_private=kind == "secrets" and is_private_request(request))
+    names = tuple(dict.fromkeys(discovery_request.resource_names or ()))
     resource_request = ResourceRequest(
-        kind, tuple(dict.fromkeys(discovery_request.resource_names or ())), _listen_address(discovery_request)
+        kind, names, _listen_address(metadata), identity.inbound if identity else None
     )
     registry, loop = context.registry, asyncio.get_running_loop()
     deadline = loop.time() + wait_s
@@ -72,13 +78,23 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
     if not discovery_request.version_info and registry.consensus.has_leader():
         with suppress(NoLeader):  # The leader was just lost. Stale resources are better than none.
             await registry.read(TrafficChange())
-    if (await context.discovery.current(registry)).hosts:  # Ignore NACKs from clients that may read nothing.
+    if identity is not None:
+        identity.authorize(registry)
+    # Ignore NACKs from clients that may read nothing.
+    if identity is not None or (await context.discovery.current(registry)).hosts:
         _note_rejection(context, discovery_request, resource_request)
+    if kind == "secrets" or (identity is not None and kind == "routes" and INBOUND in names):
+        found = await poll_private(
+            identity, registry, resource_request, discovery_request.version_info, deadline
+        )
+        headers = {"Content-Type": "application/json", "Cache-Control": "no-store"}
+        return Response(304) if found is None else Response(200, headers, found)
     while True:
         # A client that has nothing is better served with old resources than with none.
         if discovery_request.version_info:
             check_connected(registry)
-        resources = await context.discovery.current(registry)
+        trust_domain = "" if identity is None else identity.authorize(registry).trust_domain
+        resources = await context.discovery.current(registry, trust_domain)
         version, body = await steps.run(resources.answering(resource_request))
         if version != discovery_request.version_info:
             hold_s = min(resources.routes_at - registry.clock.wall(), WARM_UP_S, deadline - loop.time())
@@ -89,7 +105,7 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
         left_s = deadline - loop.time()
         if left_s <= 0 or registry.stopping:
             return Response(304)
-        await context.discovery.wait(registry, resource_request, version, left_s)
+        await context.discovery.wait(registry, resource_request, version, left_s, trust_domain)
 
 
 def _note_rejection(context: ApiContext, body: _DiscoveryRequest, requested: ResourceRequest) -> None:
@@ -121,9 +137,8 @@ def _parse_wait(request: Request) -> float:
     return expected_s - min(expected_s * _MARGIN, _MARGIN_S_MAX)
 
 
-def _listen_address(discovery_request: _DiscoveryRequest) -> Address:
+def _listen_address(metadata: dict[str, object]) -> Address:
     """Return the sidecar's listen address, from the node metadata in its bootstrap configuration."""
-    metadata = (discovery_request.node and discovery_request.node.metadata) or {}
     text = metadata.get("listen")
     if text is None:
         return LISTEN
@@ -133,4 +148,4 @@ def _listen_address(discovery_request: _DiscoveryRequest) -> Address:
         raise Refused(400, f"Bad request: node.metadata.listen: {error}") from None
 
 
-PATHS: Final[dict[str, Handler]] = {f"/v3/discovery:{kind}": partial(_post, kind) for kind in TYPE_URLS}
+PATHS: Final[dict[str, Handler]] = {f"/v3/discovery:{kind}": partial(_post, kind) for kind in ALL_TYPE_URLS}

@@ -20,6 +20,8 @@ _HASHED_FIELDS: Final = ("header", "cookie", "query_parameter")
 
 def normalized(kind: str, name: str, body: Body) -> tuple[str, Body]:
     """Return name and body as they are stored. Raises Refused (500) where Consul does."""
+    if body.get("MutualTLSMode", "") not in ("", "strict", "permissive"):
+        raise Refused(400, 'Bad request: MutualTLSMode must be "strict" or "permissive"')
     if kind == "proxy-defaults":
         return "global", body
     if kind == "mesh":

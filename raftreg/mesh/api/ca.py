@@ -201,7 +201,7 @@ async def get_leaf(context: ApiContext, request: Request) -> Response:
     registry, options = context.registry, parse_options(context, request)
     mode = options.read.mode
     fresh = ReadOptions("default" if mode == "stale" else mode, min_index=options.read.min_index)
-    if not _is_private(request):
+    if not is_private_request(request):
         enabled((await registry.read(MeshCaGet(), fresh)).value)
         raise Refused(403, PLAIN_TEXT)
     loop = asyncio.get_running_loop()
@@ -230,7 +230,7 @@ async def get_leaf(context: ApiContext, request: Request) -> Response:
     return response
 
 
-def _is_private(request: Request) -> bool:
+def is_private_request(request: Request) -> bool:
     """Return whether the response is encrypted wherever it leaves a machine. A proxy must say that it uses HTTPS."""
     connection, headers = request.connection, request.headers
     if connection is None:

@@ -27,7 +27,7 @@ from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog import Catalog
 from raftreg.state.outages import TTL_EXPIRED, Outage, outages_of, registration_node
 from raftreg.state.queries import KVGet, ReasonsRow, ServiceReasons, ServiceTags
-from raftreg.xds.diagnosis import diagnose
+from raftreg.xds.diagnosis import diagnose, explain_call
 from raftreg.xds.fault_injection import faults_at
 
 Json = dict[str, object]
@@ -72,12 +72,16 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
     xds = await diagnose(context.discovery, context.registry, name)
     if any(xds.values()):
         before["XDS"] = xds
+    if "from" in request.query:
+        before["Call"] = await explain_call(
+            context.discovery, context.registry, request.query.get("from"), display_name
+        )
     response = rows_response(
         options,
         result,
         lambda: instances,
         frame=Frame(before=before, name="Instances"),
-        variant=(service_id, node, str(fault), hold, tuple(outages.values()), str(xds), str(rejected)),
+        variant=(service_id, node, tuple(outages.values()), str(before)),
     )
     # Holds, outages and faults change without a change of the service's index, so the response is not cached.
     response.repeat = None

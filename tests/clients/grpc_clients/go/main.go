@@ -5,6 +5,7 @@ import (
 	"bufio"
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"strconv"
 	"strings"
@@ -12,9 +13,10 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	xdscreds "google.golang.org/grpc/credentials/xds"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
-	_ "google.golang.org/grpc/xds"
+	"google.golang.org/grpc/xds"
 )
 
 // text sends and receives messages as they are.
@@ -36,16 +38,33 @@ func call(channel *grpc.ClientConn, method string, headers []string) string {
 	return response
 }
 
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+// serve responds to every method with the port, using xDS credentials.
+func serve(port string) {
+	credentials := must(xdscreds.NewServerCredentials(xdscreds.ServerOptions{FallbackCreds: insecure.NewCredentials()}))
+	handle := func(_ any, stream grpc.ServerStream) error { return stream.SendMsg(&port) }
+	server := must(xds.NewGRPCServer(grpc.Creds(credentials), grpc.ForceServerCodec(text{}), grpc.UnknownServiceHandler(handle)))
+	panic(server.Serve(must(net.Listen("tcp", "127.0.0.1:"+port))))
+}
+
 func main() {
+	credentials := insecure.NewCredentials()
+	if len(os.Args) > 2 {
+		serve(os.Args[2])
+	} else if len(os.Args) > 1 {
+		credentials = must(xdscreds.NewClientCredentials(xdscreds.ClientOptions{FallbackCreds: credentials}))
+	}
 	channels := map[string]*grpc.ClientConn{}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Fields(lines.Text())
 		if channels[words[0]] == nil {
-			channel, err := grpc.NewClient(words[0], grpc.WithTransportCredentials(insecure.NewCredentials()))
-			if err != nil {
-				panic(err)
-			}
-			channels[words[0]] = channel
+			channels[words[0]] = must(grpc.NewClient(words[0], grpc.WithTransportCredentials(credentials)))
 		}
 		count, _ := strconv.Atoi(words[2])
 		results := make([]string, count)

@@ -1,6 +1,8 @@
 import io.grpc.*;
 import io.grpc.stub.ClientCalls;
 import io.grpc.stub.MetadataUtils;
+import io.grpc.stub.ServerCalls;
+import io.grpc.xds.*;
 import java.io.*;
 import java.util.*;
 import java.util.concurrent.TimeUnit;
@@ -36,12 +38,29 @@ public class Client {
         }
     }
 
-    public static void main(String[] arguments) {
+    /** Responds to /a.B/Put with the port, using xDS credentials. gRPC listens on all addresses. */
+    static void serve(String port) throws Exception {
+        var method = MethodDescriptor.newBuilder(new Text(), new Text())
+                .setType(MethodDescriptor.MethodType.UNARY).setFullMethodName("a.B/Put").build();
+        var service = ServerServiceDefinition.builder("a.B").addMethod(method, ServerCalls.asyncUnaryCall((request, response) -> {
+            response.onNext(port);
+            response.onCompleted();
+        })).build();
+        XdsServerBuilder.forPort(Integer.parseInt(port), XdsServerCredentials.create(InsecureServerCredentials.create()))
+                .addService(service).build().start().awaitTermination();
+    }
+
+    public static void main(String[] arguments) throws Exception {
+        if (arguments.length > 1) {
+            serve(arguments[1]);
+        }
+        var plain = InsecureChannelCredentials.create();
+        var credentials = arguments.length > 0 ? XdsChannelCredentials.create(plain) : plain;
         var channels = new HashMap<String, Channel>();
         for (var lines = new Scanner(System.in); lines.hasNextLine(); ) {
             var words = lines.nextLine().split(" ");
             var channel = channels.computeIfAbsent(
-                    words[0], target -> Grpc.newChannelBuilder(target, InsecureChannelCredentials.create()).build());
+                    words[0], target -> Grpc.newChannelBuilder(target, credentials).build());
             var headers = new Metadata();
             for (int i = 3; i < words.length; i += 2) {
                 headers.put(Metadata.Key.of(words[i], Metadata.ASCII_STRING_MARSHALLER), words[i + 1]);

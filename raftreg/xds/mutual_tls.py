@@ -1,0 +1,195 @@
+"""Builders for the mutual TLS parts of Envoy's API: TLS contexts, the inbound listener and its rules, and secrets."""
+
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from raftreg.formats.addresses import LOOPBACK, Address
+from raftreg.mesh.names import spiffe_id
+from raftreg.xds import envoy
+from raftreg.xds.envoy import SOURCES, Action, Json, Source, typed
+
+LEAF, ROOTS = "leaf", "roots"  # names of the secrets
+INBOUND: Final = "inbound"  # name of the listener for callers, and of its route configuration
+SERVER_LISTENER: Final = "inbound/"  # followed by the address on which a gRPC server listens
+CERTIFICATE_PROVIDER: Final = "raftreg"  # its name in the bootstrap of gRPC programs
+# The clusters of the program, in the sidecar's bootstrap. No service's cluster has a colon in its name.
+_HTTP1, _HTTP2 = "local:http1", "local:http2"
+_RBAC: Final = "envoy.filters.http.rbac"
+_DENIAL_LOG: Final = (
+    "[%START_TIME%] denied a request from %DOWNSTREAM_PEER_URI_SAN% (%DOWNSTREAM_REMOTE_ADDRESS%)\n"
+)
+
+
+class InboundRules(NamedTuple):
+    """Who may call a service: `sources`, or with `allows_others` everyone else. `prefix` precedes a name in an ID."""
+
+    prefix: str
+    sources: tuple[str, ...]
+    allows_others: bool
+    speaks_http2: bool
+
+
+def id_prefix(trust_domain: str, datacenter: str) -> str:
+    return spiffe_id(trust_domain, datacenter, "")
+
+
+def _exact(service_id: str) -> Json:
+    # As in the catalog, a token for `web` also covers `Web`.
+    return {"exact": service_id, "ignore_case": True}
+
+
+def _tls_socket(context: str, source: Source, peers: Sequence[Json], **fields: object) -> Json:
+    """Return a transport socket that presents the leaf, and accepts the peers whose ID matches one of `peers`."""
+    common: Json
+    if source == "grpc":
+        provider = {"instance_name": CERTIFICATE_PROVIDER}
+        validation = {"ca_certificate_provider_instance": provider, "match_subject_alt_names": peers}
+        common = {"tls_certificate_provider_instance": provider, "validation_context": validation}
+    else:
+        names = [{"san_type": "URI", "matcher": peer} for peer in peers]
+        common = {
+            "tls_certificate_sds_secret_configs": [{"name": LEAF, "sds_config": SOURCES[source]}],
+            "combined_validation_context": {
+                "default_validation_context": {"match_typed_subject_alt_names": names},
+                "validation_context_sds_secret_config": {"name": ROOTS, "sds_config": SOURCES[source]},
+            },
+        }
+        if context == "Downstream":
+            common["alpn_protocols"] = ["h2", "http/1.1"]
+    config = typed(f"transport_sockets.tls.v3.{context}TlsContext", common_tls_context=common, **fields)
+    return {"name": "envoy.transport_sockets.tls", "typed_config": config}
+
+
+def endpoint_metadata(service: str) -> Json:
+    """Return the mark of an endpoint that needs TLS."""
+    return {"filter_metadata": {"envoy.transport_socket_match": {"tls": True, "service": service.lower()}}}
+
+
+def upstream_fields(source: Source, peers: Sequence[str]) -> Json:
+    """Return the TLS fields of a cluster. `peers` are the IDs of its service, and then of its failover targets."""
+    if source == "grpc":
+        return {"transport_socket": _tls_socket("Upstream", source, list(map(_exact, peers)))}
+    # The last match covers all marked endpoints, so one that arrives before its cluster never gets plain text.
+    matches: list[tuple[Json, str]] = [({"service": peer.rpartition("/")[2]}, peer) for peer in peers[1:]]
+    matches.append(({"tls": True}, peers[0]))
+    return {
+        "transport_socket_matches": [
+            {
+                "name": peer.rpartition("/")[2],
+                "match": match,
+                "transport_socket": _tls_socket("Upstream", source, [_exact(peer)]),
+            }
+            for match, peer in matches
+        ]
+    }
+
+
+def inbound_listener(name: str, address: Address, source: Source, trust_domain: str) -> Json:
+    """Return the listener for callers. It denies all requests, unless its routes have other rules."""
+    deny_all = typed("filters.http.rbac.v3.RBAC", rules={"action": "ALLOW"})
+    manager = typed(
+        envoy.MANAGER,
+        stat_prefix=INBOUND,
+        rds={"route_config_name": INBOUND, "config_source": SOURCES[source]},
+        http_filters=[{"name": _RBAC, "typed_config": deny_all}, envoy.ROUTER],
+    )
+    if source == "grpc":
+        # gRPC servers cannot match names in the handshake. The rules contain the trust domain too.
+        socket = _tls_socket("Downstream", source, [], require_client_certificate=True)
+    else:
+        manager |= {
+            "upgrade_configs": [{"upgrade_type": "websocket"}],
+            "stream_idle_timeout": "0s",
+            "forward_client_cert_details": "SANITIZE_SET",
+            "set_current_client_cert_details": {"uri": True},
+            "access_log": [_denial_log()],
+        }
+        # A resumed session would skip the check of the caller's certificate.
+        socket = _tls_socket(
+            "Downstream",
+            source,
+            [{"prefix": f"spiffe://{trust_domain}/"}],
+            require_client_certificate=True,
+            disable_stateless_session_resumption=True,
+            disable_stateful_session_resumption=True,
+        )
+    network = {"name": "envoy.filters.network.http_connection_manager", "typed_config": manager}
+    return {
+        "name": name,
+        "address": envoy.address_json(address),
+        "traffic_direction": "INBOUND",
+        "enable_reuse_port": False,
+        "filter_chains": [{"name": INBOUND, "filters": [network], "transport_socket": socket}],
+    }
+
+
+def _denial_log() -> Json:
+    result = {
+        "filter": _RBAC,
+        "path": [{"key": "enforced_engine_result"}],
+        "value": {"string_match": {"exact": "denied"}},
+    }
+    text = {"text_format_source": {"inline_string": _DENIAL_LOG}}
+    return {
+        "name": "envoy.access_loggers.stderr",
+        "filter": {"metadata_filter": {"matcher": result, "match_if_key_not_found": False}},
+        "typed_config": typed("access_loggers.stream.v3.StderrAccessLog", log_format=text),
+    }
+
+
+def inbound_routes(rules: InboundRules, source: Source) -> Json:
+    """Return the route configuration of the inbound listener. Changes to it close no connection."""
+    names: list[Json] = [
+        {"authenticated": {"principal_name": _exact(rules.prefix + name)}} for name in rules.sources
+    ]
+    principals: Sequence[Json] = names
+    if rules.allows_others:
+        anyone: Json = {"authenticated": {"principal_name": {"prefix": rules.prefix}}}
+        principals = [
+            {"and_ids": {"ids": [anyone, {"not_id": {"or_ids": {"ids": names}}}]}} if names else anyone
+        ]
+    policies = (
+        {"intentions": {"permissions": [{"any": True}], "principals": principals}} if principals else {}
+    )
+    override = typed(
+        "filters.http.rbac.v3.RBACPerRoute", rbac={"rules": {"action": "ALLOW", "policies": policies}}
+    )
+    routes = [{"match": {"prefix": "/"}, "non_forwarding_action": {}}]
+    host = {
+        "name": INBOUND,
+        "domains": [envoy.WILDCARD],
+        "routes": routes if source == "grpc" else list(_program_routes(rules.speaks_http2)),
+        "typed_per_filter_config": {_RBAC: override},
+    }
+    return {"name": INBOUND, "virtual_hosts": [host]}
+
+
+def _program_routes(speaks_http2: bool) -> Iterable[Json]:
+    """Yield the routes to the program. The caller's protocol cannot decide, because proxies negotiate HTTP/2."""
+    matches: tuple[tuple[Json, str], ...] = (
+        ({"headers": [{"name": "upgrade", "present_match": True}]}, _HTTP1),
+        ({"grpc": {}}, _HTTP2),
+        ({}, _HTTP2 if speaks_http2 else _HTTP1),
+    )
+    for match, cluster in matches:
+        yield from envoy.routes_of(Action({"prefix": "/", **match}, ((cluster, 1),)))
+
+
+def program_clusters(port: int) -> list[Json]:
+    """Return the static clusters through which a sidecar reaches its program."""
+    found = []
+    for name in (_HTTP1, _HTTP2):
+        endpoints = envoy.assignment(name, {Address(LOOPBACK, port): 1}, "")
+        cluster = envoy.cluster(name, "rest", endpoints, envoy.ClusterOptions(speaks_http2=name == _HTTP2))
+        del cluster["outlier_detection"], cluster["dns_lookup_family"]
+        found.append(cluster | {"type": "STATIC"})
+    return found
+
+
+def leaf_secret(chain: str, key: str) -> Json:
+    certificate = {"certificate_chain": {"inline_string": chain}, "private_key": {"inline_string": key}}
+    return {"name": LEAF, "tls_certificate": certificate}
+
+
+def roots_secret(roots: str) -> Json:
+    return {"name": ROOTS, "validation_context": {"trusted_ca": {"inline_string": roots}}}
