@@ -23,6 +23,7 @@ from raftreg.api.endpoints import (
     health,
     kv,
     members,
+    openapi,
     operator,
     prepared_queries,
     session,
@@ -126,6 +127,7 @@ ROUTES: tuple[Route, ...] = (
     Route("/metrics", "agent", _get_and_head(node.get_prometheus)),
     Route("/v1/status/leader", OPEN, {"GET": status.get_leader}),
     Route("/v1/status/peers", OPEN, {"GET": status.get_peers}),
+    Route("/v1/raftreg/openapi.json", OPEN, {"GET": openapi.get_document}),
     Route("/v1/raftreg/status", "agent", {"GET": status.get_cluster_status}),
     Route("/v1/raftreg/targets", REGISTRY, {"GET": prometheus_targets.get_targets}),
     *(
