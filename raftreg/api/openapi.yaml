@@ -32,7 +32,68 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Status"}, example: null}
+            application/json:
+              schema: {$ref: "#/components/schemas/Status"}
+              example:
+                Node: n1
+                NodeID: 4511e660-7717-3750-3d6b-6510e20b0084
+                Version: 0.3.0
+                ClusterID: 57dd2596adedf9f3
+                Role: leader
+                Term: 2
+                Leader: n1
+                LeaderContactSeconds: 0.0
+                Ready: true
+                CaughtUp: true
+                CommitIndex: 39
+                AppliedIndex: 39
+                LastIndex: 39
+                DurableIndex: 39
+                SnapshotIndex: 0
+                StateIndex: 36
+                MembersIndex: 38
+                Removed: false
+                FeatureLevel: 10
+                KnownLevels: [1, 10]
+                TooOld: ""
+                CertificateExpires: null
+                Peers:
+                  - ID: n1.4511e660
+                    Name: n1
+                    Address: 127.0.0.1:24351
+                    HTTP: 127.0.0.1:24798
+                    HTTPS: null
+                    Voter: true
+                    Role: voter
+                    Connected: true
+                    LastContactSeconds: 0.0
+                    KnownLevels: [1, 10]
+                    Lag: 0
+                  - ID: n2.3f1109b2
+                    Name: n2
+                    Address: 127.0.0.1:28226
+                    HTTP: 127.0.0.1:22649
+                    HTTPS: null
+                    Voter: false
+                    Role: standby
+                    Connected: true
+                    LastContactSeconds: 0.007
+                    KnownLevels: [1, 10]
+                    Lag: 1
+                Strangers:
+                  - ID: n3.42aa7765
+                    NodeID: 42aa7765-9f4f-8f7d-6de8-709d68fee3ac
+                    Name: n3
+                    Address: 127.0.0.1:25044
+                    ConnectedSeconds: 0.07
+                Advice: [n3 is waiting to be added. Run `raftreg operator raft add n3`.]
+                Warnings: ["The cluster has one voter, and stops if that node fails."]
+                Notes:
+                  - ID: waits
+                    Text: n3 is waiting to be added. Run `raftreg operator raft add n3`.
+                    Values: {Name: n3, Command: raftreg operator raft add n3}
+                  - {ID: one-voter, Text: "The cluster has one voter, and stops if that node fails.", Values: {}}
+                StateDigest: 18b6aa99c924b69cd2930e39cfd6face
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/cluster:
@@ -53,7 +114,43 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Cluster"}, example: null}
+            application/json:
+              schema: {$ref: "#/components/schemas/Cluster"}
+              example:
+                Leader: n1
+                Term: 2
+                CommitIndex: 39
+                LastIndex: 39
+                Members:
+                  - Name: n1
+                    Role: voter
+                    Alive: true
+                    Lag: 0
+                    Version: 0.3.0
+                    SnapshotIndex: 0
+                    DiskFree: 67267899392
+                    HTTP: 127.0.0.1:24798
+                    HTTPS: null
+                  - Name: n2
+                    Role: standby
+                    Alive: true
+                    Lag: 0
+                    Version: null
+                    SnapshotIndex: null
+                    DiskFree: null
+                    HTTP: 127.0.0.1:22649
+                    HTTPS: null
+                Samples:
+                  - Time: "2026-12-27T08:55:31.099Z"
+                    Writes: 0.0
+                    CommitP50Ms: null
+                    CommitP99Ms: null
+                    Lag: 0
+                    Lags: {}
+                Elections: [{Time: "2026-12-27T08:55:27.371Z", Term: 2, Leader: n1, Before: null, GapMs: null}]
+                CaughtUp: true
+                ClockSkewSeconds: 0.0
+                RemovalsHeld: null
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/doctor:
@@ -73,7 +170,46 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Doctor"}, example: null}
+            application/json:
+              schema: {$ref: "#/components/schemas/Doctor"}
+              example:
+                Node: n1
+                Version: 0.3.0
+                FeatureLevel: 10
+                Leader: n1
+                CaughtUp: true
+                NotMember: null
+                CommitIndex: 12
+                AppliedIndex: 12
+                Settings: {dc: dc1, timing: lan, acl: "off"}
+                HasClusterKey: false
+                ElectionSeconds: 0.15
+                LateSeconds: 0.0004
+                RoundSeconds: null
+                SyncSeconds: 0.0029
+                DiskFree: 67267624960
+                DiskUsage: 0.001
+                InodesFree: 15868193
+                StateBytes: 15411
+                StateQuota: 6184166400
+                StateQuotaNode: n1
+                Largest: [{Kind: service, Name: web, Bytes: 5309, Text: service "web" (5.2 KiB)}]
+                OpenFilesMax: 20000
+                ClientConnections: 1
+                ClientConnectionsMax: 18592
+                Shed: {Requests: 0, SecondsAgo: null}
+                Names: {}
+                DNS: null
+                Critical:
+                  - {Since: 1798361727.416, Node: n1, CheckID: "service:web-1", Service: web, DeregisterSeconds: 0.0}
+                Flapping: []
+                RemovalsHeld: null
+                XDS: {Skipped: [], Rejected: []}
+                MeshOpen: false
+                Datacenters: []
+                DatacenterWarnings: []
+                Time: 1798361727.7
+                Findings: []
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/datacenters:
@@ -90,7 +226,17 @@ paths:
           content:
             application/json:
               schema: {type: array, items: {$ref: "#/components/schemas/DatacenterLink"}}
-              example: null
+              example:
+                - Name: dc2
+                  State: up
+                  Address: 127.0.0.1:23072
+                  Index: 3
+                  AgeMs: 508
+                  RoundTripMs: 3.4
+                  Instances: 1
+                  Bytes: 7120
+                  Error: ""
+                  Warnings: []
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/compact:
@@ -105,7 +251,9 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Compaction"}, example: null}
+            application/json:
+              schema: {$ref: "#/components/schemas/Compaction"}
+              example: {Nodes: [{Node: n1, Error: "", BytesBefore: 525153, BytesAfter: 530755}]}
         "409":
           description: A member failed, or this node has no data directory.
           content:
@@ -132,7 +280,7 @@ paths:
                 properties:
                   Accepted: {type: integer, description: The number of instances.}
                   RemovalsHeld: {oneOf: [{$ref: "#/components/schemas/RemovalHold"}, {type: "null"}]}
-              example: null
+              example: {Accepted: 0, RemovalsHeld: null}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/catalog:
@@ -160,16 +308,14 @@ paths:
           schema: {type: string}
         - name: partial
           in: query
-          description: Reject a token that may not read any node, and report whether ACLs hide part of the catalog.
+          description: The receiver accepts updates of single checks. A token that may not read any node then gets 403.
           schema: {$ref: "#/components/schemas/Flag"}
         - $ref: "#/components/parameters/dc"
       responses:
         "200":
           description: Success
-          content:
-            application/octet-stream: {}
-        "409":
-          description: This datacenter has another name.
+          content: {application/octet-stream: {}}
+        "409": {description: This datacenter has another name., content: {text/plain: {}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/openapi.json:
@@ -184,7 +330,9 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {type: object}, example: null}
+            application/json:
+              schema: {type: object}
+              example: {openapi: "3.1.0", info: {title: raftreg, version: "1"}, paths: {}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/members:
@@ -201,7 +349,45 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Membership"}, example: null}
+            application/json:
+              schema: {$ref: "#/components/schemas/Membership"}
+              example:
+                ClusterID: 57dd2596adedf9f3
+                Leader: n1
+                Index: 38
+                Committed: true
+                LastIndex: 39
+                Members:
+                  - ID: n1.4511e660
+                    NodeID: 4511e660-7717-3750-3d6b-6510e20b0084
+                    Name: n1
+                    Address: 127.0.0.1:24351
+                    Role: voter
+                    Leader: true
+                    Connected: true
+                    LastContactSeconds: 0.0
+                    MatchIndex: 39
+                    Lag: 0
+                    CaughtUp: true
+                  - ID: n2.3f1109b2
+                    NodeID: 3f1109b2-842e-f719-3e2e-fe1c6097e508
+                    Name: n2
+                    Address: 127.0.0.1:28226
+                    Role: standby
+                    Leader: false
+                    Connected: true
+                    LastContactSeconds: 0.001
+                    MatchIndex: 0
+                    Lag: 39
+                    CaughtUp: false
+                Strangers:
+                  - ID: n3.42aa7765
+                    NodeID: 42aa7765-9f4f-8f7d-6de8-709d68fee3ac
+                    Name: n3
+                    Address: 127.0.0.1:25044
+                    ConnectedSeconds: 0.039
+                Warnings: ["The cluster has one voter, and stops if that node fails."]
+                Advice: [n3 is waiting to be added. Run `raftreg operator raft add n3`.]
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/members/add:
@@ -228,11 +414,11 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/MemberChange"}, example: null}
-        "404":
-          description: There is no such node.
-        "409":
-          description: The change is not safe or not possible now.
+            application/json:
+              schema: {$ref: "#/components/schemas/MemberChange"}
+              example: {Kind: add, Member: n2.3f1109b2, Old: "", Standby: true, Changed: true, Warnings: []}
+        "404": {description: There is no such node., content: {text/plain: {}}}
+        "409": {description: The change is not safe or not possible now., content: {text/plain: {}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/members/replace:
@@ -260,11 +446,17 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/MemberChange"}, example: null}
-        "404":
-          description: There is no such node.
-        "409":
-          description: The change is not safe or not possible now.
+            application/json:
+              schema: {$ref: "#/components/schemas/MemberChange"}
+              example:
+                Kind: replace
+                Member: n3.42aa7765
+                Old: n2.3f1109b2
+                Standby: true
+                Changed: true
+                Warnings: []
+        "404": {description: There is no such node., content: {text/plain: {}}}
+        "409": {description: The change is not safe or not possible now., content: {text/plain: {}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/members/promote:
@@ -289,11 +481,17 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/MemberChange"}, example: null}
-        "404":
-          description: There is no such node.
-        "409":
-          description: The change is not safe or not possible now.
+            application/json:
+              schema: {$ref: "#/components/schemas/MemberChange"}
+              example:
+                Kind: promote
+                Member: n3.42aa7765
+                Old: ""
+                Standby: false
+                Changed: true
+                Warnings: ["The cluster has 2 voters, and stops if either fails. Add a third."]
+        "404": {description: There is no such node., content: {text/plain: {}}}
+        "409": {description: The change is not safe or not possible now., content: {text/plain: {}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/members/remove:
@@ -320,11 +518,17 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/MemberChange"}, example: null}
-        "404":
-          description: There is no such node.
-        "409":
-          description: The change is not safe or not possible now.
+            application/json:
+              schema: {$ref: "#/components/schemas/MemberChange"}
+              example:
+                Kind: remove
+                Member: n3.42aa7765
+                Old: ""
+                Standby: false
+                Changed: true
+                Warnings: ["The cluster has one voter, and stops if that node fails."]
+        "404": {description: There is no such node., content: {text/plain: {}}}
+        "409": {description: The change is not safe or not possible now., content: {text/plain: {}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/services:
@@ -353,7 +557,15 @@ paths:
                 type: array
                 items:
                   oneOf: [{$ref: "#/components/schemas/ServiceSummary"}, {$ref: "#/components/schemas/MissingService"}]
-              example: null
+              example:
+                - Name: web
+                  Tags: [v1]
+                  Passing: 0
+                  Warning: 0
+                  Critical: 1
+                  Nodes: [n1]
+                  Index: 10
+                  Since: "2026-12-27T08:55:27.416Z"
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/explain/{name}:
@@ -375,7 +587,33 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Explanation"}, example: null}
+            application/json:
+              schema: {$ref: "#/components/schemas/Explanation"}
+              example:
+                Service: web
+                Summary: "web: 0 of 1 instances in, 1 out (missed-heartbeat)"
+                Fault: null
+                RemovalsHeld: null
+                Instances:
+                  - ID: web-1
+                    Node: n1
+                    Address: 127.0.0.1
+                    Port: 8080
+                    Verdict: out
+                    Weight: 0
+                    Since: "2026-12-27T08:55:27.416Z"
+                    Reasons:
+                      - CheckID: service:web-1
+                        Name: Service 'web' check
+                        Status: critical
+                        Output: ""
+                        Since: "2026-12-27T08:55:27.416Z"
+                        Cause: missed-heartbeat
+                        ProbedBy: null
+                        Back: >-
+                          the service must send a heartbeat at least every 10m0s: PUT
+                          /v1/agent/check/pass/service:web-1
+                    RemovalWaitsFor: null
         "404":
           description: No instance matches.
           content:
@@ -413,12 +651,11 @@ paths:
       responses:
         "200":
           description: Success
-          content:
-            application/json: {schema: {type: boolean}, example: null}
-        "404":
-          description: There is no such instance.
+          content: {application/json: {schema: {type: boolean}, example: true}}
+        "404": {description: There is no such instance., content: {text/plain: {}}}
         "409":
           description: The instance changed at the same time, or has the Nacos weight 0.
+          content: {text/plain: {}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/targets:
@@ -445,7 +682,16 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {type: array, items: {$ref: "#/components/schemas/TargetGroup"}}, example: null}
+            application/json:
+              schema: {type: array, items: {$ref: "#/components/schemas/TargetGroup"}}
+              example:
+                - targets: ["127.0.0.1:8080"]
+                  labels:
+                    "__meta_consul_address": 127.0.0.1
+                    "__meta_consul_dc": dc1
+                    "__meta_consul_health": critical
+                    "__meta_consul_node": n1
+                    "__meta_consul_service": web
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/locks:
@@ -464,7 +710,16 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Lock"}}, example: null}
+            application/json:
+              schema: {type: array, items: {$ref: "#/components/schemas/Lock"}}
+              example:
+                - Key: locks/report
+                  Session: f3418df7-3de1-4c17-a950-a8d46a9a3b13
+                  Name: nightly
+                  Node: n1
+                  TTL: 10m
+                  Token: 9
+                  Since: "2026-12-27T08:55:27.464Z"
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/sessions:
@@ -484,7 +739,15 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Session"}}, example: null}
+            application/json:
+              schema: {type: array, items: {$ref: "#/components/schemas/Session"}}
+              example:
+                - ID: f3418df7-3de1-4c17-a950-a8d46a9a3b13
+                  Name: nightly
+                  Node: n1
+                  TTL: 10m
+                  Left: 600.9
+                  LockDelay: 15000000000
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/events:
@@ -577,7 +840,28 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Change"}}, example: null}
+            application/json:
+              schema: {type: array, items: {$ref: "#/components/schemas/Change"}}
+              example:
+                - Kind: rollout
+                  Action: set
+                  ID: b7730436-565b-4141-957d-669512b599aa
+                  Service: web
+                  Status: promoted
+                  Reason: "promoted by request: no errors"
+                  Keys: [app/colour]
+                  Index: 24
+                  Time: "2026-12-27T08:55:28.284Z"
+                - Kind: key
+                  Action: set
+                  Key: app/colour
+                  Flags: 0
+                  Size: 5
+                  Session: null
+                  Who: ""
+                  Why: no errors
+                  Index: 24
+                  Time: "2026-12-27T08:55:28.284Z"
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/kv/rules:
@@ -596,7 +880,9 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {type: array, items: {$ref: "#/components/schemas/KeyRule"}}, example: null}
+            application/json:
+              schema: {type: array, items: {$ref: "#/components/schemas/KeyRule"}}
+              example: [{Prefix: app/, History: 20, Format: json, Schema: {type: string}, ModifyIndex: 15}]
         default: {$ref: "#/components/responses/Error"}
     put:
       operationId: putRootRule
@@ -609,13 +895,11 @@ paths:
         - $ref: "#/components/parameters/who"
         - $ref: "#/components/parameters/why"
       requestBody:
-        content:
-          application/json: {schema: {$ref: "#/components/schemas/KeyRuleRequest"}, example: {History: 5}}
+        content: {application/json: {schema: {$ref: "#/components/schemas/KeyRuleRequest"}, example: {History: 5}}}
       responses:
         "200":
           description: Success
-          content:
-            application/json: {schema: {$ref: "#/components/schemas/KeyRuleResult"}, example: null}
+          content: {application/json: {schema: {$ref: "#/components/schemas/KeyRuleResult"}, example: {Failing: []}}}
         default: {$ref: "#/components/responses/Error"}
     delete:
       operationId: deleteRootRule
@@ -629,8 +913,7 @@ paths:
       responses:
         "200":
           description: Success
-          content:
-            application/json: {schema: {type: boolean}, example: null}
+          content: {application/json: {schema: {type: boolean}, example: true}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/kv/rules/{prefix}:
@@ -650,7 +933,9 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {type: array, items: {$ref: "#/components/schemas/KeyRule"}}, example: null}
+            application/json:
+              schema: {type: array, items: {$ref: "#/components/schemas/KeyRule"}}
+              example: [{Prefix: app/, History: 20, Format: json, Schema: {type: string}, ModifyIndex: 15}]
         default: {$ref: "#/components/responses/Error"}
     put:
       operationId: putRule
@@ -672,7 +957,11 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/KeyRuleResult"}, example: null}
+            application/json:
+              schema: {$ref: "#/components/schemas/KeyRuleResult"}
+              example:
+                Failing:
+                  - {Key: app/size, Error: "invalid value for key \"app/size\": at /: 1 is not of type \"string\""}
         default: {$ref: "#/components/responses/Error"}
     delete:
       operationId: deleteRule
@@ -687,8 +976,7 @@ paths:
       responses:
         "200":
           description: Success
-          content:
-            application/json: {schema: {type: boolean}, example: null}
+          content: {application/json: {schema: {type: boolean}, example: true}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/kv/validate:
@@ -716,7 +1004,14 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Validation"}}, example: null}
+            application/json:
+              schema: {type: array, items: {$ref: "#/components/schemas/Validation"}}
+              example:
+                - Key: app/colour
+                  Error: "invalid value for key \"app/colour\": at /: 42 is not of type \"string\""
+                  Writable: true
+                  History: 20
+                  Staged: false
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/kv/history/{key}:
@@ -751,9 +1046,28 @@ paths:
                 oneOf:
                   - {type: array, items: {$ref: "#/components/schemas/Version"}}
                   - $ref: "#/components/schemas/PrefixHistory"
-              example: null
-        "404":
-          description: The key has no history, or the prefix has no rule.
+              example:
+                - Index: 17
+                  Time: "2026-12-27T08:55:28.034Z"
+                  Kind: set
+                  Who: ""
+                  AccessorID: ""
+                  Why: ""
+                  From: 127.0.0.1
+                  Flags: 0
+                  Deleted: false
+                  Value: ImJsdWUi
+                - Index: 16
+                  Time: "2026-12-27T08:55:28.023Z"
+                  Kind: set
+                  Who: ""
+                  AccessorID: ""
+                  Why: ""
+                  From: 127.0.0.1
+                  Flags: 0
+                  Deleted: false
+                  Value: ImdyZWVuIg==
+        "404": {description: "The key has no history, or the prefix has no rule.", content: {text/plain: {}}}
         default: {$ref: "#/components/responses/Error"}
     delete:
       operationId: purgeHistory
@@ -768,8 +1082,7 @@ paths:
       responses:
         "200":
           description: Success
-          content:
-            application/json: {schema: {type: boolean}, example: null}
+          content: {application/json: {schema: {type: boolean}, example: true}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/kv/value/{key}:
@@ -817,14 +1130,14 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Entry"}}, example: null}
+            application/json:
+              schema: {type: array, items: {$ref: "#/components/schemas/Entry"}}
+              example: [{LockIndex: 0, Key: app/colour, Flags: 0, Value: ImJsdWUi, CreateIndex: 16, ModifyIndex: 17}]
             text/plain: {schema: {type: string}, example: "\"blue\""}
-        "404":
-          description: There is no such key.
+        "404": {description: There is no such key., content: {text/plain: {}}}
         "410":
           description: A history does not go back that far.
-          content:
-            application/json: {schema: {$ref: "#/components/schemas/HistoryGone"}}
+          content: {application/json: {schema: {$ref: "#/components/schemas/HistoryGone"}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/kv/diff/{key}:
@@ -854,13 +1167,41 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Diff"}, example: null}
-        "404":
-          description: The key has no rule or no history.
+            application/json:
+              schema: {$ref: "#/components/schemas/Diff"}
+              example:
+                From: 16
+                To: 17
+                Incomplete: []
+                IncompleteCount: 0
+                Changes:
+                  - Key: app/colour
+                    Before:
+                      Index: 16
+                      Time: "2026-12-27T08:55:28.023Z"
+                      Kind: set
+                      Who: ""
+                      AccessorID: ""
+                      Why: ""
+                      From: 127.0.0.1
+                      Flags: 0
+                      Deleted: false
+                      Value: ImdyZWVuIg==
+                    After:
+                      Index: 17
+                      Time: "2026-12-27T08:55:28.034Z"
+                      Kind: set
+                      Who: ""
+                      AccessorID: ""
+                      Why: ""
+                      From: 127.0.0.1
+                      Flags: 0
+                      Deleted: false
+                      Value: ImJsdWUi
+        "404": {description: The key has no rule or no history., content: {text/plain: {}}}
         "410":
           description: A history does not go back that far.
-          content:
-            application/json: {schema: {$ref: "#/components/schemas/HistoryGone"}}
+          content: {application/json: {schema: {$ref: "#/components/schemas/HistoryGone"}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/kv/rollback/preview:
@@ -880,9 +1221,38 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/RollbackPreview"}, example: null}
-        "404":
-          description: There is no rule, or no such version.
+            application/json:
+              schema: {$ref: "#/components/schemas/RollbackPreview"}
+              example:
+                Index: 17
+                AbortedRollouts: []
+                Skipped: []
+                SkippedCount: 0
+                Changes:
+                  - Key: app/colour
+                    Before:
+                      Index: 17
+                      Time: "2026-12-27T08:55:28.034Z"
+                      Kind: set
+                      Who: ""
+                      AccessorID: ""
+                      Why: ""
+                      From: 127.0.0.1
+                      Flags: 0
+                      Deleted: false
+                      Value: ImJsdWUi
+                    After:
+                      Index: 16
+                      Time: "2026-12-27T08:55:28.023Z"
+                      Kind: set
+                      Who: ""
+                      AccessorID: ""
+                      Why: ""
+                      From: 127.0.0.1
+                      Flags: 0
+                      Deleted: false
+                      Value: ImdyZWVuIg==
+        "404": {description: "There is no rule, or no such version.", content: {text/plain: {}}}
         "409":
           description: Keys have changed in the meantime, or the rollback is not possible now.
           content:
@@ -890,8 +1260,7 @@ paths:
             text/plain: {schema: {type: string}}
         "410":
           description: A history does not go back that far.
-          content:
-            application/json: {schema: {$ref: "#/components/schemas/HistoryGone"}}
+          content: {application/json: {schema: {$ref: "#/components/schemas/HistoryGone"}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/kv/rollback:
@@ -914,9 +1283,10 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Rollback"}, example: null}
-        "404":
-          description: There is no rule, or no such version.
+            application/json:
+              schema: {$ref: "#/components/schemas/Rollback"}
+              example: {Index: 18, Keys: [app/colour], AbortedRollouts: []}
+        "404": {description: "There is no rule, or no such version.", content: {text/plain: {}}}
         "409":
           description: Keys have changed in the meantime, or the rollback is not possible now.
           content:
@@ -924,8 +1294,7 @@ paths:
             text/plain: {schema: {type: string}}
         "410":
           description: A history does not go back that far.
-          content:
-            application/json: {schema: {$ref: "#/components/schemas/HistoryGone"}}
+          content: {application/json: {schema: {$ref: "#/components/schemas/HistoryGone"}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/kv/rollouts:
@@ -946,7 +1315,24 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Rollout"}}, example: null}
+            application/json:
+              schema: {type: array, items: {$ref: "#/components/schemas/Rollout"}}
+              example:
+                - ID: 09940db4-3153-4d36-b778-f4d53e638a92
+                  Service: web
+                  Status: running
+                  Reason: ""
+                  Instances: [web-1]
+                  Percent: 50
+                  Steps: []
+                  Keys: [app/colour]
+                  Who: ""
+                  Why: new theme
+                  Wait: 5m0s
+                  Grace: 3s
+                  CreateIndex: 19
+                  ModifyIndex: 19
+                  Waiting: all instances have the new values and are healthy; promote or abort the rollout
         default: {$ref: "#/components/responses/Error"}
     post:
       operationId: startRollout
@@ -967,7 +1353,23 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Rollout"}, example: null}
+            application/json:
+              schema: {$ref: "#/components/schemas/Rollout"}
+              example:
+                ID: 09940db4-3153-4d36-b778-f4d53e638a92
+                Service: web
+                Status: running
+                Reason: ""
+                Instances: [web-1]
+                Percent: 50
+                Steps: []
+                Keys: [app/colour]
+                Who: ""
+                Why: new theme
+                Wait: 5m0s
+                Grace: 3s
+                CreateIndex: 19
+                ModifyIndex: 19
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/kv/rollouts/{id}:
@@ -987,9 +1389,34 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Rollout"}, example: null}
-        "404":
-          description: There is no such rollout.
+            application/json:
+              schema: {$ref: "#/components/schemas/Rollout"}
+              example:
+                ID: 09940db4-3153-4d36-b778-f4d53e638a92
+                Service: web
+                Status: running
+                Reason: ""
+                Instances: [web-1]
+                Percent: 50
+                Steps: []
+                Keys: [app/colour]
+                Who: ""
+                Why: new theme
+                Wait: 5m0s
+                Grace: 3s
+                CreateIndex: 19
+                ModifyIndex: 19
+                Waiting: all instances have the new values and are healthy; promote or abort the rollout
+                Changes: [{Key: app/colour, Base64: InJlZCI=}]
+                Targets:
+                  - Instance: web-1
+                    ID: web-1
+                    Address: 127.0.0.1
+                    Version: 19
+                    FetchedAt: "2026-12-27T08:55:28.170Z"
+                    Health: healthy
+                    Waiting: ""
+        "404": {description: There is no such rollout., content: {text/plain: {}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/kv/rollouts/{id}/promote:
@@ -1004,15 +1431,29 @@ paths:
         - $ref: "#/components/parameters/who"
         - $ref: "#/components/parameters/why"
       requestBody:
-        content:
-          application/json: {schema: {$ref: "#/components/schemas/Author"}, example: {Why: no errors}}
+        content: {application/json: {schema: {$ref: "#/components/schemas/Author"}, example: {Why: no errors}}}
       responses:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Rollout"}, example: null}
-        "404":
-          description: There is no such rollout.
+            application/json:
+              schema: {$ref: "#/components/schemas/Rollout"}
+              example:
+                ID: b7730436-565b-4141-957d-669512b599aa
+                Service: web
+                Status: promoted
+                Reason: "promoted by request: no errors"
+                Instances: [web-1]
+                Percent: 50
+                Steps: []
+                Keys: [app/colour]
+                Who: ""
+                Why: new theme
+                Wait: 5m0s
+                Grace: 3s
+                CreateIndex: 22
+                ModifyIndex: 24
+        "404": {description: There is no such rollout., content: {text/plain: {}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/kv/rollouts/{id}/abort:
@@ -1027,15 +1468,29 @@ paths:
         - $ref: "#/components/parameters/who"
         - $ref: "#/components/parameters/why"
       requestBody:
-        content:
-          application/json: {schema: {$ref: "#/components/schemas/Author"}, example: {Why: too many errors}}
+        content: {application/json: {schema: {$ref: "#/components/schemas/Author"}, example: {Why: too many errors}}}
       responses:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Rollout"}, example: null}
-        "404":
-          description: There is no such rollout.
+            application/json:
+              schema: {$ref: "#/components/schemas/Rollout"}
+              example:
+                ID: 09940db4-3153-4d36-b778-f4d53e638a92
+                Service: web
+                Status: aborted
+                Reason: "aborted by request: too many errors"
+                Instances: [web-1]
+                Percent: 50
+                Steps: []
+                Keys: [app/colour]
+                Who: ""
+                Why: new theme
+                Wait: 5m0s
+                Grace: 3s
+                CreateIndex: 19
+                ModifyIndex: 21
+        "404": {description: There is no such rollout., content: {text/plain: {}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/acl:
@@ -1050,7 +1505,9 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/ACLSummary"}, example: null}
+            application/json:
+              schema: {$ref: "#/components/schemas/ACLSummary"}
+              example: {Mode: deny, Minimum: "off", Bootstrapped: true, ResetIndex: 46}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/acl/mode:
@@ -1058,7 +1515,8 @@ paths:
       operationId: setACLMode
       tags: [Security]
       summary: Set the ACL mode
-      description: Requires a token even while ACLs are disabled.
+      description: >-
+        Requires a token even while ACLs are disabled. `PUT /v1/acl/bootstrap?mode=allow` creates the first one.
       security: [{token: ["acl:write"]}]
       parameters:
         - $ref: "#/components/parameters/dc"
@@ -1072,9 +1530,10 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/ACLSummary"}, example: null}
-        "409":
-          description: The mode is lower than a member's `acl` setting.
+            application/json:
+              schema: {$ref: "#/components/schemas/ACLSummary"}
+              example: {Mode: deny, Minimum: "off", Bootstrapped: true, ResetIndex: 46}
+        "409": {description: The mode is lower than a member's `acl` setting., content: {text/plain: {}}}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/acl/allowed:
@@ -1094,7 +1553,9 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {type: object, additionalProperties: {type: boolean}}, example: null}
+            application/json:
+              schema: {type: object, additionalProperties: {type: boolean}}
+              example: {"key:write:app/colour": true}
         default: {$ref: "#/components/responses/Error"}
 
   /v1/raftreg/acl/missing:
@@ -1111,7 +1572,13 @@ paths:
           content:
             application/json:
               schema: {type: array, items: {$ref: "#/components/schemas/MissingPermission"}}
-              example: null
+              example:
+                - Node: n1
+                  Who: 127.0.0.1
+                  AccessorID: 00000000-0000-0000-0000-000000000002
+                  Needs: key:write "app/colour"
+                  Count: 1
+                  Last: "2026-12-27T08:55:32Z"
         default: {$ref: "#/components/responses/Error"}
     delete:
       operationId: clearMissingPermissions
@@ -1141,9 +1608,27 @@ paths:
         "200":
           description: Success
           content:
-            application/json: {schema: {$ref: "#/components/schemas/Roots"}, example: null}
-        "409":
-          description: The mesh is not enabled, or another request changed the CA.
+            application/json:
+              schema: {$ref: "#/components/schemas/Roots"}
+              example:
+                ActiveRootID: 40:9e:71:19:0c:8b:ff:8b:f6:0d:b6:28:71:f4:37:6c:57:49:bc:f8
+                TrustDomain: 6568399e-6ccf-49e4-85fa-4a9a564ef18a.consul
+                Roots:
+                  - ID: 40:9e:71:19:0c:8b:ff:8b:f6:0d:b6:28:71:f4:37:6c:57:49:bc:f8
+                    Name: Consul CA Root Cert
+                    SerialNumber: 2
+                    SigningKeyID: fe:e0:31:b2:6d:6b:24:51:2c:f4:7e:2c:bc:c5:9d:42:96:43:c4:e1
+                    ExternalTrustDomain: 6568399e-6ccf-49e4-85fa-4a9a564ef18a
+                    NotBefore: "2026-12-27T08:50:28Z"
+                    NotAfter: "2036-12-27T08:55:28Z"
+                    RootCert: -----BEGIN CERTIFICATE-----...
+                    IntermediateCerts: ["-----BEGIN CERTIFICATE-----..."]
+                    Active: true
+                    PrivateKeyType: ec
+                    PrivateKeyBits: 256
+                    CreateIndex: 29
+                    ModifyIndex: 30
+        "409": {description: "The mesh is not enabled, or another request changed the CA.", content: {text/plain: {}}}
         default: {$ref: "#/components/responses/Error"}
 
 components:
@@ -1206,7 +1691,13 @@ components:
       description: The key prefix, which may contain slashes.
       schema: {type: string}
       example: app/
-    id: {name: id, in: path, required: true, description: The rollout's ID., schema: {type: string}, example: ROLLOUT}
+    id:
+      name: id
+      in: path
+      required: true
+      description: The rollout's ID.
+      schema: {type: string}
+      example: 40888155-fb25-439f-ad90-62f67bd2a221
     who:
       name: X-Raftreg-Who
       in: header
@@ -1220,8 +1711,7 @@ components:
   responses:
     Error:
       description: An error message. For a 403, the header `X-Raftreg-Missing` names the missing permission.
-      content:
-        text/plain: {schema: {type: string}, example: Permission denied}
+      content: {text/plain: {schema: {type: string}, example: Permission denied}}
   schemas:
     Status:
       type: object
@@ -1233,7 +1723,7 @@ components:
         Node: {type: string}
         NodeID: {type: string}
         Version: {type: string}
-        ClusterID: {type: [string, "null"]}
+        ClusterID: {type: string}
         Role: {type: string, description: "This node's Raft role, such as `leader` or `follower`."}
         Term: {type: integer, format: int64}
         Leader: {type: [string, "null"]}
@@ -1256,7 +1746,7 @@ components:
           type: array
           items: {type: integer}
           description: The lowest and the highest feature level that this release supports.
-        TooOld: {type: boolean, description: Whether the cluster's feature level is too high for this release.}
+        TooOld: {type: string, description: "Empty, unless the cluster has data that this release cannot read."}
         CertificateExpires:
           type: [string, "null"]
           format: date-time
@@ -1303,7 +1793,7 @@ components:
       properties:
         ID: {type: string}
         Text: {type: string}
-        Values: {type: [object, "null"]}
+        Values: {type: object}
 
     Cluster:
       type: object
@@ -1522,7 +2012,7 @@ components:
         RoundTripMs: {type: [number, "null"]}
         Instances: {type: integer, format: int64}
         Bytes: {type: integer, format: int64}
-        Error: {type: [string, "null"]}
+        Error: {type: string}
         Warnings: {type: array, items: {type: string}}
 
     Compaction:
@@ -1544,7 +2034,7 @@ components:
       type: object
       required: [ClusterID, Leader, Index, Committed, LastIndex, Members, Strangers, Warnings, Advice]
       properties:
-        ClusterID: {type: [string, "null"]}
+        ClusterID: {type: string}
         Leader: {type: [string, "null"]}
         Index: {type: integer, format: int64, description: The position of this membership in the Raft log.}
         Committed: {type: boolean}
@@ -1738,6 +2228,7 @@ components:
         Value: {type: string, contentEncoding: base64, description: Only with `values`.}
         Under: {type: string, description: A prefix whose keys one write deleted.}
         Count: {type: integer, description: The number of those keys.}
+        LTime: {type: integer, format: int64, description: The Lamport time of a user event.}
         ConfigKind: {type: string}
         Source: {type: string}
         Destination: {type: string}
@@ -1937,7 +2428,10 @@ components:
           description: >-
             An index, an RFC 3339 time, or an age such as `1h`. For a `Key`, the default is its previous version.
         Undo: {type: integer, format: int64, description: The index of one write to undo.}
-        Force: {type: boolean, description: Undo a write even if its keys have changed since.}
+        Force:
+          type: boolean
+          description: >-
+            Proceed even if an earlier value violates the current rule, or a key has changed since the write to undo.
         SkipMissing: {type: boolean, description: Skip the keys of a `Prefix` whose history is too short.}
         UnchangedSince:
           type: integer
@@ -2002,7 +2496,7 @@ components:
           type: integer
           minimum: 1
           maximum: 100
-          description: The share of instances that get the new values.
+          description: The share of healthy instances that get the new values.
         Steps:
           type: array
           items: {type: integer, minimum: 1, maximum: 100}
@@ -2011,7 +2505,7 @@ components:
         Grace:
           type: string
           default: 3s
-          description: How long an instance may be critical before the rollout is aborted.
+          description: How long an instance may be critical or gone, in total, before the rollout is aborted.
         Who: {type: string}
         Why: {type: string}
 

@@ -260,7 +260,7 @@ def check_cluster(caller, fleet):
 
 
 def check_access(caller):
-    caller.headers = {"X-Consul-Token": caller.put("/v1/acl/bootstrap")["SecretID"]}
+    caller.headers = {"X-Consul-Token": caller.put("/v1/acl/bootstrap?mode=allow")["SecretID"]}
     caller.check("setACLMode")
     assert 403 == caller.node.put("/v1/kv/app/colour").status
     for name in ("getACLSummary", "checkPermissions", "listMissingPermissions"):
