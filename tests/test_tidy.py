@@ -449,10 +449,17 @@ def test_the_manual_shows_each_setting(setting: Setting) -> None:
     assert row in _page("settings.md")
 
 
-@pytest.mark.parametrize("path", sorted({route.path for route in ROUTES}))
-def test_the_manual_shows_each_route(path: str) -> None:
-    """Every path that is answered is on the page of the HTTP API."""
-    assert f"`{path}`" in _page("http-api.md")
+def test_the_manual_shows_each_route() -> None:
+    """A list item may name paths under a common prefix. tests/api/test_openapi.py covers /v1/raftreg/."""
+    page = _page("http-api.md").replace("\n  ", " ")
+    relative = {
+        prefix + name
+        for prefix, names in re.findall(r"under `(/[^`]+/)`: (.*)", page)
+        for name in re.findall("`([^`]+)`", names)
+    }
+    paths = {route.path.replace("...}", "}") for route in ROUTES if not route.path.startswith("/v1/raftreg/")}
+    assert set() == {path for path in paths - relative if f"`{path}`" not in page}
+    assert set() == relative - paths
 
 
 def test_the_top_level_has_at_most_six_modules():

@@ -248,6 +248,9 @@ def check_cluster(caller, fleet):
         node = fleet.joining(name, caller.node)
         node.start()
         wait_until(f"{name} is pending", lambda node=node: f"raft add {node.name}" in readiness(node))
+    # A pending node has no leader, so many of its fields are null.
+    for name in ("getStatus", "getCluster", "getDoctor"):
+        Caller(node).check(name)
     caller.check("addMember")
     assert caller.check("listMembers")["Strangers"]
     caller.check("listMembers", {"stale": True})
