@@ -16,6 +16,8 @@ from raftreg.formats.addresses import LOOPBACK, Address
 
 _OPTIONS: Final = ("--disable-hot-restart", "--concurrency", "2", "--log-level", "warn")
 _PROMPT_LOG: Final = ("--file-flush-interval-msec", "200")  # Otherwise a denial is logged up to 10 s later.
+# Envoy would log each failed poll without its reason, 70 times per second while the nodes are down.
+_QUIET_POLLS: Final = ("--component-log-level", "config:error")
 _RESTART_S: Final = 3.0
 _ADMIN_TIMEOUT_S: Final = 2.0
 # What each of Envoy's statistics must have reached. Its own /ready also passes once it gives up waiting for these.
@@ -43,7 +45,9 @@ class EnvoyProcess:
         self, program: str, bootstrap: Mapping[str, object], listen: Address, inbound: int, admin: Address
     ) -> None:
         self.listen, self.inbound, self._admin = listen, inbound, admin
-        self._command = (program, "--config-yaml", json.dumps(bootstrap), *_OPTIONS, *_PROMPT_LOG)
+        text = json.dumps(bootstrap)
+        quiet = () if '"ads_config"' in text else _QUIET_POLLS
+        self._command = (program, "--config-yaml", text, *_OPTIONS, *_PROMPT_LOG, *quiet)
         self._lock, self._clock = threading.Lock(), SystemClock()
         self._group: ProcessGroup | None = None
         self._started_at = 0.0

@@ -97,13 +97,7 @@ _TOKEN_FILTER: Final[Json] = {
     ),
 }
 # Envoy adds this header to its own requests. A node would take it for a plain-text proxy, and send no private key.
-_NOT_FORWARDED_FILTER: Final[Json] = {
-    "name": "envoy.filters.http.header_mutation",
-    "typed_config": typed(
-        "filters.http.header_mutation.v3.HeaderMutation",
-        mutations={"request_mutations": [{"remove": "x-forwarded-for"}]},
-    ),
-}
+_NOT_FORWARDED_FILTER: Final[Json] = envoy.header_filter(request_mutations=[{"remove": "x-forwarded-for"}])
 _CODEC_FILTER: Final[Json] = {
     "name": "envoy.filters.http.upstream_codec",
     "typed_config": typed("filters.http.upstream_codec.v3.UpstreamCodec"),

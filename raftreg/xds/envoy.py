@@ -335,13 +335,18 @@ ROUTER: Final[Json] = {
 _FILTERS: Final[Sequence[Json]] = ({"name": _FAULT, "typed_config": typed(_HTTP_FAULT)}, ROUTER)
 
 
-def listener(address: Address, source: Source) -> Json:
-    """Return a sidecar's listener, which accepts requests for all services."""
+def header_filter(**mutations: Sequence[Json]) -> Json:
+    config = typed("filters.http.header_mutation.v3.HeaderMutation", mutations=mutations)
+    return {"name": "envoy.filters.http.header_mutation", "typed_config": config}
+
+
+def listener(address: Address, source: Source, filters: Sequence[Json] = ()) -> Json:
+    """Return a sidecar's listener, which accepts requests for all services. `filters` precede the usual ones."""
     manager = typed(
         MANAGER,
         stat_prefix=ROUTES,
         rds={"route_config_name": ROUTES, "config_source": SOURCES[source]},
-        http_filters=_FILTERS,
+        http_filters=(*filters, *_FILTERS),
         upgrade_configs=[{"upgrade_type": "websocket"}],
         stream_idle_timeout="0s",  # The default ends a request after five minutes without data.
     )

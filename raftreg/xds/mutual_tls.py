@@ -15,6 +15,12 @@ CERTIFICATE_PROVIDER: Final = "raftreg"  # its name in the bootstrap of gRPC pro
 # The clusters of the program, in the sidecar's bootstrap. No service's cluster has a colon in its name.
 _HTTP1, _HTTP2 = "local:http1", "local:http2"
 _RBAC: Final = "envoy.filters.http.rbac"
+# Marks the 503 of a sidecar that could not connect to its program, so that the caller tries another instance.
+_UNDELIVERED: Final = "x-raftreg-undelivered"
+_UNDELIVERED_REPLY: Final[Json] = {
+    "filter": {"response_flag_filter": {"flags": ["UF"]}},
+    "headers_to_add": [{"header": {"key": _UNDELIVERED, "value": "true"}}],
+}
 _DENIAL_LOG: Final = (
     "[%START_TIME%] denied a request from %DOWNSTREAM_PEER_URI_SAN% (%DOWNSTREAM_REMOTE_ADDRESS%)\n"
 )
@@ -84,6 +90,21 @@ def upstream_fields(source: Source, peers: Sequence[str]) -> Json:
     }
 
 
+def outbound_listener(address: Address, source: Source) -> Json:
+    """Return the listener for the requests of a program with an identity."""
+    # Envoy adds these to the retry policy of each route, and does not forward them.
+    retry = {"x-envoy-retry-on": "retriable-headers", "x-envoy-retriable-header-names": _UNDELIVERED}
+    headers = envoy.header_filter(
+        request_mutations=[
+            {"append": {"header": {"key": key, "value": text}}} for key, text in retry.items()
+        ],
+        # A program that passed the mark on would have its own requests repeated.
+        response_mutations=[{"remove": _UNDELIVERED}],
+    )
+    # Two sidecars that shared a port would send each other's requests with the wrong identity.
+    return envoy.listener(address, source, [headers]) | {"enable_reuse_port": False}
+
+
 def inbound_listener(name: str, address: Address, source: Source, trust_domain: str) -> Json:
     """Return the listener for callers. It denies all requests, unless its routes have other rules."""
     deny_all = typed("filters.http.rbac.v3.RBAC", rules={"action": "ALLOW"})
@@ -103,6 +124,7 @@ def inbound_listener(name: str, address: Address, source: Source, trust_domain: 
             "forward_client_cert_details": "SANITIZE_SET",
             "set_current_client_cert_details": {"uri": True},
             "access_log": [_denial_log()],
+            "local_reply_config": {"mappers": [_UNDELIVERED_REPLY]},
         }
         # A resumed session would skip the check of the caller's certificate.
         socket = _tls_socket(

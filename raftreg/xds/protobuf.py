@@ -15,6 +15,7 @@ from envoy.config.listener.v3 import listener_pb2 as listener_pb2
 from envoy.config.route.v3 import route_components_pb2, route_pb2
 from envoy.extensions.access_loggers.stream.v3 import stream_pb2 as stream_pb2
 from envoy.extensions.filters.http.fault.v3 import fault_pb2 as fault_pb2
+from envoy.extensions.filters.http.header_mutation.v3 import header_mutation_pb2 as header_mutation_pb2
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as rbac_pb2
 from envoy.extensions.filters.http.router.v3 import router_pb2 as router_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import (

@@ -304,10 +304,8 @@ class Resources:
                 yield
         is_named = envoy.ROUTES in resource_request.names and not found and self._encoding.source != "grpc"
         if not resource_request.names or WILDCARD in resource_request.names or is_named:
-            sidecar = envoy.listener(resource_request.listen, self._encoding.source)
-            if self._trust_domain:
-                # Two sidecars that shared a port would send each other's requests with the wrong identity.
-                sidecar["enable_reuse_port"] = False
+            build = mutual_tls.outbound_listener if self._trust_domain else envoy.listener
+            sidecar = build(resource_request.listen, self._encoding.source)
             found[envoy.ROUTES] = self._encoding.resource("listeners", sidecar)
             if resource_request.inbound is not None:
                 found[INBOUND] = self._inbound(INBOUND, resource_request.inbound)

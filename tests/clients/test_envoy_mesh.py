@@ -15,7 +15,7 @@ import grpc
 import pytest
 
 from tests.certificates import Authority
-from tests.clients.installed import CONSUL, ENVOY, needs, takes_long
+from tests.clients.installed import CONSUL, ENVOY, needs
 from tests.clients.rollouts import steady_traffic
 from tests.clients.sidecars import MANAGEMENT, MeshCluster, program, running
 from tests.clients.test_grpc_clients import Backend
@@ -154,6 +154,19 @@ def test_plain_instances_are_used_until_the_service_is_strict(mesh, web, db):
         mesh.put(f"/v1/agent/service/deregister/db-{other.port}")
 
 
+def test_a_request_goes_to_another_instance_if_the_program_behind_a_sidecar_is_gone(mesh, web, db):
+    (port,) = free_ports(1)
+    with mesh.sidecar("db", port) as orphan:
+        mesh.register("db", port, orphan.inbound)
+        while orphan.stat("http.inbound.downstream_rq_5xx") == 0:
+            assert {200} == {status for status, _ in web.many("db")}
+        mesh.put(f"/v1/agent/service/deregister/db-{port}")
+        wait_until("one instance", lambda: web.stat("cluster.db.membership_total") == 1)
+    before = db[0].requests
+    assert 503 == request(web.listen, "POST", "/", Host="db", X_Status="503").status
+    assert before + 1 == db[0].requests
+
+
 def test_a_native_instance_is_called_with_tls_at_its_own_address(mesh, web, db):
     """It is registered as a plain instance first, so only the endpoint's metadata changes."""
     with program() as app, mesh.sidecar("native", app.port) as server:
@@ -268,7 +281,7 @@ def test_run_starts_envoy_restarts_it_and_stops_it(mesh, web):
         request(sidecar["Service"]["Port"], "GET", "/")
 
 
-@takes_long()
+@pytest.mark.slow_client
 @pytest.mark.parametrize("by_ads", [False, True], ids=["rest", "ads"])
 def test_no_request_fails_in_a_migration_renewals_a_rotation_and_outages(tmp_path, by_ads):
     with Cluster(tmp_path, acl="deny") as nodes, ExitStack() as stack:

@@ -12,7 +12,7 @@ import grpc
 import pytest
 
 from tests.certificates import Authority
-from tests.clients.installed import CLIENTS, needs, takes_long
+from tests.clients.installed import CLIENTS, needs
 from tests.clients.rollouts import steady_traffic
 from tests.clients.sidecars import MeshCluster, running
 from tests.clients.test_grpc_clients import UNAVAILABLE, Client
@@ -88,7 +88,12 @@ def mesh(tmp_path_factory):
 
 
 @pytest.mark.parametrize(
-    "language", ["grpcio", *(pytest.param(name, marks=needs(name)) for name in list(PROGRAMS)[1:])]
+    "language",
+    [
+        "grpcio",
+        pytest.param("grpc-go", marks=needs("grpc-go")),
+        pytest.param("grpc-java", marks=[needs("grpc-java"), pytest.mark.slow_client]),
+    ],
 )
 def test_intentions_and_identities_are_enforced(mesh, language, tmp_path):
     with _server(mesh, language) as port, _client(mesh, language) as client:
@@ -119,7 +124,7 @@ def test_intentions_and_identities_are_enforced(mesh, language, tmp_path):
         client.reaches(port)
 
 
-@takes_long()
+@pytest.mark.slow_client
 @needs("grpc-go", "grpc-java")
 def test_no_call_fails_in_renewals_and_a_rotation(tmp_path):
     """Each language calls each other. New clients at the end show that all servers have reloaded their files."""

@@ -17,7 +17,7 @@ from raftreg.http import grpc_listener
 from raftreg.state.features.acl import TokenDelete
 from raftreg.xds import ads
 from raftreg.xds.ads import AdsServer
-from raftreg.xds.envoy import TYPE_URLS
+from raftreg.xds.envoy import ALL_TYPE_URLS
 from raftreg.xds.protobuf import WIRE, response
 from raftreg.xds.resources import ResourceRequest, Traffic
 from tests.access.populated_node import SECRET, furnish, grant, rule
@@ -39,7 +39,7 @@ class Envoy:
     async def ask(self, kind, *names, nonce="", error="", version="", **metadata):
         """Subscribe to resources or acknowledge them. `metadata` is the client's node metadata."""
         request = discovery_pb2.DiscoveryRequest(
-            type_url=TYPE_URLS[kind], resource_names=names, response_nonce=nonce, version_info=version
+            type_url=ALL_TYPE_URLS[kind], resource_names=names, response_nonce=nonce, version_info=version
         )
         if error:
             request.error_detail.message = error
@@ -51,7 +51,7 @@ class Envoy:
         """The names in the next response, which must be of that kind, and its nonce."""
         async with asyncio.timeout(5):
             response = await self._stream.recv_message()
-        assert TYPE_URLS[kind] == response.type_url
+        assert ALL_TYPE_URLS[kind] == response.type_url
         return [one.value for one in response.resources], response.nonce
 
 
@@ -273,15 +273,15 @@ async def _greeting(port):
 
 def test_all_resources_are_valid_envoy_messages():
     found = made(Traffic([row("web", instance("web"), instance("web", address="a.example"))], form=WIRE))
-    for kind in TYPE_URLS:
+    for kind in ALL_TYPE_URLS:
         names = ("web",) if kind == "listeners" else ()
         for wanted in (ResourceRequest(kind), ResourceRequest(kind, names)):
             answer = discovery_pb2.DiscoveryResponse.FromString(
                 response(kind, "7", found.select(wanted).whole)
             )
-            assert ("7", "7", TYPE_URLS[kind]) == (answer.version_info, answer.nonce, answer.type_url)
+            assert ("7", "7", ALL_TYPE_URLS[kind]) == (answer.version_info, answer.nonce, answer.type_url)
             (resource,) = answer.resources
-            assert TYPE_URLS[kind] == resource.type_url
+            assert ALL_TYPE_URLS[kind] == resource.type_url
             assert b"web" in resource.value or (kind, ()) == ("listeners", wanted.names)
 
 
