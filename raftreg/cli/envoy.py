@@ -170,6 +170,8 @@ def sidecar_bootstrap(
 ) -> Json:
     """Return a sidecar's bootstrap with the token and the TLS files of the current command."""
     if identity is not None and identity.inbound is not None:
+        if identity.inbound.port == 0:
+            raise ConfigError("--inbound: callers cannot connect to port 0")
         ports = [listen.port, admin.port, identity.inbound.port, identity.app_port]
         if (
             identity.app_port in ports[:2]

@@ -161,4 +161,6 @@ def parse_identity(metadata: Mapping[str, object], *, is_private: bool) -> Clien
         address = None if inbound is None else parse_listen(str(inbound))
     except ValueError as error:
         raise Refused(400, f"Invalid node.metadata.inbound: {error}") from None
+    if address is not None and address.port == 0:
+        raise Refused(400, "Invalid node.metadata.inbound: callers cannot connect to port 0")
     return ClientIdentity(str(service), address, is_private=is_private)

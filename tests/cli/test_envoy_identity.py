@@ -25,6 +25,7 @@ def fresh():
         ("--service db --inbound 21000", "require each other"),
         ("--service db --inbound host:21000 --app 80", "--inbound"),
         ("--service db --inbound 21000 --app 0", "--app"),
+        ("--service db --inbound 0 --app 80", "port 0"),
         ("--service db --inbound 9001 --app 80", "different ports"),
         ("--service db --inbound 21000 --app 9901", "different ports"),
         ("--service db --certs certs", "requires --grpc-client"),

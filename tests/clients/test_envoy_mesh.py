@@ -2,6 +2,7 @@
 
 import http.client
 import os
+import re
 import socket
 import ssl
 import sys
@@ -236,23 +237,22 @@ def test_traefik_calls_envoy(mesh, db, tmp_path):
         wait_until("the denial", lambda: call().status == 403)
 
 
+# When it is stopped, it calls its own service through its sidecar.
+_PROGRAM = """
+import os, signal
+from tests.clients import sidecars
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+sidecars.free_ports = lambda _: [int(os.environ["SERVICE_PORT"])]
+with sidecars.program():
+    signal.sigwait({signal.SIGTERM})
+    port = int(os.environ["SERVICE_PROXY"].rpartition(":")[2])
+    print("last call:", sidecars.request(port, "GET", "/", Host=os.environ["SERVICE_NAME"]).status)
+"""
+
+
 def _run_mesh(mesh, service, port):
-    """Start `raftreg run --mesh` with the program of `sidecars`."""
-    code = "import signal, sys; from tests.clients import sidecars as s; s.free_ports = lambda _: [int(sys.argv[1])]\n"
-    code += "with s.program(): signal.pause()"
-    command = [
-        sys.executable,
-        "-m",
-        "raftreg",
-        "run",
-        "--mesh",
-        *mesh.xds,
-        "--service",
-        service,
-        "--port",
-        str(port),
-    ]
-    command += ["--address", "127.0.0.1", "--", sys.executable, "-c", code, str(port)]
+    command = [sys.executable, "-m", "raftreg", "run", "--mesh", *mesh.xds, "--service", service]
+    command += ["--port", str(port), "--address", "127.0.0.1", "--", sys.executable, "-c", _PROGRAM]
     environ = {**os.environ, **mesh.environ(service), "PATH": str(ENVOY.parent)}
     return running(command, mesh.folder / f"run-{port}.log", environ)
 
@@ -277,6 +277,8 @@ def test_run_starts_envoy_restarts_it_and_stops_it(mesh, web):
         wait_until("the new Envoy", lambda: web.get("cart") == expected, 60)
         (sidecar,) = mesh.get("/v1/health/connect/cart?passing")
     assert [] == mesh.get("/v1/health/connect/cart") == mesh.get("/v1/health/service/cart")
+    # The instance was already deregistered, and Envoy still running.
+    assert re.search("last call: (404|503)", (mesh.folder / f"run-{port}.log").read_text())
     with pytest.raises(ConnectionRefusedError):
         request(sidecar["Service"]["Port"], "GET", "/")
 

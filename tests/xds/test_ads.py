@@ -17,7 +17,7 @@ from raftreg.http import grpc_listener
 from raftreg.state.features.acl import TokenDelete
 from raftreg.xds import ads
 from raftreg.xds.ads import AdsServer
-from raftreg.xds.envoy import ALL_TYPE_URLS
+from raftreg.xds.envoy import ALL_TYPE_URLS, TYPE_URLS
 from raftreg.xds.protobuf import WIRE, response
 from raftreg.xds.resources import ResourceRequest, Traffic
 from tests.access.populated_node import SECRET, furnish, grant, rule
@@ -273,7 +273,7 @@ async def _greeting(port):
 
 def test_all_resources_are_valid_envoy_messages():
     found = made(Traffic([row("web", instance("web"), instance("web", address="a.example"))], form=WIRE))
-    for kind in ALL_TYPE_URLS:
+    for kind in TYPE_URLS:
         names = ("web",) if kind == "listeners" else ()
         for wanted in (ResourceRequest(kind), ResourceRequest(kind, names)):
             answer = discovery_pb2.DiscoveryResponse.FromString(

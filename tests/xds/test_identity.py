@@ -154,6 +154,15 @@ async def test_a_key_never_crosses_the_network_in_plain_text(node, *, peer, is_t
 
 
 @async_test(run)
+async def test_a_stream_in_plain_text_from_another_machine_gets_no_key(node, *, port, monkeypatch):
+    await enable(node)
+    monkeypatch.setattr("raftreg.xds.ads.is_private_channel", lambda *_: False)
+    async with serving(node, port):
+        with pytest.raises(GRPCError, match="HTTPS"):
+            await stream_error(port, "secrets", "leaf", **WEB)
+
+
+@async_test(run)
 async def test_an_identity_gets_no_listener_while_the_mesh_is_disabled(node, *, port):
     async with serving(node, port):
         for names in REQUESTS:
