@@ -2149,6 +2149,7 @@ components:
         Protocol:
           type: string
           description: Such as `Eureka`. Absent for an instance registered through Consul's API.
+        NacosWeight: {type: number, description: The exact weight. Only for an instance registered through Nacos.}
         RemovalWaitsFor: {type: [string, "null"], description: The failed node whose outage delays the deregistration.}
 
     Reason:
