@@ -8,7 +8,7 @@ Each instance has its own connection. Every 10 s it sends a heartbeat or gets an
 looks up a service: linearizably, with ?stale, or over DNS (a third each). Per 1,000 instances, there are 200 watchers
 and 2 registrations per second. Consul gets a client agent per 100 instances. etcd is used through its JSON gateway.
 
-With --large, the interval is 30 s, a tenth of the instances is probed, and 50 share a connection. There are
+With --large, the interval is 60 s, a tenth of the instances is probed, and 50 share a connection. There are
 1,000 watchers, and 300 lookups and 10 registrations per second.
 The exit code is 1 if a product could not be measured, or if a lookup lacked an instance before the leader was killed.
 """
@@ -36,7 +36,7 @@ from raftreg.bench import machine
 from tests.e2e.cluster import Node
 
 PEERS = ("consul", "etcd")
-LARGE = Size(100_000, 1_000, 10, 300, interval_s=30, instances_per_probe=10, instances_per_client=50)
+LARGE = Size(100_000, 1_000, 10, 300, interval_s=60, instances_per_probe=10, instances_per_client=50)
 IDLE_S, WARM_UP_S, FAILURE_S = 3.0, 5.0, 10.0
 CPU, MEMORY = "CPU of all servers per 1,000 instances, %", "Memory of a server per 1,000 instances, MiB"
 AGENT_CPU, AGENT_MEMORY = "&emsp;plus CPU of the agents, %", "&emsp;plus memory of the agents, MiB"
@@ -158,7 +158,7 @@ def main() -> int:
         "--scale", type=float, help="1 is 10,000 instances (default 0.2), or all of --large (default 1)"
     )
     parser.add_argument(
-        "--seconds", type=float, help="of a measurement (default 20; --large 30; --capacity 3)"
+        "--seconds", type=float, help="of a measurement (default 20; --large 60; --capacity 3)"
     )
     parser.add_argument(
         "--steps", type=int, default=2, help="--capacity tries 64 connections, 128, ... (default 2)"
@@ -176,7 +176,7 @@ def main() -> int:
     if options.scale is None:
         options.scale = 1.0 if options.large else 0.2
     if options.seconds is None:
-        options.seconds = 3.0 if options.capacity else 30.0 if options.large else 20.0
+        options.seconds = 3.0 if options.capacity else 60.0 if options.large else 20.0
     if options.scale < 0.001 or options.seconds < 1 or options.steps < 1:
         parser.error("--scale must be at least 0.001, and --seconds and --steps at least 1")
     size = (LARGE if options.large else Size()).scaled(options.scale)

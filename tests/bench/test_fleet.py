@@ -58,7 +58,7 @@ def test_each_instance_has_a_connection_and_every_kind_of_lookup_notices_missing
 
 def test_the_large_fleet_has_the_documented_rates():
     rates = Fleet(CONSUL, Endpoints([], [], None, ""), fleet.LARGE).rates()
-    assert [3000, 10, 100, 100, 100] == list(rates.values())
+    assert [1500, 10, 100, 100, 100] == list(rates.values())
 
 
 def test_only_a_product_with_agents_has_their_cost():
