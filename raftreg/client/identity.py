@@ -89,7 +89,6 @@ class MeshIdentity:
         self.service = check_name(service)
         self._leaf_pem = self._roots_pem = self._trust_domain = ""
         self._rules: dict[str, bool] = {}  # by source, in lower case
-        self._contexts: dict[tuple[int, str | None], _FollowingContext] = {}
         self._tasks: list[asyncio.Task[None]] = []
         self._before_use: Callable[[], object] = lambda: None  # restarts the watches after a fork
 
@@ -132,11 +131,11 @@ class MeshIdentity:
         return name is not None and rules.get(name.lower(), rules.get(WILDCARD, False))
 
     def _context(self, protocol: int, server_name: str | None) -> ssl.SSLContext:
-        if (protocol, server_name) not in self._contexts:
-            context = self._contexts[protocol, server_name] = _FollowingContext(protocol)
-            context.credentials, context.server_name = self._credentials, server_name
-            context.verify_mode = ssl.CERT_REQUIRED
-        return self._contexts[protocol, server_name]
+        """Return a new context, because callers and HTTP libraries change its settings."""
+        context = _FollowingContext(protocol)
+        context.credentials, context.server_name = self._credentials, server_name
+        context.verify_mode = ssl.CERT_REQUIRED
+        return context
 
     def _credentials(self) -> Credentials:
         self._before_use()

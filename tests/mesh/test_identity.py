@@ -95,8 +95,14 @@ def test_the_handshake_rejects_other_services_and_other_authorities(node):
             assert server.call(impostor.client_context("db")) == "rejected"
         with pytest.raises(ValueError, match="DNS label"):
             web.client_context("a_b")
-        web.client_context().check_hostname = False
-        assert server.call(web.client_context()) == "web"
+
+
+def test_a_setting_of_one_context_does_not_weaken_another(node):
+    with Client(node.address) as registry, MeshServer(registry.identity("db")) as server:
+        web = registry.identity("web")
+        strict, lenient = web.client_context(), web.client_context()
+        lenient.check_hostname = False
+        assert (server.call(lenient), server.call(strict)) == ("web", "rejected")
 
 
 def test_contexts_follow_a_rotation_and_drop_a_revoked_root(node):
