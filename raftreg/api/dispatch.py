@@ -41,6 +41,7 @@ from raftreg.registry.quota import FULL
 HttpHandler = Callable[[Request], Awaitable[Response]]
 _DISCOVERY_VALUES_MAX = 32_768  # Envoy lists its extensions, and the name of every service that it uses
 _NODE_LOCAL = ("/v1/agent/", "/v1/event/list")  # these ignore ?dc
+_MESH_CA = "/v1/agent/connect/ca/"  # except these, since each datacenter has its own CA
 UNKNOWN_BODY_MAX = 128 * 1024  # body size limit for unknown paths
 
 
@@ -77,7 +78,11 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
             size = len(raw_path) + len(request.query.text)
             if size >= PARAMETERS_MAX or len(request.body) > SMALL_BODY:
                 await _check_limits(context, request, route)
-            if "dc" in request.query and route.path.startswith(_NODE_LOCAL):
+            if (
+                "dc" in request.query
+                and route.path.startswith(_NODE_LOCAL)
+                and not route.path.startswith(_MESH_CA)
+            ):
                 request.query = request.query.without("dc", "datacenter")
             if route.is_consul:
                 check_scope(context, request)

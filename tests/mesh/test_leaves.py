@@ -53,6 +53,15 @@ async def test_an_invalid_name_gets_no_leaf(node):
         assert (reply.status, "Invalid service name" in reply.text) == (400, True), name
 
 
+@async_test(run)
+async def test_another_datacenter_does_not_get_the_local_certificates(node):
+    await enable(node)
+    for path in (f"{LEAF}web", "/v1/agent/connect/ca/roots"):
+        assert (await node.get(f"{path}?dc=dc1")).status == 200
+        reply = await node.get(f"{path}?dc=dc2")
+        assert (reply.status, reply.text) == (500, "No path to datacenter")
+
+
 def test_a_leaf_is_the_same_wherever_it_is_computed():
     ca = new_ca()
     first = leaves.leaf_at(ca, "dc1", "web", NOW_S)

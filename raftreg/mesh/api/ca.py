@@ -199,6 +199,7 @@ def _root_json(ca: MeshCa, root: CaRoot) -> dict[str, object]:
 async def get_leaf(context: ApiContext, request: Request) -> Response:
     """GET /v1/agent/connect/ca/leaf/NAME. The read is never stale, since the response holds a private key."""
     registry, options = context.registry, parse_options(context, request)
+    check_datacenter(context, options.datacenter)
     mode = options.read.mode
     fresh = ReadOptions("default" if mode == "stale" else mode, min_index=options.read.min_index)
     if not is_private_request(request):
