@@ -162,7 +162,8 @@ class _Renewal:
                     step()
                     errors[step] = ""
                 except CommandFailed as failed:
-                    errors[step] = str(failed)
-                    if str(failed) != previous:
+                    # The details name the node that was tried last.
+                    errors[step] = str(failed).partition(";")[0]
+                    if errors[step] != previous:
                         table.warn(f"{failed}; retrying")
                     threading.Event().wait(_PAUSE_S)

@@ -502,7 +502,7 @@ def _open_mesh(reports: Reports) -> Iterator[Finding]:
             "warning",
             "",
             "mutual TLS is enabled, but clients need no token for certificates",
-            "anyone who reaches a node can get the certificate of any service",
+            "anyone who reaches a node can get the certificates of services",
             "enable default-deny ACLs, and give the anonymous and default tokens no write on services",
         )
 

@@ -5,10 +5,12 @@ import ssl
 import subprocess
 import sys
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
 from raftreg.cli.certificate_directory import CertificateDirectory
+from raftreg.cli.mesh import _Renewal
 from raftreg.cli.transport import CommandFailed
 from raftreg.mesh.api.ca import is_open_to_anyone
 from raftreg.model.acl import ANONYMOUS
@@ -79,6 +81,16 @@ def test_certs_follows_a_rotation_and_repeats_a_failed_command(cli, tmp_path):
             process.kill()
 
 
+def test_certs_reports_an_outage_once_whichever_node_was_tried_last(monkeypatch, capsys):
+    errors = [CommandFailed(f"none responds; cannot reach n{number}") for number in (1, 2, 1)]
+    client = Mock(**{"get.side_effect": [*errors, CommandFailed("ACL not found"), KeyboardInterrupt]})
+    monkeypatch.setattr("raftreg.cli.mesh._PAUSE_S", 0)
+    with pytest.raises(KeyboardInterrupt):
+        _Renewal(client, "web", None, None).follow()
+    first, second = capsys.readouterr().err.splitlines()
+    assert ("cannot reach n1" in first, "ACL not found" in second) == (True, True)
+
+
 def test_the_files_change_together_and_old_keys_are_removed(tmp_path):
     with closing(CertificateDirectory(tmp_path)) as directory:
         for version in "abc":
@@ -101,11 +113,12 @@ def test_a_file_of_the_user_is_not_replaced(tmp_path):
     assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("key.pem", "mine")]
 
 
+@pytest.mark.parametrize("services", ['service_prefix ""', 'service_prefix "app-"', 'service "web"'])
 @async_test(run)
-async def test_default_deny_protects_the_mesh_unless_anonymous_clients_may_write_services(node):
+async def test_default_deny_protects_the_mesh_unless_anonymous_clients_may_write_services(node, *, services):
     await furnish(node)
     assert not is_open_to_anyone(node.context)
-    await grant(node, 'service_prefix "" { policy = "write" }')
+    await grant(node, services + ' { policy = "write" }')
     body, headers = {"Policies": [{"Name": "rules"}]}, {"X-Consul-Token": ADMIN}
     assert (await node.call("PUT", f"/v1/acl/token/{ANONYMOUS}", body, headers)).status == 200
     assert is_open_to_anyone(node.context)

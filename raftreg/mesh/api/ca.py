@@ -246,14 +246,14 @@ def is_private_request(request: Request) -> bool:
 
 
 def is_open_to_anyone(context: ApiContext) -> bool:
-    """Return whether the mesh is enabled, and a client without a token gets the leaves of arbitrary services."""
+    """Return whether the mesh is enabled, and a client without a token gets the leaf of some service."""
     access = context.access
     if context.registry.state.mesh_ca.record is None:
         return False
     if access is None or access.mode != "deny":
         return True
     try:
-        return access.enter("", "").has_permission("service", "write", "")
+        return "service" in access.enter("", "").caller.rights.writes_some
     except Refused:
         # The node's default token was deleted.
         return False
