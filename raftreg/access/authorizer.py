@@ -96,7 +96,7 @@ class RequiredPermission(NamedTuple):
 class AccessVerdict:
     """Collects the permissions that a request needed, for the audit log.
 
-    `hides` means that the response is empty because ACLs filtered out the whole result.
+    `hides` marks a denial with a successful status: ACLs filtered out the whole result, or intentions deny a call.
     """
 
     __slots__ = ("hides", "needs")

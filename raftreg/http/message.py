@@ -32,6 +32,7 @@ _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 DISCOVERY = "/v3/discovery:"  # path prefix of Envoy's long-polling REST xDS requests
 NACOS_LISTENER = "/nacos/v1/cs/configs/listener"
 LONG_POLLS = DISCOVERY, NACOS_LISTENER  # reads that use POST and may wait
+_READS_WITH_POST = (*LONG_POLLS, "/v1/agent/connect/authorize")
 ID_PATTERN = r"[A-Za-z0-9._:/+=@-]{1,128}"  # request IDs that are safe in logs and headers
 _ID = re.compile(ID_PATTERN)
 _BAD_ESCAPE = re.compile(r"%(?![0-9a-fA-F]{2})")
@@ -199,8 +200,8 @@ class Request(MutableStruct):
 
     @property
     def is_read(self) -> bool:
-        """Whether the request is read-only. This includes the long polls of Envoy and Nacos, which use POST."""
-        return self.method in _SAFE_METHODS or self.path.startswith(LONG_POLLS)
+        """Whether the request is read-only. Some reads use POST, such as the long polls of Envoy and Nacos."""
+        return self.method in _SAFE_METHODS or self.path.startswith(_READS_WITH_POST)
 
     @property
     def secret(self) -> str:

@@ -9,7 +9,7 @@ from raftreg.cli.transport import Client
 from raftreg.formats.addresses import Address
 from tests.cli.test_cli import Runner
 from tests.dev_node import DevNode
-from tests.e2e.cluster import wait_until
+from tests.e2e.cluster import request, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -42,3 +42,19 @@ def test_commands_change_and_explain_intentions(tmp_path):
         lines = [" ".join(_line(event, event).split()[2:]) for event in events[:2]]
         assert lines[0].startswith("intention delete web => db")
         assert lines[1].startswith("intention set web => db allow")
+
+
+def test_the_audit_log_records_denied_calls_as_denied_and_allowed_ones_as_reads(tmp_path):
+    audit = tmp_path / "audit.log"
+    with DevNode(**{"audit-file": str(audit)}) as node:
+        client = Client(Address("127.0.0.1", node.port))
+        client.put("/v1/connect/ca/configuration", {"Provider": "consul"})
+        Runner(node.address).output("intention", "allow", "web", "db")
+        uri = client.get("/v1/agent/connect/ca/leaf/web").table("ServiceURI")["ServiceURI"]
+        for caller in (uri, uri.replace(".consul", ".other"), uri.replace("/web", "/api")):
+            body = json.dumps({"Target": "db", "ClientCertURI": caller}).encode()
+            assert request(node.port, "POST", "/v1/agent/connect/authorize", body).status == 200
+        wait_until("the last call is audited", lambda: "/authorize/api/db" in audit.read_text())
+    events = [json.loads(line) for line in audit.read_text().splitlines() if "/authorize" in line]
+    calls = [(event["path"].partition("/authorize/")[2], event["decision"]) for event in events]
+    assert calls == [("web/db", "deny"), ("api/db", "deny")]

@@ -244,6 +244,10 @@ async def test_other_trust_domains_and_namespaces_are_not_allowed(node: Node):
     body = {"Target": "db", "ClientCertURI": "spiffe://other.consul/ns/default/dc/dc1/svc/web"}
     assert (await node.call("POST", AUTHORIZE, body)).json["Authorized"] is False
     assert 400 == (await node.call("POST", AUTHORIZE, body | {"ClientCertURI": "web"})).status
+    for field in ("Namespace", "Partition"):
+        assert 200 == (await node.call("POST", AUTHORIZE, body | {field: "default"})).status
+        reply = await node.call("POST", AUTHORIZE, body | {field: "other"})
+        assert (400, True) == (reply.status, field in reply.text)
     assert 400 == (await node.get(f"{PATH}/check?source=other/web&destination=db")).status
 
 

@@ -69,7 +69,7 @@ def _invalid(text: str) -> Refused:
     return Refused(500, f"1 error occurred:\n\t* {text}\n\n")
 
 
-def _reject_unsupported(fields: Mapping[str, object], path: str = "") -> None:
+def reject_unsupported(fields: Mapping[str, object], path: str = "") -> None:
     for name, value in fields.items():
         end = name.removeprefix("Source").removeprefix("Destination")
         if end in _UNSUPPORTED and value and not (end in _SCOPES and value == "default"):
@@ -90,7 +90,7 @@ def _check_name(name: str, field: str) -> None:
 def _stored_source(destination: str, given: Mapping[str, Any], path: str = "") -> Json:
     """Validate an element of `Sources`. Without `path`, errors name the fields of a single intention."""
     name, action, meta = given.get("Name", ""), given.get("Action"), given.get("LegacyMeta") or {}
-    _reject_unsupported(given, path)
+    reject_unsupported(given, path)
     _check_name(name, f"{path or 'Source'}Name")
     if action not in ("allow", "deny"):
         raise _invalid(f"{path}Action must be set to 'allow' or 'deny'")
@@ -114,7 +114,7 @@ def _stored_source(destination: str, given: Mapping[str, Any], path: str = "") -
 def normalized_entry(name: str, body: Json) -> tuple[str, Json]:
     """Return the name and body of an entry as they are stored. As in Consul, IDs and times are dropped."""
     _check_name(name, "Name")
-    _reject_unsupported(body | {"JWT": any(body.get("JWT", ()))})
+    reject_unsupported(body | {"JWT": any(body.get("JWT", ()))})
     given = body.get("Sources", ())
     if not given:
         raise _invalid("At least one source is required")
@@ -138,7 +138,7 @@ def decode_record(body: bytes) -> Json:
 
 def source_of(record: Json) -> Json:
     """Validate a single intention, and return it as an element of `Sources`."""
-    _reject_unsupported(record)
+    reject_unsupported(record)
     _check_name(record.get("DestinationName", ""), "DestinationName")
     names = {"SourceName": "Name", "SourceType": "Type", "Meta": "LegacyMeta"}
     fields = {names.get(name, name): value for name, value in record.items()}

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from functools import wraps
 from typing import Any, Final
 
-from raftreg.access.authorizer import HIDDEN
+from raftreg.access.authorizer import HIDDEN, VERDICT
 from raftreg.api.context import ApiContext, Handler
 from raftreg.api.endpoints import catalog
 from raftreg.api.registry_calls import read, write
@@ -17,7 +17,14 @@ from raftreg.errors import Denied, Refused
 from raftreg.formats.json_text import DecodeError
 from raftreg.http.large_json import LEFT_OUT, OBJECT, ROWS_MAX
 from raftreg.http.message import Request, Response, text_response
-from raftreg.mesh.api.intention_schema import SELECTORS, Json, decode_record, rule_json, source_of
+from raftreg.mesh.api.intention_schema import (
+    SELECTORS,
+    Json,
+    decode_record,
+    reject_unsupported,
+    rule_json,
+    source_of,
+)
 from raftreg.mesh.authority import enabled
 from raftreg.mesh.intentions import IntentionRule, deciding_rule, id_prefix, intention_id, rules_of
 from raftreg.mesh.names import WILDCARD, check_name, parse_spiffe_id
@@ -40,7 +47,7 @@ _ID_LENGTH: Final = 36
 _STEPS_AT_ONCE: Final = 100  # see `_in_order`
 _AUTHORIZE: Final = Object(
     "ConnectAuthorizeRequest",
-    dict.fromkeys(("Target", "ClientCertURI", "ClientCertSerial"), STRING),
+    dict.fromkeys(("Target", "ClientCertURI", "ClientCertSerial", "Namespace", "Partition"), STRING),
     strict=False,
 )
 
@@ -282,6 +289,7 @@ async def post_authorize(context: ApiContext, request: Request) -> Response:
         body = decode(request.body, _AUTHORIZE)
     except DecodeError as error:
         raise Refused(400, f"Bad request: Request decode failed: {error}") from None
+    reject_unsupported(body)
     if not body.get("Target"):
         raise Refused(400, "Bad request: Target service must be specified")
     target = check_name(str(body["Target"]), "Target")
@@ -296,9 +304,16 @@ async def post_authorize(context: ApiContext, request: Request) -> Response:
     await registry.check_complete()
     registry.require("service", "write", target)
     if caller.trust_domain != enabled(registry.state.mesh_ca.record).trust_domain:
-        return json_response({"Authorized": False, "Reason": "The caller belongs to another trust domain"})
+        return _decision("The caller belongs to another trust domain", is_allowed=False)
     rule = deciding_rule(registry.state.config, caller.service, target)
     reason = (
         _reason(rule) if registry.has_permission(INTENTION, "read", target) else "Decided by the intentions"
     )
-    return json_response({"Authorized": rule is not None and rule.allows, "Reason": reason})
+    return _decision(reason, is_allowed=rule is not None and rule.allows)
+
+
+def _decision(reason: str, *, is_allowed: bool) -> Response:
+    """A denied call has the status 200, but the audit log must record it as denied."""
+    if verdict := VERDICT.get():
+        verdict.note((), hides=not is_allowed)
+    return json_response({"Authorized": is_allowed, "Reason": reason})
