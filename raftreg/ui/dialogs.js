@@ -5,8 +5,8 @@ import { button, errorNotice, errorText } from "./components.js";
 import { LANGUAGES, setLanguage } from "./locales/index.js";
 import { html } from "./render.js";
 
-export const modal = (title, body, close, { isWide = false, oncancel = null } = {}) => html`
-  <dialog class=${isWide ? "wide" : null} .onclose=${close} .oncancel=${oncancel} data-unsaved=${Boolean(oncancel)} aria-labelledby="dialog-title"><h2 id="dialog-title">${title} <bdi class="chip">${api.datacenter.name}</bdi></h2>${body}</dialog>`;
+export const modal = (title, body, close, { isWide = false, oncancel = null, isUnsaved = () => false } = {}) => html`
+  <dialog class=${isWide ? "wide" : null} .onclose=${close} .oncancel=${oncancel} .isUnsaved=${isUnsaved} aria-labelledby="dialog-title"><h2 id="dialog-title">${title} <bdi class="chip">${api.datacenter.name}</bdi></h2>${body}</dialog>`;
 
 /** Open a form. If `submit()` throws ApiError, the form stays open with the input and shows the error. Escape asks before it discards input. */
 export function openForm({ t, open, refresh }, { title, body, submit, label = t.save, kind = "primary", isWide, isAllowed = () => true }) {
@@ -17,6 +17,7 @@ export function openForm({ t, open, refresh }, { title, body, submit, label = t.
   const setLeaving = (value) => ((isLeaving = value), refresh());
   const onInput = () => ((isEdited = true), setLeaving(false));
   function onCancel(event) {
+    if (!isEdited) return;
     event.preventDefault();
     setLeaving(!isLeaving);
     requestAnimationFrame(() => document.querySelector("dialog [name=keep]")?.focus());
@@ -42,10 +43,11 @@ export function openForm({ t, open, refresh }, { title, body, submit, label = t.
       ${isLeaving && html`<p class="notice warning" role="alert">${t.unsavedChanges}
         ${button("keep", t.keepEditing, () => setLeaving(false), { kind: "small" })}${button("discard", t.discard, close, { kind: "small" })}</p>`}
       <div class="actions">${button("cancel", t.cancel, close)}<button name="confirm" class=${kind} disabled=${!isAllowed()}>${label}</button></div>
-    </form>`, close, { isWide, oncancel: isEdited ? onCancel : null }));
+    </form>`, close, { isWide, oncancel: onCancel, isUnsaved: () => isEdited }));
 }
 
-const unsavedForm = () => document.querySelector("dialog[open][data-unsaved]");
+// Not an attribute, because Escape can follow the input before the next render.
+const unsavedForm = () => [...document.querySelectorAll("dialog[open]")].find((dialog) => dialog.isUnsaved());
 export const hasUnsavedForm = () => Boolean(unsavedForm());
 /** Make an open form with input ask whether to discard it. Return whether there is one. */
 export const askToDiscard = () => unsavedForm()?.dispatchEvent(new Event("cancel", { cancelable: true })) === false;

@@ -140,7 +140,6 @@ def test_escape_asks_before_it_discards_the_input_of_a_form(page: Page):
     page.click("button[name=new]")
     page.fill("dialog input", "typed")
     for is_asking in (True, False, True):
-        expect(page.locator("dialog[data-unsaved]")).to_be_visible()
         page.keyboard.press("Escape")
         expect(page.locator("dialog [role=alert]")).to_have_count(int(is_asking))
     expect(page.locator("dialog input")).to_have_value("typed")
