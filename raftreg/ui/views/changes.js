@@ -46,7 +46,7 @@ export function changes(app) {
 
   const differences = (list) => [
     list.slice(0, DIFFS_MAX).map((one) => html`
-      <div class="stack tight" data-change=${one.Key}><h3>${link("key", one.Key)} ${label(one) && chip(label(one))}</h3>${diffView(t, displayed(one.Before), displayed(one.After))}</div>`),
+      <div class="stack tight" data-change=${one.Key}><div>${link("key", one.Key)} ${label(one) && chip(label(one))}</div>${diffView(t, displayed(one.Before), displayed(one.After))}</div>`),
     list.length > DIFFS_MAX && html`<p class="muted">${t.more(list.length - DIFFS_MAX)}: ${list.slice(DIFFS_MAX).map((one) => one.Key).join(", ")}</p>`,
   ];
 
