@@ -107,6 +107,30 @@ def test_ui_shows_a_new_leader_and_links_to_live_nodes_when_its_own_dies(browser
     expect(gone.locator("textarea[name=value]")).to_have_value("kept")
 
 
+def test_a_past_failover_time_does_not_change_with_the_leader(browser: Browser, cluster: Cluster):
+    """Each node measures a failover differently, and the view comes from the current leader."""
+    first = cluster.leader()
+    wait_until("the feature level", lambda: first.status()["FeatureLevel"] == LEVEL_MAX)
+    first.kill()
+    second = cluster.leader(other_than=first.name)
+    cluster.start(first.name)
+    wait_until(
+        "each member has reported to the leader",
+        lambda: all(one["Version"] for one in second.get("/v1/raftreg/cluster").json()["Members"]),
+    )
+    with browser.new_page(locale="en-GB") as page:
+        page.goto(f"http://127.0.0.1:{first.http}/ui/cluster")
+        rows = page.locator(".elections tbody tr")
+        expect(rows.first).to_contain_text(re.compile(rf"{second.name}\s*n\d\s*[\d,]+ ms"))
+        before = rows.all_inner_texts()
+        second.kill()
+        expect(rows.first.locator("td").nth(2)).to_have_text(second.name)
+        # The page must fetch the history again, from the new leader.
+        page.reload()
+        expect(rows.first.locator("td").nth(2)).to_have_text(second.name)
+        assert before[0] in rows.all_inner_texts()
+
+
 def test_node_views_show_an_absent_member_as_critical(browser: Browser, cluster: Cluster):
     leader, absent = cluster.leader(), cluster.followers()[0]
     wait_until("the feature level", lambda: leader.status()["FeatureLevel"] == LEVEL_MAX)
