@@ -3,9 +3,12 @@
 import * as api from "./api.js";
 import { instanceLabel } from "./components.js";
 import { STATES, countsOf, isMaintenance, stateOf } from "./health.js";
+import { addressOf } from "./instances.js";
 import { html } from "./render.js";
 
 const CONCURRENCY = 4;
+// A longer ID, as Eureka clients have, would leave no room for the cause.
+const LABEL_MAX = 24;
 
 export function failingChecks(refresh) {
   // By service name: {index, instance, state, check}.
@@ -53,7 +56,8 @@ export function failingChecks(refresh) {
       if (!check) return null;
       const others = countsOf(row)[state] - 1;
       const output = (check.Output || check.Notes).trim().split("\n")[0];
-      const subject = [instanceLabel(row.Name, instance.Service.ID), others > 0 && t.andOthers(others)].filter(Boolean).join(" ");
+      const label = instanceLabel(row.Name, instance.Service.ID);
+      const subject = [label.length > LABEL_MAX && instance.Service.Port ? addressOf(instance) : label, others > 0 && t.andOthers(others)].filter(Boolean).join(" ");
       const text = `${subject}: ${[state !== "maintenance" && (check.Name || check.CheckID), output].filter(Boolean).join(" · ") || t.statuses[state]}`;
       return html`<span class="reason" title=${text}>${text}</span>`;
     },

@@ -50,7 +50,7 @@ export function intentions(app) {
     const remove = () => confirm(app, t.delete, t.confirmDelete(labelOf(rule)), () => api.deleteIntention(rule).then(load));
     return keyed(labelOf(rule), html`
       <tr data-intention=${labelOf(rule)}>
-        <td>${name(rule.SourceName)}</td><td>${name(rule.DestinationName)}</td>
+        <td class="wrap">${name(rule.SourceName)}</td><td class="wrap">${name(rule.DestinationName)}</td>
         <td>${badge(t, rule.Action === "allow" ? "passing" : "critical", t.intentionActions[rule.Action])}</td>
         <td>${t.number(rule.Precedence)}</td><td class="wrap"><bdi>${rule.Description}</bdi></td>
         <td><div class="actions">${button("edit", t.edit, () => edit(rule), options)} ${button("delete", t.delete, remove, options)}</div></td>
