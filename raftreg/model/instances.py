@@ -4,7 +4,7 @@ import ipaddress
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import TypeVar
+from typing import Any, TypeVar, cast
 
 from raftreg.model import (
     MEMBER_ABSENT,
@@ -36,6 +36,7 @@ NODE_MAINTENANCE = "_node_maintenance"  # a check ID
 SERVICE_MAINTENANCE = "_service_maintenance:"  # followed by the service ID
 # Followed by the service ID: the maintenance of an instance whose Nacos weight is 0.
 ZERO_WEIGHT = SERVICE_MAINTENANCE + "nacos:weight:"
+NACOS = "Nacos"  # a protocol, and the key of its fields in `Service.extra`
 
 
 def fold_address(address: str) -> str:
@@ -118,6 +119,18 @@ def fair_weights(weights: Weights) -> Weights:
     if weights.passing < 1 or weights.warning < 0 or max(weights.passing, weights.warning) > WEIGHT_MAX:
         return _DEFAULT_WEIGHTS
     return weights
+
+
+def weights_of(weight: float) -> Weights:
+    """Round a Nacos weight into the range of Consul's."""
+    return Weights(max(1, round(min(weight, WEIGHT_MAX))))
+
+
+def exact_weight(service: Service) -> float | None:
+    """Return the weight that was set through Nacos, or None if there is none or Consul's API has changed it."""
+    weight = cast("Mapping[str, Any]", (service.extra or {}).get(NACOS, {})).get("Weight")
+    is_current = weight is not None and weights_of(weight).passing == service.weights.passing
+    return float(cast("float", weight)) if is_current else None
 
 
 def weight(service: Service, checks: Iterable[Check]) -> int:

@@ -11,16 +11,18 @@ from typing import Any, Final, cast
 
 from raftreg.errors import Refused
 from raftreg.formats.addresses import Address
-from raftreg.model import PROTOCOL, Check, Probe, Service, Weights
+from raftreg.model import PROTOCOL, Check, Probe, Service
 from raftreg.model.instances import (
+    NACOS,
     NODE_MAINTENANCE,
     SERVICE_MAINTENANCE,
-    WEIGHT_MAX,
     ZERO_WEIGHT,
     Instance,
+    exact_weight,
     fair_weights,
     fold_address,
     state_of,
+    weights_of,
 )
 from raftreg.nacos.connections import NacosConnection
 from raftreg.nacos.messages import Json, NacosInstance
@@ -31,7 +33,6 @@ from raftreg.state.changes import fold
 from raftreg.state.commands import Register
 from raftreg.state.instance_lookup import id_for_protocol, services_called
 
-NACOS: Final = "Nacos"
 LEASE: Final = "nacos:lease:"  # check ID prefixes
 _STATUS_CHECK: Final = "nacos:status:"
 _MAINTENANCE: Final = SERVICE_MAINTENANCE, NODE_MAINTENANCE
@@ -130,10 +131,6 @@ def zero_weight_check(service: Service) -> Check:
     return _check(service, ZERO_WEIGHT, "Nacos weight", type="maintenance", notes=_NO_WEIGHT)
 
 
-def weights_of(weight: float) -> Weights:
-    return Weights(max(1, round(min(weight, WEIGHT_MAX))))
-
-
 def _milliseconds(meta: Mapping[str, str | float | None], key: str, default: int) -> int:
     text = str(meta.get(f"preserved.{key}", ""))
     return max(int(text), 500) if text.isascii() and text.isdecimal() and len(text) <= 9 else default
@@ -180,13 +177,6 @@ def connection_of(service: Service) -> str | None:
 
 def cluster_of(service: Service) -> str:
     return str(stored_fields(service).get("Cluster", DEFAULT_CLUSTER))
-
-
-def exact_weight(service: Service) -> float | None:
-    """Return the weight that was set through Nacos, or None if there is none or Consul's API has changed it."""
-    weight = stored_fields(service).get("Weight")
-    is_current = weight is not None and weights_of(weight).passing == service.weights.passing
-    return float(cast("float", weight)) if is_current else None
 
 
 def find_record(catalog: Catalog, service_id: str) -> tuple[Service | None, tuple[Check, ...]]:

@@ -10,17 +10,14 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from raftreg.model import Check, Probe, Service
-from raftreg.model.instances import SERVICE_MAINTENANCE, ZERO_WEIGHT
+from raftreg.model.instances import NACOS, SERVICE_MAINTENANCE, ZERO_WEIGHT, exact_weight, weights_of
 from raftreg.nacos.instances import (
     CLOSED,
     DISABLED,
     LEASE,
-    NACOS,
     checked_meta,
-    exact_weight,
     maintenance_check,
     stored_fields,
-    weights_of,
     zero_weight_check,
 )
 from raftreg.state.commands import Register, TxnOperation

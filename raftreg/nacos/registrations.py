@@ -14,7 +14,7 @@ from raftreg.api.context import ApiContext
 from raftreg.duties.messages import AGAIN_CALL
 from raftreg.errors import Overloaded, RaftregError, Refused
 from raftreg.model import SERVER_SERVICE, Check, Service
-from raftreg.model.instances import Instance
+from raftreg.model.instances import NACOS, Instance
 from raftreg.nacos.connections import (
     ENTRIES_MAX,
     NacosCall,
@@ -27,7 +27,6 @@ from raftreg.nacos.instances import (
     BY_BEATS,
     DEFAULT_CLUSTER,
     LEASE,
-    NACOS,
     connection_of,
     endpoint_of,
     find_record,

@@ -12,7 +12,6 @@ const WEIGHT_MAX = 65_535;
 
 export const keyOf = (instance) => `${instance.Node.Node}\0${instance.Service.ID}`;
 export const addressOf = ({ Service, Node }) => hostPort(Service.Address || Node.Address, Service.Port);
-export const weightOf = (instance) => instance.Service.Weights?.[worstStatus(instance.Checks) === "warning" ? "Warning" : "Passing"] ?? 1;
 export const eventsOf = ({ Service, Node }, events) =>
   events?.filter((event) => event.Node === Node.Node && (event.ServiceID ?? event.ID) === Service.ID);
 
@@ -85,6 +84,10 @@ export function instanceList(app, serviceName, onLoad) {
 
     explanation: (instance) => explanations.get(keyOf(instance)),
 
+    /** The weight without a warning. Only Nacos has fractions and 0. */
+    passingWeight: (instance) => list.explanation(instance)?.NacosWeight ?? instance.Service.Weights?.Passing ?? 1,
+    weight: (instance) => (worstStatus(instance.Checks) === "warning" ? (instance.Service.Weights?.Warning ?? 1) : list.passingWeight(instance)),
+
     status(instance) {
       const since = list.explanation(instance)?.Since;
       return [badge(t, stateOf(instance.Checks)), " ", html`<span class="muted">${since && t.since(age(t, since))}</span>`];
@@ -122,7 +125,7 @@ export function instanceList(app, serviceName, onLoad) {
     weightButton(instance) {
       const { Service, Node } = instance;
       function edit() {
-        const values = { weight: Service.Weights.Passing };
+        const values = { weight: list.passingWeight(instance) };
         const body = () => [
           field(t.weight, values, "weight", { type: "number", min: 1, max: WEIGHT_MAX, required: true }),
           html`<p class="muted">${t.weightHint} ${!list.explanation(instance)?.Protocol && t.weightUntilRegistration}</p>`,

@@ -80,7 +80,7 @@ def test_maintenance_degradation_and_an_outage_differ_on_a_phone(page: Page, reg
     expect(page.get_by_text("0 / 3")).to_be_visible()
 
 
-def test_labels_fit_and_long_names_differ_in_two_fonts(page: Page, registry: RegistryClient):
+def test_labels_fit_and_long_names_differ_in_any_font(page: Page, registry: RegistryClient):
     for number, name in enumerate(LONG_NAMES):
         registry.register(name, ("passing", "warning", "critical")[number % 3])
     registry.register("paused")
@@ -89,7 +89,7 @@ def test_labels_fit_and_long_names_differ_in_two_fonts(page: Page, registry: Reg
     for view in ("", "services"):
         page.goto(f"/ui/{view}")
         expect(page.locator("[data-service]")).to_have_count(len(LONG_NAMES) + 1)
-        for font in ("sans-serif", "monospace"):
+        for font in ("sans-serif", "serif", "monospace"):
             page.evaluate("(font) => document.documentElement.style.setProperty('--sans', font)", font)
             for size in (DESKTOP, {"width": 900, "height": 900}, PHONE):
                 page.set_viewport_size(size)
@@ -123,3 +123,35 @@ def test_an_instance_has_its_own_view_with_an_editable_weight(page: Page, regist
     page.click("button[name=deregister]")
     page.click("dialog button[name=confirm]")
     expect(page.get_by_text("This instance is not registered")).to_be_visible()
+
+
+def test_a_fractional_nacos_weight_is_shown_and_can_be_raised_to_one(page: Page, registry: RegistryClient):
+    """Consul's API rounds it to 1."""
+    page.request.post("/nacos/v1/ns/instance?serviceName=pay&ip=192.0.2.1&port=80&ephemeral=false&weight=0.1")
+    page.goto("/ui/service?name=pay")
+    expect(page.get_by_role("cell", name="0.1", exact=True)).to_be_visible()
+    page.get_by_role("link", name="192.0.2.1:80", exact=True).click()
+    expect(page.locator("[data-weight]")).to_have_text("0.1")
+    page.click("button[name=weight]")
+    page.fill("input[name=weight]", "1")
+    page.click("dialog button[name=confirm]")
+    expect(page.locator("[data-weight]")).to_have_text("1")
+    assert 1 == registry.get("/nacos/v1/ns/instance/list?serviceName=pay")["hosts"][0]["weight"]
+
+
+def test_long_names_leave_room_for_a_cause_and_for_a_decision(page: Page, registry: RegistryClient):
+    eureka_id = "ip-10-0-0-1.eu-west-1.compute.internal:order-service:80"
+    check = {"CheckID": "c", "Name": "lease", "Status": "critical", "ServiceID": eureka_id}
+    instance = {"Service": "order", "ID": eureka_id, "Port": 80}
+    registry.put(
+        "/v1/catalog/register", {"Node": "host", "Address": "10.0.0.1", "Service": instance, "Check": check}
+    )
+    page.goto("/ui/services")
+    expect(page.locator(".reason")).to_have_text("10.0.0.1:80: lease")
+    registry.put("/v1/connect/ca/configuration", {})
+    registry.put(
+        f"/v1/connect/intentions/exact?source={next(iter(LONG_NAMES))}&destination=order", {"Action": "deny"}
+    )
+    page.set_viewport_size(PHONE)
+    page.goto("/ui/intentions")
+    expect(page.locator("[data-intention] .badge")).to_be_in_viewport(ratio=0.9)

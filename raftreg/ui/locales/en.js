@@ -202,7 +202,7 @@ export default {
   confirmDeregister: (id) => `Remove the instance ${id} from the registry?`,
   registeredThrough: "Registered through",
   consulApi: "Consul API",
-  warningWeight: (weight) => `${number(weight)} with a warning`,
+  warningWeight: (weight) => `(${number(weight)} while a check warns)`,
   weightHint: "Clients that use weights send requests in proportion to them. To send none, start maintenance.",
   weightUntilRegistration: "The instance's next registration overwrites this weight.",
   noChecks: "This instance has no checks, so it counts as passing until it is deregistered.",

@@ -203,7 +203,7 @@ export default {
   confirmDeregister: (id) => `从注册中心移除实例 ${id}？`,
   registeredThrough: "注册协议",
   consulApi: "Consul API",
-  warningWeight: (weight) => `警告时为 ${number(weight)}`,
+  warningWeight: (weight) => `（警告时为 ${number(weight)}）`,
   weightHint: "支持权重的客户端按权重比例分配请求。若不想分配请求，请开始维护。",
   weightUntilRegistration: "实例下次注册时会覆盖此权重。",
   noChecks: "此实例没有健康检查，注销之前一直视为正常。",

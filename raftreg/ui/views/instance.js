@@ -35,7 +35,7 @@ export function instance(app) {
         ${fact("ID", name(Service.ID))} ${fact(t.address, html`<code>${addressOf(current)}</code>`)} ${fact(t.node, link("node", Node.Node))}
         ${explanation && fact(t.registeredThrough, html`<span data-protocol>${explanation.Protocol ?? t.consulApi}</span>`)}
         ${fact(t.weight, [
-          html`<b data-weight>${t.number(Service.Weights.Passing)}</b>`, html`<span class="muted">${t.warningWeight(Service.Weights.Warning)}</span>`,
+          html`<b data-weight>${String(instances.passingWeight(current))}</b>`, html`<span class="muted">${t.warningWeight(Service.Weights.Warning)}</span>`,
           instances.weightButton(current),
         ])}
         ${Service.Tags?.length > 0 && fact(t.tags, Service.Tags.map((tag) => html`<a class="chip" href=${viewUrl("services", { tag })}>${name(tag)}</a>`))}

@@ -3,7 +3,7 @@
 import { activityFeed, timeline } from "../activity_feed.js";
 import { badge, button, card, emptyList, instanceLink, link, metadata, name, pageHeader, viewUrl, worstStatus } from "../components.js";
 import { STATES, availableCount, healthOf, stateOf, summarize } from "../health.js";
-import { addressOf, healthStrip, instanceList, keyOf, weightOf } from "../instances.js";
+import { addressOf, healthStrip, instanceList, keyOf } from "../instances.js";
 import { html, keyed } from "../render.js";
 import { pollRollouts, rolloutBanner, runningRollouts } from "../rollouts.js";
 import { CATALOG_FILTERS } from "../service_list.js";
@@ -25,7 +25,7 @@ export function service(app) {
     { id: "instance", label: t.instance, by: (instance) => instance.Service.ID },
     { id: "status", label: t.status, by: (instance) => STATES.indexOf(stateOf(instance.Checks)) },
     { id: "address", label: t.address, by: addressOf },
-    { id: "weight", label: t.weight, by: weightOf },
+    { id: "weight", label: t.weight, by: (instance) => instances.weight(instance) },
     { id: "history", label: t.recentHealth },
     { id: "actions", label: t.actions },
   ];
@@ -47,8 +47,8 @@ export function service(app) {
         <tr>
           <th scope="row">${instanceLink(Service.Service, Node.Node, Service.ID, { isInService: true })}</th>
           <td>${instances.status(instance)}</td>
-          <td><code>${addressOf(instance)}</code> <span class="muted">${t.onNode}</span> ${link("node", Node.Node)}</td>
-          <td><span class="muted phone-only">${t.weight}</span> ${t.number(weightOf(instance))}</td>
+          <td class="wrap"><code>${addressOf(instance)}</code> <span class="muted">${t.onNode}</span> ${link("node", Node.Node)}</td>
+          <td><span class="muted phone-only">${t.weight}</span> ${String(instances.weight(instance))}</td>
           <td>${healthStrip(t, instance, feed.events)}</td><td><div class="actions">${instances.actions(instance)}</div></td>
         </tr>
         <tr><td colspan="6"><div class="instance-details">

@@ -19,6 +19,7 @@ from raftreg.model.instances import (
     NODE_MAINTENANCE,
     SERVICE_MAINTENANCE,
     ZERO_WEIGHT,
+    exact_weight,
     protocol_of,
     state_of,
     weight,
@@ -170,7 +171,7 @@ def _reasons_of(instance: Json) -> list[Json]:
 def _instance(row: ReasonsRow) -> Json:
     """Explain one instance. `Since` is when its first check failed or, if it is healthy, when the last one passed."""
     node, service, checks, created, times = row
-    state, protocol = state_of(checks), protocol_of(service)
+    state, protocol, nacos_weight = state_of(checks), protocol_of(service), exact_weight(service)
     failing = [(check, time) for check, time in zip(checks, times, strict=True) if check.status != "passing"]
     failure_times = [time for check, time in failing if state != "critical" or check.status == "critical"]
     since = None
@@ -188,6 +189,7 @@ def _instance(row: ReasonsRow) -> Json:
         "Since": time_text(since),
         "Reasons": [_reason(check, time, protocol) for check, time in failing],
         **({"Protocol": protocol} if protocol else {}),
+        **({} if nacos_weight is None else {"NacosWeight": nacos_weight}),
     }
 
 
