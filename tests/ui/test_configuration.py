@@ -26,7 +26,7 @@ def test_a_folder_is_rolled_back_only_as_previewed(page: Page, registry: Registr
     expect(page.get_by_role("alert")).to_contain_text("have changed since: app/a")
 
     changes.nth(2).locator("button[name=rollback]").click()
-    expect(page.locator("dialog h3")).to_contain_text(["app/a", "app/b Deleted"])
+    expect(page.locator("dialog [data-change]")).to_contain_text(["app/a", "app/b Deleted"])
     registry.store("app/c", b"unseen")
     page.click("dialog button[name=confirm]")
     expect(page.locator("dialog [role=alert]")).to_contain_text("Nothing was rolled back")
