@@ -93,7 +93,8 @@ def test_only_allowed_callers_reach_the_program(mesh, db, tmp_path):
     wait_until(
         "the log line", lambda: f"denied a request from {mesh.id_of('web2')} " in sidecar.log.read_text()
     )
-    assert 1 == sidecar.log.read_text().count("denied a request")
+    # The program's own 403 is no denial.
+    assert [1, 0] == [sidecar.log.read_text().count(f"{mesh.id_of(name)} ") for name in ("web2", "Web")]
 
 
 def test_a_deny_applies_to_an_open_connection_and_no_change_closes_one(mesh, web, db):
@@ -312,7 +313,7 @@ def test_no_request_fails_in_a_migration_renewals_a_rotation_and_outages(tmp_pat
             wait_for_leaves(1)
             assert 200 == mesh.send("POST", "/v1/raftreg/mesh/rotate").status
             wait_for_leaves(1)
-            nodes.leader().kill()
+            nodes[mesh.get("/v1/raftreg/status")["Leader"]].kill()
             wait_until(
                 "the old root's end", lambda: 1 == len(mesh.get("/v1/connect/ca/roots?stale")["Roots"]), 90
             )
