@@ -7,7 +7,7 @@ import pytest
 from tests.cli.test_cli import Runner
 from tests.clients.managed import call
 from tests.dev_node import DevNode
-from tests.e2e.cluster import finish_get, request, start_get
+from tests.e2e.cluster import finish_get, request, start_get, wait_until
 from tests.mesh.cluster import ADMIN, mesh_cluster
 from tests.mesh.harness import LEAF, ROOTS, ROTATE
 
@@ -34,6 +34,17 @@ def test_leaves_on_three_nodes(tmp_path):
         assert (reply.status, "No cluster leader" in reply.text) == (500, True)
         assert survivor.get(f"{ROOTS}?stale").json() == roots
         assert not any("PRIVATE KEY" in node.said() for node in nodes)
+
+        # Until it has a leader, a restarted node does not know whether the mesh is enabled.
+        survivor.kill()
+        survivor.start()
+        wait_until("the listener", lambda: "HTTP on" in survivor.said())
+        for method, route in (
+            ("POST", "agent/connect/authorize"),
+            ("GET", "config/service-intentions?stale"),
+        ):
+            reply = survivor.request(method, f"/v1/{route}", b"{}" if method == "POST" else None, **ADMIN)
+            assert reply.status == 503, reply.text
 
     with DevNode() as restored:
         assert request(restored.port, "PUT", "/v1/snapshot", backup).status == 200

@@ -68,10 +68,14 @@ def when_enabled(**handlers: Handler) -> dict[str, Handler]:
 
 
 async def has_intentions(context: ApiContext) -> bool:
-    """Return whether the mesh is enabled, also if that has just happened through another node."""
+    """Return whether the mesh is enabled, also if that has just happened through another node.
+
+    Raises Refused (503) on a node that has not caught up since it started, and so cannot know.
+    """
     registry = context.registry
     if registry.state.mesh_ca.record is None:
         await registry.try_catch_up()
+        await registry.check_complete()
     return registry.state.mesh_ca.record is not None
 
 
