@@ -13,7 +13,7 @@ from tests.deploy.api_server import HELM, ApiServer
 
 CHART = ROOT / "cluster" / "chart"
 MANIFEST = ROOT / "cluster" / "kubernetes.yaml"
-EVERYTHING = "backup.enabled=true,monitoring.enabled=true"
+EVERYTHING = "backup.enabled=true,monitoring.enabled=true,sync.enabled=true,sync.cluster=prod"
 VERSIONS = [f"1.{minor}.0" for minor in range(25, 38)]
 JUDGE = """
 import sys, yaml, kubernetes_validate
@@ -37,6 +37,7 @@ tokenSecret: root
 caSecret: ca
 backup: {enabled: true}
 monitoring: {enabled: true, tokenSecret: metrics}
+sync: {enabled: true, cluster: prod, tokenSecret: sync}
 """
 
 
@@ -64,7 +65,7 @@ def test_manifests_are_valid_for_all_supported_kubernetes_versions():
     command = [python_of("kubernetes"), "-c", JUDGE, *VERSIONS]
     judged = subprocess.run(command, input=render(EVERYTHING), capture_output=True, text=True, check=False)
     assert 0 == judged.returncode, judged.stderr
-    assert {"StatefulSet", "Secret", "CronJob"} < set(judged.stdout.split())
+    assert {"StatefulSet", "Secret", "CronJob", "Deployment", "Role"} < set(judged.stdout.split())
 
 
 @needs("helm")
@@ -86,6 +87,9 @@ def test_plain_manifests_match_the_chart():
         "storage.size=much",
         "backup.keep=0",
         "settings.http=off",
+        "sync.enabled=true",
+        "sync.cluster=Prod",
+        "nodes.enabled=false",
     ],
 )
 def test_invalid_values_are_rejected(wrong):
@@ -94,9 +98,9 @@ def test_invalid_values_are_rejected(wrong):
 
 
 @needs("helm")
-def test_nodes_and_backups_get_the_token():
+def test_nodes_backups_and_the_sync_get_the_token():
     named = "- name: RAFTREG_HTTP_TOKEN\n valueFrom:\n secretKeyRef:\n name: closed\n key: token\n"
-    assert 2 == re.sub("\n +", "\n ", render(f"tokenSecret=closed,{EVERYTHING}")).replace(
+    assert 3 == re.sub("\n +", "\n ", render(f"tokenSecret=closed,{EVERYTHING}")).replace(
         "\n - ", "\n- "
     ).count(named)
     assert "TOKEN" not in render(EVERYTHING)
@@ -164,6 +168,9 @@ def test_values_set_node_settings(tmp_path):
     assert [8501, 9501, 8502, 53, 53] == [port["port"] for port in specs["Service"]["ports"]]
     (backup,) = specs["CronJob"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
     assert "https://raftreg:8501" == backup["env"][0]["value"]
+    (sync,) = specs["Deployment"]["template"]["spec"]["containers"]
+    values = [one.get("value") or one["valueFrom"]["secretKeyRef"]["name"] for one in sync["env"]]
+    assert ["https://raftreg:8501", "/etc/raftreg/ca.pem", "server.dc1.consul", "sync"] == values
     (endpoint,) = specs["PodMonitor"]["podMetricsEndpoints"]
     assert ("https", "metrics") == (endpoint["scheme"], endpoint["authorization"]["credentials"]["name"])
 

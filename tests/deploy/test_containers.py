@@ -41,6 +41,11 @@ def test_image_is_small(engine):
     assert image - base <= ABOVE_BASE_MAX
 
 
+def test_image_contains_the_kubernetes_client(engine):
+    with pytest.raises(AssertionError, match="Kubernetes credentials cannot be loaded"):
+        engine.docker("run", "--rm", "--read-only", "raftreg", "kubernetes", "sync", "--cluster=prod")
+
+
 @pytest.mark.parametrize("restrictions", [(), ("--read-only", "--cap-drop=all")])
 def test_container_starts_and_stops_quickly_without_privileges(engine, restrictions):
     began = time.monotonic()
