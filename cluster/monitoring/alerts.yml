@@ -115,6 +115,14 @@ groups:
           summary: Node {{ $labels.node }} has no working link to datacenter {{ $labels.datacenter }}.
           command: raftreg status
 
+      - alert: RaftregKubernetesSyncFails
+        expr: max(raftreg_kubernetes_syncs{status!="passing"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A Kubernetes sync cannot reconcile, so callers may get outdated addresses.
+          command: raftreg explain raftreg-sync
+
       - alert: RaftregServiceCritical
         expr: max(raftreg_services{status="critical"}) > 0
         for: 1m

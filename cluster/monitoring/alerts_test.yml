@@ -108,6 +108,21 @@ tests:
               command: raftreg doctor
       - {eval_time: 7m, alertname: RaftregRemovalsHeld}
 
+  - name: One of three Kubernetes syncs fails for five minutes
+    interval: 10s
+    input_series:
+      - {series: 'raftreg_kubernetes_syncs{status="passing"}', values: 2x30 3x30}
+      - {series: 'raftreg_kubernetes_syncs{status="critical"}', values: 1x30 0x30}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: RaftregKubernetesSyncFails
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: A Kubernetes sync cannot reconcile, so callers may get outdated addresses.
+              command: raftreg explain raftreg-sync
+      - {eval_time: 7m, alertname: RaftregKubernetesSyncFails}
+
   - name: Nodes work, but badly
     interval: 10s
     input_series:

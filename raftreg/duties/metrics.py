@@ -7,6 +7,7 @@ from typing import Final
 from raftreg.duties.supervisor import Duties
 from raftreg.model.instances import state_of
 from raftreg.registry import Registry, Status, is_silent
+from raftreg.runtime import SYNC_SERVICE
 from raftreg.runtime.metrics import Metrics
 from raftreg.state.queries import ServiceOverview, prepare
 
@@ -141,6 +142,7 @@ class ServiceMetrics:
         self._registry = registry
         self._services: Counter[str] = Counter()
         self._instances: Counter[str] = Counter()
+        self._syncs: Counter[str] = Counter()
         self._seen = -1  # the state index of the last count
         metrics.add_gauges(
             "services",
@@ -153,6 +155,12 @@ class ServiceMetrics:
             "Instances of services by the state of their worst check.",
             "status",
             lambda: self._by_state(self._instances),
+        )
+        metrics.add_gauges(
+            "kubernetes_syncs",
+            "Kubernetes syncs by the state of their check.",
+            "status",
+            lambda: self._by_state(self._syncs),
         )
 
     def _by_state(self, counts: Counter[str]) -> dict[str, float]:
@@ -168,8 +176,9 @@ class ServiceMetrics:
             return
         services: Counter[str] = Counter()
         instances: Counter[str] = Counter()
+        syncs: Counter[str] = Counter()
         evaluated = 0
-        for _, _, rows in found.value:
+        for name, _, rows in found.value:
             states = []
             for _, _, checks in rows:
                 states.append(state_of(checks))
@@ -179,4 +188,6 @@ class ServiceMetrics:
             if states:
                 services[min(states, key=_STATES.index)] += 1
             instances.update(states)
-        self._services, self._instances, self._seen = services, instances, found.index
+            if name == SYNC_SERVICE:
+                syncs.update(states)
+        self._services, self._instances, self._syncs, self._seen = services, instances, syncs, found.index

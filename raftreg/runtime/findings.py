@@ -7,12 +7,12 @@ from statistics import median
 from typing import Any, Final, Literal
 
 from raftreg.formats.durations import format_duration
+from raftreg.runtime import SYNC_SERVICE
 
 Level = Literal["note", "warning", "error"]
 _LAG_MAX: Final = 1000  # log entries
 _SKEW_S_MAX: Final = 0.5
 _SYNC_S_MAX: Final = 0.05
-SYNC_SERVICE: Final = "raftreg-sync"  # registered by `raftreg kubernetes sync`
 _INODES_MIN: Final = 1000
 _FREE_MIN: Final = 1 << 30  # bytes
 _FREE_CRITICAL: Final = 100 << 20

@@ -19,7 +19,7 @@ from raftreg.http.message import Request, Response
 from raftreg.mesh.api.ca import is_open_to_anyone
 from raftreg.registry import ReadOptions, Status
 from raftreg.registry.member_advice import non_member_reason
-from raftreg.runtime import self_checks
+from raftreg.runtime import SYNC_SERVICE, self_checks
 from raftreg.state.changes import SET
 from raftreg.state.queries import Nothing, StateChecks
 from raftreg.xds.diagnosis import diagnose
@@ -125,8 +125,6 @@ async def _names(context: ApiContext, view: Status) -> dict[str, object]:
 
 async def _critical_checks(context: ApiContext) -> list[dict[str, object]]:
     """Return the critical checks of Kubernetes syncs, then the oldest others. `Since` is in Unix seconds."""
-    from raftreg.runtime.findings import SYNC_SERVICE  # deferred for faster startup
-
     found = context.registry.local(StateChecks("critical")).value
     rows = []
     for count, (node, check) in enumerate(found, 1):
