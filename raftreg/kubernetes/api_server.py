@@ -14,14 +14,14 @@ import yaml
 from lightkube import ApiError, AsyncClient, ConfigError, KubeConfig
 from lightkube.generic_resource import create_namespaced_resource
 
-from raftreg.kubernetes.plan import Json, SideUnreachable, SliceWrite, SyncError
-from raftreg.kubernetes.retries import RetryDelay
+from raftreg.kubernetes.plan import Json, SideUnreachable, SliceWrite, SyncError, retry_delays
 
 # Generic resources are plain dictionaries.
 _SERVICE: Final[Any] = create_namespaced_resource("", "v1", "Service", "services")
 _SLICE: Final[Any] = create_namespaced_resource("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices")
 _WATCH_S: Final = 15  # a watch is then replaced, because a silent connection looks like an idle one
 _PAGE: Final = 200
+_INPUT_ERRORS: Final = (ConfigError, OSError, ValueError, yaml.YAMLError, msgspec.MsgspecError)
 _FILE_FIELDS: Final = ("certificate-authority", "client-certificate", "client-key", "tokenFile")
 
 
@@ -48,7 +48,7 @@ class ResourceCache:
 
     async def follow(self, changed: Callable[[], None]) -> None:
         """List, then watch, and start again after any failure. Never returns."""
-        delay = RetryDelay()
+        delays = retry_delays()
         self.is_current, self.error = False, ""
         while True:
             try:
@@ -56,11 +56,11 @@ class ResourceCache:
                 changed()
                 while True:
                     await self._watch(changed)
-                    delay = RetryDelay()
+                    delays = retry_delays()
             except SyncError as error:
                 self.is_current, self.error = False, "" if isinstance(error, _Expired) else str(error)
             changed()
-            await asyncio.sleep(delay.next_s())
+            await asyncio.sleep(next(delays))
 
     async def _watch(self, changed: Callable[[], None]) -> None:
         with _errors(f"watch {self._plural}"):
@@ -98,7 +98,7 @@ class KubernetesApi:
         try:
             config = _load_config(environ)
             self._client = AsyncClient(config, namespace=namespace, field_manager="raftreg-sync")
-        except (ConfigError, OSError, ValueError, yaml.YAMLError, msgspec.MsgspecError) as error:
+        except _INPUT_ERRORS as error:
             reason = getattr(error, "problem", None) or str(error).partition("\n")[0]
             raise SyncError(
                 f"The Kubernetes credentials cannot be loaded: {reason}. Check KUBECONFIG."
@@ -145,14 +145,7 @@ def _errors(action: str) -> Iterator[None]:
             raise SideUnreachable(text) from None
         hints = {401: " Check the credentials.", 403: " Grant the Role of the chart's sync."}
         raise SyncError(text + hints.get(status or 0, "")) from None
-    except (
-        httpx2.HTTPError,
-        httpx2.InvalidURL,
-        OSError,
-        ConfigError,
-        msgspec.MsgspecError,
-        ValueError,
-    ) as error:
+    except (httpx2.HTTPError, httpx2.InvalidURL, *_INPUT_ERRORS) as error:
         cause: BaseException | None = error
         while cause is not None and not isinstance(cause, ssl.SSLCertVerificationError):
             cause = cause.__cause__ or cause.__context__
@@ -179,13 +172,8 @@ def _load_config(environ: Mapping[str, str]) -> KubeConfig:
         for kind in ("cluster", "context", "user"):
             for entry in content.get(f"{kind}s") or ():
                 fields = entry[kind]
-                fields.update(
-                    {
-                        key: str(path.absolute().parent / fields[key])
-                        for key in _FILE_FIELDS
-                        if fields.get(key)
-                    }
-                )
+                for key in filter(fields.get, _FILE_FIELDS):
+                    fields[key] = str(path.absolute().parent / fields[key])
                 # lightkube rejects version v1 of credential plugins, although their output is the same.
                 if fields.get("exec"):
                     fields["exec"]["apiVersion"] = "client.authentication.k8s.io/v1beta1"

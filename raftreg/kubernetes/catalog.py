@@ -12,18 +12,10 @@ from raftreg.client.failover import RegistryRequest, Reply, error_text
 from raftreg.client.locks import Lock
 from raftreg.client.transport import Requests, follow
 from raftreg.errors import RaftregError
-from raftreg.kubernetes.plan import (
-    SERVICE_META,
-    InstanceWrite,
-    Json,
-    PodInstance,
-    SideUnreachable,
-    SyncError,
-    SyncScope,
-    registered_instance,
-)
-from raftreg.kubernetes.retries import RetryDelay
-from raftreg.runtime.findings import SYNC_SERVICE
+from raftreg.kubernetes import plan
+from raftreg.kubernetes.plan import InstanceWrite, Json, PodInstance, SideUnreachable, SyncError, SyncScope
+from raftreg.model.acl import ANONYMOUS
+from raftreg.runtime import SYNC_SERVICE
 
 TIMEOUT_S: Final = 10.0
 _OPERATIONS_MAX: Final = 127  # in a transaction, besides the check of the lock
@@ -40,10 +32,15 @@ async def _send(requests: Requests, request: RegistryRequest) -> Reply:
         raise (SyncError if is_untrusted else SideUnreachable)(str(error)) from None
 
 
-def _is_filtered(requests: Requests, reply: Reply) -> bool:
-    """Return whether ACLs may have hidden results. Nodes do not reveal that to a client without a token."""
-    is_denied = reply.headers.get("X-Consul-Default-ACL-Policy") == "deny" and not requests.has_token
-    return is_denied or "X-Consul-Results-Filtered-By-ACLs" in reply.headers
+async def _is_filtered(requests: Requests, reply: Reply) -> bool:
+    """Return whether ACLs may have hidden results. Nodes do not reveal that to the anonymous token."""
+    if (is_marked := "X-Consul-Results-Filtered-By-ACLs" in reply.headers) or requests.has_token:
+        return is_marked
+    own = await _send(requests, RegistryRequest("GET", "/v1/acl/token/self", accept=(200, 401)))
+    if own.status == 401 or (token := own.json())["AccessorID"] != ANONYMOUS:
+        return False
+    has_rules = token.get("Policies") or token.get("Roles")
+    return bool(has_rules) or own.headers.get("X-Consul-Default-ACL-Policy") == "deny"
 
 
 class CatalogNode:
@@ -85,25 +82,25 @@ class CatalogNode:
         checks = await _send(self._requests, RegistryRequest("GET", f"/v1/health/node/{name}"))
         listing = services.json() or {}
         node = listing.get("Node")
-        if node is None and _is_filtered(self._requests, services):
+        if node is None and await _is_filtered(self._requests, services):
             raise SyncError(f'ACLs hide the catalog node. Use a token with node:write "{name}".')
         if node is not None and not marks <= (node["Meta"] or {}).items():
             raise SyncError(
                 f'The catalog node "{name}" was not created by this sync. Choose another --cluster.'
             )
-        self.exists, self.is_filtered = node is not None, _is_filtered(self._requests, checks)
+        self.exists, self.is_filtered = node is not None, await _is_filtered(self._requests, checks)
         statuses = {check["CheckID"]: check["Status"] for check in checks.json()}
         self.instances, self.foreign_ids = defaultdict(dict), set()
         for row in listing.get("Services") or ():
             meta = row["Meta"] or {}
-            if marks <= meta.items() and SERVICE_META in meta:
-                self.instances[meta[SERVICE_META]][row["ID"]] = registered_instance(row, statuses)
+            if marks <= meta.items() and plan.SERVICE_META in meta:
+                self.instances[meta[plan.SERVICE_META]][row["ID"]] = plan.registered_instance(row, statuses)
             else:
                 self.foreign_ids.add(row["ID"])
 
     async def follow(self, since: int, changed: Callable[[], None]) -> None:
         """Notice every change of the node after the index `since`. Never returns."""
-        delay = RetryDelay()
+        delays = plan.retry_delays()
         filters = {"node": self._scope.node, "kind": ["node", "service", "check"]}
         while True:
             try:
@@ -118,7 +115,7 @@ class CatalogNode:
                 self.error = f"Cannot watch the catalog node: {error}"
             self.invalidate()
             changed()
-            await asyncio.sleep(delay.next_s())
+            await asyncio.sleep(next(delays))
             self.error = ""
 
     async def create(self, lock: Lock) -> None:
@@ -185,7 +182,7 @@ class ImportedService:
         self.error = ""
 
     async def load(self) -> None:
-        self._accept(await _send(self._requests, self._request))
+        await self._accept(await _send(self._requests, self._request))
 
     async def follow(self, changed: Callable[[], None]) -> None:
         """Keep the rows current. Never returns."""
@@ -196,16 +193,19 @@ class ImportedService:
 
         async for reply in follow(self._requests, self._request, rejected):
             previous = self.rows, self.error
-            self._accept(reply)
+            try:
+                await self._accept(reply)
+            except RaftregError as error:
+                rejected(error)
             if (self.rows, self.error) != previous:
                 changed()
             await asyncio.sleep(_READ_PAUSE_S)
 
-    def _accept(self, reply: Reply) -> None:
-        if _is_filtered(self._requests, reply):
+    async def _accept(self, reply: Reply) -> None:
+        if await _is_filtered(self._requests, reply):
             self.rows = None
             self.error = (
-                f'ACLs hide instances. The token needs service:read "{self._name}" and read on all nodes.'
+                f'ACLs hide instances. Use a token with service:read "{self._name}" and read on all nodes.'
             )
         else:
             self.rows, self.error = reply.json(), ""

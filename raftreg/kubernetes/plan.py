@@ -5,13 +5,14 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import chain, repeat
 from typing import Any, Final, NamedTuple
 
 from raftreg.errors import RaftregError
 from raftreg.formats.addresses import canonical_host
 from raftreg.kubernetes.endpoints import ENDPOINTS_MAX, endpoint_problem, family_of
 from raftreg.model import SERVER_SERVICE
-from raftreg.runtime.findings import SYNC_SERVICE
+from raftreg.runtime import SYNC_SERVICE
 
 Json = dict[str, Any]
 Skip = Callable[[str, str], None]  # takes the name of a skipped instance and the reason
@@ -41,6 +42,11 @@ class SideUnreachable(SyncError):
 
 class InvalidAnnotation(SyncError):
     """An annotation of a Service cannot be used."""
+
+
+def retry_delays() -> Iterator[float]:
+    """Return the backoff after each failure, in seconds."""
+    return chain((0.2, 0.4, 0.8, 1.6, 3.2, 6.4), repeat(10.0))
 
 
 @dataclass(frozen=True)
@@ -166,9 +172,7 @@ class _Endpoint(NamedTuple):
     zone: str
 
 
-def _endpoints(
-    service: Json, options: ServiceOptions, slices: Iterable[Json], skip: Skip
-) -> Iterator[_Endpoint]:
+def _endpoints(service: Json, options: ServiceOptions, slices: Iterable[Json]) -> Iterator[_Endpoint]:
     primary = (service["spec"].get("ipFamilies") or ["IPv4"])[0]
     for one in slices:
         # The slices of the sync and of `export kubernetes` hold instances that are registered already.
@@ -179,9 +183,6 @@ def _endpoints(
         for endpoint in one.get("endpoints") or ():
             address, target = canonical_host(endpoint["addresses"][0]), endpoint.get("targetRef") or {}
             pod = target.get("name", "") if target.get("kind") == "Pod" else ""
-            if reason := endpoint_problem(address, port):
-                skip(pod or address, reason)
-                continue
             # Kubernetes defines a missing condition as ready.
             is_failing = (endpoint.get("conditions") or {}).get("ready") is False
             yield _Endpoint(
@@ -190,13 +191,28 @@ def _endpoints(
 
 
 def pod_instances(
-    scope: SyncScope, service: Json, options: ServiceOptions, slices: Iterable[Json], skip: Skip
+    scope: SyncScope,
+    service: Json,
+    options: ServiceOptions,
+    slices: Iterable[Json],
+    current: Mapping[str, PodInstance],
+    skip: Skip,
 ) -> dict[str, PodInstance]:
-    """Return the instances for the endpoints of a Service, by ID."""
+    """Return the instances for the endpoints of a Service, by ID. `current` are the registered ones."""
     name = service["metadata"]["name"]
+    ports = {
+        at["Address"]: at["Port"]
+        for old in current.values()
+        for at in (old.service, *old.service["TaggedAddresses"].values())
+    }
     by_pod: dict[str, list[_Endpoint]] = defaultdict(list)
-    for endpoint in _endpoints(service, options, slices, skip):
-        by_pod[endpoint.pod or f"{endpoint.address}-{endpoint.port}"].append(endpoint)
+    for one in _endpoints(service, options, slices):
+        # After a port is renamed or added, the slices lack it until the controller has caught up.
+        port = one.port or ports.get(one.address, 0)
+        if reason := endpoint_problem(one.address, port):
+            skip(one.pod or one.address, reason)
+        else:
+            by_pod[one.pod or f"{one.address}-{port}"].append(one if one.port else one._replace(port=port))
     instances = {}
     for pod, endpoints in by_pod.items():
         best = min(endpoints)
@@ -274,10 +290,8 @@ def imported_slices(
     """Return the slices for rows of /v1/health/service, by name. `current` are the existing ones."""
     groups: dict[tuple[str, int], dict[str, bool]] = defaultdict(dict)
     for row in instances:
-        address, port = (
-            canonical_host(row["Service"]["Address"] or row["Node"]["Address"]),
-            row["Service"]["Port"],
-        )
+        address = canonical_host(row["Service"]["Address"] or row["Node"]["Address"])
+        port = row["Service"]["Port"]
         if reason := endpoint_problem(address, port):
             skip(row["Service"]["ID"], reason)
             continue

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import product
 from typing import Final
 
 from raftreg.client.errors import LockLost
@@ -16,8 +17,7 @@ from raftreg.errors import RaftregError
 from raftreg.kubernetes import plan
 from raftreg.kubernetes.api_server import KubernetesApi
 from raftreg.kubernetes.catalog import TIMEOUT_S, CatalogNode, ImportedService, report_health
-from raftreg.kubernetes.plan import InstanceWrite, Json, SideUnreachable, SliceWrite, SyncScope
-from raftreg.kubernetes.retries import RetryDelay
+from raftreg.kubernetes.plan import InstanceWrite, Json, SideUnreachable, SliceWrite, SyncScope, retry_delays
 
 log = logging.getLogger("raftreg.kubernetes")
 
@@ -62,7 +62,7 @@ class PlannedWrites:
 class _Failure:
     """A write that was rejected, and when to try it again."""
 
-    delay: RetryDelay = field(default_factory=RetryDelay)
+    delays: Iterator[float] = field(default_factory=retry_delays)
     retry_at: float = 0.0
     text: str = ""
 
@@ -91,25 +91,25 @@ class NamespaceSync:
 
     async def run(self) -> None:
         """Run until cancelled. Raises RaftregError only at the start, for a wrong configuration."""
-        delay = RetryDelay()
+        delays = retry_delays()
         while True:
             try:
                 await self._load()
                 break
             except SideUnreachable as error:
                 self._log_once([str(error)])
-                await asyncio.sleep(delay.next_s())
+                await asyncio.sleep(next(delays))
         key = f"raftreg/kubernetes/{self._scope.cluster}/{self._scope.namespace}"
         log.info("Waiting for the lock %s.", key)
         while True:
             try:
                 async with Lock(self._requests, key, _LOCK_TTL_S, None, TIMEOUT_S) as lock:
                     log.info("This replica is the writer of the catalog node %s.", self._scope.node)
-                    delay = RetryDelay()
+                    delays = retry_delays()
                     await self._lead(lock)
             except RaftregError as error:
                 self._log_once([f"This replica is not the writer: {error}"])
-            await asyncio.sleep(delay.next_s())
+            await asyncio.sleep(next(delays))
 
     async def _load(self) -> None:
         await self._api.services.load()
@@ -169,10 +169,7 @@ class NamespaceSync:
         planned = self._plan()
         self._follow_imports(planned.imports)
         previous, self._failures = self._failures, {}
-        keys = [("register", name) for name in planned.instances] + [
-            ("import", name) for name in planned.slices
-        ]
-        for key in keys:
+        for key in (*product(["register"], planned.instances), *product(["import"], planned.slices)):
             failure = previous.get(key) or _Failure()
             if self._clock.now() >= failure.retry_at:
                 try:
@@ -182,7 +179,7 @@ class NamespaceSync:
                     raise
                 except RaftregError as error:
                     failure.text = f"Cannot {key[0]} the Service {key[1]}. {error}"
-                    failure.retry_at = self._clock.now() + failure.delay.next_s()
+                    failure.retry_at = self._clock.now() + next(failure.delays)
             self._failures[key] = failure
             planned.errors.append(failure.text)
         return planned
@@ -208,7 +205,7 @@ class NamespaceSync:
         planned = PlannedWrites(errors=[self._node.error] if self._node.error else [])
         if self._node.is_filtered:
             planned.errors.append(
-                f'ACLs hide instances on the node "{self._scope.node}". Grant write on their services.'
+                f'ACLs hide instances on the node "{self._scope.node}". Use a token with write on their services.'
             )
         slices: dict[str, list[Json]] = defaultdict(list)
         for one in self._api.slices.items.values():
@@ -232,7 +229,7 @@ class NamespaceSync:
             options = None
         skip = partial(planned.skip, name)
         if options is not None and registers:
-            desired_instances = plan.pod_instances(self._scope, service, options, slices, skip)
+            desired_instances = plan.pod_instances(self._scope, service, options, slices, instances, skip)
             for taken in desired_instances.keys() & self._node.foreign_ids:
                 skip(desired_instances.pop(taken).service["ID"], "another program registered this ID")
         if options is not None and imports:

@@ -11,9 +11,11 @@ from contextlib import closing
 
 import pytest
 
+from raftreg.model.acl import ANONYMOUS
 from tests.clients.installed import needs
 from tests.clients.kubernetes_cluster import ZONE, ControlPlane, Namespace
 from tests.dev_node import DevNode
+from tests.docs.pages import blocks
 from tests.e2e.cluster import Cluster, request, wait_until
 
 pytestmark = needs("helm", "etcd", "kubernetes")
@@ -162,6 +164,16 @@ def test_annotations_and_dual_stack_pods(shop, catalog):
     assert [] == catalog.rows("Pay_API")
 
 
+def test_renaming_a_port_writes_nothing_to_the_pods(shop, catalog):
+    start_both_ways(shop, catalog)
+    before = catalog.rows("user")
+    # Without a selector, the controller leaves its slices as they are, as it does while it lags.
+    ports = [{"name": "web", "port": 80, "targetPort": 5000}]
+    shop.call("PATCH", "services/user", {"spec": {"ports": ports, "selector": None}})
+    becomes(["web"], lambda: [one["ports"][0]["name"] for one in shop.slices()])
+    assert before == catalog.rows("user")
+
+
 def test_a_new_writer_writes_nothing_and_catches_up(shop, catalog):
     first = start_both_ways(shop, catalog)
     before = catalog.rows("user"), shop.slices()
@@ -271,15 +283,9 @@ def wrong_ca(folder):
 
 
 def test_acls_block_only_their_service_and_hidden_instances_stay(shop, tmp_path):
-    """The rules are those of docs/kubernetes.md."""
-    rules = f"""
-        node "prod-{shop.name}" {{ policy = "write" }}
-        service "raftreg-sync" {{ policy = "write" }}
-        service "user" {{ policy = "write" }}
-        key_prefix "raftreg/kubernetes/prod/" {{ policy = "write" }}
-        session_prefix "" {{ policy = "write" }}
-    """
-    reads = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }'
+    (documented,) = [block.code for block in blocks("docs/kubernetes.md") if block.language == "hcl"]
+    rules, first_read, others = documented.replace("prod-shop", f"prod-{shop.name}").partition("node_prefix")
+    reads = first_read + others
     with Cluster(tmp_path / "nodes", 1, acl="deny") as cluster:
         cluster["n1"].environ["RAFTREG_ACL_MANAGEMENT_TOKEN"] = ROOT_TOKEN
         cluster.start()
@@ -295,6 +301,8 @@ def test_acls_block_only_their_service_and_hidden_instances_stay(shop, tmp_path)
         becomes(True, lambda: catalog.has_health("critical", 'lacks service:write "admin"'))
         doctor = catalog.call("GET", "raftreg/doctor?findings")
         assert "kubernetes-sync" in [finding["ID"] for finding in doctor["Findings"]]
+        metrics = request(catalog.port, "GET", "/metrics", X_Consul_Token=ROOT_TOKEN).text
+        assert 'raftreg_kubernetes_syncs{status="critical"} 1' in metrics
         shop.set_ready("user-1", False)
         becomes("critical", lambda: catalog.statuses("user")["10.1.0.1"])
         assert 1 == sync.log.read_text().count('lacks service:write "admin"')
@@ -309,6 +317,20 @@ def test_acls_block_only_their_service_and_hidden_instances_stay(shop, tmp_path)
         catalog.call("PUT", f"acl/policy/{policy['ID']}", {"Name": "sync", "Rules": rules + reads})
         becomes({"192.0.2.9": True, "192.0.2.10": True}, shop.imported)
         becomes(True, lambda: catalog.has_health("passing"))
+
+
+def test_instances_hidden_from_a_sync_without_a_token_stay(shop, tmp_path):
+    with Cluster(tmp_path / "nodes", 1, acl="allow") as cluster:
+        cluster["n1"].environ["RAFTREG_ACL_MANAGEMENT_TOKEN"] = ROOT_TOKEN
+        cluster.start()
+        catalog = Catalog(cluster["n1"].http, X_Consul_Token=ROOT_TOKEN)
+        start_both_ways(shop, catalog)
+        catalog.call("PUT", "acl/policy", {"Name": "hide", "Rules": 'node "vm" { policy = "deny" }'})
+        catalog.call("PUT", f"acl/token/{ANONYMOUS}", {"Policies": [{"Name": "hide"}]})
+        catalog.machine("user", "192.0.2.10")
+        becomes(False, lambda: bool(shop.imported()) and catalog.has_health("passing"))
+        assert {"192.0.2.9": True} == shop.imported()
+        assert catalog.has_health("critical", "ACLs hide")
 
 
 @pytest.mark.slow_client

@@ -27,7 +27,7 @@ def pods(ready_by_address, manager="controller", **annotations):
     labels = {"endpointslice.kubernetes.io/managed-by": manager}
     one = {"metadata": {"labels": labels}, "ports": [{"name": "http", "port": 5000}], "endpoints": endpoints}
     resource = service(**annotations)
-    return plan.pod_instances(SCOPE, resource, plan.service_options(resource), [one], pytest.fail)
+    return plan.pod_instances(SCOPE, resource, plan.service_options(resource), [one], {}, pytest.fail)
 
 
 def slices(hosts, current, skipped=None):
