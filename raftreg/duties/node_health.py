@@ -319,6 +319,10 @@ class OwnNodeDuty:
         try:
             await self._registry.write(command)
         except Refused as error:
+            host = self._registry.state.catalog.host(self._node.name)
+            # Removing serfHealth ends the sessions of this node, so no other error may cause it.
+            if host is None or host.node.id.lower() == self._node.id.lower():
+                raise
             # This node is the member of that name, so the record belongs to an earlier incarnation.
             log.info("taking over the name %s: %s", self._node.name, error)
             await self._registry.write(Deregister(self._node.name, check_id=SERF_HEALTH))

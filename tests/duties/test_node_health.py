@@ -10,11 +10,12 @@ import pytest
 from raftreg.duties import Duties
 from raftreg.duties.node_health import ALIVE, LOST, LivenessDuty, OwnNodeDuty
 from raftreg.duties.supervisor import DutyWorker
-from raftreg.errors import NoLeader
+from raftreg.errors import NoLeader, Refused
 from raftreg.model import HTTP_META, SERF_HEALTH, SERVER_SERVICE, Check, Service, Session
 from raftreg.registry import ReadOptions
 from raftreg.state import Topic
 from raftreg.state.commands import CheckUpdate, Deregister, LevelRaise, Register, SessionCreate
+from raftreg.state.machine import FORGOTTEN
 from raftreg.state.placement import MOVED_MAX
 from raftreg.state.queries import NodeServices, ServiceNodes, Sessions
 from raftreg.versions import INSTANCES
@@ -196,6 +197,22 @@ async def test_a_new_incarnation_takes_over_the_name(scene: Scene) -> None:
         await duty.step()
     ((node, _),) = scene.registry.local(ServiceNodes("consul")).value
     assert ID.replace("1", "2") == node.id
+
+
+@async_test(run)
+async def test_a_rejected_registration_does_not_remove_the_own_health_check(scene: Scene) -> None:
+    await OwnNodeDuty(scene.registry, node_id=ID, address="10.0.0.1", raft_port=8300).step()
+    write = scene.registry.write
+
+    async def reject(command):
+        if isinstance(command, Register):
+            raise Refused(500, FORGOTTEN)
+        return await write(command)
+
+    scene.registry.write = reject
+    with pytest.raises(Refused):
+        await OwnNodeDuty(scene.registry, node_id=ID, address="10.0.0.2", raft_port=8300).step()
+    assert "passing" == scene.check("n1", SERF_HEALTH).status
 
 
 class FailingDuty:
