@@ -520,15 +520,19 @@ class HttpConnection(asyncio.Protocol):
         if self._shared_wait is not None:
             self._shared_wait.leave(self._on_wait_finished)
         self._requested_at = self._shared_wait = None
+        self._wake_writer()
+        if self._pending_response is not None or self._aiohttp is not None:
+            self._server.budgets.connections.closing.run(partial(self._cancel_request, exc))
+
+    def _cancel_request(self, exc: BaseException | None) -> None:
         if self._own_wait is None or not self._own_wait.outlives(self._give_up):
             self._give_up()
-        self._wake_writer()
         if self._aiohttp is not None:
             self._aiohttp.connection_lost(exc)
 
     def eof_received(self) -> bool:
         """Keep a half-closed connection open until its responses are sent."""
-        return close_after_response(self._transport, self._activity)
+        return close_after_response(self._transport, self._activity, self._server.budgets.connections.closing)
 
     def _activity(self) -> Activity:
         found = "idle" if self._aiohttp is None else self._aiohttp.activity()

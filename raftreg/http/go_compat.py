@@ -1,11 +1,14 @@
 """Accepts what Go's HTTP server accepts and aiohttp does not: repeated headers and half-closed connections."""
 
 import asyncio
+import operator
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Literal
 
 from raftreg.http.message import NACOS_LISTENER
+from raftreg.runtime.event_loop import LoopAdmission
 
 # aiohttp's parser rejects a second one of these. It still rejects a second Content-Length, Transfer-Encoding or Host.
 _SINGLETON_HEADER: Final = re.compile(
@@ -30,6 +33,7 @@ _POLL_S_MIN: Final = 0.001
 _POLL_S_MAX: Final = 0.25
 
 Activity = Literal["idle", "handling", "blocking"]
+_Run = Callable[[Callable[[], None]], None]
 
 
 class RepeatedHeaders:
@@ -69,18 +73,20 @@ def is_blocking(target: str) -> bool:
     return "index=" in target or "hash=" in target or target.startswith(STREAMING_PATHS)
 
 
-def close_after_response(transport: asyncio.Transport, activity: Callable[[], Activity]) -> bool:
-    """Handle the end of a client's input. Return whether the connection stays open for outstanding responses."""
+def close_after_response(
+    transport: asyncio.Transport, activity: Callable[[], Activity], pacing: LoopAdmission | None = None
+) -> bool:
+    """Handle the end of a client's input. Return whether the connection stays open, for `pacing` or a response."""
     # asyncio's TLS transport does not support half-closed connections.
-    if activity() == "idle" or transport.get_extra_info("sslcontext") is not None:
+    if transport.get_extra_info("sslcontext") is not None:
         return False
-    loop = asyncio.get_running_loop()
-    loop.call_later(_POLL_S_MIN, _poll, transport, activity, loop.time(), _POLL_S_MIN)
+    run = operator.call if pacing is None else pacing.run
+    run(partial(_poll, transport, activity, run, asyncio.get_running_loop().time(), _POLL_S_MIN))
     return True
 
 
 def _poll(
-    transport: asyncio.Transport, activity: Callable[[], Activity], since: float, pause_s: float
+    transport: asyncio.Transport, activity: Callable[[], Activity], run: _Run, since: float, pause_s: float
 ) -> None:
     if transport.is_closing():
         return
@@ -90,4 +96,5 @@ def _poll(
     if found == "idle" or loop.time() - since > (BLOCKING_GRACE_S if found == "blocking" else RESPONSE_S):
         transport.close()
     else:
-        loop.call_later(pause_s, _poll, transport, activity, since, min(2 * pause_s, _POLL_S_MAX))
+        pause_s = _POLL_S_MAX if found == "blocking" else min(2 * pause_s, _POLL_S_MAX)
+        loop.call_later(pause_s, run, partial(_poll, transport, activity, run, since, pause_s))

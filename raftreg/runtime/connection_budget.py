@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import Final
 
+from raftreg.runtime.event_loop import LoopAdmission
+
 log = logging.getLogger(__name__)
 
 _FILES_MAX: Final = 1 << 20  # if the process has no limit
@@ -18,6 +20,7 @@ _INTERNAL_FDS_MAX: Final = 128  # Raft's connections and pending handshakes, fil
 _REQUEST_GRACE_S: Final = 1.0  # how long a request in the reserve takes precedence over silent connections
 _WARN_EVERY_S: Final = 60.0
 _ACCEPTED_AT_ONCE: Final = 64
+_CLOSED_AT_ONCE: Final = 256  # more than an iteration accepts, even with two steps for each connection
 
 ADVICE: Final = "Use another node, or raise the open file limit of this one."
 
@@ -46,6 +49,8 @@ class ConnectionBudget:
     def __init__(self) -> None:
         self.borrowed = 0  # descriptors without a transport: TLS handshakes, and requests to other servers
         self.rejected = 0  # connections that were not admitted
+        # Thousands of clients may disconnect at once, as when a proxy restarts.
+        self.closing = LoopAdmission(_CLOSED_AT_ONCE)
         self._open: set[asyncio.Transport] = set()
         self._reserve: dict[asyncio.Transport, float] = {}  # with the time of arrival, the oldest first
         # Those of the reserve that have sent nothing.

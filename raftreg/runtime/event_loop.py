@@ -155,6 +155,11 @@ class LoopAdmission:
         self._admitted += 1
         return True
 
+    def run(self, step: Callable[[], None]) -> None:
+        """Call `step` now, or in the first iteration that has room."""
+        if self.admits(step):
+            step()
+
     def _has_room(self) -> bool:
         return self._admitted < self._per_iteration and stopwatch() - self._began < _ADMIT_BUDGET_S
 
