@@ -1,6 +1,7 @@
 """Builders for the mutual TLS parts of Envoy's API: TLS contexts, the inbound listener and its rules, and secrets."""
 
 from collections.abc import Iterable, Sequence
+from itertools import product
 from typing import Final, NamedTuple
 
 from raftreg.formats.addresses import LOOPBACK, Address
@@ -21,6 +22,12 @@ _UNDELIVERED_REPLY: Final[Json] = {
     "filter": {"response_flag_filter": {"flags": ["UF"]}},
     "headers_to_add": [{"header": {"key": _UNDELIVERED, "value": "true"}}],
 }
+# WSGI, CGI and PHP give these headers the same name as x-forwarded-client-cert, which Envoy itself replaces.
+_FORGED_HEADERS: Final = tuple(
+    f"x{a}forwarded{b}client{c}cert" for a, b, c in product("-_.", repeat=3) if a + b + c != "---"
+)
+# Without a limit, a peer without a certificate could hold connections for ever.
+_HANDSHAKE_TIMEOUT: Final = "10s"
 _DENIAL_LOG: Final = (
     "[%START_TIME%] denied a request from %DOWNSTREAM_PEER_URI_SAN% (%DOWNSTREAM_REMOTE_ADDRESS%)\n"
 )
@@ -114,12 +121,16 @@ def inbound_listener(name: str, address: Address, source: Source, trust_domain: 
         rds={"route_config_name": INBOUND, "config_source": SOURCES[source]},
         http_filters=[{"name": _RBAC, "typed_config": deny_all}, envoy.ROUTER],
     )
+    chain: Json = {"name": INBOUND}
     if source == "grpc":
         # gRPC servers cannot match names in the handshake. The rules contain the trust domain too.
         socket = _tls_socket("Downstream", source, [], require_client_certificate=True)
     else:
+        chain["transport_socket_connect_timeout"] = _HANDSHAKE_TIMEOUT
         manager |= {
             "upgrade_configs": [{"upgrade_type": "websocket"}],
+            # WebSockets to a service whose protocol is HTTP/2 arrive as CONNECT requests (RFC 8441).
+            "http2_protocol_options": {"allow_connect": True},
             "stream_idle_timeout": "0s",
             "forward_client_cert_details": "SANITIZE_SET",
             "set_current_client_cert_details": {"uri": True},
@@ -141,7 +152,7 @@ def inbound_listener(name: str, address: Address, source: Source, trust_domain: 
         "address": envoy.address_json(address),
         "traffic_direction": "INBOUND",
         "enable_reuse_port": False,
-        "filter_chains": [{"name": INBOUND, "filters": [network], "transport_socket": socket}],
+        "filter_chains": [chain | {"filters": [network], "transport_socket": socket}],
     }
 
 
@@ -183,7 +194,8 @@ def inbound_routes(rules: InboundRules, source: Source) -> Json:
         "routes": routes if source == "grpc" else list(_program_routes(rules.speaks_http2)),
         "typed_per_filter_config": {_RBAC: override},
     }
-    return {"name": INBOUND, "virtual_hosts": [host]}
+    removals = {} if source == "grpc" else {"request_headers_to_remove": _FORGED_HEADERS}
+    return {"name": INBOUND, "virtual_hosts": [host], **removals}
 
 
 def _program_routes(speaks_http2: bool) -> Iterable[Json]:
