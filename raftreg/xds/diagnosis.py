@@ -1,9 +1,9 @@
 """Reports configuration that xDS skips or clients reject, for `doctor`, `explain` and the metrics."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 from raftreg.mesh.intentions import deciding_rule
 from raftreg.mesh.names import check_name
@@ -103,6 +103,12 @@ async def explain_call(discovery: Discovery, registry: Registry, source: str, se
         )
         await asyncio.sleep(0)
     return {"Source": source, "MeshEnabled": registry.state.mesh_ca.record is not None, "Destinations": calls}
+
+
+def reaches_any(call: Mapping[str, Any]) -> bool:
+    """Return whether a result of `explain_call` names an instance or another datacenter."""
+    lists = "MutualTLS", "Unhealthy", "PlainText", "PlainTextDatacenters"
+    return any(one[key] for one in call["Destinations"] for key in lists)
 
 
 def visible_text(problem: Problem, registry: Registry) -> str:

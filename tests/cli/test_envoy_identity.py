@@ -74,3 +74,17 @@ def test_explain_names_the_rule_and_the_plain_instances_and_doctor_a_bad_sidecar
     assert "web => db: allowed by the intention * => db" in explain()
     assert "Invalid from" in cli.failure("explain", "db", "--from", "a/b")
     assert "sidecar 'bad-sidecar-proxy' is skipped" in cli.run("doctor").stdout
+
+
+@pytest.mark.slow
+def test_explain_follows_a_name_that_has_no_instances(fresh):
+    cli = Runner(fresh.address)
+    cli.run("mesh", "enable")
+    for path, body in (
+        ("/v1/agent/service/register", {"Name": "db", "Port": 80}),
+        ("/v1/config", {"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "db"}}),
+    ):
+        assert 200 == request(fresh.port, "PUT", path, json.dumps(body).encode()).status
+    assert "web => db: denied" in cli.output("explain", "alias", "--from", "web")
+    assert "no such service" in cli.failure("explain", "nobody", "--from", "web")
+    assert "no such instance" in cli.failure("explain", "db", "nobody", "--from", "web")

@@ -28,7 +28,7 @@ from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog import Catalog
 from raftreg.state.outages import TTL_EXPIRED, Outage, outages_of, registration_node
 from raftreg.state.queries import KVGet, ReasonsRow, ServiceReasons, ServiceTags
-from raftreg.xds.diagnosis import diagnose, explain_call
+from raftreg.xds.diagnosis import diagnose, explain_call, reaches_any
 from raftreg.xds.fault_injection import faults_at
 
 Json = dict[str, object]
@@ -53,14 +53,20 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
         service_names.append(row[1].id)
         if service_id in ("", row[1].id) and node.lower() in ("", row[0].name.lower()):
             rows.append(row)
-    if not rows:
+    display_name, call = rows[0][1].name if rows else name, None
+    if "from" in request.query:
+        call = await explain_call(
+            context.discovery, context.registry, request.query.get("from"), display_name
+        )
+    # The calls to a name without instances may be redirected, split or failed over.
+    if not rows and (service_id or node or call is None or not reaches_any(call)):
         if not service_names:
             service_names = list((await read(context, options, ServiceTags())).value)
         similar = await _similar_names(service_id if result.value else name, service_names)
         return json_response(
             {"Service": name, "Similar": similar} | rejected, pretty=options.pretty, status=404
         )
-    display_name, fault = rows[0][1].name, _fault(context, name)
+    fault = _fault(context, name)
     catalog, hold = context.registry.state.catalog, context.removal_hold
     outages = outages_of(catalog, (peer.name for peer in context.registry.consensus.status().peers))
     instances = [
@@ -73,10 +79,8 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
     xds = await diagnose(context.discovery, context.registry, name)
     if any(xds.values()):
         before["XDS"] = xds
-    if "from" in request.query:
-        before["Call"] = await explain_call(
-            context.discovery, context.registry, request.query.get("from"), display_name
-        )
+    if call is not None:
+        before["Call"] = call
     response = rows_response(
         options,
         result,
