@@ -40,7 +40,7 @@ from raftreg.cli.typos import warn_about_lists, warn_about_name
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import LOOPBACK, Address, address_towards, is_here, likely_address
-from raftreg.model import Probe, Status
+from raftreg.model import SIDECAR_ENDING, Probe, Status
 from raftreg.xds.bootstrap import SidecarIdentity
 from raftreg.xds.envoy import is_ip
 
@@ -306,7 +306,7 @@ class Registration:
 
     def _report(self, seen: LocalProbeResult) -> None:
         instance = self.instance
-        if self._is_registered and self._update(seen):
+        if self._is_registered and self._update(seen) and not self._lacks_sidecar():
             return
         again = " again, because it was missing from the catalog" if self._is_registered else ""
         self._is_registered = False
@@ -324,6 +324,13 @@ class Registration:
         return self._renew(self.instance.port_check, seen.status, seen.output) and self._renew(
             self.instance.life_check, "passing", f"renewed within {TTL_S:g} s"
         )
+
+    def _lacks_sidecar(self) -> bool:
+        """Return whether the sidecar was deregistered, after which callers would use plain text."""
+        if not self.instance.sidecar_port:
+            return False
+        path = f"/v1/agent/service/{self.instance.id}{SIDECAR_ENDING}"
+        return self._client.call("GET", path, accept=(200, 404)).status == 404
 
     def _renew(self, check_id: str, status: Status, output: str) -> bool:
         path, body = f"/v1/agent/check/update/{check_id}", {"Status": status, "Output": output}
@@ -581,6 +588,8 @@ def run(
         instance = replace(instance, sidecar_port=envoy.inbound)
         environ |= {"SERVICE_BIND": LOOPBACK, "SERVICE_PROXY": str(envoy.listen)}
     try:
+        if envoy is not None:
+            _wait_for(envoy)
         keeper = InstanceReporter(client, instance, check, is_guess=own_address is None, envoy=envoy)
         sys.exit(_run(command, environ, keeper, drain))
     finally:
@@ -625,6 +634,14 @@ def _start_envoy(
     except OSError as error:
         raise ConfigError(f"{program} cannot be run: {error.strerror}") from None
     return envoy
+
+
+def _wait_for(envoy: EnvoyProcess) -> None:
+    """Wait for the sidecar. A signal meanwhile raises SystemExit, so that Envoy is stopped too."""
+    for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
+        if signal.getsignal(number) == signal.SIG_DFL:
+            signal.signal(number, lambda received, _: sys.exit(128 + received))
+    envoy.wait_until_ready()
 
 
 def _run(command: tuple[str, ...], environ: dict[str, str], keeper: InstanceReporter, drain_s: float) -> int:
