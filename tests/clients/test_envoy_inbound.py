@@ -56,6 +56,7 @@ def test_a_websocket_reaches_a_service_whose_protocol_is_http2(pair):
 
     mesh.configure("defaults", "db", Protocol="http2")
     wait_until("HTTP/2", lambda: is_echoed() and db.stat("http.inbound.downstream_rq_http2_total") > 0, 30)
+    assert is_echoed()
     mesh.configure("defaults", "db", Protocol="http")
 
 

@@ -67,3 +67,4 @@ def test_an_instance_whose_certificate_has_expired_is_unhealthy(tmp_path):
                 lambda: "certificate has expired" in mesh.send("GET", "/v1/health/checks/db").text,
                 90,
             )
+            assert [] == mesh.get("/v1/health/connect/db?passing")
