@@ -6,8 +6,9 @@ all the others again.
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
-from raftreg.formats.regex import SEARCH_COST_MAX, Pattern
+from raftreg.formats.regex import SEARCH_COST_MAX, Pattern, PatternError
 from raftreg.model import SERVER_SERVICE, Event, Service
 from raftreg.registry import Registry
 from raftreg.runtime.event_loop import paced
@@ -68,8 +69,10 @@ class EventFilters:
             self._worker = asyncio.get_running_loop().create_task(self._evaluate_all())
 
     async def _evaluate_all(self) -> None:
-        while self._pending:
-            await self._evaluate(next(iter(self._pending)))
+        # Without google-re2 the event stays pending, and each reader gets this error.
+        with suppress(PatternError):
+            while self._pending:
+                await self._evaluate(next(iter(self._pending)))
 
     async def _evaluate(self, event_id: str) -> None:
         if row := self._pending.get(event_id):
