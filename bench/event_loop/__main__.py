@@ -74,6 +74,8 @@ def fill_all(bench: Bench) -> None:
         datasets.tree(datasets.BIG, sizes.keys, sizes.value_bytes),
     )
     fill(leader, chain(*parts))
+    enabled = bench.cluster.leader().request("PUT", "/v1/connect/ca/configuration", b'{"Provider": "consul"}')
+    assert enabled.status == 200, enabled.text
 
 
 def cases(only: list[str]) -> Iterator[tuple[str, Case]]:

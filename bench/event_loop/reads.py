@@ -16,7 +16,7 @@ from tests.e2e.cluster import Node
 EXCLUDED = frozenset(
     {"/v1/agent/monitor", "/v1/raftreg/catalog", "/v1/raftreg/events", "/v1/snapshot", "/v1/operator/keyring"}
 )
-_REJECTED = ("/v1/acl/", "/v1/agent/connect/", "/v1/connect/", "/v1/discovery-chain/")
+_REJECTED = ("/v1/acl/", "/v1/agent/connect/{", "/v1/connect/{", "/v1/discovery-chain/")
 
 _TREE = f"/v1/kv/{BIG}?recurse"
 _HEALTH, _CATALOG = f"/v1/health/service/{SERVICE}", f"/v1/catalog/service/{SERVICE}"

@@ -175,7 +175,7 @@ async def test_new_fields_need_all_members_upgraded(
 ) -> None:
     reply = await node.call(method, path, body)
     said = f"{what} needs feature level {INSTANCES}, and the cluster is at 1"
-    assert (409, said) == (reply.status, reply.text.partition(":")[0])
+    assert (409, said) == (reply.status, reply.text.partition(". The level")[0])
     await node.registry.write(LevelRaise(LEVEL_MAX))
     assert 200 == (await node.call(method, path, body)).status
 

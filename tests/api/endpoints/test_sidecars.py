@@ -127,4 +127,4 @@ async def test_sidecar_needs_all_members_upgraded(node: Node) -> None:
     """An earlier release would not deregister it with its service."""
     reply = await node.put("/v1/agent/service/register", {**_WEB, "Connect": {"SidecarService": {}}})
     said = f"Connect.SidecarService needs feature level {INSTANCES}, and the cluster is at 1"
-    assert (409, said) == (reply.status, reply.text.partition(":")[0])
+    assert (409, said) == (reply.status, reply.text.partition(". The level")[0])
