@@ -32,7 +32,7 @@ from raftreg.state.commands import (
 from raftreg.state.features.acl import AclModeSet, PolicyDelete, PolicyPut, RolePut, TokenDelete, TokenPut
 from raftreg.versions import LEVEL_MAX, PRECONDITIONS
 from tests.access.populated_node import rule
-from tests.access.test_each_route import ROWS, by_guard, target_of
+from tests.access.test_each_route import INTENTION, ROWS, by_guard, target_of
 from tests.api.in_process import NODE_ID
 from tests.api.trio import Member
 from tests.asynchronous import async_test
@@ -120,6 +120,10 @@ async def test_every_route_rejects_a_token_whose_deletion_the_node_has_not_appli
     session = await pair.send("PUT", "/v1/session/create", {"TTL": "60s"})
     query = await pair.send("POST", "/v1/query", {"Name": "q", "Service": {"Service": "web"}})
     ids = {"session": json.loads(session.body)["ID"], "query": json.loads(query.body)["ID"]}
+    if "/connect/" in name:
+        assert 200 == (await pair.send("PUT", "/v1/connect/ca/configuration", {"Provider": "consul"})).status
+        intention = await pair.send("POST", "/v1/connect/intentions", INTENTION)
+        ids["intention"] = json.loads(intention.body)["ID"]
     row, (method, path) = ROWS.get(name) or by_guard(name), name.split()
     response = await pair.after(TokenDelete(ACCESSOR), method, target_of(path, row.target, ids), row.body)
     assert response.status in (403, 500), response
