@@ -42,9 +42,9 @@ export const withElections = (events, elections) =>
   [...events, ...elections.map((election) => ({ ...election, Kind: "election" }))].sort((a, b) => (b.Time ?? "").localeCompare(a.Time ?? ""));
 
 /** Return the subject of an event, and what happened to it. */
-function describe(t, event) {
+function describe(t, event, options) {
   const isDeleted = event.Action === "delete";
-  const instance = (id) => instanceLink(event.Service, event.Node, id);
+  const instance = (id) => instanceLink(event.Service, event.Node, id, options);
   switch (event.Kind) {
     case "election":
       return [html`<a href=${viewUrl("cluster")}>${name(event.Leader)}</a>`, t.events.elected(event.Term, event.GapMs)];
@@ -76,8 +76,8 @@ function describe(t, event) {
   }
 }
 
-function item(t, event) {
-  const [subject, text] = describe(t, event);
+function item(t, event, options) {
+  const [subject, text] = describe(t, event, options);
   const author = [event.Who, event.Why].filter(Boolean).join(": ");
   return html`
     <li data-event=${event.Kind}>
@@ -87,8 +87,9 @@ function item(t, event) {
     </li>`;
 }
 
-export function timeline(app, events, limit) {
+/** `options` are those of `instanceLink`. */
+export function timeline(app, events, limit, options) {
   const { t } = app;
   const shown = events?.filter(isNotable).slice(0, limit);
-  return shown?.length === 0 ? emptyList(app, t.noActivity) : html`<ol class="timeline">${shown?.map((event) => item(t, event))}</ol>`;
+  return shown?.length === 0 ? emptyList(app, t.noActivity) : html`<ol class="timeline">${shown?.map((event) => item(t, event, options))}</ol>`;
 }

@@ -74,7 +74,8 @@ export function editor({ label, text, format, oninput }) {
 }
 
 export function diffView(t, before, after) {
-  const lines = hunks(compareLines(before, after));
+  // An empty value has no line that could be removed or added.
+  const lines = hunks(compareLines(before, after).filter(([sign]) => (sign !== "-" || before) && (sign !== "+" || after)));
   const line = ([sign, content]) =>
     sign === "…"
       ? html`<div class="omitted">${t.unchangedLines(content)}</div>`

@@ -22,6 +22,7 @@ def test_a_folder_is_rolled_back_only_as_previewed(page: Page, registry: Registr
     changes = page.locator("[data-version]")
     expect(changes).to_have_count(3)
     expect(changes.nth(1).locator(".diff > div")).to_have_text(["-one", "+two"])
+    expect(changes.first.locator(".diff > div")).to_have_text(["+new"])
     changes.nth(2).locator("button[name=undo]").click()
     expect(page.get_by_role("alert")).to_contain_text("have changed since: app/a")
 
@@ -46,6 +47,11 @@ def test_a_folder_is_rolled_back_only_as_previewed(page: Page, registry: Registr
     page.click("dialog button[name=confirm]")
     expect(changes).to_have_count(6)
     assert {"app/a": b"two", "app/b": b"new", "app/c": b"unseen"} == values()
+
+    page.click("button[name=rollback-time]")
+    page.fill("input[name=to]", "1d")
+    page.click("dialog button[name=confirm]")
+    expect(page.locator("dialog [data-change]")).to_have_count(3)
 
 
 def test_a_rollout_is_marked_and_shows_the_value_of_each_instance(page: Page, registry: RegistryClient):

@@ -118,6 +118,11 @@ def test_control_and_bidi_characters_are_escaped(modules):
     assert ['""', "a\\nb"] == _call(modules, "text.js", "return a.map(m.shownName)", ["", "a\nb"])
 
 
+def test_days_and_weeks_become_hours(modules):
+    texts = {"30d": "720h", " 30 Days ": "720h", "1w 1.5d 2h": "168h36h2h", "90m": "90m", "3dogs": "3dogs"}
+    assert list(texts.values()) == _call(modules, "text.js", "return a.map(m.inHours)", list(texts))
+
+
 def test_only_http_and_https_urls_become_links(modules):
     given = [
         "https://a.example/x?y",

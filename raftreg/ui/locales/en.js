@@ -302,7 +302,7 @@ export default {
   rollBackTo: (point) => `Roll back to ${point}`,
   rollBackToHere: "Roll back to here",
   rollBackToTime: "Roll back to a time",
-  rollbackPoint: "Time ago (30m, 2h), RFC 3339 time or index",
+  rollbackPoint: "Time ago (30m, 2h, 1d), RFC 3339 time or index",
   undoChange: (index) => `Undo change #${index}`,
   rollbackChanges: (count) => `This changes ${plural(count, "key")} in one step.`,
   nothingToRollBack: "No key would change.",

@@ -6,6 +6,7 @@ import { confirm, modal, openForm } from "../dialogs.js";
 import { editor } from "../editor.js";
 import { html, keyed } from "../render.js";
 import { compare, table, tableHeader } from "../tables.js";
+import { inHours } from "../text.js";
 
 const KINDS = { tokens: "token", policies: "policy", roles: "role" };
 const TABS = [...Object.keys(KINDS), "missing"];
@@ -16,10 +17,6 @@ const POLL_MS = 10_000;
 const BUILT_IN = /^0{8}-0{4}-0{4}-0{4}-0{11}[12]$/;
 const NEW_RULES = 'service_prefix "" {\n  policy = "read"\n}\n';
 
-const HOURS = { w: 168, d: 24 };
-
-/** The API, like Consul's, has no unit above hours. */
-const inHours = (duration) => duration.replace(/\s/g, "").replace(/(\d*\.?\d+)([wd])/g, (_, count, unit) => `${Number((count * HOURS[unit]).toFixed(6))}h`);
 const wordsOf = (text) => [...new Set(text.split(/[\s,]+/).filter(Boolean))];
 
 /** Format the identities of a token or role for its form. */

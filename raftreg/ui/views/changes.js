@@ -5,6 +5,7 @@ import { age, button, chip, dateTime, emptyList, errorNotice, errorText, field, 
 import { openForm } from "../dialogs.js";
 import { diffView, displayed } from "../editor.js";
 import { html, keyed } from "../render.js";
+import { inHours } from "../text.js";
 import { breadcrumbs } from "./keys.js";
 
 const PAGE_SIZE = 50; // versions
@@ -95,7 +96,7 @@ export function changes(app) {
 
   function rollBackToTime() {
     const values = { to: "1h" };
-    const submit = () => preview(t.rollBackTo(values.to), { To: values.to.trim() });
+    const submit = () => preview(t.rollBackTo(values.to), { To: inHours(values.to) });
     openForm(app, { title: t.rollBack, body: () => field(t.rollbackPoint, values, "to", { required: true }), submit, label: t.preview });
   }
 

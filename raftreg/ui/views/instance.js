@@ -70,7 +70,7 @@ export function instance(app) {
       return html`
         <div class="view">
           ${pageHeader(title, current && instances.status(current), current && instances.actions(current))}
-          ${instances.all && html`<div class="columns">${current ? details() : missing()} ${events && card(t.recentActivity, timeline(app, events, EVENTS_LISTED))}</div>`}
+          ${instances.all && html`<div class="columns">${current ? details() : missing()} ${events && card(t.recentActivity, timeline(app, events, EVENTS_LISTED, { isInService: true }))}</div>`}
         </div>`;
     },
   };

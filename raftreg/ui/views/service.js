@@ -91,7 +91,7 @@ export function service(app) {
           ${rollouts.map((rollout) => rolloutBanner(app, rollout, load))}
           ${all && html`<div class="card">${all.length ? instanceTable(all) : noInstances()}</div>`}
           ${all && feed.events && html`<div class="columns even">${traffic.draw(instances.fault)}
-            ${card(t.recentActivity, timeline(app, feed.events, EVENTS_SHOWN), html`<a href=${viewUrl("activity", { service: serviceName })}>${t.viewAll}</a>`)}</div>`}
+            ${card(t.recentActivity, timeline(app, feed.events, EVENTS_SHOWN, { isInService: true }), html`<a href=${viewUrl("activity", { service: serviceName })}>${t.viewAll}</a>`)}</div>`}
         </div>`;
     },
   };
