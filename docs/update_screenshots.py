@@ -16,6 +16,7 @@ from playwright.sync_api import sync_playwright
 DOCS = Path(__file__).resolve().parent
 FONTS = DOCS.parent / ".clients" / "fonts"
 SIZE_MAX = 200_000
+STEADY = ".members:has(li):not(:has(li .mark:not(.passing)))"
 # File name -> view, colour scheme, and an element that shows that the view is complete.
 SCREENSHOTS = {
     "ui-cluster": ("cluster", "dark", "[data-phase=replicating]:not(:has(.down))"),
@@ -42,9 +43,14 @@ def main(address: str = "127.0.0.1:8500") -> None:
             )
             page.set_default_timeout(120_000)
             page.goto(f"http://{address}/ui/{view}")
-            page.wait_for_selector(ready)
-            page.wait_for_timeout(500)
-            image = page.screenshot()
+            # Try again if an election began meanwhile.
+            while True:
+                page.wait_for_selector(STEADY)
+                page.wait_for_selector(ready)
+                page.wait_for_timeout(500)
+                image = page.screenshot()
+                if page.locator(STEADY).count() and page.locator(ready).count():
+                    break
             if len(image) > SIZE_MAX:
                 sys.exit(f"{name}.png would have {len(image)} bytes, more than {SIZE_MAX}")
             (DOCS / "img" / f"{name}.png").write_bytes(image)
