@@ -16,6 +16,7 @@ from tests.nacos.client import nacos_node
 pytestmark = pytest.mark.real_time
 
 PASS = "/v1/agent/check/pass/service:web"
+PAY = "serviceName=pay&ip=10.0.0.1&port=80"
 
 
 @pytest.fixture
@@ -87,3 +88,36 @@ async def test_a_change_of_status_neither_waits_nor_is_undone_by_a_delayed_heart
         assert 200 == (await node.http("PUT", "/v1/agent/check/fail/service:web")).status
         assert 200 == (await delayed).status
         assert ["critical"] == [check["Status"] for check in await node.api("GET", "health/checks/web")]
+
+
+@pytest.mark.parametrize(
+    ("path", "removal"),
+    [
+        (PASS, ("PUT", "/v1/agent/service/deregister/web")),
+        ("/eureka/apps/SHOP/a", ("DELETE", "/eureka/apps/SHOP/a")),
+        (f"/nacos/v1/ns/instance/beat?{PAY}", ("DELETE", f"/nacos/v1/ns/instance?{PAY}")),
+    ],
+    ids=["Consul", "Eureka", "Nacos"],
+)
+async def test_a_delayed_heartbeat_fails_if_its_instance_was_removed(monkeypatch, path, removal):
+    tell, is_waiting, is_removed = LeaderRpc.tell, asyncio.Event(), asyncio.Event()
+
+    async def hold(self, kind, payload, delay_s=0.0):
+        if delay_s:
+            is_waiting.set()
+            await is_removed.wait()
+        return await tell(self, kind, payload, delay_s)
+
+    monkeypatch.setattr(LeaderRpc, "tell", hold)
+    async with nacos_node() as node:
+        await register(node)
+        await node.http("POST", "/eureka/apps/SHOP", instance(), Content_Type="application/json")
+        await node.http("POST", f"/nacos/v1/ns/instance?{PAY}")
+        with ExitStack() as stack:
+            ((reader, writer),) = await connect(stack, node.server.http_port, 1)
+            await asyncio.sleep(0.2)
+            writer.write(put(path, b""))
+            await until(is_waiting.is_set)
+            assert 200 == (await node.http(*removal)).status
+            is_removed.set()
+            assert (await reader.readline()).startswith((b"HTTP/1.1 404", b"HTTP/1.1 500"))
