@@ -14,6 +14,7 @@ from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.catalog import parse_registration
 from raftreg.api.endpoints.near import all_coordinates, distance
 from raftreg.api.filter import Filter
+from raftreg.api.filter.subsets import filter_error
 from raftreg.api.responses import FOUND
 from raftreg.api.schema import encode, snapshot_archive
 from raftreg.api.schema.encode import Json
@@ -48,6 +49,7 @@ DEFAULT_ADDRESS = f"{THIS_MACHINE}:{DEFAULT_PORT}"
 ANSWER_TIMEOUT_S = 30.0
 CONNECT_TIMEOUT_S = 5.0
 SNAPSHOT_ENTRIES = 2000
+USUAL = frozenset((b"200", b"404"))
 TOP, SHORTEST_S, LONGEST_S = 12.0, 0.0001, 10.0  # of the old chart of stale reads
 READING_BYTES = BATCH_BYTES_MAX // 8
 Hosts = tuple[tuple[Node, tuple[Service, ...]], ...]
@@ -257,3 +259,7 @@ def local_checks(context: ApiContext) -> list[Check]:
 def unknown_response() -> Response:
     """Return an empty 200 for deleting a missing record, as Consul's clients expect, with X-Raftreg-Found: false."""
     return Response(200, {FOUND: "false"})
+
+
+def is_filter(text: str) -> bool:
+    return filter_error(text) is None

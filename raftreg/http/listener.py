@@ -388,7 +388,7 @@ class Listener:
         try:
             await outgoing.prepare(incoming)
             for chunk in chunks:
-                await scheduler.run(_no_step)  # Yield explicitly: with a fast client, `write` never does.
+                await scheduler.run(bool)  # Yield explicitly: with a fast client, `write` never does.
                 transfer.waiting -= len(chunk)
                 await outgoing.write(chunk)
             await outgoing.write_eof()
@@ -431,11 +431,6 @@ _server_log.addFilter(_should_log)
 
 def _is_in_reserve(incoming: web.BaseRequest) -> bool:
     return getattr(incoming.protocol, "is_in_reserve", False)
-
-
-def _no_step() -> bool:
-    """A step for `JobScheduler.run` that does nothing, so that the caller only yields."""
-    return False
 
 
 def _target(raw: str) -> str:

@@ -21,7 +21,6 @@ from raftreg.runtime.memory import untrack
 RESPONSES_MAX: Final = 50_000  # each takes about 500 bytes beside its key and response
 BYTES_MAX: Final = 32 * 1024 * 1024  # total size of cached keys, responses and their queries
 RESPONSE_BYTES_MAX: Final = 256 * 1024
-USUAL: Final = frozenset((b"200", b"404"))  # the status codes of cached responses
 _FREED_AT_ONCE: Final = 512  # entries per event loop iteration
 
 

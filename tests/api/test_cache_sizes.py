@@ -24,7 +24,7 @@ REQUESTS: dict[str, Callable[[Node, int], Awaitable[object]]] = {
 CALLS: dict[str, Callable[[str], object]] = {
     "permission": lambda text: RIGHTS.level("key", text),
     "policy": lambda text: stored_rules(f"# {text}"),
-    "subset": lambda text: subsets.is_filter(f"( {text}"),
+    "subset": lambda text: subsets.filter_error(f"( {text}"),
     "address": packed,
 }
 

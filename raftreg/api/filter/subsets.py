@@ -37,7 +37,3 @@ def filter_error(text: str) -> str | None:
     except FilterError as error:
         return str(error)
     return None
-
-
-def is_filter(text: str) -> bool:
-    return filter_error(text) is None

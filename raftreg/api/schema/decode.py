@@ -14,7 +14,7 @@ import binascii
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, cast
 
 from raftreg.errors import Refused
 from raftreg.formats import json_text
@@ -132,29 +132,21 @@ def decode(body: bytes, shape: Object) -> dict[str, object]:
 
 def decode_parsed(value: object, shape: Object) -> dict[str, object]:
     """Return the fields in parsed JSON, for example of a field with the shape ANY. Raises DecodeError like `decode`."""
-    if value is None:
-        return {}
-    try:
-        return _object(value, shape)
-    except _Mismatch as mismatch:
-        raise mismatch.error() from None
-    except RecursionError:
-        raise DecodeError(TOO_DEEP) from None
+    return cast("dict[str, object]", _decode(value, shape)) if value is not None else {}
 
 
 def decode_list(body: bytes, shape: ListOf) -> list[Any]:
     """Decode a JSON array; null gives an empty list. Raises DecodeError if it is invalid."""
-    value = parse_json(body)
-    if value is None:
-        return []
+    return cast("list[Any]", _decode(parse_json(body), shape))
+
+
+def _decode(value: object, shape: Shape) -> object:
     try:
-        elements = _value(value, shape)
+        return _value(value, shape)
     except _Mismatch as mismatch:
         raise mismatch.error() from None
     except RecursionError:
         raise DecodeError(TOO_DEEP) from None
-    assert isinstance(elements, list)
-    return elements
 
 
 def _object(value: object, shape: Object) -> dict[str, object]:
