@@ -300,3 +300,14 @@ async def test_events_name_each_changed_source(node: Node):
     assert [("set", "web", True), ("set", "api", True), ("set", "*", False), ("delete", "api", None)] == [
         (event["Action"], event["Source"], event.get("Allowed")) for event in reversed(events)
     ]
+
+
+@async_test(run_with_mesh)
+async def test_a_caller_can_be_denied_when_the_quota_is_full(node):
+    await store(node, "*>db allow")
+    await node.put("/v1/kv/filler", b"x" * 20_000)
+    quota = node.registry.quota
+    quota.use_limit(quota.used)
+    assert 507 == (await node.put(exact("api", "cache"), {"Action": "allow"})).status
+    await store(node, "web>db deny")
+    assert not await is_allowed(node, "web", "db")

@@ -29,6 +29,7 @@ from raftreg.runtime.metrics import Metrics
 from raftreg.state import State
 from raftreg.state.commands import CheckUpdate, Command, KVSet, Register, RestoreBegin, Transaction
 from raftreg.state.features.acl import Login, PolicyPut, RolePut, TokenPut
+from raftreg.state.features.config_entries import IntentionSet
 from raftreg.state.instance_lookup import services_called
 from raftreg.state.ruled_writes import unwrapped
 from raftreg.state.sizes import HEALTH_BYTES
@@ -324,6 +325,8 @@ def _is_maintenance_write(state: State, command: Command) -> bool:
             return True
         case TokenPut() | PolicyPut() | RolePut():
             return not command.is_new
+        case IntentionSet():
+            return command.source.get("Action") == "deny"
         case Register():
             catalog, service = state.catalog, command.service
             host = catalog.host(command.node_name)
