@@ -182,6 +182,11 @@ def sidecar_bootstrap(
             )
         ):
             raise ConfigError("Envoy's listeners and the program need different ports")
+    if identity is not None and not listen.is_loopback:
+        click.echo(
+            f"warning: anyone who reaches {listen} can call as {identity.service}: use --listen {listen.port}",
+            err=True,
+        )
     name, trust = f"{socket.gethostname()}-{listen}", _tls_files(list(nodes))
     return bootstraps.sidecar(
         name, listen, admin, nodes, trust=trust, token=_token(), by_grpc=by_grpc, identity=identity

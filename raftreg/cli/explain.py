@@ -89,8 +89,10 @@ def _print_call(call: dict[str, Any]) -> None:
         plain = [*one["PlainText"], *(f"all in datacenter {name}" for name in one["PlainTextDatacenters"])]
         if plain:
             table.say(f"  plain text, where intentions do not apply: {', '.join(plain)}")
+        elif one["Strict"]:
+            table.say("  plain text: none (strict)")
         else:
-            table.say(f"  plain text: none{' (strict)' if one['Strict'] else ''}")
+            table.say("  plain text: only from proxyless gRPC clients, until the service is strict")
 
 
 def _print_rejected(found: dict[str, Any]) -> None:

@@ -86,5 +86,14 @@ def test_explain_follows_a_name_that_has_no_instances(fresh):
     ):
         assert 200 == request(fresh.port, "PUT", path, json.dumps(body).encode()).status
     assert "web => db: denied" in cli.output("explain", "alias", "--from", "web")
+    native = json.dumps({"Name": "db", "Port": 80, "Connect": {"Native": True}}).encode()
+    request(fresh.port, "PUT", "/v1/agent/service/register", native)
+    assert "plain text: only from proxyless gRPC clients" in cli.output("explain", "alias", "--from", "web")
     assert "no such service" in cli.failure("explain", "nobody", "--from", "web")
     assert "no such instance" in cli.failure("explain", "db", "nobody", "--from", "web")
+
+
+@pytest.mark.parametrize(("listen", "is_exposed"), [("0.0.0.0:9001", True), ("[::1]:9001", False)])
+def test_bootstrap_warns_if_other_machines_can_use_the_identity(node, cli, listen, is_exposed):
+    result = cli.run("envoy", "bootstrap", "--xds", node.address, "--service", "web", "--listen", listen)
+    assert (0, is_exposed) == (result.exit_code, "can call as web" in result.stderr)
