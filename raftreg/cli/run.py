@@ -93,7 +93,7 @@ class Instance:
         port = {"CheckID": self.port_check, "Name": check_name, "TTL": ttl, "Status": _INITIAL_STATUS[status]}
         connect = {}
         if self.sidecar_port:
-            # The sidecar is registered after the instance, which must not get plain text in between.
+            # An instance that is registered again may lack its sidecar, and must not get plain text meanwhile.
             port["Status"] = "warning" if status == "critical" else "critical"
             alias = {"Name": f"health of {self.id}", "AliasService": self.id}
             connect = {"Connect": {"SidecarService": {"Port": self.sidecar_port, "Checks": [alias]}}}

@@ -252,3 +252,13 @@ async def test_a_bad_sidecar_affects_only_its_instance_and_is_reported(node):
         "sidecar 'db81-sidecar-proxy' is skipped: port 70000 is not between 1 and 65535",
         "sidecar 'db21002' is skipped: its Proxy.DestinationServiceID names no instance on its host",
     ] == [one["Problem"] for one in skipped]
+
+
+@async_test(run)
+async def test_a_new_instance_is_never_in_the_catalog_without_its_sidecar(node):
+    await enable(node)
+    await register(node, 80, {"Port": 21000})
+    (instance,) = (await node.call("GET", "/v1/catalog/service/db")).json
+    (sidecar,) = (await node.call("GET", "/v1/catalog/connect/db")).json
+    assert sidecar["CreateIndex"] < instance["CreateIndex"]
+    assert {21000: True} == await uses_tls(node)

@@ -125,6 +125,9 @@ async def register(context: ApiContext, request: Request) -> Response:
     )
     place = fold_address(service.address or context.advertise_address)
     before = dict(services_called(context.registry.state.catalog, service.id))
+    if sidecar is not None and place not in before and context.registry.state.mesh_ca.record is not None:
+        # Callers would use plain text until the sidecar exists. It is registered again below, for its alias check.
+        await register_sidecar(context, service, sidecar, partial(from_host, context, request))
     await agent.register(HttpCaller(context, request), command)
     if service.address and service_source(service) == UNKNOWN_HOST:
         await _remove_from_proxies(context, request, service)
