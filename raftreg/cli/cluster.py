@@ -89,7 +89,10 @@ def status(as_json: bool, http_addr: str | None) -> None:
         {"Name": node["Name"], "Role": "stranger", "State": "waiting"} for node in own.get("Strangers", ())
     ]
     node_rows = [{name: node.get(name) for name in _COLUMNS.values()} for node in (*nodes, *waiting)]
-    notes = [*own.get("Advice", ()), *own.get("Warnings", ())]
+    # Only the leader advises on a member that is down.
+    leader = next((row.view for row in rows if row.view and row.name == own["Leader"]), {})
+    down = [note["Text"] for note in leader.get("Notes", ()) if note["ID"] == "failed"]
+    notes = list(dict.fromkeys([*own.get("Advice", ()), *down, *own.get("Warnings", ())]))
     # 403: the token lacks operator:read. 404: an older release. 500: no leader to authorize the request.
     response = client.call("GET", "/v1/raftreg/datacenters", {"stale": True}, accept=(200, 403, 404, 500))
     links = response.rows() if response.status == 200 else []

@@ -1,6 +1,8 @@
 """`raftreg doctor`: diagnoses cluster problems and suggests fixes."""
 
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from typing import Any, Final
 
 import click
@@ -45,7 +47,7 @@ def doctor(context: click.Context, as_json: bool, http_addr: str | None, ghosts_
         peers = [*peers, {"Name": own["Node"], "Voter": not peers}]
     with ThreadPoolExecutor() as pool:
         reports = list(pool.map(lambda peer: _fetch_report(client, own["Node"], peer), peers))
-    findings = examine(reports, ghosts_after)
+    findings = examine([_with_advice(report, own.get("Notes", ())) for report in reports], ghosts_after)
     if as_json:
         table.show_json({"Findings": [finding.json() for finding in findings], "Checked": list(CHECKED)})
     else:
@@ -73,6 +75,16 @@ def _fetch_report(client: Client, own: str, peer: dict[str, Any]) -> NodeReport:
             raise
         return NodeReport(name, voter, error=str(failed))
     return NodeReport(name, voter, facts, facts["Time"] - sent, clock.wall() - sent)
+
+
+def _with_advice(report: NodeReport, notes: Sequence[dict[str, Any]]) -> NodeReport:
+    """Add the queried node's advice, if the member is back with an empty data directory."""
+    for note in notes:
+        if note["ID"] in ("back-empty", "majority-empty"):
+            names = note["Values"].get("Names") or [note["Values"]["Name"]]
+            if report.name in names:
+                return replace(report, advice=note["Text"])
+    return report
 
 
 def _print(findings: list[Finding], nodes: int) -> None:

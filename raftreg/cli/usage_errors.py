@@ -86,7 +86,8 @@ def one_line(error: click.UsageError, context: click.Context) -> str:
     usage = " ".join([where.command_path, *where.command.collect_usage_pieces(where)])
     text = error.format_message().rstrip(".")
     if isinstance(error, click.MissingParameter) and error.param is not None:
-        text = f"{error.param.make_metavar(where)} is missing"
+        option = f"{max(error.param.opts, key=len)} " if isinstance(error.param, click.Option) else ""
+        text = f"{option}{error.param.make_metavar(where)} is missing"
     elif "unexpected extra argument" in text:
         advice = "quote arguments that contain spaces"
         if "--" in usage:

@@ -253,7 +253,7 @@ def _describe_error(error: ssl.SSLError) -> str:
     if "UNKNOWN_CA" in reason or "BAD_CERTIFICATE" in reason or "CERTIFICATE_UNKNOWN" in reason:
         return (
             "the client does not trust the certificate of this node. To print the CA for clients, run "
-            "`raftreg tls ca show`."
+            "`raftreg tls ca show --cluster-key-file FILE`."
         )
     if "CERTIFICATE_EXPIRED" in reason:
         return "by the client's clock, the certificate of this node or one of its CAs has expired."

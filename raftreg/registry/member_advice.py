@@ -256,8 +256,8 @@ def _quorum_notes(status: Status) -> list[Note]:
     verb = "is" if len(missing) == 1 else "are"
     text = (
         f"There is no leader: {', '.join(missing)} {verb} down, and a quorum needs {needed} of "
-        f"{len(voters)} voters. Restart the nodes that are down. If their data is lost, run `raftreg "
-        "recover`."
+        f"{len(voters)} voters. Restart the nodes that are down. If their data is lost, stop a surviving "
+        "node and run `raftreg recover --data-dir DIR`."
     )
     notes = [Note("no-majority", text, {"Names": missing, "Voters": len(voters), "Needed": needed})]
     waiting = {pending_node.name.lower() for pending_node in status.strangers}
@@ -265,7 +265,7 @@ def _quorum_notes(status: Status) -> list[Note]:
     if back:
         text = (
             f"{', '.join(back)} came back with an empty data directory, and cannot vote. Restart with the "
-            "original disks. If those are lost, go to a node that has its data and run `raftreg recover`."
+            "original disks. If those are lost, stop a surviving node and run `raftreg recover --data-dir DIR`."
         )
         notes.append(Note("majority-empty", text, {"Names": back}))
     return notes

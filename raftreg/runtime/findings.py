@@ -50,7 +50,8 @@ class Finding:
 class NodeReport:
     """One member's diagnostics. If it did not respond, `facts` is None and `error` has the reason.
 
-    `offset_s` is how far its clock is ahead of the local one, with an uncertainty of `doubt_s`.
+    `offset_s` is how far its clock is ahead of the local one, with an uncertainty of `doubt_s`. `advice` is what the
+    queried node says about a member that is back with an empty data directory, and so cannot verify tokens.
     """
 
     name: str
@@ -59,6 +60,7 @@ class NodeReport:
     offset_s: float = 0.0
     doubt_s: float = 0.0
     error: str = ""
+    advice: str = ""
 
 
 Reports = Sequence[NodeReport]
@@ -69,23 +71,30 @@ def _facts_by_node(reports: Reports) -> Iterator[tuple[str, Mapping[str, Any]]]:
 
 
 def _unreachable(reports: Reports) -> Iterator[Finding]:
+    has_leader = any(facts["Leader"] for _, facts in _facts_by_node(reports))
     for report in reports:
-        if report.facts is None:
+        if report.facts is None and not report.advice:
+            fix = "restart it, or allow connections from this machine to its HTTP port"
+            if has_leader:
+                fix += f"; if it is lost, start a new node and run `raftreg operator raft replace {report.name} NEW`"
             yield Finding(
                 "node-unreachable",
                 "error",
                 report.name,
                 f"it is unreachable: {report.error}",
                 "it is down, or cannot be reached from this machine",
-                "start it, or allow connections from this machine to its HTTP port",
+                fix,
             )
 
 
 def _non_members(reports: Reports) -> Iterator[Finding]:
-    for name, facts in _facts_by_node(reports):
-        if text := facts.get("NotMember"):
+    why = "it does not vote and receives no writes"
+    for report in reports:
+        if report.facts is None and report.advice:
+            yield Finding("not-member", "error", report.name, "it has lost its data", why, report.advice)
+        elif report.facts and (text := report.facts.get("NotMember")):
             fix = "run that command against a member, or stop this node"
-            yield Finding("not-member", "error", name, text, "it does not vote and receives no writes", fix)
+            yield Finding("not-member", "error", report.name, text, why, fix)
 
 
 def _not_caught_up(reports: Reports) -> Iterator[Finding]:
@@ -110,8 +119,8 @@ def _leaderless(reports: Reports) -> Iterator[Finding]:
             "",
             "there is no leader",
             "writes fail until a quorum elects a leader",
-            "restart the voters that are down, which `raftreg status` lists; if their data is lost, run "
-            "`raftreg recover`",
+            "restart the voters that are down, which `raftreg status` lists; if their data is lost, stop a "
+            "surviving node and run `raftreg recover --data-dir DIR`",
         )
 
 
@@ -367,7 +376,7 @@ def _failing_syncs(reports: Reports) -> Iterator[Finding]:
                 "",
                 f"{_name(check)} is critical",
                 "pods and instances are not synchronized, so callers may get outdated addresses",
-                f"run raftreg explain {SYNC_SERVICE}, and read the log of the sync",
+                f"read the log of the sync, and run `raftreg explain {SYNC_SERVICE}`",
             )
 
 

@@ -22,7 +22,8 @@ _VERIFY_ERRORS: Final = {
 }
 _UNTRUSTED: Final = (
     "is not trusted",
-    "Pass the CA certificate with `{ca}`. To get it from the cluster key, run `raftreg tls ca show`.",
+    "Pass the CA certificate with `{ca}`. To get it from the cluster key, run "
+    "`raftreg tls ca show --cluster-key-file FILE`.",
 )
 # By the TLS alert that the node sent.
 _ALERTS: Final = {

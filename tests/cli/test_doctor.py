@@ -1,6 +1,7 @@
 """`raftreg doctor` finds each injected fault and nothing else."""
 
 import json
+import shutil
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -173,6 +174,29 @@ def test_doctor_examines_all_nodes_of_a_real_cluster(tmp_path: Path) -> None:
         assert 4 == examined(cluster["n1"].http, "node-unreachable")
         cluster["n2"].kill()
         assert 4 == examined(cluster["n1"].http, "node-unreachable", "node-unreachable", "no-leader")
+
+
+@pytest.mark.slow
+@pytest.mark.real_time
+def test_a_follower_gives_the_manuals_advice_on_a_lost_node(tmp_path):
+    """With ACLs, a node that is back with an empty data directory cannot verify the token of `doctor`."""
+    with Cluster(tmp_path / "nodes") as cluster:
+        cluster.start()
+        leader = cluster.leader()
+        follower, lost = (cluster[name] for name in ("n1", "n2", "n3") if name != leader.name)
+        options = ["--http-addr", str(follower.http), "--token-file", str(tmp_path / "token")]
+        assert 0 == CliRunner().invoke(raftreg, ["acl", "bootstrap", *options]).exit_code
+
+        def advises(command, text):
+            return wait_until(text, lambda: text in CliRunner().invoke(raftreg, [command, *options]).stdout)
+
+        lost.kill()
+        for command in ("status", "doctor"):
+            advises(command, f"start a new node and run `raftreg operator raft replace {lost.name} NEW`")
+        shutil.rmtree(lost.data)
+        lost.start()
+        advises("doctor", f"To readmit it, run `raftreg operator raft replace {lost.name}`")
+        assert "node-unreachable" not in CliRunner().invoke(raftreg, ["doctor", *options]).stdout
 
 
 def test_https_token_is_never_sent_to_a_plain_http_port():

@@ -26,6 +26,7 @@ MISTAKES = {
     "kv ls": "did you mean raftreg kv list?",
     "kv put a b c": "quote arguments that contain spaces",
     "kv get": "KEY is missing; usage: raftreg kv get [OPTIONS] KEY",
+    "recover": "--data-dir DIR is missing",
     "kv get -recurse a": "use --recurse, with two hyphens",
     "kv delete --recurse": "--all to delete every key",
     "operator raft list-peers": "did you mean raftreg operator raft list?",

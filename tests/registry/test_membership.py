@@ -289,7 +289,8 @@ def test_advice_on_lost_quorum_lists_the_missing_voters() -> None:
     lost = (peer("b", silent_s=40), peer("c", silent_s=40), peer("d", voter=False))
     assert [
         "There is no leader: b, c are down, and a quorum needs 2 of 3 voters. "
-        "Restart the nodes that are down. If their data is lost, run `raftreg recover`."
+        "Restart the nodes that are down. If their data is lost, stop a surviving node and run "
+        "`raftreg recover --data-dir DIR`."
     ] == advice_on(view(peer("a"), *lost, leads=False))
 
 
@@ -300,7 +301,7 @@ def test_advice_on_lost_quorum_suggests_no_command_that_needs_quorum() -> None:
     assert no_leader.startswith("There is no leader: b, c are down")
     assert (
         "b, c came back with an empty data directory, and cannot vote. Restart with the original disks. "
-        "If those are lost, go to a node that has its data and run `raftreg recover`."
+        "If those are lost, stop a surviving node and run `raftreg recover --data-dir DIR`."
     ) == back
     assert second.startswith("d is already running. d.9")
 

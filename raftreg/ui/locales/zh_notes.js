@@ -18,9 +18,9 @@ export default {
   "back-empty": ({ Name, Command }) => `${Name} 已恢复，但数据目录是空的，请运行：${Command}`,
   waits: ({ Name, Command }) => `${Name} 正在等待加入，请运行：${Command}`,
   "no-majority": ({ Names, Voters, Needed }) =>
-    `没有领导者：${Voters} 个投票成员中 ${names(Names)} 发生故障，而至少需要 ${Needed} 个。请重新启动它们。只有确定它们无法恢复时，才运行 raftreg recover`,
+    `没有领导者：${Voters} 个投票成员中 ${names(Names)} 发生故障，而至少需要 ${Needed} 个。请重新启动它们。只有确定它们无法恢复时，才运行 raftreg recover --data-dir DIR`,
   "majority-empty": ({ Names }) =>
-    `${names(Names)} 已恢复，但数据目录是空的：请找到原来磁盘上的数据并用它启动，否则在仍有数据的节点上运行 raftreg recover`,
+    `${names(Names)} 已恢复，但数据目录是空的：请找到原来磁盘上的数据并用它启动，否则在仍有数据的节点上运行 raftreg recover --data-dir DIR`,
   open: () => "其他机器可以访问此节点的 HTTP 端口，并能读取和修改一切。请用防火墙或代理限制访问",
   "removals-held": ({ Silent, Instances }) => `${Instances} 个实例中有 ${Silent} 个失联：已暂停自动注销`,
   certificate: () => "HTTPS 的证书需要处理，详情见命令 raftreg status",
