@@ -97,7 +97,9 @@ def status(as_json: bool, http_addr: str | None) -> None:
 @click.option("--once", is_flag=True, help="Write the files and exit.")
 @http_address
 def certs(name: str, directory: str, command: str | None, once: bool, http_addr: str | None) -> None:
-    """Keep cert.pem, key.pem and ca.pem of the service NAME current, until Ctrl-C.
+    """Keep the certificate files of a service current.
+
+    Updates cert.pem, key.pem and ca.pem of the service NAME until Ctrl-C.
 
     The three files are symbolic links, which change together. A COMMAND that fails, or runs for more than 30 s, is
     tried again.

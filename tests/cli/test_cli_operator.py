@@ -208,7 +208,7 @@ def test_rejected_replace_adds_no_member(served: Served) -> None:
             assert (1, "") == (refused.exit_code, refused.stdout)
             assert f"raftreg: Removing {old} would endanger the quorum, because {words}." in refused.stderr
     served.cluster.members["c.1"] = heard
-    assert f"returned 409: b {words} (force removes b anyway" in served.run("remove", "b").stderr
+    assert f"because {words}. To accept the risk, pass `--force`." in served.run("remove", "b").stderr
     assert [] == served.cluster.changes
 
 

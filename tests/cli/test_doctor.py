@@ -176,8 +176,6 @@ def test_doctor_examines_all_nodes_of_a_real_cluster(tmp_path: Path) -> None:
         assert 4 == examined(cluster["n1"].http, "node-unreachable", "node-unreachable", "no-leader")
 
 
-@pytest.mark.slow
-@pytest.mark.real_time
 def test_a_follower_gives_the_manuals_advice_on_a_lost_node(tmp_path):
     """With ACLs, a node that is back with an empty data directory cannot verify the token of `doctor`."""
     with Cluster(tmp_path / "nodes") as cluster:
@@ -194,6 +192,7 @@ def test_a_follower_gives_the_manuals_advice_on_a_lost_node(tmp_path):
         for command in ("status", "doctor"):
             advises(command, f"start a new node and run `raftreg operator raft replace {lost.name} NEW`")
         shutil.rmtree(lost.data)
+        lost.arguments += ["--acl", "deny"]
         lost.start()
         advises("doctor", f"To readmit it, run `raftreg operator raft replace {lost.name}`")
         assert "node-unreachable" not in CliRunner().invoke(raftreg, ["doctor", *options]).stdout
