@@ -97,7 +97,7 @@ def status(as_json: bool, http_addr: str | None) -> None:
 @click.option("--once", is_flag=True, help="Write the files and exit.")
 @http_address
 def certs(name: str, directory: str, command: str | None, once: bool, http_addr: str | None) -> None:
-    """Keep the certificate files of a service current.
+    """Write and renew the certificate of a service.
 
     Updates cert.pem, key.pem and ca.pem of the service NAME until Ctrl-C.
 
