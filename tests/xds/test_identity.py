@@ -223,7 +223,7 @@ async def test_a_sidecar_replaces_its_instance_and_never_falls_back_to_plain_tex
     await node.put("/v1/agent/check/fail/service:db80-sidecar-proxy")
     assert {81: False, 82: True} == await uses_tls(node)
     assert 400 == (await configure(node, "defaults", MutualTLSMode="always")).status
-    await configure(node, "defaults", MutualTLSMode="strict")
+    assert "Warning" not in (await configure(node, "defaults", MutualTLSMode="strict")).headers
     assert {82: True} == await uses_tls(node)
 
 

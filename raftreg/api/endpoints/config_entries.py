@@ -38,7 +38,7 @@ from raftreg.xds.routing import ROUTING, Body
 # --- Fields that have no effect in raftreg, such as those for gateways
 
 _IGNORED_KINDS: Final = frozenset({"ingress-gateway", "terminating-gateway", "mesh"})
-# In these kinds, only the given field takes effect.
+# In these kinds, only the given field and MutualTLSMode take effect.
 _EFFECTIVE_FIELD: Final = {"service-defaults": "Protocol", "proxy-defaults": "Config"}
 # Maps with user-defined keys.
 _FREE_FORM_MAPS: Final = frozenset({"Subsets", "RequestHeaders", "ResponseHeaders", "Meta"})
@@ -60,7 +60,7 @@ def warnings_of(kind: str, body: Mapping[str, Any]) -> list[str]:
     if kind in _IGNORED_KINDS:
         return [f"{kind} has no effect"]
     if kind in _EFFECTIVE_FIELD:
-        effective = (_EFFECTIVE_FIELD[kind], "Meta")
+        effective = (_EFFECTIVE_FIELD[kind], "MutualTLSMode", "Meta")
         names = [name for name, value in body.items() if name not in effective and _is_set(value)]
     else:
         failovers = list((body.get("Failover") or {}).values())
