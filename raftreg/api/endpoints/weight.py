@@ -17,7 +17,7 @@ from raftreg.http.message import Request, Response
 from raftreg.model import Service
 from raftreg.model.instances import NACOS, WEIGHT_MAX, ZERO_WEIGHT, fair_weights
 from raftreg.state.commands import Transaction, TxnOperation, decode_outcome
-from raftreg.state.queries import NodeServices
+from raftreg.state.queries import NodeChecks, NodeServices
 
 _BODY: Final = Object("Weight", {"Node": STRING, "Service": STRING, "ID": STRING, "Weight": INT})
 
@@ -39,12 +39,12 @@ async def put_weight(context: ApiContext, request: Request) -> Response:
     registry.require("service", "write", name)
     if not 1 <= body.get("Weight", 0) <= WEIGHT_MAX:
         raise Refused(400, f"The weight must be between 1 and {WEIGHT_MAX}.")
-    await registry.whole.read(NodeServices(node))
-    host = registry.state.catalog.host(node)
-    service = None if host is None else host.services.get(service_id)
-    if host is None or service is None or service.name != name:
+    _, services = (await registry.whole.read(NodeServices(node))).value or (None, ())
+    service = next((one for one in services if one.id == service_id), None)
+    if service is None or service.name != name:
         raise Refused(404, "The service has no instance with this ID on this node.")
-    if any(check.id.startswith(ZERO_WEIGHT) for check in host.checks_of(service_id)):
+    checks = registry.whole.local(NodeChecks(node)).value
+    if any(check.service_id == service_id and check.id.startswith(ZERO_WEIGHT) for _, check in checks):
         raise Refused(409, "This instance has the Nacos weight 0. Set its weight through the Nacos API.")
     step = TxnOperation("cas", service=_with_weight(service, body["Weight"]))
     written = await write(context, request, Transaction((step,)))
