@@ -2,13 +2,14 @@
 
 import sys
 import threading
+from contextlib import suppress
 from typing import Any
 
 import click
 
 from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
-from raftreg.cli.options import CommandGroup, http_address, output, wide
+from raftreg.cli.options import CommandGroup, http_address, output, seconds, wide
 from raftreg.cli.transport import Client, CommandFailed, Timeouts
 from raftreg.clock import SystemClock
 from raftreg.consensus.members import goes_by
@@ -118,13 +119,23 @@ _TIMEOUT_S = 600.0
 _COMPACT_TIMEOUTS = Timeouts(answer_s=_TIMEOUT_S)
 _SILENT_S = 1.0  # The leader considers a member dead after this time without contact.
 
+
+def _timeout_seconds(context: click.Context, parameter: click.Parameter, text: str) -> float:
+    """Parse a duration. A number alone is in seconds."""
+    with suppress(ValueError):
+        if (number := float(text)) >= 0:
+            return number
+    return seconds(context, parameter, text)
+
+
 _timeout = click.option(
     "--timeout",
     "timeout_s",
-    metavar="SECONDS",
-    type=click.FloatRange(min=0),
+    metavar="DURATION",
+    callback=_timeout_seconds,
+    type=str,
     default=_TIMEOUT_S,
-    help=f"How long to wait for the node to become a voter.  [{_TIMEOUT_S:g}]",
+    help=f"How long to wait for the node to become a voter.  [{_TIMEOUT_S:g}s]",
 )
 _no_wait = click.option("--no-wait", is_flag=True, help="Do not wait for the node to become a voter.")
 _standby = click.option(

@@ -161,5 +161,5 @@ def _print_next_steps(one: RecoveryDirectory, cluster_id: str, previous: Path) -
         "delete them once the cluster works.\n"
         f"Start {name} as before. Then move the other nodes' data directories away, start each with "
         f"--join and the Raft address of {name},\n"
-        "and add each with: raftreg operator raft add NAME"
+        "and add each with `raftreg operator raft add NAME`."
     )

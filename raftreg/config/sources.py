@@ -44,7 +44,7 @@ def doubtful_peers(peers: Mapping[str, Address]) -> Iterable[str]:
     if count == 1:
         yield (
             "peers names this node alone: nothing is replicated, no failure is tolerated, and an empty data "
-            "directory creates a new cluster; to start with one node, run raftreg init once, without peers"
+            "directory creates a new cluster. To start with one node, remove peers and run `raftreg init` once."
         )
     elif count and count % 2 == 0:
         yield (

@@ -33,9 +33,9 @@ __all__ = ["RaftNode", "RaftSettings"]
 _log = logging.getLogger(__name__)
 _READ_TIMEOUT_ELECTIONS = 2.0
 NO_CLUSTER = (
-    "{path}: belongs to no cluster yet. To form a cluster, give each node --peers NAME=HOST:PORT,...; to join "
-    "one, --join HOST:PORT of a member; for a single-node cluster, run once: raftreg init --node {name} "
-    "--data-dir {path}"
+    "{path}: belongs to no cluster yet. To form a cluster, pass `--peers NAME=HOST:PORT,...` to each node. To "
+    "join one, pass `--join HOST:PORT` of a member. For a single-node cluster, first run `raftreg init --node "
+    "{name} --data-dir {path}`."
 )
 
 Handler = Callable[[str, bytes], Awaitable[bytes]]

@@ -317,7 +317,7 @@ def _even_voters(reports: Reports) -> Iterator[Finding]:
             "warning",
             "",
             f"there are {voters} voters",
-            f"they tolerate no more failures than {voters - 1} voters",
+            f"{voters} voters tolerate no more failures than {voters - 1}",
             "remove one, or add one with `raftreg operator raft add NAME`",
         )
 

@@ -124,7 +124,7 @@ def test_add_accepts_a_name_address_or_id(served: Served, which: str) -> None:
 
 
 def test_wait_times_out_with_the_current_state(served: Served) -> None:
-    result = served.run("add", "d", "--timeout", "0")
+    result = served.run("add", "d", "--timeout", "0s")
     assert (1, "added d.9\n") == (result.exit_code, result.stdout)
     assert (
         "d.9 is not a voter yet (catching up, 2 entries behind); the leader will promote it" in result.stderr

@@ -173,7 +173,7 @@ class TestMistakes:
     def test_single_peer_gives_a_warning(self) -> None:
         (warning,) = agent(peers="n1=h:1").warnings
         assert warning.startswith("peers names this node alone")
-        assert "run raftreg init once" in warning
+        assert "run `raftreg init` once" in warning
 
     def test_non_loopback_http_gives_a_warning(self) -> None:
         (warning,) = agent(http="10.0.0.1:8500").warnings

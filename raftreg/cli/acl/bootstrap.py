@@ -22,8 +22,8 @@ _MISSING_PATH: Final = "/v1/raftreg/acl/missing"
 _RESET_FILE: Final = "acl-bootstrap-reset"
 _NEXT_STEPS: Final = (
     "\nStore the SecretID safely. Commands read it from RAFTREG_HTTP_TOKEN or --token-file FILE.\n"
-    "Clients without a token still work. Give each one a token, check with raftreg acl missing, then run "
-    "raftreg acl mode deny."
+    "Clients without a token still work. Give each one a token, check with `raftreg acl missing`, then run "
+    "`raftreg acl mode deny`."
 )
 
 

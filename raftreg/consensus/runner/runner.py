@@ -333,5 +333,5 @@ class RaftRunner:
 def _leadership(raft: Raft) -> str:
     """Describe the current leader for a log message."""
     if raft.member.leading:
-        return f"{name_of(raft.member.id)} (this node) leads"
-    return "no leader" if raft.member.leader is None else f"{name_of(raft.member.leader)} leads"
+        return f"this node ({name_of(raft.member.id)}) is the leader"
+    return "no leader" if raft.member.leader is None else f"{name_of(raft.member.leader)} is the leader"
