@@ -106,7 +106,7 @@ def test_feature_level_waits_for_the_older_nodes(tmp_path: Path) -> None:
         restart(n2, NEXT)
         cluster.start("n3")
         advice = f"Feature level {LEVEL_MAX + 1} is not active yet: n1 supports only level {LEVEL_MAX}"
-        wait_until("advice", lambda: advice in n3.status()["Advice"])
+        wait_until("advice", lambda: any(note.startswith(advice) for note in n3.status()["Advice"]))
         assert {LEVEL_MAX} == {level_of(node) for node in (n1, n2, n3)}
         restart(n1, NEXT)
         wait_until("the next level", lambda: {LEVEL_MAX + 1} == {level_of(node) for node in (n2, n3)})
