@@ -78,7 +78,7 @@ def test_a_member_is_ready_when_it_has_caught_up(tmp_path: Path) -> None:
         node.start()
         heard = [line for _ in range(3) for line in second.heard()]
         assert "READY=1" not in heard
-        assert any(line.startswith("STATUS=no leader") for line in heard)
+        assert any(line.startswith("STATUS=There is no leader") for line in heard)
         cluster["n2"].start()
         assert any(line.startswith(("STATUS=follows ", "STATUS=leads ")) for line in second.hear("READY=1"))
     first.close()
