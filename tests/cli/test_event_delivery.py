@@ -2,6 +2,7 @@
 
 import json
 import signal
+import time
 
 import pytest
 
@@ -43,6 +44,8 @@ def test_sender_resumes_from_the_stored_position(cli, node):
             assert line_of(process)
             cli.output("kv", "put", "go/1", "1")
             wait_until("it has arrived", lambda: receiver.events or None)
+            # A sender that stops before it has read the response delivers the event again.
+            time.sleep(0.5)
         cli.output("kv", "put", "go/2", "1")
         with _sender(node, receiver, "f", "--under", "go/") as second:
             with _sender(node, receiver, "f", "--under", "go/"):
