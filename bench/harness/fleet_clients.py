@@ -6,6 +6,7 @@ for a connection and all retries. A client whose node is down uses another.
 
 import asyncio
 import base64
+import errno
 import itertools
 import json
 import random
@@ -324,7 +325,11 @@ class Fleet:
             yield
         except ConnectionRefusedError:
             self._down.add(node)
-        except (OSError, EOFError):
+        except (OSError, EOFError) as error:
+            if isinstance(error, OSError) and error.errno == errno.EMFILE:
+                raise Rejected(
+                    "the clients have too many connections: raise `ulimit -Hn`, or lower --scale"
+                ) from error
             await asyncio.sleep(0.001)
 
     def _connection(self, node: int) -> Connection:

@@ -1,5 +1,6 @@
 """The fleet benchmark at a tiny scale."""
 
+import errno
 import re
 from contextlib import aclosing
 
@@ -9,7 +10,7 @@ import uvloop
 from bench import fleet
 from bench.harness.apis import CONSUL
 from bench.harness.client import Request, fetch
-from bench.harness.fleet_clients import LOOKUPS, Endpoints, Fleet, Size
+from bench.harness.fleet_clients import HEARTBEATS, LOOKUPS, Endpoints, Fleet, Rejected, Size
 from bench.harness.fleet_cluster import fleet_cluster
 from tests.bench.test_command import python
 
@@ -54,6 +55,16 @@ def test_each_instance_has_a_connection_and_every_kind_of_lookup_notices_missing
 
     with fleet_cluster("raftreg", Size(10, watchers=0), nodes=1) as (target, clients):
         uvloop.run(run(target, clients))
+
+
+def test_clients_that_lack_file_descriptors_fail_instead_of_retrying(monkeypatch):
+    async def connect(*arguments, **options):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr("asyncio.open_connection", connect)
+    clients = Fleet(CONSUL, Endpoints([("127.0.0.1", 0)], [], None, ""), Size(10))
+    with pytest.raises(Rejected, match="ulimit"):
+        uvloop.run(clients.run(0.01, {HEARTBEATS: 1}))
 
 
 def test_the_large_fleet_has_the_documented_rates():
