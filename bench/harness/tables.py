@@ -61,6 +61,7 @@ _LATENCY = [
     _OUTAGE,
     _OUTAGE._replace(title="&emsp;with tuned etcd", etcd="etcd-fast"),
 ]
+_DOC_FACTS = ("cpu", "memory", "python", "disk", "CPU steal time during the run")
 # By the name in the page's marker: the page, the title of the first column, and the rows.
 DOC_TABLES = {
     "summary": ("README.md", "Three nodes", _README),
@@ -114,7 +115,7 @@ def doc_tables(results: Results) -> dict[str, str]:
         detailed = page != "README.md"
         head = [title, *products, *(["Ratio", "At a follower"] if detailed else [])]
         blocks[name] = table(head, [_doc_row(results, row, detailed=detailed) for row in rows], align=False)
-    return blocks | {"machine": _machine(results)}
+    return blocks | {"machine": _machine(results, _DOC_FACTS)}
 
 
 def update_docs(results: Results, root: Path) -> None:
@@ -129,8 +130,8 @@ def write_blocks(page: Path, blocks: dict[str, str]) -> None:
     page.write_text(text, "utf-8")
 
 
-def _machine(results: Results) -> str:
-    facts = "; ".join(f"{name} {text}" for name, text in results.machine.items())
+def _machine(results: Results, only: Sequence[str] = ()) -> str:
+    facts = "; ".join(f"{name} {text}" for name, text in results.machine.items() if name in only or not only)
     return f"Setup: {facts}." if facts else "Not measured yet."
 
 
