@@ -313,8 +313,8 @@ def test_cache_is_bounded_by_count_and_size(name, most, monkeypatch):
         for number in range(30):
             await leader.registry.write(KVSet(str(number), bytes(80)))
             await leader.teach(get(f"/v1/kv/{number}?recurse"))
-        kept = sum(leader.answers.find(get(f"/v1/kv/{number}?recurse")) is not None for number in range(30))
-        assert 0 < kept <= 10
+        cached = sum(leader.answers.find(get(f"/v1/kv/{number}?recurse")) is not None for number in range(30))
+        assert 0 < cached <= 10
 
     run(scenario)
 
