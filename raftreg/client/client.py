@@ -22,12 +22,14 @@ from typing import Any, ParamSpec, Self, TypeVar
 
 import aiohttp
 
+from raftreg.client.calls import Choose, Use
 from raftreg.client.config import FollowedSettings
-from raftreg.client.discovery import Choose, DiskCache, Lookups, Use, http_session
+from raftreg.client.discovery import DiskCache, Lookups
 from raftreg.client.environment import node_urls, tls_from, token_source
 from raftreg.client.errors import LockLost
 from raftreg.client.events import RegistryChange, changes
 from raftreg.client.failover import Stats
+from raftreg.client.http_sessions import http_session
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.load_balancing import Picker, round_robin

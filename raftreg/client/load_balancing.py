@@ -4,11 +4,12 @@ A picker receives the candidate instances, in a stable order, and this program's
 """
 
 import hashlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from raftreg.client.records import ServiceInstance
+from raftreg.client.errors import NoInstance
+from raftreg.client.records import Instances, ServiceInstance
 from raftreg.clock import Clock
 
 _FAILURES_MAX: Final = 5  # consecutive failures that eject an instance
@@ -92,6 +93,23 @@ class Calls:
 
 
 Picker = Callable[[Sequence[ServiceInstance], Calls], ServiceInstance]
+
+
+def choose_instance(
+    found: Instances,
+    calls: Calls,
+    tag: str | None,
+    by: Picker,
+    prefer: Mapping[str, str],
+    without: Sequence[ServiceInstance] = (),
+) -> ServiceInstance:
+    """Choose among all instances of a service. Those in `without` are a last resort."""
+    healthy = [one for one in found.healthy if tag is None or tag in one.tags]
+    if not healthy:
+        raise NoInstance(found.service, found.all, f'the tag "{tag}"' if tag is not None else "")
+    candidates = calls.usable([one for one in healthy if one not in without] or healthy)
+    near = [one for one in candidates if prefer.items() <= one.meta.items()] if prefer else candidates
+    return by(near or candidates, calls)
 
 
 def round_robin(instances: Sequence[ServiceInstance], calls: Calls) -> ServiceInstance:

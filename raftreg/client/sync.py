@@ -8,8 +8,8 @@ from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from raftreg.client.client import AsyncClient
-from raftreg.client.discovery import HttpSession
 from raftreg.client.failover import Stats
+from raftreg.client.http_sessions import HttpSession
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.load_balancing import Picker, round_robin
