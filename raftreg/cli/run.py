@@ -7,7 +7,6 @@ deregisters the instance before it forwards a stop signal.
 import asyncio
 import os
 import queue
-import shutil
 import signal
 import socket
 import sys
@@ -23,26 +22,17 @@ import click
 
 from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
-from raftreg.cli.envoy import (
-    check_identity,
-    check_service_name,
-    listen_address,
-    member_addresses,
-    sidecar_bootstrap,
-    xds_addresses,
-)
-from raftreg.cli.envoy_process import EnvoyProcess, unused_ports
+from raftreg.cli.envoy import listen_address, xds_addresses
 from raftreg.cli.instances import host_problem
 from raftreg.cli.options import http_address, parse_pairs, seconds
 from raftreg.cli.process_group import ProcessGroup, exit_code
+from raftreg.cli.sidecar import Sidecar, SidecarOptions, running_sidecar
 from raftreg.cli.transport import Client, CommandFailed, Timeouts, call_with_timeout
 from raftreg.cli.typos import warn_about_lists, warn_about_name
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import LOOPBACK, Address, address_towards, is_here, likely_address
 from raftreg.model import SIDECAR_ENDING, Probe, Status
-from raftreg.xds.bootstrap import SidecarIdentity
-from raftreg.xds.envoy import is_ip
 
 # --- The service instance
 
@@ -374,12 +364,13 @@ class InstanceReporter:
         check: str,
         *,
         is_guess: bool,
-        envoy: EnvoyProcess | None = None,
+        sidecar: Sidecar | None = None,
     ) -> None:
         """`check` is the --check value. `is_guess` means that no node name resolved, so the address may be wrong."""
         self._client, self._check, self._address_guessed = client, check, is_guess
         self._registration = Registration(client, instance)
-        self._clock, self._envoy = SystemClock(), envoy
+        self._clock = SystemClock()
+        self._sidecar = sidecar
         self._ended = threading.Event()
 
     def keep(self) -> None:
@@ -414,8 +405,10 @@ class InstanceReporter:
     def _prober(self) -> Callable[[], LocalProbeResult]:
         """Return a probe of the advertised address, or of loopback if that address is not local (port forwarding)."""
         instance = self._registration.instance
-        if self._envoy is not None:
-            return _MeshProbe(instance, self._check, self._envoy)
+        if self._sidecar is not None:
+            return partial(
+                _probe_with_sidecar, self._sidecar, prober(self._check, Address(LOOPBACK, instance.port))
+            )
         if not is_here(instance.address):
             return prober(self._check, Address(LOOPBACK, instance.port))
         probe = prober(self._check, Address(instance.address, instance.port))
@@ -439,25 +432,13 @@ class _LoopbackWarning:
         return seen
 
 
-class _MeshProbe:
-    """Probes a program and its sidecar, and warns once if callers can bypass the sidecar."""
-
-    def __init__(self, instance: Instance, check: str, envoy: EnvoyProcess) -> None:
-        self._instance, self._envoy = instance, envoy
-        self._probe = prober(check, Address(LOOPBACK, instance.port))
-        self._has_tried_bypass = instance.address == LOOPBACK or not is_here(instance.address)
-
-    def __call__(self) -> LocalProbeResult:
-        if problem := self._envoy.problem():
-            return LocalProbeResult("critical", problem, answers=False)
-        result, one = self._probe(), self._instance
-        if result.answers and not self._has_tried_bypass:
-            self._has_tried_bypass = True
-            if prober(TCP, Address(one.address, one.port))().answers:
-                say(
-                    f"{one.id} listens on {one.address}, where callers can bypass its sidecar: bind it to {LOOPBACK}"
-                )
-        return result
+def _probe_with_sidecar(sidecar: Sidecar, probe: Callable[[], LocalProbeResult]) -> LocalProbeResult:
+    if problem := sidecar.problem():
+        return LocalProbeResult("critical", problem, answers=False)
+    result = probe()
+    if result.answers:
+        sidecar.warn_about_bypass()
+    return result
 
 
 # --- The command
@@ -582,66 +563,15 @@ def run(
     )
     warn_about_name(name)
     warn_about_lists(instance.tags, instance.meta)
-    environ, envoy = os.environ | instance.environment(), None
-    if mesh:
-        envoy = _start_envoy(client, instance, listen, inbound, xds, is_guess=own_address is None)
-        instance = replace(instance, sidecar_port=envoy.inbound)
-        environ |= {"SERVICE_BIND": LOOPBACK, "SERVICE_PROXY": str(envoy.listen)}
-    try:
-        if envoy is not None:
-            _wait_for(envoy)
-        keeper = InstanceReporter(client, instance, check, is_guess=own_address is None, envoy=envoy)
-        sys.exit(_run(command, environ, keeper, drain))
-    finally:
-        if envoy is not None:
-            envoy.stop()
-
-
-def _start_envoy(
-    client: Client,
-    instance: Instance,
-    listen: Address | None,
-    inbound: Address | None,
-    xds: Sequence[Address],
-    *,
-    is_guess: bool,
-) -> EnvoyProcess:
-    """Start the sidecar, unless it is certain that it cannot work."""
-    check_service_name(instance.name)
-    program = shutil.which("envoy")
-    if program is None:
-        raise ConfigError("--mesh needs Envoy: install it, so that `envoy` is in PATH")
-    check_identity(client, instance.name, with_key=not xds)
-    try:
-        nodes = xds or member_addresses(client)
-    except CommandFailed as failure:
-        say(f"Envoy cannot fail over to other nodes, because they could not be listed: {failure}")
-        nodes = client.addresses
-    host = instance.address
-    if is_guess or not is_ip(host) or not is_here(host):
-        host = "::" if ":" in host else "0.0.0.0"
-    listen_port, inbound_port, admin_port = unused_ports(3)
-    listen, inbound = listen or Address(LOOPBACK, listen_port), inbound or Address(host, inbound_port)
-    if inbound.host not in (host, "0.0.0.0", "::") and is_here(instance.address):
-        raise ConfigError(
-            f"callers connect to {instance.address}: use --inbound {Address(host, inbound.port)}"
-        )
-    admin, identity = Address(LOOPBACK, admin_port), SidecarIdentity(instance.name, inbound, instance.port)
-    bootstrap = sidecar_bootstrap(listen, admin, nodes, identity, by_grpc=bool(xds))
-    envoy = EnvoyProcess(program, bootstrap, listen, inbound.port, admin)
-    try:
-        envoy.start()
-    except OSError as error:
-        raise ConfigError(f"{program} cannot be run: {error.strerror}") from None
-    return envoy
-
-
-def _wait_for(envoy: EnvoyProcess) -> None:
-    """Wait for the sidecar. A signal meanwhile raises SystemExit, so that Envoy is stopped too."""
-    for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT):
-        if signal.getsignal(number) == signal.SIG_DFL:
-            signal.signal(number, lambda received, _: sys.exit(128 + received))
-    envoy.wait_until_ready()
+    environ = os.environ | instance.environment()
+    is_guess = own_address is None
+    if not mesh:
+        sys.exit(_run(command, environ, InstanceReporter(client, instance, check, is_guess=is_guess), drain))
+    options = SidecarOptions(name, listen, xds, inbound, Address(instance.address, port), is_guess)
+    with running_sidecar(client, options) as sidecar:
+        instance = replace(instance, sidecar_port=sidecar.inbound_port)
+        keeper = InstanceReporter(client, instance, check, is_guess=is_guess, sidecar=sidecar)
+        sys.exit(_run(command, environ | sidecar.environment(), keeper, drain))
 
 
 def _run(command: tuple[str, ...], environ: dict[str, str], keeper: InstanceReporter, drain_s: float) -> int:
