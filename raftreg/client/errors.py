@@ -8,6 +8,7 @@ RaftregError
 ├── Busy         another program holds the lock
 ├── LockLost     the lock was lost while in use
 ├── TooOld       the requested changes are no longer buffered
+├── InvalidSettings  a required setting is missing or invalid
 └── Refused      the request was rejected (raftreg.errors); `Denied` if the token lacks a permission
 """
 
@@ -135,6 +136,18 @@ class TooOld(ClientError):
         return (
             f"changes are remembered since index {self.oldest}, not since {self.since}: read everything again"
         )
+
+
+@dataclass(eq=False)
+class InvalidSettings(ClientError, TypeError):
+    """The keys under `prefix` do not make a valid model. It is a TypeError, as a missing argument would be."""
+
+    prefix: str
+    model: str
+    reasons: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        return f'the keys under "{self.prefix}" do not fit the model {self.model}: {"; ".join(self.reasons)}'
 
 
 def _as_suffix(tries: tuple[Try, ...]) -> str:

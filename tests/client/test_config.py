@@ -89,14 +89,17 @@ def test_pydantic_style_models_validate_their_values(node):
         assert (1, [1, 2]) == (found.size, found.parts)
 
 
-def test_model_without_defaults_is_rejected_up_front(node):
+def test_a_required_field_needs_its_key(node):
 
     @dataclass
     class Needy:
         size: int
 
-    with Client(node.address) as registry, pytest.raises(TypeError):
-        registry.config("needy/", Needy)
+    with Client(node.address) as registry:
+        with pytest.raises(TypeError, match="needy/size"):
+            registry.config("needy/", Needy)
+        registry.kv.put("needy/size", "3")
+        assert Needy(3) == registry.config("needy/", Needy).value
 
 
 @dataclass

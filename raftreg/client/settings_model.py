@@ -1,0 +1,274 @@
+"""Finds the fields of an application's settings class, and builds the class from their values."""
+
+import dataclasses
+import inspect
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Generic, TypeVar, get_args, get_type_hints
+
+import msgspec
+
+from raftreg.client.settings_values import (
+    Converter,
+    msgspec_converter,
+    pydantic_converter,
+    type_name,
+    union_members,
+    untyped,
+    without_metadata,
+)
+
+T = TypeVar("T")
+
+FieldPath = tuple[str, ...]  # constructor arguments, from the outermost model inwards: ("db", "host")
+
+
+@dataclasses.dataclass(frozen=True)
+class SettingsField:
+    """One argument of a model's constructor."""
+
+    name: str  # of the attribute
+    argument: str  # differs from the name if a pydantic field has an alias
+    convert: Converter | None  # None if the type is not supported
+    hint: Any = Any
+    is_required: bool = False
+    aliases: tuple[str, ...] = ()
+
+
+class MissingFields(Exception):
+    """Fields without a default have no value."""
+
+    def __init__(self, paths: Iterable[FieldPath]) -> None:
+        self.paths = list(paths)
+
+
+class SettingsModel(Generic[T]):
+    """The fields of a dataclass, msgspec struct, pydantic model, or other class with keyword arguments."""
+
+    def __init__(self, model: Callable[..., T], outer: tuple[object, ...] = ()) -> None:
+        """Raises TypeError if `model` is not supported. `outer` lists the models that contain this one."""
+        self._model: Any = model
+        self._is_pydantic = _pydantic_fields(model) is not None
+        self._accepts_any_name = False
+        self._ignores_case = _pydantic_config(model).get("case_sensitive") is False
+        if not callable(model):
+            raise _unsupported(f"this is an instance of {type(model).__name__}")
+        self.name = type_name(model)
+        self._fields = list(self._read_pydantic() if self._is_pydantic else self._read_signature())
+        if not (self._fields or self._accepts_any_name or _is_record(model)):
+            raise _unsupported(f"the constructor of {self.name} has no arguments")
+        self._by_key = {
+            self._normalized(name): field for field in self._fields for name in (field.name, *field.aliases)
+        }
+        self._folders: dict[str, SettingsModel[Any]] = {}  # the nested models, by argument
+        for field in self._fields:
+            nested = _nested_model(field.hint)
+            # A recursive model would have no end of folders, so its inner levels are stored as JSON.
+            if nested is not None and nested not in (*outer, model):
+                self._folders[field.argument] = SettingsModel(nested, (*outer, model))
+            elif field.convert is None and field.is_required:
+                raise TypeError(f"`model` is not supported: {unsupported_type_text(field)}")
+
+    def find(self, relative_key: str) -> tuple[SettingsField, ...]:
+        """Return the fields that lead to a key such as `db/host`, or nothing if the model has no place for it."""
+        folder, _, rest = relative_key.partition("/")
+        field = self._by_key.get(self._normalized(folder))
+        if field is not None and not rest:
+            return (field,)
+        if field is not None and field.argument in self._folders:
+            inner = self._folders[field.argument].find(rest)
+            return (field, *inner) if inner else ()
+        name = self._normalized(relative_key)
+        if name in self._by_key:  # an alias with a slash
+            return (self._by_key[name],)
+        return (SettingsField(name, name, untyped),) if self._accepts_any_name else ()
+
+    def build(self, values: Mapping[FieldPath, Any]) -> T:
+        """Return the model with these values. Raises MissingFields, or whatever the model's validation raises."""
+        return self._construct(self.arguments(values))
+
+    def arguments(self, values: Mapping[FieldPath, Any], base: Any = None) -> dict[str, Any]:
+        """Return the constructor's arguments, with a dictionary for each folder.
+
+        Fields without a value take theirs from `base`, an instance of the model or a dictionary.
+        """
+        arguments = self._arguments_of(base)
+        arguments |= {path[0]: value for path, value in values.items() if len(path) == 1}
+        for field in self._fields:
+            if field.argument not in self._folders:
+                continue
+            inner = {
+                path[1:]: value for path, value in values.items() if path[0] == field.argument and path[1:]
+            }
+            if inner or (field.is_required and field.argument not in arguments):
+                inner_base = arguments.get(field.argument) or self._default(field)
+                arguments[field.argument] = self._folders[field.argument].arguments(inner, inner_base)
+        return arguments
+
+    def _construct(self, arguments: dict[str, Any]) -> T:
+        if not self._is_pydantic:  # pydantic builds nested models and finds missing fields itself
+            arguments = self._with_nested_models(arguments)
+        try:
+            instance: T = self._model(**arguments)
+        except ValueError as error:
+            missing = [
+                tuple(map(str, one["loc"])) for one in pydantic_errors(error) if one["type"] == "missing"
+            ]
+            if missing:
+                raise MissingFields(missing) from None
+            raise
+        return instance
+
+    def _with_nested_models(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Replace the dictionaries of folders by their models. Raises MissingFields with all that are missing."""
+        built = dict(arguments)
+        missing: list[FieldPath] = []
+        for field in self._fields:
+            name = field.argument
+            if field.is_required and name not in arguments:
+                missing.append((name,))
+            elif name in self._folders and isinstance(arguments.get(name), dict):
+                try:
+                    built[name] = self._folders[name]._construct(arguments[name])
+                except MissingFields as inner:
+                    missing += [(name, *path) for path in inner.paths]
+        if missing:
+            raise MissingFields(missing)
+        return built
+
+    def _arguments_of(self, base: Any) -> dict[str, Any]:
+        if base is None or isinstance(base, dict):
+            return dict(base or {})
+        # pydantic does not validate defaults, so only pass what the instance was given.
+        given = getattr(base, "model_fields_set", None) if self._is_pydantic else None
+        fields = [field for field in self._fields if given is None or field.name in given]
+        return {field.argument: getattr(base, field.name) for field in fields}
+
+    def _default(self, field: SettingsField) -> Any:
+        """Return the default of a field that is a nested model, or None."""
+        declared: Any
+        if (pydantic_fields := _pydantic_fields(self._model)) is not None:
+            declared = pydantic_fields[field.name]
+        elif dataclasses.is_dataclass(self._model):
+            declared = self._model.__dataclass_fields__[field.name]
+        elif _is_record(self._model):
+            declared = next(one for one in msgspec.structs.fields(self._model) if one.name == field.name)
+        else:
+            declared = inspect.signature(self._model).parameters[field.name]
+        nested = self._folders[field.argument]._model
+        factory = getattr(declared, "default_factory", None)
+        # The model as its own factory adds nothing to its defaults, and fails if it has required fields.
+        default = factory() if callable(factory) and factory is not nested else declared.default
+        return default if isinstance(default, nested) else None
+
+    def _normalized(self, name: str) -> str:
+        name = name.replace("-", "_")
+        return name.lower() if self._ignores_case else name
+
+    def _read_pydantic(self) -> Iterator[SettingsField]:
+        config = _pydantic_config(self._model)
+        self._accepts_any_name = config.get("extra") == "allow"
+        for name, info in (_pydantic_fields(self._model) or {}).items():
+            alias = info.validation_alias or name
+            choices = getattr(alias, "choices", [alias])
+            aliases = tuple(choice for choice in choices if isinstance(choice, str))
+            if len(aliases) < len(choices):
+                self._accepts_any_name = True  # pydantic resolves an AliasPath itself
+            yield SettingsField(
+                name=name,
+                argument=aliases[0] if aliases else name,
+                convert=pydantic_converter(info.rebuild_annotation(), is_strict=bool(config.get("strict"))),
+                hint=info.annotation,
+                is_required=info.is_required(),
+                aliases=aliases,
+            )
+
+    def _read_signature(self) -> Iterator[SettingsField]:
+        try:
+            parameters = inspect.signature(self._model).parameters
+        except ValueError:
+            raise _unsupported(f"{self.name} has no named arguments") from None
+        hints = _hints(self._model)
+        for name, parameter in parameters.items():
+            if parameter.kind is parameter.VAR_KEYWORD:
+                self._accepts_any_name = True
+            elif parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
+                hint = hints.get(name, Any)
+                convert = msgspec_converter(hint)
+                if not _is_record(self._model) and (hint is Any or convert is None):
+                    convert = untyped  # A hand-written constructor may parse its arguments itself.
+                yield SettingsField(
+                    name, name, convert, hint, is_required=parameter.default is parameter.empty
+                )
+
+
+def unsupported_type_text(field: SettingsField) -> str:
+    return (
+        f"the field `{field.name}` has the type {type_name(field.hint)}, which cannot be read from a key. "
+        "Declare it as `str`, and convert it in the model"
+    )
+
+
+def pydantic_errors(error: Exception) -> list[dict[str, Any]]:
+    """Return the details of pydantic's ValidationError, and nothing for any other exception."""
+    is_from_pydantic = type(error).__module__.startswith("pydantic")
+    return list(error.errors()) if is_from_pydantic and hasattr(error, "errors") else []
+
+
+def contains_secret(hint: Any, outer: tuple[object, ...] = ()) -> bool:
+    """Return whether a type is or contains a secret type, such as pydantic's SecretStr."""
+    if hint in outer:
+        return False
+    if hasattr(hint, "get_secret_value"):
+        return True
+    inner: Iterable[Any] = get_args(hint)
+    if (fields := _pydantic_fields(hint)) is not None:
+        inner = [field.annotation for field in fields.values()]
+    elif _is_record(hint):
+        inner = _hints(hint).values()
+    return any(contains_secret(one, (*outer, hint)) for one in inner)
+
+
+def _unsupported(reason: str) -> TypeError:
+    return TypeError(f"`model` must be a dataclass, a msgspec struct or a pydantic model, but {reason}")
+
+
+def _hints(model: Any) -> dict[str, Any]:
+    """Return the annotations of the constructor's arguments."""
+    has_own_constructor = isinstance(model, type) and not _is_record(model) and not issubclass(model, tuple)
+    try:
+        return get_type_hints(model.__init__ if has_own_constructor else model, include_extras=True)
+    except (NameError, TypeError) as error:
+        if not _is_record(model):
+            return {}  # Its constructor gets strings, as if it had no annotations.
+        raise TypeError(
+            f"`model` is not supported: an annotation of {type_name(model)} cannot be resolved ({error}). "
+            "Define or import that type at the top level of the model's module"
+        ) from None
+
+
+def _nested_model(hint: Any) -> Any:
+    """Return `Database` for `Database` and for `Database | None`, if that is a model. Otherwise return None."""
+    members = [one for one in union_members(without_metadata(hint)) if one is not type(None)]
+    if len(members) != 1 or not _is_record(members[0]):
+        return None
+    return None if getattr(members[0], "__pydantic_root_model__", False) else members[0]
+
+
+def _is_record(model: Any) -> bool:
+    """Return whether this is a class that declares its fields."""
+    if not isinstance(model, type):
+        return False
+    return (
+        dataclasses.is_dataclass(model) or issubclass(model, msgspec.Struct) or bool(_pydantic_fields(model))
+    )
+
+
+def _pydantic_fields(model: Any) -> dict[str, Any] | None:
+    """Return the fields of a pydantic model or pydantic dataclass. This avoids importing pydantic."""
+    if not isinstance(model, type):
+        return None
+    return getattr(model, "model_fields", getattr(model, "__pydantic_fields__", None))
+
+
+def _pydantic_config(model: Any) -> Mapping[str, Any]:
+    return getattr(model, "model_config", {}) if _pydantic_fields(model) is not None else {}

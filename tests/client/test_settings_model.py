@@ -1,0 +1,209 @@
+"""Keys become the declared types of a model's fields. No node is needed."""
+
+import dataclasses
+import enum
+import socket
+from dataclasses import dataclass, field
+from datetime import date, timedelta
+from decimal import Decimal
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+import msgspec
+import pydantic
+import pytest
+
+from raftreg.client import Entry, InvalidSettings
+from raftreg.client.valid_settings import ValidSettings
+
+pytestmark = pytest.mark.quick
+
+
+class Mode(enum.Enum):
+    SAFE = "safe"
+    FAST = "fast"
+
+
+@pytest.fixture(params=["dataclass", "msgspec", "pydantic"])
+def define(request):
+    """Return a function that defines a model from (name, type) and (name, type, default)."""
+
+    def define(*fields):
+        if request.param == "dataclass":
+            return dataclasses.make_dataclass("Model", fields, frozen=True)
+        if request.param == "msgspec":
+            return msgspec.defstruct("Model", fields, frozen=True)
+        declared = {name: (hint, default[0] if default else ...) for name, hint, *default in fields}
+        return pydantic.create_model("Model", **declared)
+
+    return define
+
+
+def entries(keys):
+    return [
+        Entry(f"app/{key}", value if isinstance(value, bytes) else value.encode(), 1)
+        for key, value in keys.items()
+    ]
+
+
+def load(model, keys):
+    settings = ValidSettings("app/", model)
+    settings.update(entries(keys))
+    settings.require_value()
+    return settings
+
+
+@pytest.mark.parametrize(
+    ("hint", "stored", "expected"),
+    [
+        (bool, "false", False),
+        (bool, "Off\r\n", False),
+        (int, " 1_000\n", 1000),
+        (int, "\ufeff007", 7),
+        (float, ".5", 0.5),
+        (str, "db1\r\n", "db1"),
+        (str, " two\nlines\n", " two\nlines"),
+        (str, "[::1]", "[::1]"),
+        (str, '{"a": 1}', '{"a": 1}'),
+        (bytes, b"\xff\n", b"\xff\n"),
+        (Mode, "fast\n", Mode.FAST),
+        (Literal["a", "b"], "b", "b"),
+        (Literal[1, 2], "2", 2),
+        (Path, "/srv\n", Path("/srv")),
+        (list[Path], '["/a"]', [Path("/a")]),
+        (Decimal, "0.10", Decimal("0.10")),
+        (date, "2024-02-29", date(2024, 2, 29)),
+        (timedelta, "90", timedelta(seconds=90)),
+        (IPv4Address, "127.0.0.1", IPv4Address("127.0.0.1")),
+        (tuple[int, float], "[1, 1.9]", (1, 1.9)),
+        (list[int | float], "[0.5, 1]", [0.5, 1]),
+        (dict[int, str], '{"1": "a"}', {1: "a"}),
+        (int | None, "null\n", None),
+        (int | None, "", None),
+        (pydantic.SecretStr, "123\n", pydantic.SecretStr("123")),
+    ],
+)
+def test_a_value_gets_the_declared_type(define, hint, stored, expected):
+    value = load(define(("my_field", hint)), {"my-field": stored}).value.my_field
+    assert expected == value
+    assert type(expected) is type(value)
+
+
+@pytest.mark.parametrize(
+    ("hint", "stored"),
+    [(list[int], "[0.5, 1.9]"), (int, "1.5"), (int, "yes"), (Mode, "slow"), (str, "a".encode("utf-16"))],
+)
+def test_a_value_of_another_type_is_rejected(define, hint, stored):
+    settings = load(define(("one", hint, None)), {"one": stored})
+    assert settings.value.one is None
+    assert ["app/one"] == list(settings.rejected)
+
+
+def test_all_missing_keys_are_named(define):
+    model = define(("url", str), ("db", define(("host", str), ("port", int, 1))))
+    with pytest.raises(InvalidSettings, match=r"required for app/url, app/db/host$"):
+        load(model, {})
+
+
+def test_a_deleted_required_key_keeps_its_value(define, caplog):
+    settings = load(define(("url", str), ("size", int, 1)), {"url": "a"})
+    assert settings.update(entries({"size": "2"}))
+    assert not settings.update(entries({"size": "2"}))
+    assert "a" == settings.value.url
+    assert 2 == settings.value.size
+    assert 1 == caplog.text.count("app/url does not fit")
+
+
+def test_invalid_optional_values_do_not_prevent_the_start(define):
+    model = define(("url", str), ("host", str), ("a", int, 1), ("b", int, 1), ("c", int, 1))
+    settings = load(model, {"url": "u", "host": "h", "a": "x", "b": "x", "c": "3"})
+    assert model(url="u", host="h", c=3) == settings.value
+
+
+def test_a_folder_overrides_the_default_or_json_of_a_nested_model(define):
+    database = define(("host", str), ("port", int, 1))
+    model = define(("db", database, database(host="default")), ("replica", database | None, None))
+    assert model(db=database(host="default", port=2)) == load(model, {"db/": "", "db/port": "2"}).value
+    assert database(host="json", port=2) == load(model, {"db": '{"host": "json"}', "db/port": "2"}).value.db
+    assert database(host="r") == load(model, {"replica/host": "r"}).value.replica
+
+
+def test_aliases_and_validators_of_pydantic_apply():
+    class Model(pydantic.BaseModel):
+        size: int = pydantic.Field(0, alias="max-size")
+        zones: list[str] = []
+
+        @pydantic.field_validator("zones", mode="before")
+        @classmethod
+        def split(cls, text):
+            return text.split(",")
+
+    value = load(Model, {"max-size": "3", "zones": "a,b"}).value
+    assert {"size": 3, "zones": ["a", "b"]} == value.model_dump()
+
+
+def test_a_named_tuple_gets_its_types():
+    class Model(NamedTuple):
+        debug: bool = True
+
+    assert Model(debug=False) == load(Model, {"debug": "false"}).value
+
+
+def test_any_exception_of_the_model_rejects_the_value():
+    @dataclass
+    class Pool:
+        size: int = 1
+
+        def __post_init__(self):
+            self.share = 1 / self.size
+
+    assert {"app/size": "division by zero"} == load(Pool, {"size": "0"}).rejected
+
+
+@pytest.mark.parametrize("keys", [{"db/password": "hun\\ter2\n"}, {"db": '{"password": "hun\\\\ter2"}'}])
+def test_a_secret_that_a_validator_quotes_is_masked(keys, caplog):
+    class Database(pydantic.BaseModel):
+        password: pydantic.SecretStr = pydantic.SecretStr("")
+
+        @pydantic.field_validator("password")
+        @classmethod
+        def reject(cls, password):
+            raise ValueError(f"{password.get_secret_value()!r} is weak")
+
+    class Model(pydantic.BaseModel):
+        db: Database
+
+    load(Model, keys)
+    assert "'***' is weak" in caplog.text
+    assert "ter2" not in caplog.text
+
+
+class NoConstructor:
+    size: int = 1
+
+
+@dataclass
+class Unresolved:
+    size: "Nowhere" = 1  # noqa: F821
+
+
+@dataclass
+class Sockets:
+    sockets: list[socket.socket]
+
+
+@pytest.mark.parametrize("model", [dict, int, "Limits", Sockets([]), NoConstructor, Unresolved, Sockets])
+def test_an_unsupported_model_is_rejected(model):
+    with pytest.raises(TypeError, match="`model`"):
+        ValidSettings("app/", model)
+
+
+def test_an_unsupported_field_with_a_default_is_an_error_only_if_it_has_a_key():
+    @dataclass
+    class Model:
+        sockets: list[socket.socket] = field(default_factory=list)
+
+    assert Model() == load(Model, {}).value
+    with pytest.raises(InvalidSettings, match="`sockets` has the type"):
+        load(Model, {"sockets": "[]"})
