@@ -4,8 +4,10 @@ A picker receives the candidate instances, in a stable order, and this program's
 """
 
 import hashlib
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+import itertools
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
 from raftreg.client.errors import NoInstance
@@ -15,7 +17,19 @@ from raftreg.clock import Clock
 _FAILURES_MAX: Final = 5  # consecutive failures that eject an instance
 _EJECTION_S: Final = 30.0  # first ejection time; doubles on each repeat
 _EJECTION_MAX_S: Final = 600.0
-_EWMA_WEIGHT: Final = 0.3  # the weight of the newest call in the average latency
+
+_LATENCY_DECAY_S: Final = 5.0  # a call that was 1,000 times slower than usual is forgotten after 35 s
+_LATENCY_MIN_S: Final = 1e-6  # so that calls in progress count before any latency is measured
+_FAILURE_PENALTY_MAX_S: Final = 1.0
+_USUAL_LATENCY_WEIGHT: Final = 0.1  # the weight of the newest call in the service's average
+_ASSUMED_LATENCY_S: Final = 0.5  # stands for that average until a call has succeeded
+_TIMEOUT_MIN_S: Final = 0.04  # an earlier cancellation is not taken for a timeout
+
+_RETRY_SHARE: Final = 0.2
+_RETRY_RESERVE: Final = 100  # covers the requests that are in progress when an instance dies
+_RETRY_WINDOW_S: Final = 10.0
+
+_ROTATIONS_MAX: Final = 1024
 
 Place = tuple[str, str, int]
 
@@ -25,71 +39,164 @@ class _CallStats:
     """The call statistics of one instance."""
 
     failures: int = 0  # in a row
-    outs: int = 0  # consecutive ejections
-    out_until: float = 0.0
+    failed_at: float = -math.inf
+    ejected_at: float = -math.inf
+    ejection_s: float = 0.0  # the length of the last ejection; 0 after a success
     latency_s: float = 0.0
-    calls: int = 0  # in progress
+    measured_at: float = -math.inf
+    in_progress: list[float] = field(default_factory=list)  # start times, oldest first
+
+    def record_latency(self, latency_s: float, now: float) -> None:
+        """Update the peak EWMA, which rises at once and falls with time."""
+        weight = math.exp((self.measured_at - now) / _LATENCY_DECAY_S)
+        self.latency_s = max(latency_s, self.latency_s * weight + latency_s * (1 - weight))
+        self.measured_at = now
+
+    def record_success(self, began: float, now: float) -> None:
+        self.record_latency(now - began, now)
+        # A call from before the ejection does not show that the instance has recovered.
+        if began >= self.ejected_at:
+            self.failures = 0
+            self.ejection_s = 0.0
+
+    def record_failure(self, began: float, now: float) -> None:
+        # Without a penalty, an instance that fails quickly would attract calls.
+        penalty_s = min(2 * self.latency_s, _FAILURE_PENALTY_MAX_S)
+        self.record_latency(max(now - began, penalty_s), now)
+        self.failed_at = now
+        # Only calls that began after an ejection can cause the next one, so a burst counts once.
+        if began < self.ejected_at + self.ejection_s:
+            return
+        self.failures += 1
+        if self.failures >= _FAILURES_MAX:
+            self.ejected_at = now
+            self.ejection_s = min(max(2 * self.ejection_s, _EJECTION_S), _EJECTION_MAX_S)
+
+
+class RetryBudget:
+    """Limits retries to a share of the recent requests, plus a reserve."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._balance = 0.0  # negative while the reserve is in use
+        self._updated_at = clock.now()
+
+    def deposit(self) -> None:
+        """Count a request."""
+        self._decay()
+        self._balance += _RETRY_SHARE
+
+    def withdraw(self) -> bool:
+        """Count a retry, or return False if the budget allows none."""
+        self._decay()
+        if self._balance - 1 < -_RETRY_RESERVE:
+            return False
+        self._balance -= 1
+        return True
+
+    def _decay(self) -> None:
+        now = self._clock.now()
+        self._balance *= math.exp((self._updated_at - now) / _RETRY_WINDOW_S)
+        self._updated_at = now
 
 
 class Calls:
-    """The outcomes of this program's calls to the instances of one service."""
+    """The outcomes of this program's calls to the instances of one service.
+
+    Threads share it without a lock, which a fork could leave held. A race loses one sample at worst.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
-        self._seen: dict[Place, _CallStats] = {}
-        # A random start, so that programs do not all pick the same instance first.
-        self._next_position = int(clock.uniform(0, 1_000_000))
+        self.retry_budget = RetryBudget(clock)
+        self._stats: dict[Place, _CallStats] = {}
+        self._rotations: dict[int, Iterator[int]] = {}
+        self._usual_latency_s: float | None = None
+        self._ejections_end_at = -math.inf
 
-    def next_turn(self) -> int:
-        """Advance and return the round-robin counter."""
-        self._next_position += 1
-        return self._next_position
+    def next_turn(self, instances: Sequence[ServiceInstance] = ()) -> int:
+        """Advance and return the round-robin counter of these candidates.
+
+        With one counter for the service, two alternating tags would each see only every second value.
+        """
+        key = hash(tuple([(one.address, one.port, one.id) for one in instances]))
+        rotation = self._rotations.get(key)
+        if rotation is None:
+            if len(self._rotations) >= _ROTATIONS_MAX:
+                self._rotations.clear()
+            # A random start, so that programs do not all pick the same instance first.
+            rotation = self._rotations[key] = itertools.count(int(self.clock.uniform(0, 1_000_000)))
+        return next(rotation)
 
     def load(self, instance: ServiceInstance) -> float:
         """Return the expected latency, given the calls in progress. 0 for an instance that was never called."""
-        seen = self._seen.get(_place(instance))
-        return 0.0 if seen is None else seen.latency_s * (seen.calls + 1)
+        stats = self._stats.get(_place(instance))
+        if stats is None:
+            return 0.0
+        now = self.clock.now()
+        latency_s = max(stats.latency_s, _LATENCY_MIN_S)
+        active_at = stats.measured_at
+        in_progress = stats.in_progress.copy()
+        if in_progress:
+            # A hanging instance completes no call, so its silence has to count as latency.
+            silent_s = now - max(in_progress[0], stats.measured_at)
+            latency_s = max(latency_s, silent_s)
+            active_at = max(active_at, in_progress[-1])
+        # The estimate fades while the instance is avoided, so that it is eventually tried again.
+        return latency_s * (len(in_progress) + 1) * math.exp((active_at - now) / _LATENCY_DECAY_S)
 
     def begin(self, instance: ServiceInstance) -> float:
         """Record the start of a call, and return the start time."""
-        self._seen.setdefault(_place(instance), _CallStats()).calls += 1
-        return self.clock.now()
+        place = _place(instance)
+        stats = self._stats.get(place) or self._stats.setdefault(place, _CallStats())
+        began = self.clock.now()
+        stats.in_progress.append(began)
+        return began
 
     def end(self, instance: ServiceInstance, began: float, *, succeeded: bool | None) -> None:
         """Record the outcome of a call. `succeeded` is None if it says nothing about the instance's health."""
-        seen = self._seen[_place(instance)]
-        seen.calls -= 1
-        if succeeded is None:
-            return
+        try:
+            stats = self._stats[_place(instance)]
+            stats.in_progress.remove(began)
+        except (KeyError, ValueError):
+            return  # The instance was deregistered during the call.
+        now = self.clock.now()
         if succeeded:
-            took_s = self.clock.now() - began
-            seen.latency_s += (took_s - seen.latency_s) * (_EWMA_WEIGHT if seen.latency_s else 1.0)
-            seen.failures = seen.outs = 0
-            return
-        seen.failures += 1
-        if seen.failures >= _FAILURES_MAX:
-            seen.out_until = self.clock.now() + min(_EJECTION_S * 2**seen.outs, _EJECTION_MAX_S)
-            # One more failure ejects it again.
-            seen.outs, seen.failures = min(seen.outs + 1, 10), _FAILURES_MAX - 1
+            stats.record_success(began, now)
+            took_s = now - began
+            usual_s = took_s if self._usual_latency_s is None else self._usual_latency_s
+            self._usual_latency_s = usual_s + (took_s - usual_s) * _USUAL_LATENCY_WEIGHT
+        elif succeeded is not None:
+            stats.record_failure(began, now)
+            self._ejections_end_at = max(self._ejections_end_at, stats.ejected_at + stats.ejection_s)
+
+    def cancel(self, instance: ServiceInstance, began: float) -> None:
+        """End a cancelled call. Timeouts arrive as cancellations, so an overdue call counts as a failure."""
+        usual_s = _ASSUMED_LATENCY_S if self._usual_latency_s is None else self._usual_latency_s
+        is_overdue = self.clock.now() - began > max(usual_s, _TIMEOUT_MIN_S)
+        self.end(instance, began, succeeded=False if is_overdue else None)
+
+    def is_ejected(self, instance: ServiceInstance) -> bool:
+        stats = self._stats.get(_place(instance))
+        return stats is not None and self.clock.now() < stats.ejected_at + stats.ejection_s
 
     def usable(self, instances: Sequence[ServiceInstance]) -> Sequence[ServiceInstance]:
-        """Return the instances that are not ejected. At most half of them are left out."""
-        now = self.clock.now()
-        ejected = [one for one in instances if self._ejected_until(one) > now]
-        if not ejected:
+        """Return the instances that are not ejected. At most half are left out: those that failed last."""
+        if self.clock.now() >= self._ejections_end_at:
             return instances
-        # Readmit first those whose ejection ends soonest.
-        avoided = sorted(ejected, key=self._ejected_until, reverse=True)[: len(instances) // 2]
-        return [one for one in instances if one not in avoided]
+        ejected = sorted(filter(self.is_ejected, instances), key=self._failed_at, reverse=True)
+        avoided = {_place(one) for one in ejected[: len(instances) // 2]}
+        # Two nodes can list the same instance, and then one place stands for both entries.
+        return [one for one in instances if _place(one) not in avoided] or instances
 
     def keep_only(self, instances: Sequence[ServiceInstance]) -> None:
-        """Drop the statistics of instances that are not in `instances` and have no calls in progress."""
-        places = {_place(one) for one in instances}
-        self._seen = {place: seen for place, seen in self._seen.items() if place in places or seen.calls}
+        """Drop the statistics of instances that are not in `instances`."""
+        for place in set(self._stats) - {_place(one) for one in instances}:
+            self._stats.pop(place, None)
 
-    def _ejected_until(self, instance: ServiceInstance) -> float:
-        seen = self._seen.get(_place(instance))
-        return 0.0 if seen is None else seen.out_until
+    def _failed_at(self, instance: ServiceInstance) -> float:
+        stats = self._stats.get(_place(instance))
+        return -math.inf if stats is None else stats.failed_at
 
 
 Picker = Callable[[Sequence[ServiceInstance], Calls], ServiceInstance]
@@ -103,18 +210,27 @@ def choose_instance(
     prefer: Mapping[str, str],
     without: Sequence[ServiceInstance] = (),
 ) -> ServiceInstance:
-    """Choose among all instances of a service. Those in `without` are a last resort."""
-    healthy = [one for one in found.healthy if tag is None or tag in one.tags]
+    """Choose among the instances of a service. Those in `without` have just failed, and are a last resort."""
+    healthy = healthy_with_tag(found, tag)
     if not healthy:
         raise NoInstance(found.service, found.all, f'the tag "{tag}"' if tag is not None else "")
-    candidates = calls.usable([one for one in healthy if one not in without] or healthy)
+    candidates: Sequence[ServiceInstance]
+    if without:
+        untried = [one for one in healthy if one not in without]
+        candidates = [one for one in untried if not calls.is_ejected(one)] or untried or calls.usable(healthy)
+    else:
+        candidates = calls.usable(healthy)
     near = [one for one in candidates if prefer.items() <= one.meta.items()] if prefer else candidates
     return by(near or candidates, calls)
 
 
+def healthy_with_tag(found: Instances, tag: str | None) -> Sequence[ServiceInstance]:
+    return found.healthy if tag is None else [one for one in found.healthy if tag in one.tags]
+
+
 def round_robin(instances: Sequence[ServiceInstance], calls: Calls) -> ServiceInstance:
     """Choose each instance in turn."""
-    return instances[calls.next_turn() % len(instances)]
+    return instances[calls.next_turn(instances) % len(instances)]
 
 
 def random(instances: Sequence[ServiceInstance], calls: Calls) -> ServiceInstance:
@@ -133,7 +249,7 @@ def weighted(instances: Sequence[ServiceInstance], calls: Calls) -> ServiceInsta
 
 
 def least_latency(instances: Sequence[ServiceInstance], calls: Calls) -> ServiceInstance:
-    """Choose the faster of two random instances, by the latencies that `using` and `http` measured."""
+    """Choose the better of two random instances, by recent latency and calls in progress (peak EWMA)."""
     first = random(instances, calls)
     others = [one for one in instances if one is not first]
     return min(first, random(others, calls), key=calls.load) if others else first
