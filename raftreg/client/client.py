@@ -9,7 +9,6 @@ from collections.abc import (
     Awaitable,
     Callable,
     Coroutine,
-    Hashable,
     Iterable,
     Mapping,
     Sequence,
@@ -22,14 +21,14 @@ from typing import Any, ParamSpec, Self, TypeVar
 
 import aiohttp
 
-from raftreg.client.calls import Choose, Use
+from raftreg.client.calls import Balancer, ChosenInstance, Use
 from raftreg.client.config import FollowedSettings
 from raftreg.client.discovery import DiskCache, Lookups
 from raftreg.client.environment import node_urls, tls_from, token_source
 from raftreg.client.errors import LockLost
 from raftreg.client.events import RegistryChange, changes
 from raftreg.client.failover import Stats
-from raftreg.client.http_sessions import http_session
+from raftreg.client.http_sessions import ServiceSessions
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.load_balancing import Picker, round_robin
@@ -72,7 +71,7 @@ class AsyncClient:
         self._lookups = Lookups(self._requests, self._disk_cache, timeout)
         self._config_watches: list[FollowedSettings[Any]] = []
         self._identities: dict[str, MeshIdentity] = {}
-        self._sessions: dict[Hashable, aiohttp.ClientSession] = {}
+        self._sessions = ServiceSessions()
         self.kv = AsyncKeyValues(self._requests, timeout)
 
     async def __aenter__(self) -> Self:
@@ -85,9 +84,7 @@ class AsyncClient:
 
     async def close(self) -> None:
         """Stop all watches and close the connections."""
-        for session in self._sessions.values():
-            await session.close()
-        self._sessions.clear()
+        await self._sessions.close()
         for settings in self._config_watches:
             await settings.close()
         while self._identities:
@@ -152,7 +149,8 @@ class AsyncClient:
         An exception in the body counts as a failure. After five in a row the instance is ejected for 30 s, and for
         longer each time. At most half of the instances are ejected.
         """
-        return Use(self._lookups, service, self._chooser(service, tag, by, prefer))
+        choose = partial(self._lookups.pick, service, tag, by, prefer or {}, None)
+        return Use(self._lookups, service, choose)
 
     def http(
         self,
@@ -161,21 +159,18 @@ class AsyncClient:
         tag: str | None = None,
         by: Picker = round_robin,
         prefer: Mapping[str, str] | None = None,
+        identity: MeshIdentity | None = None,
     ) -> aiohttp.ClientSession:
-        """Return an HTTP session that balances requests over a service's instances, like `using`.
+        """Return an HTTP session that balances requests over a service's instances. Pass paths as URLs.
 
-        Pass paths as URLs.
-
-        A failed GET is retried on another instance. The session is closed with this client.
+        A failed request is retried at another instance if that is safe. With `identity`, requests use mutual TLS.
+        The session is closed with this client.
         """
-        key = service, tag, by, tuple((prefer or {}).items())
-        if key not in self._sessions:
-            choice = self._chooser(service, tag, by, prefer)
-            self._sessions[key] = http_session(self._lookups, service, choice)
-        return self._sessions[key]
+        return self._sessions.get(self._lookups, Balancer(service, tag, by, prefer or {}), identity)
 
-    def _chooser(self, service: str, tag: str | None, by: Picker, prefer: Mapping[str, str] | None) -> Choose:
-        return lambda failed: self._lookups.pick(service, tag, by, prefer or {}, None, failed)
+    async def _choose(self, balancer: Balancer, tried: Sequence[ServiceInstance]) -> ChosenInstance:
+        found = await self.lookup(balancer.service)
+        return balancer.choose(found, self._lookups.calls(balancer.service), tried)
 
     def registered(
         self,

@@ -1,118 +1,216 @@
-"""The aiohttp sessions of `http()`."""
+"""The aiohttp sessions of `AsyncClient.http`."""
 
-import json
-import logging
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from types import TracebackType
-from typing import Any, Final, Self
+import asyncio
+import ssl
+from collections.abc import Awaitable, Callable, Hashable
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, Final, Literal
 
 import aiohttp
 from aiohttp import ClientHandlerType, ClientRequest, ClientResponse
+from aiohttp.base_protocol import BaseProtocol
+from multidict import CIMultiDictProxy
+from yarl import URL
 
-from raftreg.client.calls import Choose
+from raftreg.client.calls import Balancer, Choose, ChosenInstance, mutual_tls_context
 from raftreg.client.discovery import Lookups
-from raftreg.client.loop_thread import shared_loop_thread
+from raftreg.client.errors import NoInstance
+from raftreg.client.identity import MeshIdentity
+from raftreg.client.load_balancing import least_latency, random, round_robin, weighted
 from raftreg.client.records import ServiceInstance
+from raftreg.client.retries import SAFE_METHODS, AttemptFailure, Attempts
 
-log = logging.getLogger("raftreg.client")
+_PLACEHOLDER_HOST: Final = "instance"  # a service's name need not be a valid host name
+_SMALL_BODY_MAX: Final = 1 << 20
+_TIMEOUT: Final = aiohttp.ClientTimeout(total=300.0, sock_connect=1.0)  # the total is aiohttp's default
+_RECENT_SESSIONS_MAX: Final = 256
+
+# Which response bodies are read while a retry is still possible. Only the synchronous session knows what its caller
+# will do with the body.
+read_ahead: ContextVar[Literal["none", "small", "all"]] = ContextVar("read_ahead", default="small")
+
+_Tried = tuple[ServiceInstance, ...]
 
 
-_TRIES_MAX: Final = 4  # instances tried per request
-_SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
-_FAILED: Final = frozenset({502, 503, 504})  # returned by proxies and by servers that are shutting down
-_READ_MAX: Final = 1 << 20  # responses up to this size are read before they count as successful
-_CONNECT_S: Final = 1.0
-_TOTAL_TIMEOUT_S: Final = 300.0  # aiohttp's default
+class _BalancingMiddleware:
+    """Sends the requests for a service to its instances, and all others unchanged."""
+
+    def __init__(
+        self,
+        service: str,
+        choose: Callable[[_Tried], Awaitable[ChosenInstance]],
+        tls: ssl.SSLContext | None = None,
+    ) -> None:
+        self._hosts = (_PLACEHOLDER_HOST, service.lower())
+        self._choose = choose
+        self._tls = tls
+
+    async def __call__(self, request: ClientRequest, handler: ClientHandlerType) -> ClientResponse:
+        if request.url.host not in self._hosts or not request.url.is_default_port():
+            return await handler(request)
+        if self._tls is not None:
+            # Also after a redirect to `http://`. aiohttp has no setter for a request's context.
+            request.url = request.url.with_scheme("https")
+            request._ssl = self._tls
+        has_own_host = request.headers.get("Host") not in self._hosts
+        is_repeatable = request.method in SAFE_METHODS and isinstance(
+            request.body, bytes | aiohttp.BytesPayload
+        )
+        attempts = Attempts(_classify, is_repeatable=is_repeatable)
+        while True:
+            instance = attempts.begin(await self._choose(attempts.tried))
+            try:
+                request.url = request.url.with_host(instance.address).with_port(instance.port)
+                if not has_own_host:
+                    request.headers["Host"] = str(instance)
+                response = await handler(request)
+                if attempts.retry_after_status(response.status):
+                    response.release()
+                    continue
+                if is_repeatable:
+                    await _read_ahead(response)
+            except BaseException as error:
+                if not attempts.retry_after_error(error):
+                    raise
+            else:
+                attempts.finish(response.status)
+                _keep_redirect_in_service(response, request.url)
+                return response
+
+
+def _classify(error: Exception) -> AttemptFailure:
+    if isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
+        return AttemptFailure.NOT_SENT
+    # This includes a `sock_read` timeout. The caller's limit for the whole request is `total`.
+    if isinstance(error, aiohttp.ClientError):
+        return AttemptFailure.SENT
+    if isinstance(error, TimeoutError):
+        return AttemptFailure.TIMED_OUT
+    return AttemptFailure.SENT if isinstance(error, OSError) else AttemptFailure.LOCAL
+
+
+async def _read_ahead(response: ClientResponse) -> None:
+    """Receive the body now, so that a request can be retried if the instance dies after sending the headers."""
+    mode = read_ahead.get()
+    is_small = response.content_length is not None and response.content_length <= _SMALL_BODY_MAX
+    if mode == "all":
+        await response.read()
+    elif mode == "small" and is_small and not response.content.is_eof():
+        body = await response.read()
+        # Put the body back for a caller that streams it. The limit is so high that the reader never pauses.
+        response.content = aiohttp.StreamReader(BaseProtocol(asyncio.get_running_loop()), limit=len(body) + 1)
+        response.content.feed_data(body)
+        response.content.feed_eof()
+
+
+def _keep_redirect_in_service(response: ClientResponse, instance_url: URL) -> None:
+    """Remove the instance's own address from a redirect. aiohttp would see another origin, and drop credentials."""
+    if not 300 <= response.status < 400:
+        return
+    try:
+        target = URL(response.headers.get("Location", ""), encoded=True)
+        if (target.host, target.port) != (instance_url.host, instance_url.port):
+            return
+    except ValueError:
+        return  # aiohttp reports the invalid location when it follows the redirect.
+    path = target.raw_path_qs
+    headers = response.headers.copy()
+    # On its own, a path that begins with two slashes would name a host.
+    headers["Location"] = f"{response.url.origin()}{path}" if path.startswith("//") else path
+    # aiohttp has no setter for a response's headers.
+    response._headers = response._cache["headers"] = CIMultiDictProxy(headers)
+
+
+class _WithoutFinalizer:
+    """Turns off aiohttp's warnings about an unclosed session, and about the subclass that this takes."""
+
+    def __init_subclass__(cls) -> None:
+        pass
+
+    def __del__(self, _warnings: Any = None) -> None:
+        pass
+
+
+class _BorrowingSession(_WithoutFinalizer, aiohttp.ClientSession):
+    """A session that owns no connections, and so may be dropped without being closed."""
+
+
+class ServiceSessions:
+    """A client's sessions. Those of one service and identity share a connection pool."""
+
+    def __init__(self) -> None:
+        self._connectors: dict[str, aiohttp.TCPConnector] = {}
+        self._contexts: dict[tuple[str, MeshIdentity], ssl.SSLContext] = {}
+        # Sessions are cached for their cookies and default headers.
+        self._permanent: dict[Hashable, aiohttp.ClientSession] = {}
+        self._recent: dict[Hashable, aiohttp.ClientSession] = {}  # least recently used first
+
+    def get(
+        self, lookups: Lookups, balancer: Balancer, identity: MeshIdentity | None
+    ) -> aiohttp.ClientSession:
+        # Other arguments may be new in each call, as `consistent_hash(user)` is.
+        is_permanent = balancer.by in (round_robin, random, weighted, least_latency) and not balancer.prefer
+        cache = self._permanent if is_permanent else self._recent
+        key = balancer.service, balancer.tag, balancer.by, tuple(balancer.prefer.items()), identity
+        session = cache.pop(key, None)
+        if session is None or session.closed:
+            session = self._create(lookups, balancer, identity)
+        cache[key] = session
+        if len(self._recent) > _RECENT_SESSIONS_MAX:
+            del self._recent[next(iter(self._recent))]
+        return session
+
+    async def close(self) -> None:
+        """Close the connections, and with them all sessions."""
+        self._permanent.clear()
+        self._recent.clear()
+        self._contexts.clear()
+        while self._connectors:
+            await self._connectors.popitem()[1].close()
+
+    def _create(
+        self, lookups: Lookups, balancer: Balancer, identity: MeshIdentity | None
+    ) -> aiohttp.ClientSession:
+        service = balancer.service
+        tls = None
+        if identity is not None:
+            # aiohttp reuses a connection only for the same context.
+            if (service, identity) not in self._contexts:
+                self._contexts[service, identity] = mutual_tls_context(identity, service)
+            tls = self._contexts[service, identity]
+        if service not in self._connectors:
+            self._connectors[service] = aiohttp.TCPConnector()
+        session = _BorrowingSession(
+            f"{'http' if tls is None else 'https'}://{_PLACEHOLDER_HOST}",
+            connector=self._connectors[service],
+            connector_owner=False,
+            middlewares=(_BalancingMiddleware(service, partial(_choose, lookups, balancer), tls),),
+            timeout=_TIMEOUT,
+        )
+        # aiohttp's own retry would ignore the budget, and send a PUT or DELETE to a second instance.
+        session._retry_connection = False
+        return session
+
+
+async def _choose(lookups: Lookups, balancer: Balancer, tried: _Tried) -> ChosenInstance:
+    found = await lookups.find(balancer.service, None, None)
+    try:
+        return balancer.choose(found, lookups.calls(balancer.service), tried)
+    except NoInstance as error:
+        raise NoInstanceToConnect(error.service, error.instances, error.wanted) from None
+
+
+class NoInstanceToConnect(NoInstance, aiohttp.ClientConnectionError):
+    """A `NoInstance` that handlers of aiohttp's connection errors catch too."""
 
 
 def http_session(lookups: Lookups, service: str, choose: Choose) -> aiohttp.ClientSession:
-    """Return a session whose requests go to the instances of a service. URLs are paths."""
+    """Return a session with its own connections, which the caller must close. Earlier releases had this function."""
 
-    async def send(request: ClientRequest, handler: ClientHandlerType) -> ClientResponse:
-        """Send a request to an instance, and retry on another one if that is safe."""
-        failed: tuple[ServiceInstance, ...] = ()
-        is_safe = request.method in _SAFE_METHODS
-        while True:
-            instance = await choose(failed)
-            calls = lookups.calls(service)
-            request.url = request.url.with_host(instance.address).with_port(instance.port)
-            request.headers["Host"] = str(instance)
-            is_last = len(failed) + 1 == _TRIES_MAX
-            began = calls.begin(instance)
-            succeeded: bool | None = None
-            try:
-                response = await handler(request)
-                if is_safe and response.content_length is not None and response.content_length <= _READ_MAX:
-                    await response.read()  # fail here, where a retry is possible, if the instance dies
-                succeeded = response.status not in _FAILED
-                if succeeded or is_last or not is_safe:
-                    return response
-                response.release()
-            except (aiohttp.ClientError, TimeoutError, OSError) as error:
-                succeeded = False
-                log.debug("%s at %s: %s", request.method, request.url, error)
-                # A request that never reached an instance is safe to retry, whatever its method.
-                if is_last or not (is_safe or isinstance(error, aiohttp.ClientConnectorError)):
-                    raise
-            finally:
-                calls.end(instance, began, succeeded=succeeded)
-            failed += (instance,)
+    async def choose_with_statistics(tried: _Tried) -> ChosenInstance:
+        found = await lookups.find(service, None, None)
+        return ChosenInstance(await choose(tried), found.healthy, lookups.calls(service))
 
-    timeout = aiohttp.ClientTimeout(total=_TOTAL_TIMEOUT_S, sock_connect=_CONNECT_S)
-    return aiohttp.ClientSession("http://instance", middlewares=(send,), timeout=timeout)
-
-
-@dataclass(frozen=True, slots=True)
-class Fetched:
-    """A fully read HTTP response from an instance."""
-
-    status: int
-    headers: Mapping[str, str]
-    body: bytes
-
-    @property
-    def text(self) -> str:
-        """The body decoded as UTF-8."""
-        return self.body.decode("utf-8")
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        """Do nothing. `with` is supported for symmetry with aiohttp's responses."""
-
-    def json(self) -> Any:
-        """Return the body as JSON."""
-        return json.loads(self.body)
-
-
-class HttpSession:
-    """A synchronous HTTP session over a service's instances. It takes aiohttp's options, such as `json=`."""
-
-    def __init__(self, session: Callable[[], aiohttp.ClientSession]) -> None:
-        self._session = session
-
-    def request(self, method: str, path: str, **options: Any) -> Fetched:
-        """Send a request to one instance."""
-
-        async def fetch() -> Fetched:
-            async with self._session().request(method, path, **options) as response:
-                return Fetched(response.status, response.headers, await response.read())
-
-        return shared_loop_thread().run(fetch())
-
-    def get(self, path: str, **options: Any) -> Fetched:
-        """Send a GET, and retry on another instance if it fails."""
-        return self.request("GET", path, **options)
-
-    def post(self, path: str, **options: Any) -> Fetched:
-        return self.request("POST", path, **options)
-
-    def put(self, path: str, **options: Any) -> Fetched:
-        return self.request("PUT", path, **options)
-
-    def delete(self, path: str, **options: Any) -> Fetched:
-        return self.request("DELETE", path, **options)
+    middleware = _BalancingMiddleware(service, choose_with_statistics)
+    return aiohttp.ClientSession(f"http://{_PLACEHOLDER_HOST}", middlewares=(middleware,), timeout=_TIMEOUT)

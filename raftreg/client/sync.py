@@ -7,13 +7,15 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
+from raftreg.client.calls import Balancer, RecordedCall
 from raftreg.client.client import AsyncClient
 from raftreg.client.failover import Stats
-from raftreg.client.http_sessions import HttpSession
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.loop_thread import LoopThread, _caller_state, shared_loop_thread
+from raftreg.client.records import ServiceInstance
+from raftreg.client.sync_http import HttpSession
 
 T = TypeVar("T")
 
@@ -182,7 +184,7 @@ class Client(Blocking):
 
     lookup = called_here(AsyncClient.lookup)
     pick = called_here(AsyncClient.pick)
-    using = entered(AsyncClient.using)
+    _choose = called_here(AsyncClient._choose)
     registered = entered(AsyncClient.registered)
     config = called(AsyncClient.config)
     lock = entered(AsyncClient.lock)
@@ -218,11 +220,28 @@ class Client(Blocking):
         tag: str | None = None,
         by: Picker = round_robin,
         prefer: Mapping[str, str] | None = None,
+        identity: MeshIdentity | None = None,
     ) -> HttpSession:
-        """Return an HTTP session that balances requests over a service's instances, like `using`.
+        """Return an HTTP session that balances requests over a service's instances. Pass paths as URLs.
 
-        Pass paths as URLs.
-
-        A failed GET is retried on another instance. The session is closed with this client.
+        A failed request is retried at another instance if that is safe. With `identity`, requests use mutual TLS.
+        The session is closed with this client.
         """
-        return HttpSession(lambda: self._wrapped().http(service, tag=tag, by=by, prefer=prefer))
+        return HttpSession(
+            lambda: self._client.http(service, tag=tag, by=by, prefer=prefer, identity=identity),
+            prepare=self._wrapped,
+        )
+
+    @contextmanager
+    def using(
+        self,
+        service: str,
+        *,
+        tag: str | None = None,
+        by: Picker = round_robin,
+        prefer: Mapping[str, str] | None = None,
+    ) -> Iterator[ServiceInstance]:
+        """Pick an instance for one call, and record the outcome. See `AsyncClient.using`."""
+        chosen = self._choose(Balancer(service, tag, by, prefer or {}), ())
+        with RecordedCall(chosen.instance, chosen.calls) as instance:
+            yield instance

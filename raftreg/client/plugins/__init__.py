@@ -1,4 +1,4 @@
-"""Framework integrations. `grpc` requires grpcio; the others have no extra dependencies."""
+"""Framework integrations. `grpc`, `httpx` and `requests` need their libraries; the others need nothing extra."""
 
 from importlib import import_module
 from types import ModuleType
@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 from raftreg.client.plugins import aiohttp, starlette, wsgi
 
 if TYPE_CHECKING:
-    from raftreg.client.plugins import grpc
+    from raftreg.client.plugins import grpc, httpx, requests
 
-__all__ = ["aiohttp", "grpc", "starlette", "wsgi"]
+__all__ = ["aiohttp", "grpc", "httpx", "requests", "starlette", "wsgi"]
 
 
 def __getattr__(name: str) -> ModuleType:
-    """Import `grpc` on first use."""
-    if name != "grpc":
+    """Import a plugin that needs another package on first use."""
+    if name not in __all__:
         raise AttributeError(f"module {__name__} has no attribute {name}")
-    return import_module(f"{__name__}.grpc")
+    return import_module(f"{__name__}.{name}")

@@ -1,0 +1,294 @@
+"""httpx integration: with `httpx.Client(transport=Transport(registry, "orders"))`, `http://orders/7` is balanced.
+
+httpx sees only the URL with the service's name, so redirects, cookies and authentication work as for any host.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import aclosing, closing
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Generic, TypeVar
+from urllib.request import getproxies, proxy_bypass
+
+import httpx
+
+from raftreg.client.calls import Balancer, balancers_by_host, mutual_tls_context
+from raftreg.client.client import AsyncClient
+from raftreg.client.identity import MeshIdentity
+from raftreg.client.load_balancing import Picker, round_robin
+from raftreg.client.records import ServiceInstance
+from raftreg.client.retries import SAFE_METHODS, AttemptFailure, Attempts
+from raftreg.client.sync import Client
+from raftreg.errors import RaftregError
+
+__all__ = ["AsyncTransport", "Transport"]
+
+_Pool = TypeVar("_Pool")
+
+
+class Transport(httpx.BaseTransport):
+    """Sends requests for `services` to their healthy instances, and all others unchanged.
+
+    With `identity`, `https://` URLs of the services use mutual TLS. `options` are those of `httpx.HTTPTransport`.
+    """
+
+    def __init__(
+        self,
+        registry: Client,
+        *services: str,
+        tag: str | None = None,
+        by: Picker = round_robin,
+        prefer: Mapping[str, str] | None = None,
+        identity: MeshIdentity | None = None,
+        **options: Any,
+    ) -> None:
+        if not isinstance(registry, Client):
+            raise TypeError("registry must be a raftreg Client. For an AsyncClient, use AsyncTransport.")
+        self._registry = registry
+        self._pools = _Pools(
+            httpx.HTTPTransport, balancers_by_host(services, tag, by, prefer), identity, options
+        )
+
+    def handle_request(self, request: httpx.Request) -> httpx.Response:
+        pool, balancer = self._pools.route(request.url)
+        if balancer is None:
+            return pool.handle_request(request)
+        return self._send(request, pool, balancer, _attempts(request))
+
+    def close(self) -> None:
+        for pool in self._pools.all():
+            pool.close()
+
+    def _send(
+        self, request: httpx.Request, pool: httpx.HTTPTransport, balancer: Balancer, attempts: Attempts
+    ) -> httpx.Response:
+        while True:
+            try:
+                instance = attempts.begin(self._registry._choose(balancer, attempts.tried))
+            except RaftregError as error:
+                raise httpx.ConnectError(str(error), request=request) from error
+            try:
+                response = pool.handle_request(_addressed_to(instance, request))
+            except BaseException as error:
+                if attempts.retry_after_error(error):
+                    continue
+                raise
+            if not attempts.retry_after_status(response.status_code):
+                resend = partial(self._send, request, pool, balancer, attempts)
+                return _Response(response, _OpenAttempt(attempts, resend))
+            response.close()
+
+
+class AsyncTransport(httpx.AsyncBaseTransport):
+    """The same as `Transport`, for `httpx.AsyncClient`."""
+
+    def __init__(
+        self,
+        registry: AsyncClient,
+        *services: str,
+        tag: str | None = None,
+        by: Picker = round_robin,
+        prefer: Mapping[str, str] | None = None,
+        identity: MeshIdentity | None = None,
+        **options: Any,
+    ) -> None:
+        if not isinstance(registry, AsyncClient):
+            raise TypeError("registry must be a raftreg AsyncClient. For a Client, use Transport.")
+        self._registry = registry
+        self._pools = _Pools(
+            httpx.AsyncHTTPTransport, balancers_by_host(services, tag, by, prefer), identity, options
+        )
+
+    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        pool, balancer = self._pools.route(request.url)
+        if balancer is None:
+            return await pool.handle_async_request(request)
+        return await self._send(request, pool, balancer, _attempts(request))
+
+    async def aclose(self) -> None:
+        for pool in self._pools.all():
+            await pool.aclose()
+
+    async def _send(
+        self, request: httpx.Request, pool: httpx.AsyncHTTPTransport, balancer: Balancer, attempts: Attempts
+    ) -> httpx.Response:
+        while True:
+            try:
+                instance = attempts.begin(await self._registry._choose(balancer, attempts.tried))
+            except RaftregError as error:
+                raise httpx.ConnectError(str(error), request=request) from error
+            try:
+                response = await pool.handle_async_request(_addressed_to(instance, request))
+            except BaseException as error:
+                if attempts.retry_after_error(error):
+                    continue
+                raise
+            if not attempts.retry_after_status(response.status_code):
+                resend = partial(self._send, request, pool, balancer, attempts)
+                return _Response(response, _OpenAttempt(attempts, resend))
+            await response.aclose()
+
+
+class _Pools(Generic[_Pool]):
+    """The connection pools of a transport. Each service has its own, since an address may later belong to another."""
+
+    def __init__(
+        self,
+        create: Callable[..., _Pool],
+        balancers: Mapping[str, Balancer],
+        identity: MeshIdentity | None,
+        options: dict[str, Any],
+    ) -> None:
+        trust_env = options.get("trust_env", True)
+        proxy = options.pop("proxy", None)
+        # Loading the CAs is slow, so the pools share one context.
+        tls = httpx.create_ssl_context(options.pop("verify", True), options.pop("cert", None), trust_env)
+        self._services: dict[str, tuple[_Pool, Balancer]] = {}
+        for host, balancer in balancers.items():
+            verify = tls if identity is None else mutual_tls_context(identity, balancer.service)
+            self._services[host] = create(verify=verify, **options), balancer
+        self._default = create(verify=tls, proxy=proxy, **options)
+        # httpx ignores HTTPS_PROXY and its relatives once it is given a transport.
+        proxy_urls = getproxies() if trust_env and proxy is None else {}
+        self._proxies = {
+            scheme: create(verify=tls, proxy=url if "://" in url else f"http://{url}", **options)
+            for scheme, url in proxy_urls.items()
+            if scheme in ("http", "https", "all")
+        }
+
+    def route(self, url: httpx.URL) -> tuple[_Pool, Balancer | None]:
+        """Return the pool for a URL, and the balancer if the URL names a service."""
+        service = self._services.get(url.host)
+        if service is not None and url.port is None:
+            return service
+        proxy = self._proxies.get(url.scheme, self._proxies.get("all"))
+        if proxy is None or proxy_bypass(url.host if url.port is None else f"{url.host}:{url.port}"):
+            return self._default, None
+        return proxy, None
+
+    def all(self) -> list[_Pool]:
+        return [self._default, *self._proxies.values(), *(pool for pool, _ in self._services.values())]
+
+
+def _attempts(request: httpx.Request) -> Attempts:
+    is_repeatable = request.method in SAFE_METHODS and isinstance(request.stream, httpx.ByteStream)
+    return Attempts(_classify, is_repeatable=is_repeatable)
+
+
+def _classify(error: Exception) -> AttemptFailure:
+    if isinstance(error, httpx.ConnectError | httpx.ConnectTimeout):
+        return AttemptFailure.NOT_SENT
+    if isinstance(error, httpx.ReadTimeout | httpx.WriteTimeout):
+        return AttemptFailure.TIMED_OUT
+    if isinstance(error, httpx.NetworkError | httpx.RemoteProtocolError):
+        return AttemptFailure.SENT
+    return AttemptFailure.LOCAL
+
+
+class _InstanceUrl(httpx.URL):
+    """A service's URL that connects to one instance. `copy_with` would parse the whole URL again for each request."""
+
+    def __init__(self, url: httpx.URL, instance: ServiceInstance) -> None:
+        super().__init__(url)
+        self._instance = instance
+
+    @property
+    def raw_host(self) -> bytes:
+        return self._instance.address.encode("idna")
+
+    @property
+    def port(self) -> int:
+        return self._instance.port
+
+
+def _addressed_to(instance: ServiceInstance, request: httpx.Request) -> httpx.Request:
+    """Return a copy for an instance. The Host header and the name that TLS verifies remain the service's."""
+    extensions = {"sni_hostname": request.url.host, **request.extensions}
+    copy = httpx.Request(
+        request.method, request.url, headers=request.headers, stream=request.stream, extensions=extensions
+    )
+    copy.url = _InstanceUrl(request.url, instance)
+    return copy
+
+
+@dataclass(slots=True)
+class _OpenAttempt:
+    """An attempt whose response body has not arrived yet."""
+
+    attempts: Attempts
+    resend: Callable[[], Any]  # returns the next response, or an awaitable of it
+
+
+class _Response(httpx.Response):
+    """A response that repeats its request if the instance dies while the body is read as a whole.
+
+    A transport is not told whether its caller will stream the body, so the transport cannot read the body itself.
+    """
+
+    def __init__(self, response: httpx.Response, attempt: _OpenAttempt) -> None:
+        vars(self).update(vars(response))
+        self._attempt: _OpenAttempt | None = attempt
+
+    def read(self) -> bytes:
+        attempt = self._take_attempt()
+        if attempt is None:
+            return super().read()
+        try:
+            super().read()
+        except BaseException as error:
+            if not attempt.attempts.retry_after_error(error):
+                raise
+            self.close()
+            replacement = attempt.resend()
+            replacement.request = self.request
+            with closing(replacement):
+                replacement.read()
+            self._adopt(replacement, error)
+        else:
+            attempt.attempts.finish(self.status_code)
+        return self.content
+
+    async def aread(self) -> bytes:
+        attempt = self._take_attempt()
+        if attempt is None:
+            return await super().aread()
+        try:
+            await super().aread()
+        except BaseException as error:
+            if not attempt.attempts.retry_after_error(error):
+                raise
+            await self.aclose()
+            replacement = await attempt.resend()
+            replacement.request = self.request
+            async with aclosing(replacement):
+                await replacement.aread()
+            self._adopt(replacement, error)
+        else:
+            attempt.attempts.finish(self.status_code)
+        return self.content
+
+    def close(self) -> None:
+        self._finish_stream()
+        super().close()
+
+    async def aclose(self) -> None:
+        self._finish_stream()
+        await super().aclose()
+
+    def _take_attempt(self) -> _OpenAttempt | None:
+        """Return the attempt to the first caller, which must end it."""
+        attempt = self._attempt
+        self._attempt = None
+        return attempt
+
+    def _finish_stream(self) -> None:
+        attempt = self._take_attempt()
+        if attempt is not None:
+            attempt.attempts.finish(self.status_code)
+
+    def _adopt(self, replacement: httpx.Response, error: BaseException) -> None:
+        # httpx has already decided on redirects and authentication by the first status.
+        if replacement.status_code != self.status_code:
+            raise error
+        self.headers = replacement.headers
+        self._content = replacement.content

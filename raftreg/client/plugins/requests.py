@@ -1,0 +1,151 @@
+"""requests integration: after `session.mount("http://", Adapter(registry, "orders"))`, `http://orders/7` is balanced.
+
+requests sees only the URL with the service's name, so redirects, cookies and authentication work as for any host.
+"""
+
+import ssl
+from collections.abc import Mapping
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import requests
+import urllib3
+from requests.adapters import HTTPAdapter
+
+from raftreg.client.calls import Balancer, balancers_by_host, mutual_tls_context
+from raftreg.client.identity import MeshIdentity
+from raftreg.client.load_balancing import Picker, round_robin
+from raftreg.client.records import ServiceInstance
+from raftreg.client.retries import SAFE_METHODS, AttemptFailure, Attempts
+from raftreg.client.sync import Client
+from raftreg.errors import RaftregError
+
+__all__ = ["Adapter"]
+
+# With the default of 10, round robin over 11 instances would never reuse a connection.
+_POOLED_INSTANCES: Final = 100
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
+
+
+class Adapter(HTTPAdapter):
+    """Sends requests for `services` to their healthy instances, and all others unchanged.
+
+    With `identity`, `https://` URLs of the services use mutual TLS. `options` are those of `HTTPAdapter`, but
+    `max_retries` applies only to other hosts.
+    """
+
+    def __init__(
+        self,
+        registry: Client,
+        *services: str,
+        tag: str | None = None,
+        by: Picker = round_robin,
+        prefer: Mapping[str, str] | None = None,
+        identity: MeshIdentity | None = None,
+        **options: Any,
+    ) -> None:
+        if not isinstance(registry, Client):
+            raise TypeError(f"registry must be a raftreg Client, not {type(registry).__name__}")
+        super().__init__(**options)
+        self._registry = registry
+        # Each service has its own pool, since an address may later belong to another.
+        self._services = {
+            host: _ServicePool(balancer, identity, options)
+            for host, balancer in balancers_by_host(services, tag, by, prefer).items()
+        }
+
+    def send(
+        self,
+        request: requests.PreparedRequest,
+        stream: bool = False,
+        timeout: Any = None,
+        verify: bool | str = True,
+        cert: Any = None,
+        proxies: Any = None,
+    ) -> requests.Response:
+        url = urlsplit(request.url or "")
+        host = url.hostname or ""
+        pool = self._services.get(host)
+        if pool is None or url.port not in (None, _DEFAULT_PORTS.get(url.scheme)):
+            return super().send(request, stream, timeout, verify, cert, proxies)
+        is_repeatable = request.method in SAFE_METHODS and isinstance(request.body, bytes | str | None)
+        attempts = Attempts(_classify, is_repeatable=is_repeatable)
+        while True:
+            try:
+                instance = attempts.begin(self._registry._choose(pool.balancer, attempts.tried))
+            except RaftregError as error:
+                raise requests.ConnectionError(str(error), request=request) from error
+            try:
+                response = pool.send(_InstanceRequest(request, host, instance), stream, timeout, verify, cert)
+                if attempts.retry_after_status(response.status_code):
+                    response.close()
+                    continue
+                if not stream and not response.is_redirect:
+                    response.content  # noqa: B018  # reads the body while a retry is possible
+            except BaseException as error:
+                if not attempts.retry_after_error(error):
+                    raise
+            else:
+                attempts.finish(response.status_code)
+                response.request = request
+                response.connection = self  # Digest authentication sends its second request through this.
+                return response
+
+    def close(self) -> None:
+        for pool in self._services.values():
+            pool.close()
+        super().close()
+
+
+class _InstanceRequest(requests.PreparedRequest):
+    """A copy of a request, with the instance to connect to."""
+
+    def __init__(self, request: requests.PreparedRequest, host: str, instance: ServiceInstance) -> None:
+        vars(self).update(vars(request))
+        self.instance = instance
+        self.headers = request.headers.copy()
+        self.headers.setdefault("Host", host)
+        # requests adds this header on a redirect, but instances are not called through the proxy.
+        self.headers.pop("Proxy-Authorization", None)
+
+
+class _ServicePool(HTTPAdapter):
+    """The connections to the instances of one service."""
+
+    def __init__(self, balancer: Balancer, identity: MeshIdentity | None, options: Mapping[str, Any]) -> None:
+        super().__init__(**{"pool_connections": _POOLED_INSTANCES, **options, "max_retries": 0})
+        self.balancer = balancer
+        self._tls = None if identity is None else mutual_tls_context(identity, balancer.service)
+
+    def build_connection_pool_key_attributes(self, request: Any, verify: Any, cert: Any = None) -> Any:
+        origin, tls_options = super().build_connection_pool_key_attributes(request, verify, cert)
+        address = {**origin, "host": request.instance.address, "port": request.instance.port}
+        if self._tls is not None:
+            return address, {"ssl_context": self._tls}
+        return address, {**tls_options, "server_hostname": origin["host"]}
+
+    def cert_verify(self, conn: Any, url: str, verify: Any, cert: Any) -> None:
+        """With an identity, neither `verify` nor REQUESTS_CA_BUNDLE changes who is trusted."""
+        if self._tls is None:
+            super().cert_verify(conn, url, verify, cert)
+
+
+def _classify(error: Exception) -> AttemptFailure:
+    # requests raises ConnectionError for nearly everything, and urllib3's exception inside has the details.
+    cause = error.args[0] if error.args else None
+    if isinstance(cause, urllib3.exceptions.MaxRetryError):
+        cause = cause.reason
+    if isinstance(cause, urllib3.exceptions.SSLError) and cause.args:
+        cause = cause.args[0]
+    if isinstance(
+        cause,
+        urllib3.exceptions.NewConnectionError
+        | urllib3.exceptions.ConnectTimeoutError
+        | ssl.SSLCertVerificationError,
+    ):
+        return AttemptFailure.NOT_SENT
+    if isinstance(cause, urllib3.exceptions.ReadTimeoutError):
+        return AttemptFailure.TIMED_OUT
+    if isinstance(error, requests.ConnectionError | requests.exceptions.ChunkedEncodingError):
+        return AttemptFailure.SENT
+    return AttemptFailure.LOCAL

@@ -1,0 +1,130 @@
+"""One blocking interface to each way of calling a service by name."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+
+import aiohttp
+import httpx
+import requests
+
+from raftreg.client import AsyncClient, Client, plugins
+
+PATIENCE_S = 30
+
+
+@dataclass
+class Caller:
+    """`send(method, path, timeout=, headers=, body=)` returns the status and the text, after any redirects."""
+
+    send: Callable
+    first_chunk: Callable
+    connect_error: type
+    timeout_error: type
+    error: type
+
+
+def _origin(service, identity):
+    return f"{'https' if identity else 'http'}://{service}"
+
+
+def _httpx(stack, addresses, service, identity, options):
+    registry = stack.enter_context(Client(addresses))
+    transport = plugins.httpx.Transport(registry, service, identity=identity, **options)
+    http = httpx.Client(transport=transport, base_url=_origin(service, identity), follow_redirects=True)
+    stack.enter_context(http)
+
+    def send(method, path, timeout=PATIENCE_S, headers=None, body=None):
+        content = iter(body) if isinstance(body, list) else body
+        response = http.request(method, path, timeout=timeout, headers=headers, content=content)
+        return response.status_code, response.text
+
+    def first_chunk(path):
+        with http.stream("GET", path, timeout=PATIENCE_S) as response:
+            return next(response.iter_bytes())
+
+    return Caller(send, first_chunk, httpx.ConnectError, httpx.ReadTimeout, httpx.TransportError)
+
+
+def _async_httpx(stack, addresses, service, identity, options):
+    run, registry = _async_client(stack, addresses)
+    transport = plugins.httpx.AsyncTransport(registry, service, identity=identity, **options)
+    http = httpx.AsyncClient(transport=transport, base_url=_origin(service, identity), follow_redirects=True)
+    stack.callback(lambda: run(http.aclose()))
+
+    def send(method, path, timeout=PATIENCE_S, headers=None, body=None):
+        response = run(
+            http.request(method, path, timeout=timeout, headers=headers, content=_async_body(body))
+        )
+        return response.status_code, response.text
+
+    async def first_chunk(path):
+        async with http.stream("GET", path, timeout=PATIENCE_S) as response:
+            return await anext(response.aiter_bytes())
+
+    return Caller(
+        send, lambda path: run(first_chunk(path)), httpx.ConnectError, httpx.ReadTimeout, httpx.TransportError
+    )
+
+
+def _requests(stack, addresses, service, identity, options):
+    registry = stack.enter_context(Client(addresses))
+    http = stack.enter_context(requests.Session())
+    adapter = plugins.requests.Adapter(registry, service, identity=identity, **options)
+    http.mount("http://", adapter)
+    http.mount("https://", adapter)
+    origin = _origin(service, identity)
+
+    def send(method, path, timeout=PATIENCE_S, headers=None, body=None):
+        data = iter(body) if isinstance(body, list) else body
+        response = http.request(method, origin + path, timeout=timeout, headers=headers, data=data)
+        return response.status_code, response.text
+
+    def first_chunk(path):
+        with http.get(origin + path, stream=True, timeout=PATIENCE_S) as response:
+            return response.raw.read1()
+
+    return Caller(
+        send, first_chunk, requests.ConnectionError, requests.ReadTimeout, requests.RequestException
+    )
+
+
+def _http(stack, addresses, service, identity, options):
+    http = stack.enter_context(Client(addresses)).http(service, identity=identity, **options)
+
+    def send(method, path, timeout=PATIENCE_S, headers=None, body=None):
+        response = http.request(method, path, timeout=timeout, headers=headers, data=_async_body(body))
+        return response.status, response.text
+
+    def first_chunk(path):
+        with http.stream("GET", path, timeout=PATIENCE_S) as response:
+            return next(response.iter_bytes())
+
+    return Caller(send, first_chunk, aiohttp.ClientConnectionError, TimeoutError, aiohttp.ClientError)
+
+
+def _async_client(stack, addresses):
+    run = stack.enter_context(asyncio.Runner()).run
+    registry = AsyncClient(addresses)
+    stack.callback(lambda: run(registry.close()))
+    return run, registry
+
+
+def _async_body(body):
+    """A list stands for a body that can be read only once."""
+
+    async def chunks():
+        for chunk in body:
+            yield chunk
+
+    return chunks() if isinstance(body, list) else body
+
+
+LIBRARIES = {"httpx": _httpx, "async-httpx": _async_httpx, "requests": _requests, "http": _http}
+
+
+@contextmanager
+def calling(library, addresses, service, identity=None, **options):
+    with ExitStack() as stack:
+        yield LIBRARIES[library](stack, addresses, service, identity, options)

@@ -1,0 +1,352 @@
+"""httpx, requests and `http()` call a service by name, with one policy for retries and ejection."""
+
+import asyncio
+import gc
+import itertools
+import pickle
+import socket
+import weakref
+from collections import Counter
+from contextlib import ExitStack
+
+import aiohttp
+import httpx
+import pytest
+import requests
+from aiohttp import web
+
+from raftreg.client import AsyncClient, Client, consistent_hash, plugins
+from tests.client.callers import LIBRARIES, calling
+from tests.client.listening import Program
+from tests.dev_node import DevNode
+from tests.e2e.cluster import request as request_node
+from tests.mesh.harness import CONFIGURATION
+from tests.mesh.test_identity import MeshServer, set_intentions
+
+each_library = pytest.mark.parametrize("library", LIBRARIES)
+_numbers = itertools.count()
+
+
+def first(instances, calls):
+    """A picker that makes the order of attempts predictable."""
+    return instances[0]
+
+
+class Service:
+    """A service with a new name. `requests` counts what each handler received."""
+
+    def __init__(self, node, stack):
+        self.name = f"called-{next(_numbers)}"
+        self.requests = Counter()
+        self._node = node
+        self._stack = stack
+
+    def add(self, *handlers):
+        for handler in handlers:
+            self.register(self.serve(handler))
+
+    def serve(self, handler):
+        async def count(request):
+            self.requests[handler] += 1
+            return await handler(request)
+
+        return self._stack.enter_context(Program(count)).port
+
+    def add_refusing(self):
+        reserved = self._stack.enter_context(socket.socket())
+        reserved.bind(("127.0.0.1", 0))
+        self.register(reserved.getsockname()[1])
+
+    def register(self, port, **fields):
+        self._node.register(self.name, port, ID=f"called-{next(_numbers):05}", **fields)
+
+    def caller(self, library, **options):
+        return self._stack.enter_context(calling(library, self._node.address, self.name, **options))
+
+
+@pytest.fixture
+def service(node):
+    with ExitStack() as stack:
+        yield Service(node, stack)
+
+
+async def echoes(request):
+    return web.Response(text=f"{request.method} {request.raw_path} {await request.text()}".strip())
+
+
+async def unavailable(request):
+    await request.read()
+    return web.Response(status=503, text="busy")
+
+
+async def disconnects(request):
+    await request.read()
+    request.transport.close()
+    return web.Response()
+
+
+async def hangs(request):
+    while request.transport is not None:  # noqa: ASYNC110  # aiohttp has no event for a disconnect
+        await asyncio.sleep(0.01)
+    return web.Response()
+
+
+async def _send_half(request):
+    response = web.StreamResponse(headers={"Content-Length": "8"})
+    await response.prepare(request)
+    await response.write(b"half")
+    return response
+
+
+async def dies_in_the_body(request):
+    response = await _send_half(request)
+    request.transport.close()
+    return response
+
+
+async def hangs_in_the_body(request):
+    response = await _send_half(request)
+    await hangs(request)
+    return response
+
+
+@each_library
+def test_requests_are_balanced_over_the_instances_with_a_tag(service, library):
+    async def also_echoes(request):
+        return await echoes(request)
+
+    service.add(unavailable)
+    for handler in (echoes, also_echoes):
+        service.register(service.serve(handler), Tags=["v2"])
+    caller = service.caller(library, tag="v2")
+    for _ in range(6):
+        assert (200, "PATCH /a%2Fb?c=d body") == caller.send("PATCH", "/a%2Fb?c=d", body=b"body")
+    assert {echoes: 3, also_echoes: 3} == service.requests
+
+
+@each_library
+def test_an_unsent_request_finds_the_last_living_instance(service, library):
+    for _ in range(6):
+        service.add_refusing()
+    service.add(echoes)
+    assert (200, "POST / ab") == service.caller(library, by=first).send("POST", "/", body=[b"a", b"b"])
+
+
+@each_library
+def test_a_safe_request_is_retried_and_the_failing_instances_are_ejected(service, library):
+    service.add(dies_in_the_body, unavailable, disconnects, echoes, echoes, echoes)
+    caller = service.caller(library, by=first)
+    for _ in range(8):
+        assert (200, "GET /") == caller.send("GET", "/")
+    assert {dies_in_the_body: 5, unavailable: 5, disconnects: 5, echoes: 8} == service.requests
+
+
+@each_library
+def test_a_sent_request_is_not_repeated_if_unsafe_or_streamed(service, library):
+    service.add(disconnects, echoes)
+    caller = service.caller(library, by=first)
+    for method, body in (("POST", b"a"), ("PUT", b"a"), ("DELETE", None), ("GET", [b"a"])):
+        with pytest.raises(caller.error):
+            caller.send(method, "/", body=body)
+    assert {disconnects: 4} == service.requests
+
+
+@each_library
+def test_an_outage_does_not_multiply_the_load(service, library):
+    service.add(unavailable, unavailable, unavailable)
+    caller = service.caller(library)
+    for _ in range(30):
+        assert (503, "busy") == caller.send("GET", "/")
+    assert service.requests[unavailable] <= 30 + 3 * 5, "retries end once each instance has failed five times"
+
+
+@pytest.mark.slow
+@each_library
+def test_timeouts_reach_the_caller_and_eject_the_instance(service, library):
+    service.add(hangs, echoes)
+    caller = service.caller(library, by=lambda instances, calls: instances[position])
+    position = -1
+    caller.send("GET", "/")  # The lookup must not use up the first timeout.
+    position = 0
+    for _ in range(5):
+        with pytest.raises(caller.timeout_error):
+            caller.send("GET", "/", timeout=0.2)
+    assert (200, "GET /") == caller.send("GET", "/")
+
+
+@each_library
+def test_a_stream_yields_data_before_the_body_is_complete(service, library):
+    service.add(hangs_in_the_body)
+    assert b"half" == service.caller(library).first_chunk("/")
+
+
+@each_library
+def test_credentials_follow_a_redirect_only_within_the_service(service, library):
+    async def elsewhere(request):
+        return web.Response(text=f"{request.headers.get('Authorization')} {request.cookies.get('user')}")
+
+    async def redirects(request):
+        if request.path == "/end":
+            return await elsewhere(request)
+        host = request.host if request.path == "/inside" else f"127.0.0.1:{other_port}"
+        return web.Response(status=307, headers={"Location": f"http://{host}/end", "Set-Cookie": "user=7"})
+
+    other_port = service.serve(elsewhere)
+    service.add(redirects, redirects)
+    caller = service.caller(library)
+    assert (200, "Bearer x 7") == caller.send("GET", "/inside", headers={"Authorization": "Bearer x"})
+    assert (200, "None None") == caller.send("GET", "/outside", headers={"Authorization": "Bearer x"})
+    assert 1 == service.requests[elsewhere]
+
+
+@pytest.mark.parametrize("library", ["httpx", "async-httpx", "requests"])
+def test_only_other_hosts_use_the_proxy_of_the_environment(service, library, monkeypatch):
+    async def redirects(request):
+        return web.Response(status=302, headers={"Location": other})
+
+    other = f"http://127.0.0.1:{service.serve(unavailable)}/"
+    service.add(redirects)
+    monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{service.serve(echoes)}")
+    monkeypatch.setenv("no_proxy", "example.invalid")
+    service.caller(library).send("GET", "/")
+    assert {redirects: 1, echoes: 1} == service.requests
+
+
+@each_library
+def test_no_healthy_instance_is_a_connection_error_with_the_reason(service, library):
+    service.register(service.serve(echoes), status="critical")
+    caller = service.caller(library)
+    with pytest.raises(caller.connect_error, match="the port is critical"):
+        caller.send("GET", "/")
+
+
+@pytest.fixture(scope="module")
+def mesh():
+    """A client of a registry in which the service `web` may call any other."""
+    with DevNode() as node, Client(node.address) as registry:
+        assert 200 == request_node(node.port, "PUT", CONFIGURATION, b"{}").status
+        set_intentions(node, "*", web="allow")
+        yield registry
+
+
+@pytest.mark.slow
+@each_library
+def test_mutual_tls_skips_an_address_that_belongs_to_another_service(service, library, mesh):
+    with MeshServer(mesh.identity("other")) as other, MeshServer(mesh.identity(service.name)) as server:
+        service.register(other.port, Tags=["stale"])
+        service.register(server.port)
+        identity = mesh.identity("web")
+        assert (200, "web") == service.caller(library, identity=identity, by=first).send("POST", "/")
+        caller = service.caller(library, identity=identity, tag="stale")
+        with pytest.raises(caller.connect_error, match="CERTIFICATE_VERIFY_FAILED"):
+            caller.send("GET", "/")
+        assert [] == other.connections
+
+
+def test_two_services_at_one_address_share_no_connection(service, node):
+    async def peer(request):
+        return web.Response(text=str(request.transport.get_extra_info("peername")))
+
+    names = service.name, f"{service.name}-Next"
+    port = service.serve(peer)
+    for name in names:
+        node.register(name, port)
+    with Client(node.address) as registry, requests.Session() as session:
+        session.mount("http://", plugins.requests.Adapter(registry, *names))
+        with httpx.Client(transport=plugins.httpx.Transport(registry, *names)) as client:
+            for http in (session, client):
+                assert 2 == len({http.get(f"http://{name}/").text for name in names * 3})
+        assert 2 == len({registry.http(name).get("/").text for name in names * 3})
+
+
+def test_digest_authentication_and_responses_use_the_name_of_the_service(service, node):
+    async def challenges(request):
+        status = 200 if "Authorization" in request.headers else 401
+        headers = {"WWW-Authenticate": 'Digest realm="a", nonce="b", qop="auth"'}
+        return web.Response(status=status, headers=headers, text=request.host)
+
+    service.add(challenges)
+    url = f"http://{service.name}/"
+    with Client(node.address) as registry, requests.Session() as session:
+        session.mount("http://", plugins.requests.Adapter(registry, service.name))
+        with httpx.Client(transport=plugins.httpx.Transport(registry, service.name)) as client:
+            for http, digest in ((session, requests.auth.HTTPDigestAuth), (client, httpx.DigestAuth)):
+                response = http.get(url, auth=digest("user", "password"))
+                assert (200, url, service.name) == (response.status_code, response.url, response.text)
+                assert service.name == pickle.loads(pickle.dumps(http.get(url))).text
+
+
+@pytest.mark.parametrize("create", [plugins.httpx.Transport, plugins.requests.Adapter])
+def test_a_bad_argument_is_named(node, create):
+    with Client(node.address) as registry:
+        for services in ([], [["a", "b"]], ["http://a"], [""]):
+            with pytest.raises((TypeError, ValueError), match=r"^services "):
+                create(registry, *services)
+        for name, value in {"by": consistent_hash, "tag": ["a"], "prefer": "a", "identity": "web"}.items():
+            with pytest.raises(TypeError, match=f"^{name} "):
+                create(registry, "a", **{name: value})
+    with pytest.raises(TypeError, match=r"^registry "):
+        create(AsyncClient(node.address), "a")
+
+
+def test_the_synchronous_session_raises_for_a_status(service, node):
+    service.add(unavailable, echoes)
+    with Client(node.address) as registry:
+        responses = {one.status: one for one in (registry.http(service.name).patch("/") for _ in range(2))}
+    responses[200].raise_for_status()
+    assert "PATCH /" == responses[200].text
+    with pytest.raises(aiohttp.ClientResponseError, match=r"503.*Service Unavailable"):
+        responses[503].raise_for_status()
+
+
+async def test_aiohttp_streams_a_body_that_was_read_ahead_for_a_retry(service, node):
+    async def pauses(request):
+        response = await _send_half(request)
+        await asyncio.sleep(0.05)
+        await response.write(b"rest")
+        return response
+
+    service.add(dies_in_the_body, pauses)
+    async with (
+        AsyncClient(node.address) as registry,
+        registry.http(service.name, by=first).get("/") as response,
+    ):
+        assert b"halfrest" == await response.content.read()
+
+
+async def test_a_picker_for_each_call_leaks_neither_sessions_nor_connections(service, node):
+    service.add(echoes)
+    async with AsyncClient(node.address) as registry:
+        usual = registry.http(service.name)
+        held = registry.http(service.name, by=consistent_hash("held"))
+        dropped = weakref.ref(registry.http(service.name, by=consistent_hash("dropped")))
+        connectors = {registry.http(service.name, by=consistent_hash(key)).connector for key in range(300)}
+        gc.collect()
+        assert {usual.connector} == connectors
+        assert dropped() is None
+        assert usual is registry.http(service.name)
+        async with held.get("/") as response:
+            assert 200 == response.status
+    assert held.closed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["using", "http", "httpx"])
+async def test_calls_that_a_timeout_cancels_eject_the_instance(service, node, way):
+    async def call():
+        async with asyncio.timeout(1):
+            if way == "using":
+                async with registry.using(service.name, by=first):
+                    await asyncio.Event().wait()
+            elif way == "http":
+                await registry.http(service.name, by=first).get("/")
+            else:
+                await http.get(f"http://{service.name}/")
+
+    service.add(hangs, echoes)
+    async with AsyncClient(node.address) as registry:
+        _, healthy = await registry.lookup(service.name)
+        transport = plugins.httpx.AsyncTransport(registry, service.name, by=first)
+        async with httpx.AsyncClient(transport=transport) as http:
+            await asyncio.gather(*(call() for _ in range(5)), return_exceptions=True)
+        assert healthy == await registry.pick(service.name, by=first)
