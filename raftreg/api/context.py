@@ -174,6 +174,21 @@ class ApiContext(FrozenStruct, Generic[View], frozen=True):
         return () if self.certificate is None else self.certificate.warnings()
 
 
+def cluster_id_source(context: ApiContext) -> Callable[[], str]:
+    """Return a cheap function for the cluster's ID, which is empty until the node belongs to a cluster."""
+    cluster_id = ""
+
+    def current() -> str:
+        nonlocal cluster_id
+        if not cluster_id:
+            status = context.registry.consensus.status()
+            # An in-memory node leads a cluster without an ID. Its own ID is new at each start, as its data is.
+            cluster_id = status.cluster_id or (context.node_id if status.role == "leader" else "")
+        return cluster_id
+
+    return current
+
+
 # For catalog and health lookups, which also run on the copies of other datacenters.
 LookupContext = ApiContext[RegistryReader]
 Handler = Callable[[ApiContext, Request], Awaitable[Response]]

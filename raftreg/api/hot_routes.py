@@ -11,7 +11,7 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from raftreg.access import AclResolver
-from raftreg.api.context import ApiContext
+from raftreg.api.context import ApiContext, cluster_id_source
 from raftreg.api.endpoints import catalog, kv
 from raftreg.api.request_options import parse_options
 from raftreg.api.responses import json_bytes, written_fields
@@ -55,6 +55,7 @@ class HotRoutes:
         self._context, self._registry, self._audit = context, context.registry, audit
         self._access, self._freshness = cast("AclResolver", context.access), context.registry.freshness
         self._counter, self._now = cache(partial(metrics.request_counter, is_timed=True)), context.clock.now
+        self._cluster_id = cluster_id_source(context)
         self._is_own_host = owned_hosts(context.allowed_hosts)
         self._origin_error = create_origin_check(context.allowed_hosts, context.certificate)
 
@@ -118,7 +119,7 @@ class HotRoutes:
             return None
         status, fields, body = found
         self._counter("GET", "kv", status)(self._now() - began)
-        return encode_whole(request, access.policy(), status, fields, body)
+        return encode_whole(request, access.policy(), status, fields, body, self._cluster_id())
 
     def _resume_read(
         self, is_fresh: bool, plain: RawRequest, request: Request, fail: Fallback, began: float
@@ -144,7 +145,8 @@ class HotRoutes:
                 if not isinstance(result := write.outcome[1], Failed):
                     self._counter("PUT", "kv" if request.rest else "catalog", 200)(timing.seconds)
                     fields = f"{written_fields(result)}Server-Timing: {timing}\r\n"
-                    return encode_whole(request, self._access.policy(), 200, fields, json_bytes(result.value))
+                    body = json_bytes(result.value)
+                    return encode_whole(request, self._access.policy(), 200, fields, body, self._cluster_id())
                 # If ACLs or rules changed, the handler checks the request again and retries the write.
                 error = None if isinstance(result.error(), Outdated) else result.error()
             return fail(replace(plain, failure=error), request.connection)

@@ -24,7 +24,7 @@ import aiohttp
 from raftreg.client.calls import Balancer, ChosenInstance, Use
 from raftreg.client.config import FollowedSettings
 from raftreg.client.discovery import DiskCache, Lookups
-from raftreg.client.environment import node_urls, tls_from, token_source
+from raftreg.client.environment import ReloadingTls, node_urls, token_source
 from raftreg.client.errors import LockLost
 from raftreg.client.events import RegistryChange, changes
 from raftreg.client.failover import Stats
@@ -35,6 +35,7 @@ from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.locks import Lock
 from raftreg.client.records import Instances, ServiceInstance
 from raftreg.client.registration import InstanceSpec, RegisteredProgram, WorkerGroup
+from raftreg.client.supervision import Health
 from raftreg.client.transport import Requests
 from raftreg.clock import SystemClock
 from raftreg.errors import RaftregError
@@ -64,9 +65,7 @@ class AsyncClient:
         """
         clock = SystemClock()
         self._timeout_s = timeout
-        self._requests = Requests(
-            node_urls(addresses), clock, token_source(token), partial(tls_from, os.environ)
-        )
+        self._requests = Requests(node_urls(addresses), clock, token_source(token), ReloadingTls(os.environ))
         self._disk_cache = DiskCache(cache_dir, clock)
         self._lookups = Lookups(self._requests, self._disk_cache, timeout)
         self._config_watches: list[FollowedSettings[Any]] = []
@@ -108,6 +107,11 @@ class AsyncClient:
     def stats(self) -> Stats:
         """Request counters of this client."""
         return self._requests.stats
+
+    def health(self) -> Health:
+        """Return the subject, age and error of each watch, and `ok` if none has an error. Sends no request."""
+        self._requests.watches.before_use()
+        return self._requests.watches.health()
 
     async def lookup(
         self, service: str, *, tag: str | None = None, max_age: float | None = None, dc: str | None = None

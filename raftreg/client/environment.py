@@ -3,6 +3,8 @@
 Each variable can have the prefix RAFTREG_ or CONSUL_; RAFTREG_ takes precedence.
 """
 
+import codecs
+import logging
 import os
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -14,6 +16,8 @@ from raftreg.errors import ConfigError
 from raftreg.formats.addresses import Address, HttpsAddress, parse_address
 from raftreg.runtime.redaction import any_uuid, redact
 from raftreg.tls.client import ClientTls, client_tls
+
+_log = logging.getLogger("raftreg.client")
 
 THIS_MACHINE: Final = "127.0.0.1"
 DEFAULT_PORT: Final = 8500
@@ -40,6 +44,57 @@ def tls_from(environ: Mapping[str, str], given: Mapping[str, str] | None = None)
     return client_tls(*files, verify=_env_bool("HTTP_SSL_VERIFY", environ, default=True))
 
 
+class ReloadingTls:
+    """A function like `tls_from` that reads the files again when they have changed."""
+
+    def __init__(
+        self,
+        environ: Mapping[str, str],
+        given: Mapping[str, str] | None = None,
+        warn: Callable[[str], object] = _log.warning,
+    ) -> None:
+        self._environ = dict(environ)
+        self._given = given or {}
+        self._warn = warn
+        self._tls: ClientTls | None = None
+        self._loaded_versions: list[object] = []
+        self._failures = 0  # in a row
+
+    def __call__(self) -> ClientTls:
+        """Return the current settings. Raises ConfigError only if the files have never been usable."""
+        versions = self._file_versions()
+        if self._tls is None or versions != self._loaded_versions:
+            try:
+                self._tls = tls_from(self._environ, self._given)
+            except ConfigError as error:
+                if self._tls is None:
+                    raise
+                # A renewal replaces the certificate and its key one after the other, so one failure is normal.
+                self._failures += 1
+                if self._failures == 1:
+                    return self._tls
+                self._warn(f"The previous certificates stay in use until the files are fixed. {error}")
+            self._failures = 0
+            self._loaded_versions = versions
+        return self._tls
+
+    def _file_versions(self) -> list[object]:
+        versions: list[object] = []
+        for variable in ("CACERT", "CAPATH", "CLIENT_CERT", "CLIENT_KEY"):
+            if name := self._given.get(variable) or find_variable(variable, self._environ):
+                files = sorted(Path(name).rglob("*")) if variable == "CAPATH" else [Path(name)]
+                versions += map(_file_version, files)
+        return versions
+
+
+def _file_version(file: Path) -> tuple[int, int, int] | None:
+    try:
+        status = file.stat()
+    except OSError:
+        return None
+    return status.st_ino, status.st_size, status.st_ctime_ns
+
+
 def _env_bool(name: str, environ: Mapping[str, str], *, default: bool) -> bool:
     text = find_variable(name, environ)
     if text is None:
@@ -55,6 +110,7 @@ def parse_node(text: str, *, is_https: bool = False) -> Address:
     Returns an HttpsAddress for `https://` or with `is_https`. As in the `consul` CLI, the default port is 8500 (8501
     for HTTPS) without a scheme, and 80 or 443 with one. Raises ConfigError.
     """
+    _reject_credentials(text)
     scheme, _, rest = text.rpartition("://")
     if scheme not in _PORTS:
         raise ConfigError(f'"{text}": only http:// and https:// are supported')
@@ -73,6 +129,12 @@ def parse_node(text: str, *, is_https: bool = False) -> Address:
     return HttpsAddress(*address) if is_https else address
 
 
+def _reject_credentials(text: str) -> None:
+    """Raise ConfigError if an address has a user name or password, without quoting it."""
+    if "@" in text:
+        raise ConfigError("An address must not contain a user name or password. Use an ACL token instead.")
+
+
 # --- Precedence of arguments and environment variables
 
 _TOKEN_VARS: Final = ("RAFTREG_HTTP_TOKEN", "CONSUL_HTTP_TOKEN")
@@ -84,8 +146,16 @@ def node_urls(
     """Return the node URLs, such as `http://10.0.0.1:8500`. Raises ConfigError."""
     if addresses is None:
         addresses = find_variable("HTTP_ADDR", environ) or THIS_MACHINE
-    parts = addresses.split(",") if isinstance(addresses, str) else addresses
+    parts = addresses.split(",") if isinstance(addresses, str) else list(addresses)
+    # Check all parts first, because a password may contain a comma.
+    _reject_credentials("".join(parts))
     nodes = [parse_node(part.strip(), is_https=wants_https(environ)) for part in parts if part.strip()]
+    for part in parts:
+        host, _, path = part.strip().rpartition("://")[2].partition("/")
+        if path.strip("/") not in ("", "v1"):
+            _log.warning(
+                "The path in the address of %s is ignored, and requests go to /v1/. Remove the path.", host
+            )
     if not nodes:
         raise ConfigError("no node is named: write http://10.0.0.1:8500,http://10.0.0.2:8500")
     return tuple(
@@ -124,12 +194,14 @@ def token_place(environ: Mapping[str, str], file: str | None = None) -> tuple[st
 
 def _read(name: str) -> str:
     try:
-        text = Path(name).expanduser().read_text(encoding="utf-8", errors="replace")
+        content = Path(name).expanduser().read_bytes()
     except (OSError, RuntimeError) as error:
         why = getattr(error, "strerror", None) or error
         # The name may be the token itself, by mistake.
         raise ConfigError(f"{masked(name)} cannot be read: {why}") from None
-    return _valid_token(text, name)
+    # Windows editors add a byte order mark, and PowerShell writes UTF-16.
+    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return _valid_token(content.decode("utf-16" if is_utf16 else "utf-8-sig", "replace"), name)
 
 
 def _valid_token(text: str, source: str) -> str:

@@ -5,6 +5,7 @@ for writes, because all attempts carry the same Idempotency-Key.
 """
 
 import json
+import socket
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -27,6 +28,20 @@ class KnownNode:
     url: str
     failures: int = 0  # in a row
     skipped_until: float = 0.0
+    # If `url` has one of several IP addresses of a name: that name, for the Host header and for TLS.
+    name: Address | None = None
+
+    @property
+    def address(self) -> Address:
+        return parse_address(self.url.partition("://")[2])
+
+
+def resolve_all(name: Address) -> list[str]:
+    """Return the IP addresses of a name that stands for several nodes, or else none. Blocks, and raises OSError."""
+    records = socket.getaddrinfo(name.host, name.port, type=socket.SOCK_STREAM)
+    families = {str(address[0]): family for family, _, _, _, address in records}
+    # One IPv4 and one IPv6 address, as localhost has, are a single node.
+    return list(families) if len(families) > len(set(families.values())) else []
 
 
 class KnownNodes:
@@ -46,7 +61,7 @@ class KnownNodes:
     @property
     def addresses(self) -> list[Address]:
         """The node addresses, the preferred node first."""
-        return [parse_address(node.url.partition("://")[2]) for node in self._nodes]
+        return [node.address for node in self._nodes]
 
     def in_order(self) -> list[KnownNode]:
         """Return the preferred node first, and nodes in backoff last, ordered by when their backoff ends."""
@@ -59,6 +74,21 @@ class KnownNodes:
         if self._nodes[0].skipped_until > self._clock.now():
             # Build a new list, because another thread may be iterating over the old one.
             self._nodes = [node, *(other for other in self._nodes if other is not node)]
+
+    def expand(self, node: KnownNode, hosts: Sequence[str]) -> None:
+        """Treat each IP address of the node's name as a node of its own, in place of its previous addresses."""
+        name = node.name or node.address
+        scheme = node.url.partition("://")[0]
+        urls = {f"{scheme}://{Address(host, name.port)}" for host in hosts}
+        remaining = [other for other in self._nodes if other.name != name or other.url in urls]
+        new_urls = urls - {other.url for other in remaining}
+        self._nodes = remaining + [KnownNode(url, name=name) for url in new_urls]
+
+    def avoid(self, url: str) -> None:
+        """Back off from a node whose response turned out to be useless."""
+        for node in self._nodes:
+            if node.url == url:
+                self.failed(node)
 
     def failed(self, node: KnownNode) -> None:
         """Back off from the node exponentially."""
@@ -77,6 +107,8 @@ _PAUSE_MAX_S: Final = 0.8
 # Error bodies after which another node should be tried.
 _NO_LEADER: Final = b"No cluster leader"
 _OUTCOME_UNKNOWN: Final = b"rpc error: outcome unknown"
+# A proxy in front of a node may reject a malformed or oversized request itself. Another address would not help.
+_BAD_REQUEST: Final = (400, 413, 414, 431)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +125,26 @@ class Reply:
         """The X-Consul-Index header, for blocking queries; 0 if absent."""
         text = self.headers.get("X-Consul-Index", "")
         return int(text) if text.isdigit() else 0
+
+    @property
+    def cluster_id(self) -> str:
+        """The ID of the node's cluster. It is empty for nodes up to version 0.3.0."""
+        return self.headers.get("X-Raftreg-Cluster-ID", "")
+
+    @property
+    def is_filtered(self) -> bool:
+        """Whether the node says that ACLs removed results."""
+        return "X-Consul-Results-Filtered-By-ACLs" in self.headers
+
+    @property
+    def denies_by_default(self) -> bool:
+        return self.headers.get("X-Consul-Default-ACL-Policy") == "deny"
+
+    @property
+    def is_from_node(self) -> bool:
+        """Whether the response to a request under /v1 has any header that only a node sends."""
+        has_own_header = any(name.lower().startswith(("x-consul-", "x-raftreg-")) for name in self.headers)
+        return has_own_header or self.headers.get("Server") == "raftreg"
 
     def json(self) -> Any:
         """Parse the body as JSON. Raises Refused if it is invalid, since the server is then not a registry."""
@@ -223,6 +275,8 @@ class Sender(ABC, Generic[A]):
                 for node in self.nodes.in_order():
                     if node in running.values() or (once and node.url in asked.tries):
                         continue
+                    if running and self.clock.now() >= deadline:
+                        break  # The other nodes would be blamed without having had time to respond.
                     if running and (reply := await self._before_hedge(running, asked, deadline)) is not None:
                         return reply
                     self._counts["tries"] += 1
@@ -326,10 +380,19 @@ def error_text(body: bytes) -> str:
 def find_failure(reply: Reply, asked: RegistryRequest) -> NodeFailure | None:
     """Return a failure if the response calls for trying another node, or None if it is final."""
     if reply.status in asked.accept or (reply.status < 500 and reply.status != 429):
-        return None
+        return _foreign_failure(reply, asked)
     text = reply.body[:200].decode("utf-8", "replace").strip().partition("\n")[0]
     if reply.status in (429, 503) or _NO_LEADER in reply.body:
         return NodeFailure(f"returned {reply.status}: {text}", is_definite=True, reply=reply)
     if reply.status in (502, 504) or reply.body.startswith(_OUTCOME_UNKNOWN):
         return NodeFailure(f"returned {reply.status}: {text}", is_definite=False, reply=reply)
-    return None
+    return _foreign_failure(reply, asked)
+
+
+def _foreign_failure(reply: Reply, request: RegistryRequest) -> NodeFailure | None:
+    """Return a failure if another server responded, such as a gateway whose 404 does not mean "no such key"."""
+    if reply.is_from_node or reply.status in _BAD_REQUEST or not request.path.startswith("/v1/"):
+        return None
+    why = f"is not a registry node (it returned {reply.status} without a node's headers)"
+    # With any other status, a proxy may have passed the request on.
+    return NodeFailure(why, is_definite=300 <= reply.status < 500)

@@ -15,6 +15,7 @@ from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.loop_thread import LoopThread, _caller_state, shared_loop_thread
 from raftreg.client.records import ServiceInstance
+from raftreg.client.supervision import Health
 from raftreg.client.sync_http import HttpSession
 
 T = TypeVar("T")
@@ -174,6 +175,10 @@ class Client(Blocking):
     def stats(self) -> Stats:
         """Request counters of this client."""
         return self._client.stats
+
+    def health(self) -> Health:
+        """Return the state of all watches. See `AsyncClient.health`."""
+        return self._wrapped().health()
 
     def close(self) -> None:
         """Stop all watches and close the connections."""

@@ -1,11 +1,13 @@
 """The library's aiohttp transport, and watches by blocking queries. Failover is in `raftreg.client.failover`."""
 
 import asyncio
+import ipaddress
 import logging
+import os
 import ssl
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager
-from functools import cache
+from dataclasses import replace
 from typing import Any, Final
 
 import aiohttp
@@ -20,10 +22,12 @@ from raftreg.client.failover import (
     Reply,
     Sender,
     find_failure,
+    resolve_all,
 )
+from raftreg.client.watch import Watches, run_blocking
 from raftreg.clock import Clock
 from raftreg.errors import RaftregError
-from raftreg.formats.addresses import request_target
+from raftreg.formats.addresses import Address, request_target
 from raftreg.runtime.redaction import redact
 from raftreg.tls.client import rejects_client, why_refused
 
@@ -32,6 +36,7 @@ log = logging.getLogger("raftreg.client")
 WAIT_S: Final = 10.0  # wait time of a blocking query
 _SILENT_S: Final = 13.0  # timeout of a blocking query; a node may add 1/16 to the wait
 _CONNECT_S: Final = 1.0
+_RESOLVE_S: Final = 10.0  # how long the addresses of a name are cached
 
 ProgramAttempt = asyncio.Task[Reply | NodeFailure]
 
@@ -47,11 +52,44 @@ class Requests(Sender[ProgramAttempt]):
         tls: Callable[[], Any] = lambda: True,
     ) -> None:
         super().__init__(KnownNodes(urls, clock), clock, token)
-        self._tls = cache(tls)
+        self._tls = tls
         self._session: aiohttp.ClientSession | None = None
+        self._session_pid = 0
+        self._inherited_sessions: list[aiohttp.ClientSession] = []
+        self._resolved_at: dict[Address, float] = {}
+        self._background: set[asyncio.Task[None]] = set()
+        self.urls = tuple(urls)
+        self.watches = Watches(clock)
+
+    def restart(self) -> None:
+        """Continue on the running event loop, after a fork or the end of another loop. All watches keep their data."""
+        self._background = set()
+        self._resolved_at = {}
+        if self._session is not None:
+            self._discard(self._session)
+            self._session = None
+        self.watches.restart()
+
+    def _discard(self, session: aiohttp.ClientSession) -> None:
+        """Give up a session of another event loop."""
+        if self._session_pid != os.getpid():
+            # Closing or finalizing it would shut down connections that the parent process uses.
+            self._inherited_sessions.append(session)
+        elif self._session_loop.is_closed():
+            self._in_background(session.close())
+        else:
+            asyncio.run_coroutine_threadsafe(session.close(), self._session_loop)
+
+    def _in_background(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(work)
+        self._background.add(task)
+        task.add_done_callback(self._background.discard)
 
     async def close(self) -> None:
-        """Close all connections."""
+        """End all watches, and close all connections."""
+        await self.watches.close()
+        for task in self._background:
+            task.cancel()
         session, self._session = self._session, None
         if session is not None:
             await session.close()
@@ -63,9 +101,31 @@ class Requests(Sender[ProgramAttempt]):
         """
         if not index:
             return await self.send(asked, float("inf"))
-        waiting = {**asked.parameters, "index": index, "wait": f"{wait_s:.3f}s"}
-        again = RegistryRequest("GET", asked.path, waiting, accept=asked.accept, tries=asked.tries)
-        return await self.send(again, float("inf"), _SILENT_S)
+        return await self.send(_blocking(asked, index, wait_s), float("inf"), _SILENT_S)
+
+    async def watch_once(self, request: RegistryRequest, index: int) -> Reply | None:
+        """Run a blocking query at the preferred node. Returns None if that node fails or stays silent."""
+        node = self.nodes.in_order()[0]
+        result = await self.send_to(node, _blocking(request, index, WAIT_S), _SILENT_S)
+        return result if isinstance(result, Reply) else None
+
+    async def send_to(
+        self, node: KnownNode, request: RegistryRequest, timeout_s: float
+    ) -> Reply | NodeFailure:
+        """Send a read to one node, without failover. Raises Refused or Denied as `send` does."""
+        self._counts["requests"] += 1
+        self._counts["tries"] += 1
+        try:
+            async with asyncio.timeout(timeout_s):
+                result = await self._try(node, request, request.headers)
+        except TimeoutError:
+            result = NodeFailure("did not respond in time", is_definite=False)
+        if isinstance(result, NodeFailure):
+            self._counts["failures"] += 1
+            self.nodes.failed(node)
+            return result
+        self.nodes.answered(node)
+        return self._accepted(result, request)
 
     @asynccontextmanager
     async def streamed(
@@ -77,7 +137,11 @@ class Requests(Sender[ProgramAttempt]):
         """
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_S, sock_read=silent_s)
         async with self._open_session().get(
-            self._url(node, asked), headers=self._credentials(), timeout=timeout, **self._tls_arguments(node)
+            self._url(node, asked),
+            headers=self._headers(node),
+            timeout=timeout,
+            allow_redirects=False,
+            **self._tls_arguments(node),
         ) as response:
             if response.status not in (200, 410):
                 reply = Reply(response.status, response.headers, await response.read(), node.url)
@@ -106,6 +170,11 @@ class Requests(Sender[ProgramAttempt]):
     ) -> Reply | NodeFailure:
         """Send the request to one node."""
         began = self.clock.now()
+        name = node.name or node.address
+        if began - self._resolved_at.get(name, float("-inf")) > _RESOLVE_S:
+            self._resolved_at[name] = began
+            if not _is_ip_address(name.host):
+                self._in_background(self._resolve(node, name))
         result = await self._exchange(node, request, headers)
         if log.isEnabledFor(logging.DEBUG):
             outcome = result.status if isinstance(result, Reply) else result.why
@@ -113,10 +182,21 @@ class Requests(Sender[ProgramAttempt]):
             log.debug("%s, %.0f ms", redact(f"{request.what} at {node.url}: {outcome}"), took_ms)
         return result
 
+    async def _resolve(self, node: KnownNode, name: Address) -> None:
+        """Find all addresses of a name, since aiohttp stays with the first one that accepts connections."""
+        try:
+            self.nodes.expand(node, await run_blocking(resolve_all, name))
+        except (OSError, UnicodeError) as error:
+            # The previous addresses stay in use, and a request to the name itself reports the error.
+            log.debug("%s does not resolve: %s", name.host, error)
+
+    def _headers(self, node: KnownNode) -> dict[str, str]:
+        return self._credentials() | ({"Host": str(node.name)} if node.name else {})
+
     async def _exchange(
         self, node: KnownNode, request: RegistryRequest, headers: Mapping[str, str]
     ) -> Reply | NodeFailure:
-        named = {**headers, **self._credentials()}
+        named = {**headers, **self._headers(node)}
         try:
             async with self._open_session().request(
                 request.method,
@@ -145,16 +225,30 @@ class Requests(Sender[ProgramAttempt]):
         if not node.url.startswith("https:"):
             return {}
         tls = self._tls()
-        return {"ssl": tls.context, "server_hostname": tls.server_name}
+        return {"ssl": tls.context, "server_hostname": tls.server_name or (node.name and node.name.host)}
 
     def _open_session(self) -> aiohttp.ClientSession:
         if self._session is None:
+            self._session_pid = os.getpid()
+            self._session_loop: asyncio.AbstractEventLoop = asyncio.get_running_loop()
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=0),
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_S),
                 cookie_jar=aiohttp.DummyCookieJar(),
             )
         return self._session
+
+
+def _blocking(request: RegistryRequest, index: int, wait_s: float) -> RegistryRequest:
+    return replace(request, parameters={**request.parameters, "index": index, "wait": f"{wait_s:.3f}s"})
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def _tls_reason(error: ssl.SSLError) -> str:

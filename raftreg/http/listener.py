@@ -62,7 +62,7 @@ _DISCONNECTED = "a client disconnected while its response was being sent"
 _SERVER = "raftreg"
 _POLICY_HEADER = "X-Consul-Default-ACL-Policy"
 _SERVER_HEADERS = f"Server: {_SERVER}\r\n"
-_V1_HEADERS = {policy: f"{_SERVER_HEADERS}{_POLICY_HEADER}: {policy}\r\n" for policy in ("allow", "deny")}
+_CLUSTER_HEADER = "X-Raftreg-Cluster-ID"
 _COMPRESSED_TYPE = "application/x-gzip"  # compressed already
 
 Reply = EncodedResponse | Pending[EncodedResponse]
@@ -131,6 +131,7 @@ class Listener:
         self._handler = answer
         self._eager_prefixes = eager
         self._policy = policy
+        self.cluster_id: Callable[[], str] = lambda: ""  # empty until the node belongs to a cluster
         self._connections_max = connections_max
         self._on_refusal = on_refusal
         self._cache = ResponseCache() if known is None else known
@@ -237,7 +238,9 @@ class Listener:
         if response.large is not None:
             response = await self._finish_body(request, response, response.large, plain.whole)
         assert response.stream is None
-        lines = _V1_HEADERS[self._policy()] if plain.target[:4] == "/v1/" else _SERVER_HEADERS
+        lines = (
+            _v1_headers(self._policy(), self.cluster_id()) if plain.target[:4] == "/v1/" else _SERVER_HEADERS
+        )
         if (chunks := response.pieces) is not None:
             first = head(response.status, response.headers, sum(map(len, chunks)), lines=lines)
             held_chunks = self._responses.hold(chunks, connection)
@@ -294,7 +297,7 @@ class Listener:
                 response = await self._finish_body(request, response, response.large, line)
         finally:
             self._bodies.release(request)
-        _add_server_headers(request, response, self._policy())
+        _add_server_headers(request, response, self._policy(), self.cluster_id())
         is_in_reserve = _is_in_reserve(incoming)
         if is_in_reserve:
             response.headers["Connection"] = "close"
@@ -340,7 +343,7 @@ class Listener:
         """Reject a request without calling a handler, and close the connection."""
         if self._on_refusal is not None and refusal.status >= 400:
             self._on_refusal(request, refusal)
-        _add_server_headers(request, refusal, self._policy())
+        _add_server_headers(request, refusal, self._policy(), self.cluster_id())
         return _to_aiohttp(incoming, request, refusal, is_last=True)
 
     async def _finish_body(
@@ -468,23 +471,34 @@ def _refusal(incoming: web.BaseRequest) -> Response | None:
     return None
 
 
-def _add_server_headers(request: Request, response: Response, policy: str) -> None:
-    """Add the request ID and Server headers and, under /v1, the default ACL policy, in the fast path's order."""
+@lru_cache(maxsize=8)
+def _v1_headers(policy: str, cluster_id: str) -> str:
+    """Return the header lines of every response under /v1."""
+    cluster_line = f"{_CLUSTER_HEADER}: {cluster_id}\r\n" if cluster_id else ""
+    return f"{_SERVER_HEADERS}{_POLICY_HEADER}: {policy}\r\n{cluster_line}"
+
+
+def _add_server_headers(request: Request, response: Response, policy: str, cluster_id: str) -> None:
+    """Add the request ID and Server headers and, under /v1, those of `_v1_headers`, in the fast path's order."""
     added: dict[str, str] = {REQUEST_ID: request.id} if request.id else {}
     added["Server"] = _SERVER
     if request.raw_path[:4] == "/v1/":
         added[_POLICY_HEADER] = policy
+        if cluster_id:
+            added[_CLUSTER_HEADER] = cluster_id
     response.headers = added | response.headers
 
 
-def encode_whole(request: Request, policy: str, status: int, fields: str, body: bytes) -> bytes:
+def encode_whole(
+    request: Request, policy: str, status: int, fields: str, body: bytes, cluster_id: str = ""
+) -> bytes:
     """Encode a 200 or 404 under /v1. `fields` are header lines without any text of a client."""
     if len(body) >= GZIP_MIN:
         response = Response(status, {}, body)
         body = _encode_body(request, response)
         fields += "".join(f"{name}: {value}\r\n" for name, value in response.headers.items())
     return (
-        f"HTTP/1.1 {'200 OK' if status == 200 else '404 Not Found'}\r\n{_V1_HEADERS[policy]}{fields}"
+        f"HTTP/1.1 {'200 OK' if status == 200 else '404 Not Found'}\r\n{_v1_headers(policy, cluster_id)}{fields}"
         f"Date: {web.rfc822_formatted_time()}\r\nContent-Length: {len(body)}\r\n\r\n"
     ).encode() + body
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from raftreg import __version__
 from raftreg.access import AclResolver
 from raftreg.access.redaction import is_token_secret
-from raftreg.api.context import ApiContext
+from raftreg.api.context import ApiContext, cluster_id_source
 from raftreg.api.dispatch import body_limit
 from raftreg.api.endpoints.datacenters import add_link_metrics
 from raftreg.api.errors import error_response
@@ -134,6 +134,7 @@ class Frontends:
         calls = listener_calls(context, metrics, config.limits, self._audit, self._tracer, protocols)
         listener = _make_listener(config, calls, access, https, protocols, self._budgets)
         listener.may_stream, listener.proxies = partial(may_stream, config.dc), context.proxies
+        listener.cluster_id = cluster_id_source(context)
         doors.push_async_callback(listener.stop, DRAIN_S)
         doors.push_async_callback(_drain, registry, datacenters)
         await parts.start(prober.start, prober.stop)

@@ -25,7 +25,7 @@ def answering(status: int, body: str = "", **headers: str) -> Answer:
     named = "".join(f"{name.replace('_', '-')}: {value}\r\n" for name, value in headers.items())
 
     async def answer(seen: Seen) -> bytes:
-        return f"HTTP/1.1 {status} OK\r\nContent-Length: {len(body)}\r\n{named}\r\n{body}".encode()
+        return f"HTTP/1.1 {status} OK\r\nServer: raftreg\r\nContent-Length: {len(body)}\r\n{named}\r\n{body}".encode()
 
     return answer
 

@@ -1,0 +1,213 @@
+"""Follows a query with blocking queries, and tells rows that were deleted from rows that are hidden or lost."""
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Hashable, Iterable
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from raftreg.client.errors import Unavailable
+from raftreg.client.failover import RegistryRequest, Reply
+from raftreg.client.supervision import ClusterReplaced, ClusterTracker, WatchState
+from raftreg.client.transport import Requests
+from raftreg.errors import Denied, RaftregError, Refused
+
+OUTAGE_S: Final = 8.0  # without a response for this long, it is an outage and not a failover
+REJECTION_GRACE_S: Final = 0.5  # allows one retry, which succeeds if the token was only rotated
+_POLL_MIN_S: Final = 1.0
+_PERMISSIONS_LENGTH_MAX: Final = 2000  # bytes in one URL, before escaping
+_LISTED_MAX: Final = 5
+
+Row = dict[str, Any]
+
+
+async def responses(requests: Requests, request: RegistryRequest, state: WatchState) -> AsyncGenerator[Reply]:
+    """Yield the current response, then each new one. An unchanged response is repeated about every 10 s.
+
+    Failures are reported to `state` and retried. The caller calls `state.confirm` once it has used a response.
+    The reads are linearizable, so a node that has just started cannot return an empty list.
+    """
+    clock = requests.clock
+    index = 0
+    grace_s = 0.0
+    while True:
+        began = clock.now()
+        try:
+            reply = await _next_response(requests, request, index)
+        except Unavailable as error:
+            index = 0
+            state.fail(error)
+            continue
+        except RaftregError as error:
+            index = 0
+            state.fail(error, grace_s=grace_s)
+            await requests.watches.pause()
+            continue
+        is_unchanged = reply.index == index
+        index = reply.index
+        grace_s = REJECTION_GRACE_S
+        yield reply
+        # A node does not block while it stops, or for a service that the token may not read.
+        if is_unchanged and clock.now() - began < _POLL_MIN_S:
+            await (requests.watches.pause() if state.failure else asyncio.sleep(clock.uniform(0.1, 0.5)))
+
+
+async def _next_response(requests: Requests, request: RegistryRequest, index: int) -> Reply:
+    reply = await requests.watch_once(request, index) if index else None
+    # After a failure, only a read that does not block can tell a silent node from an unchanged result.
+    return reply or await requests.send(request, OUTAGE_S)
+
+
+def may_be_filtered(requests: Requests, reply: Reply) -> bool:
+    """Return whether ACLs may have removed rows. Nodes do not reveal that to the anonymous token."""
+    return reply.is_filtered or (reply.denies_by_default and not requests.has_token)
+
+
+async def missing_permissions(requests: Requests, permissions: Iterable[str]) -> set[str]:
+    """Return the permissions, such as `key:read:app/limit`, that the token lacks."""
+    missing: set[str] = set()
+    remaining = list(set(permissions))
+    while remaining:
+        batch: list[str] = []
+        while remaining and len("&permission=".join(batch).encode()) < _PERMISSIONS_LENGTH_MAX:
+            batch.append(remaining.pop())
+        request = RegistryRequest("GET", "/v1/raftreg/acl/allowed", {"permission": batch}, accept=(200, 404))
+        reply = await requests.send(request, OUTAGE_S)
+        # Older nodes lack the route, so their responses are taken as they are.
+        if reply.status == 200:
+            missing |= {permission for permission, is_allowed in reply.json().items() if not is_allowed}
+    return missing
+
+
+def hidden_error(permissions: Iterable[str]) -> Denied:
+    """Return the error for data that ACLs hide because the token lacks these permissions."""
+    names = ['{}:{} "{}"'.format(*permission.split(":", 2)) for permission in sorted(permissions)]
+    return Denied(names[0], text=f"ACLs hide the data, because the token lacks {_listed(names)}")
+
+
+async def why_empty(requests: Requests, reply: Reply, permission: str) -> Denied | None:
+    """Return an error if a response without rows is empty because of ACLs. `permission` is that for the query."""
+    if may_be_filtered(requests, reply) and await missing_permissions(requests, [permission]):
+        return hidden_error([permission])
+    if reply.is_filtered and permission.startswith("service:"):
+        return Denied(
+            "node:read", text="ACLs hide the instances, because the token lacks node:read for their nodes"
+        )
+    return None
+
+
+@dataclass(frozen=True, slots=True)
+class RowKind:
+    """Describes the rows of a query, such as keys or instances."""
+
+    identify: Callable[[Row], Hashable]
+    name: Callable[[Row], str]
+    permissions: Callable[[Row], set[str]]  # what a token needs to see the row
+    refill_s: float  # how long lost rows are retained once a new cluster has any row
+    remedy: str  # for lost rows
+
+
+class FollowedRows:
+    """The rows of a query. A row that vanishes is retained if ACLs hide it, or if it was lost with its cluster."""
+
+    def __init__(self, requests: Requests, request: RegistryRequest, kind: RowKind, permission: str) -> None:
+        self.request = request
+        self.rows: list[Row] = []  # the same object until the rows change
+        self.problem: RaftregError | None = None  # why the rows are not known to be current
+        self.cluster_id = ""  # of the cluster that last confirmed all rows
+        self._requests = requests
+        self._kind = kind
+        self._permission = permission
+        self._cluster = ClusterTracker()
+        self._body: bytes | None = None
+        self._lost: set[Hashable] = set()
+        self._refilling_since: float | None = None
+
+    def assume(self, rows: list[Row], cluster_id: str) -> None:
+        """Begin with the rows that an earlier program got from that cluster."""
+        self.rows = rows
+        self.cluster_id = cluster_id
+        self._cluster.cluster_id = cluster_id
+
+    async def update(self, reply: Reply) -> None:
+        """Set `rows` and `problem` from a response."""
+        if reply.body == self._body and self.rows and self.problem is None:
+            self._cluster.is_replaced(reply)
+            self.cluster_id = self._cluster.cluster_id
+            return
+        previous = {self._kind.identify(row): row for row in self.rows}
+        reply, current, hidden = await self._find_hidden(reply, previous)
+        denied = hidden_error(set().union(*hidden.values())) if hidden else None
+        if not current and denied is None:
+            denied = await why_empty(self._requests, reply, self._permission)
+        # The index of all datacenters is a sum, which decreases when a link fails.
+        compare_index = denied is None and self.request.parameters.get("dc") != "*"
+        if self._cluster.is_replaced(reply, compare_index=compare_index):
+            self._lost = set(previous)
+            self._refilling_since = None
+        self._release_lost(current)
+        retained = [row for key, row in previous.items() if key in hidden or key in self._lost]
+        rows = [*current.values(), *retained]
+        if rows != self.rows:
+            self.rows = rows
+        self._body = reply.body
+        self.problem = denied or self._lost_error(retained)
+        if self.problem is None:
+            self.cluster_id = self._cluster.cluster_id
+        elif self._lost and not current:
+            # Perhaps only this address leads to another cluster.
+            self._requests.nodes.avoid(reply.node)
+
+    def report(self, state: WatchState) -> None:
+        """Confirm the state, or report why the rows are not current."""
+        if self.problem is None:
+            state.confirm()
+        else:
+            state.fail(self.problem)
+
+    async def _find_hidden(
+        self, reply: Reply, previous: dict[Hashable, Row]
+    ) -> tuple[Reply, dict[Hashable, Row], dict[Hashable, set[str]]]:
+        """Return the response to use, its rows, and the permissions that the token lacks for each vanished row."""
+        readable: set[Hashable] = set()
+        while True:
+            current = self._parse(reply)
+            if not may_be_filtered(self._requests, reply):
+                return reply, current, {}
+            vanished = previous.keys() - current.keys() - readable
+            needed = {key: self._kind.permissions(previous[key]) for key in vanished}
+            missing = await missing_permissions(self._requests, set().union(*needed.values()))
+            hidden = {key: needed[key] & missing for key in vanished if needed[key] & missing}
+            if hidden.keys() == vanished:
+                return reply, current, hidden
+            # The permission may have been granted after the response, so only a later one proves a deletion.
+            readable |= vanished - hidden.keys()
+            reply = await self._requests.send(replace(self.request, tries={}), OUTAGE_S)
+
+    def _parse(self, reply: Reply) -> dict[Hashable, Row]:
+        try:
+            return {self._kind.identify(row): row for row in (reply.json() if reply.status == 200 else ())}
+        except (KeyError, TypeError, AttributeError, Refused):
+            self._requests.nodes.avoid(reply.node)
+            raise Refused(502, f"{reply.node} did not return a valid registry response") from None
+
+    def _release_lost(self, current: dict[Hashable, Row]) -> None:
+        """Stop retaining the rows that the new cluster has, and all others once it has had time to get them."""
+        self._lost -= current.keys()
+        now = self._requests.clock.now()
+        if current and self._refilling_since is None:
+            self._refilling_since = now
+        if self._refilling_since is not None and now - self._refilling_since >= self._kind.refill_s:
+            self._lost = set()
+
+    def _lost_error(self, lost: list[Row]) -> ClusterReplaced | None:
+        if not lost:
+            return None
+        names = _listed([self._kind.name(row) for row in lost])
+        return ClusterReplaced(
+            f"The cluster was replaced by one that lacks {names}, so the last data stays in use. {self._kind.remedy}"
+        )
+
+
+def _listed(names: list[str]) -> str:
+    more = f" and {len(names) - _LISTED_MAX} more" if len(names) > _LISTED_MAX else ""
+    return ", ".join(names[:_LISTED_MAX]) + more
