@@ -13,6 +13,7 @@ from raftreg.errors import Denied, RaftregError, Refused
 
 OUTAGE_S: Final = 8.0  # without a response for this long, it is an outage and not a failover
 REJECTION_GRACE_S: Final = 0.5  # allows one retry, which succeeds if the token was only rotated
+_COPY_AGE_MAX_S: Final = 15.0
 _POLL_MIN_S: Final = 1.0
 _PERMISSIONS_LENGTH_MAX: Final = 2000  # bytes in one URL, before escaping
 _LISTED_MAX: Final = 5
@@ -104,6 +105,7 @@ class RowKind:
     permissions: Callable[[Row], set[str]]  # what a token needs to see the row
     refill_s: float  # how long lost rows are retained once a new cluster has any row
     remedy: str  # for lost rows
+    must_see_all: bool = False  # whether it is a problem if ACLs hide a row that was never visible
 
 
 class FollowedRows:
@@ -113,7 +115,7 @@ class FollowedRows:
         self.request = request
         self.rows: list[Row] = []  # the same object until the rows change
         self.problem: RaftregError | None = None  # why the rows are not known to be current
-        self.cluster_id = ""  # of the cluster that last confirmed all rows
+        self._copy_age_s = 0.0  # of a node's copy of another datacenter
         self._requests = requests
         self._kind = kind
         self._permission = permission
@@ -122,23 +124,32 @@ class FollowedRows:
         self._lost: set[Hashable] = set()
         self._refilling_since: float | None = None
 
-    def assume(self, rows: list[Row], cluster_id: str) -> None:
-        """Begin with the rows that an earlier program got from that cluster."""
-        self.rows = rows
-        self.cluster_id = cluster_id
+    def assume(self, body: bytes, cluster_id: str) -> bool:
+        """Begin with a response that an earlier program got from that cluster. Returns whether it is valid."""
+        try:
+            self.rows = self._parse(Reply(200, {}, body, node=""))
+        except Refused:
+            return False
         self._cluster.cluster_id = cluster_id
+        return True
 
-    async def update(self, reply: Reply) -> None:
-        """Set `rows` and `problem` from a response."""
-        if reply.body == self._body and self.rows and self.problem is None:
+    async def update(self, reply: Reply) -> Reply:
+        """Set `rows` and `problem` from a response. Returns it, or a later one if that was needed."""
+        age_ms = reply.headers.get("X-Consul-LastContact", "") if self.request.parameters.get("dc") else ""
+        self._copy_age_s = int(age_ms) / 1000 if age_ms.isdigit() else 0.0
+        if reply.body == self._body and self.rows and self.problem is None and not reply.is_filtered:
+            # Even another cluster has lost nothing, so just record its ID and index.
             self._cluster.is_replaced(reply)
-            self.cluster_id = self._cluster.cluster_id
-            return
+            return reply
         previous = {self._kind.identify(row): row for row in self.rows}
         reply, current, hidden = await self._find_hidden(reply, previous)
         denied = hidden_error(set().union(*hidden.values())) if hidden else None
         if not current and denied is None:
             denied = await why_empty(self._requests, reply, self._permission)
+        if denied is None and reply.is_filtered and self._kind.must_see_all:
+            denied = Denied(
+                "key:read", text="ACLs hide some keys under the prefix, for which the token lacks key:read"
+            )
         # The index of all datacenters is a sum, which decreases when a link fails.
         compare_index = denied is None and self.request.parameters.get("dc") != "*"
         if self._cluster.is_replaced(reply, compare_index=compare_index):
@@ -146,34 +157,38 @@ class FollowedRows:
             self._refilling_since = None
         self._release_lost(current)
         retained = [row for key, row in previous.items() if key in hidden or key in self._lost]
-        rows = [*current.values(), *retained]
+        rows = [*current, *retained]
         if rows != self.rows:
             self.rows = rows
         self._body = reply.body
         self.problem = denied or self._lost_error(retained)
-        if self.problem is None:
-            self.cluster_id = self._cluster.cluster_id
-        elif self._lost and not current:
+        if self._lost and not current:
             # Perhaps only this address leads to another cluster.
             self._requests.nodes.avoid(reply.node)
+        return reply
 
     def report(self, state: WatchState) -> None:
         """Confirm the state, or report why the rows are not current."""
-        if self.problem is None:
-            state.confirm()
-        else:
+        if self.problem is not None:
             state.fail(self.problem)
+        elif self._copy_age_s > _COPY_AGE_MAX_S:
+            state.confirmed_at = self._requests.clock.now() - self._copy_age_s
+            state.fail(
+                "The node gets no updates from the other datacenter. To check the link, run `raftreg doctor`."
+            )
+        else:
+            state.confirm(self._copy_age_s)
 
     async def _find_hidden(
         self, reply: Reply, previous: dict[Hashable, Row]
-    ) -> tuple[Reply, dict[Hashable, Row], dict[Hashable, set[str]]]:
+    ) -> tuple[Reply, list[Row], dict[Hashable, set[str]]]:
         """Return the response to use, its rows, and the permissions that the token lacks for each vanished row."""
         readable: set[Hashable] = set()
         while True:
             current = self._parse(reply)
             if not may_be_filtered(self._requests, reply):
                 return reply, current, {}
-            vanished = previous.keys() - current.keys() - readable
+            vanished = previous.keys() - self._identities(current) - readable
             needed = {key: self._kind.permissions(previous[key]) for key in vanished}
             missing = await missing_permissions(self._requests, set().union(*needed.values()))
             hidden = {key: needed[key] & missing for key in vanished if needed[key] & missing}
@@ -183,16 +198,24 @@ class FollowedRows:
             readable |= vanished - hidden.keys()
             reply = await self._requests.send(replace(self.request, tries={}), OUTAGE_S)
 
-    def _parse(self, reply: Reply) -> dict[Hashable, Row]:
+    def _identities(self, rows: list[Row]) -> set[Hashable]:
+        return set(map(self._kind.identify, rows))
+
+    def _parse(self, reply: Reply) -> list[Row]:
         try:
-            return {self._kind.identify(row): row for row in (reply.json() if reply.status == 200 else ())}
+            rows = list(reply.json()) if reply.status == 200 else []
+            self._identities(rows)  # fails for rows of another kind
         except (KeyError, TypeError, AttributeError, Refused):
             self._requests.nodes.avoid(reply.node)
-            raise Refused(502, f"{reply.node} did not return a valid registry response") from None
+            raise Refused(
+                502,
+                f"{reply.node} returned a body that is not a valid registry response: {reply.body[:80]!r}",
+            ) from None
+        return rows
 
-    def _release_lost(self, current: dict[Hashable, Row]) -> None:
+    def _release_lost(self, current: list[Row]) -> None:
         """Stop retaining the rows that the new cluster has, and all others once it has had time to get them."""
-        self._lost -= current.keys()
+        self._lost -= self._identities(current)
         now = self._requests.clock.now()
         if current and self._refilling_since is None:
             self._refilling_since = now

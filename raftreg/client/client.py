@@ -23,7 +23,8 @@ import aiohttp
 
 from raftreg.client.calls import Balancer, ChosenInstance, Use
 from raftreg.client.config import FollowedSettings
-from raftreg.client.discovery import DiskCache, Lookups
+from raftreg.client.discovery import Lookups
+from raftreg.client.disk_cache import DiskCache
 from raftreg.client.environment import ReloadingTls, node_urls, token_source
 from raftreg.client.errors import LockLost
 from raftreg.client.events import RegistryChange, changes
@@ -35,6 +36,7 @@ from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.locks import Lock
 from raftreg.client.records import Instances, ServiceInstance
 from raftreg.client.registration import InstanceSpec, RegisteredProgram, WorkerGroup
+from raftreg.client.subscriptions import Subscription
 from raftreg.client.supervision import Health
 from raftreg.client.transport import Requests
 from raftreg.clock import SystemClock
@@ -123,6 +125,26 @@ class AsyncClient:
         refreshed. `dc` is a linked datacenter, or "*" for all of them and the local one.
         """
         return await self._lookups.of(dc).find(service, tag, max_age)
+
+    def watch(
+        self, service: str, *, tag: str | None = None, dc: str | None = None
+    ) -> AsyncIterator[Instances]:
+        """Yield the result of `lookup` now and after each change, until the client is closed.
+
+        Rapid changes may be coalesced.
+        """
+        return self._lookups.of(dc).watch(service, tag)
+
+    async def on_change(
+        self,
+        service: str,
+        callback: Callable[[Instances], object],
+        *,
+        tag: str | None = None,
+        dc: str | None = None,
+    ) -> Subscription:
+        """Call a function with the result of `lookup` now and after each change, in a thread of its own."""
+        return await self._lookups.of(dc).subscribe(service, tag, callback)
 
     async def pick(
         self,

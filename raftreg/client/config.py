@@ -1,24 +1,29 @@
 """Live settings: maps the keys under a prefix to the fields of a dataclass or pydantic model."""
 
-import asyncio
-import contextlib
-import json
 import logging
-from typing import Any, Final, Generic, TypeVar
+import math
+import operator
+from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
+from typing import Final, Generic, TypeVar
 
-from raftreg.client.discovery import DiskCache
-from raftreg.client.errors import Unavailable
+from raftreg.client.blocking_queries import FollowedRows, Row
+from raftreg.client.cached_watch import CachedWatch
+from raftreg.client.disk_cache import DiskCache
 from raftreg.client.failover import RegistryRequest
-from raftreg.client.kv import entry_of
-from raftreg.client.transport import Requests, follow
+from raftreg.client.kv import KEYS, entry_of
+from raftreg.client.subscriptions import Subscription
+from raftreg.client.transport import Requests
 from raftreg.client.valid_settings import ValidSettings
-from raftreg.errors import RaftregError, Refused
+from raftreg.client.watch import run_blocking
+from raftreg.errors import Denied, RaftregError
 
 log = logging.getLogger("raftreg.client")
 
 T = TypeVar("T")
 
-_DISK_FALLBACK_S: Final = 0.5  # wait for a node this long before using the disk cache
+# A field must never get its default just because its key is lost or hidden.
+_SETTINGS: Final = replace(KEYS, refill_s=math.inf, must_see_all=True)
 _REJECTED_MAX: Final = 500  # characters of keys in a URL
 
 
@@ -29,21 +34,49 @@ class FollowedSettings(Generic[T]):
         self, requests: Requests, kept: DiskCache, prefix: str, model: type[T], instance: str | None = None
     ) -> None:
         self._settings = ValidSettings(prefix, model)
-        self._requests = requests
-        self._disk_cache = kept
-        self._prefix = prefix
+        self._watches = requests.watches
         self._instance = instance
-        self._loaded = asyncio.Event()
-        self._task = asyncio.create_task(self._follow(), name=f"raftreg: {prefix}")
+        self._parameters: dict[str, object] = {"recurse": True, "instance": instance} | self._confirmation()
+        path = "/v1/kv/" if instance is None else "/v1/raftreg/kv/value/"
+        request = RegistryRequest("GET", path + prefix, self._parameters, accept=(200, 404))
+        self._watch = CachedWatch(
+            requests,
+            subject=f'configuration under "{prefix}"',
+            rows=FollowedRows(requests, request, _SETTINGS, f"key:read:{prefix}"),
+            apply=self._apply,
+            disk_cache=kept,
+            # Instances that share a cache must not load each other's staged values.
+            cache_key=f"config {prefix}" if instance is None else f"staged {instance} {prefix}",
+        )
+        if self._settings.has_value:
+            self._watch.state.consequence = "The settings use their defaults."
+        self._watches.start(self._watch.state, self._watch.follow)
 
     @property
     def value(self) -> T:
         """The latest valid model."""
+        self._watches.before_use()
         return self._settings.value
 
     @value.setter
     def value(self, value: T) -> None:
         self._settings.value = value
+
+    @property
+    def age(self) -> float:
+        """The seconds since a node confirmed the keys, or since the start if none has."""
+        self._watches.before_use()
+        return self._watch.state.age
+
+    def watch(self) -> AsyncIterator[T]:
+        """Yield `value` now and after each change, until the settings are closed. Rapid changes may be coalesced."""
+        self._watches.before_use()
+        return self._watch.values(lambda: self._settings.value, operator.is_)
+
+    def on_change(self, callback: Callable[[T], object]) -> Subscription:
+        """Call a function with `value` now and after each change, in a thread of its own."""
+        self._watches.before_use()
+        return self._watch.subscribe(lambda: self._settings.value, operator.is_, callback)
 
     async def begin(self, timeout_s: float) -> None:
         """Wait for the first values. Raises InvalidSettings if a required one is missing."""
@@ -56,52 +89,27 @@ class FollowedSettings(Generic[T]):
 
     async def _load(self, timeout_s: float) -> None:
         """Wait for the first response. Fall back to the disk cache, then to the defaults."""
-        if self._disk_cache.is_used and not await self._wait_until_loaded(_DISK_FALLBACK_S):
-            stored = await self._disk_cache.load(self._name)
-            if stored is not None and not self._loaded.is_set():
-                self._take(json.loads(stored[0]))
-                return
-        if not await self._wait_until_loaded(timeout_s):
+        state = self._watch.state
+        try:
+            await self._watch.load(timeout_s)
+        except RaftregError as error:
             if not self._settings.has_value:
-                raise Unavailable(f"the settings under {self._prefix}", timeout_s)
-            log.warning("no node is reachable, so the settings under %s use their defaults", self._prefix)
+                raise
+            state.fail(error)
+        if isinstance(state.failure, Denied) and not self._settings.has_value:
+            raise state.failure
 
     async def close(self) -> None:
         """Stop watching. `value` remains readable."""
-        self._task.cancel()
-        await asyncio.gather(self._task, return_exceptions=True)
+        await self._watch.stop()
 
-    @property
-    def _name(self) -> str:
-        """The name in the disk cache. Instances that share a cache must not load each other's staged values."""
-        return (
-            f"config {self._prefix}" if self._instance is None else f"staged {self._instance} {self._prefix}"
-        )
-
-    async def _wait_until_loaded(self, timeout_s: float) -> bool:
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._loaded.wait(), timeout_s)
-        return self._loaded.is_set()
-
-    async def _follow(self) -> None:
-        path = "/v1/kv/" if self._instance is None else "/v1/raftreg/kv/value/"
-        parameters: dict[str, object] = {"recurse": True, "instance": self._instance}
-        request = RegistryRequest("GET", path + self._prefix, parameters, accept=(200, 404))
-        last = None
-        parameters |= self._confirmation()
-        async for reply in follow(self._requests, request, self._on_refusal):
-            body = reply.body if reply.status == 200 else b"[]"
-            if body != last:
-                last = body
-                try:
-                    self._take(json.loads(body))
-                except (KeyError, TypeError, ValueError):
-                    self._on_refusal(Refused(502, f"{reply.node} did not return a valid registry response"))
-                    parameters["peek"] = self._instance is not None
-                    continue
-                parameters |= self._confirmation()
-            self._loaded.set()
-            await self._disk_cache.store(self._name, body)
+    async def _apply(self, rows: list[Row]) -> None:
+        # The application's validators may be slow, and must not delay heartbeats.
+        await run_blocking(self._settings.update, [entry_of(row) for row in rows])
+        self._parameters |= self._confirmation()
+        rejected = [f"{key} is not in use: {reason}" for key, reason in self._settings.rejected.items()]
+        self._watch.state.invalid_data = "; ".join(rejected) or None
+        self._watch.state.consequence = ""
 
     def _confirmation(self) -> dict[str, object]:
         """Return the parameters that report which values are in use. A rejected value is no evidence for a rollout."""
@@ -110,10 +118,3 @@ class FollowedSettings(Generic[T]):
         rejected = list(self._settings.rejected)
         fits = sum(len(key) + 1 for key in rejected) <= _REJECTED_MAX
         return {"confirm": True, "peek": not fits, "rejected": (fits and rejected) or None}
-
-    def _on_refusal(self, refusal: RaftregError) -> None:
-        log.warning("%s; the settings stay as they are", refusal)
-        self._loaded.set()
-
-    def _take(self, rows: list[dict[str, Any]]) -> None:
-        self._settings.update(map(entry_of, rows))

@@ -3,19 +3,22 @@
 import asyncio
 import json
 import logging
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from contextlib import aclosing
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import aiohttp
 
-from raftreg.client.errors import TooOld
-from raftreg.client.failover import KnownNode, RegistryRequest
+from raftreg.client.blocking_queries import OUTAGE_S, REJECTION_GRACE_S, hidden_error, missing_permissions
+from raftreg.client.errors import TooOld, Unavailable
+from raftreg.client.failover import KnownNode, NodeFailure, RegistryRequest, Reply, Try
 from raftreg.client.transport import Requests
+from raftreg.errors import ConfigError, Denied, Refused
 
 log = logging.getLogger("raftreg.client")
 
-_SILENT_S: Final = 15.0  # a node sends a keep-alive at least every 10 s
+_SILENT_S: Final = 12.0  # a node reports its progress about every 5 s
 _PAUSE_S: Final = 0.5  # before reconnecting
 _PATH: Final = "/v1/raftreg/events"
 
@@ -33,37 +36,148 @@ class RegistryChange:
 async def changes(
     requests: Requests, since: int | None, filters: Mapping[str, object]
 ) -> AsyncIterator[RegistryChange]:
-    position = since
-    while True:
-        node = requests.nodes.in_order()[0]
+    """Implement `AsyncClient.events`."""
+    stream = _EventStream(requests, since, filters)
+    async with aclosing(requests.watches.iterate(stream.state, stream.resume)) as batches:
+        async for batch in batches:
+            for change in batch:
+                yield change
+
+
+class _Message(NamedTuple):
+    """A server-sent event."""
+
+    id: int  # 0 if absent
+    name: str
+    data: Any
+
+
+class _EventStream:
+    """One consumer's position in the event stream of one cluster."""
+
+    def __init__(self, requests: Requests, since: int | None, filters: Mapping[str, object]) -> None:
+        self.state = requests.watches.new_state("event stream")
+        self._requests = requests
+        self._position = since
+        self._filters = filters
+        self._cluster_id = ""
+        self._has_connected = False
+
+    async def resume(self) -> AsyncGenerator[list[RegistryChange]]:
+        """Yield the changes of each command. Raises TooOld rather than skip any."""
+        requests = self._requests
+        while True:
+            try:
+                async with aclosing(self._read_from_one_node()) as batches:
+                    async for batch in batches:
+                        yield batch
+            except Unavailable as error:
+                self.state.fail(error)
+            except (Refused, ConfigError) as error:
+                if not self._has_connected:
+                    raise
+                self.state.fail(error, grace_s=REJECTION_GRACE_S)
+                await requests.watches.pause()
+            await asyncio.sleep(_PAUSE_S * requests.clock.uniform(0.2, 1.0))
+
+    async def _read_from_one_node(self) -> AsyncGenerator[list[RegistryChange]]:
+        requests = self._requests
+        if self._position is None:
+            # "From now on" must not wait for other requests, since changes would be missed meanwhile.
+            node = requests.nodes.in_order()[0]
+            reply = None
+        else:
+            reply = await requests.send(_barrier(), OUTAGE_S)
+            node = requests.nodes.find(reply.node)
         try:
-            async for number, name, data in _messages(requests, node, position, filters):
-                requests.nodes.answered(node)
-                if name == "change":
-                    for one in data["Changes"]:
-                        yield RegistryChange(number, one.pop("Kind"), one.pop("Action"), one)
-                elif name == "reset":
-                    raise TooOld(position or 0, number, number)
-                position = number or position
+            if reply is not None:
+                await self._check_position(node, reply)
+            async with aclosing(self._batches(node)) as batches:
+                async for batch in batches:
+                    yield batch
         except (aiohttp.ClientError, OSError) as error:  # TimeoutError is an OSError.
-            log.debug("events at %s: %s", node.url, str(error) or type(error).__name__)
+            attempt = Try(node.url, f"failed: {str(error) or type(error).__name__}")
+            log.debug("events at %s", attempt)
             requests.nodes.failed(node)
-        await asyncio.sleep(_PAUSE_S * requests.clock.uniform(0.2, 1.0))
+            self.state.fail(Unavailable(f"GET {_PATH}", OUTAGE_S, (attempt,)), grace_s=OUTAGE_S)
+
+    async def _check_position(self, node: KnownNode, barrier: Reply) -> None:
+        """Raise TooOld if the position is an index of another cluster. The node has just caught up."""
+        position = self._position or 0
+        # Older nodes send no ID. Then only a position beyond the newest index reveals a replacement.
+        is_replaced = bool(barrier.cluster_id) and self._cluster_id not in ("", barrier.cluster_id)
+        request = RegistryRequest("GET", _PATH, self._filters)
+        async with self._requests.streamed(node, request, _SILENT_S) as response:
+            async for message in _messages(response):
+                if message.id and (is_replaced or message.id < position):
+                    error = TooOld(position, message.id, message.id)
+                    error.add_note(f"The cluster was replaced, so index {position} is not one of its own.")
+                    raise error
+                if message.id:
+                    return
+        raise aiohttp.ClientError("the stream ended before its first event")
+
+    async def _batches(self, node: KnownNode) -> AsyncGenerator[list[RegistryChange]]:
+        request = RegistryRequest("GET", _PATH, {**self._filters, "since": self._position})
+        async with self._requests.streamed(node, request, _SILENT_S) as response:
+            if response.status == 410:
+                body = await response.json()
+                raise TooOld(self._position or 0, body["Oldest"], body["Newest"])
+            head = Reply(response.status, response.headers, b"", node.url)
+            self._cluster_id = head.cluster_id or self._cluster_id
+            self._has_connected = True
+            hidden: Denied | None = None
+            may_be_hidden = head.denies_by_default
+            async for message in _messages(response):
+                if message.name == "reset":
+                    raise TooOld(self._position or 0, message.id, message.id)
+                if message.name == "change":
+                    rows = message.data["Changes"]
+                    batch = [
+                        RegistryChange(message.id, row.pop("Kind"), row.pop("Action"), row) for row in rows
+                    ]
+                    self._position = message.id
+                    self._report(hidden)
+                    yield batch
+                elif message.id:
+                    self._position = message.id
+                    # A node that is cut off from its leader also reports progress.
+                    result = await self._requests.send_to(node, _barrier(), OUTAGE_S)
+                    if isinstance(result, NodeFailure):
+                        raise aiohttp.ClientError(result.why)
+                    if may_be_hidden:
+                        # Once is enough, because the node sends `reset` when the permissions change.
+                        hidden = await self._why_hidden()
+                        may_be_hidden = False
+                    self._report(hidden)
+
+    def _report(self, hidden: Denied | None) -> None:
+        if hidden is None:
+            self.state.confirm()
+        else:
+            self.state.fail(hidden)
+
+    async def _why_hidden(self) -> Denied | None:
+        """Return an error if the token may not read a service or prefix that the filters name."""
+        services: Any = self._filters.get("service") or ()
+        needed = [f"service:read:{name}" for name in ([services] if isinstance(services, str) else services)]
+        if prefix := self._filters.get("under"):
+            needed.append(f"key:read:{prefix}")
+        missing = await missing_permissions(self._requests, needed)
+        return hidden_error(missing) if missing else None
 
 
-async def _messages(
-    requests: Requests, node: KnownNode, position: int | None, filters: Mapping[str, object]
-) -> AsyncIterator[tuple[int, str, Any]]:
-    """Yield the ID (0 if absent), name and data of each server-sent event."""
-    request = RegistryRequest("GET", _PATH, {**filters, "since": position})
-    async with requests.streamed(node, request, _SILENT_S) as response:
-        if response.status == 410:
-            body = await response.json()
-            raise TooOld(position or 0, body["Oldest"], body["Newest"])
-        rest = b""
-        async for chunk in response.content.iter_any():
-            *messages, rest = (rest + chunk).split(b"\n\n")
-            for message in messages:
-                fields = dict(line.split(": ", 1) for line in message.decode().splitlines() if ": " in line)
-                if "data" in fields:
-                    yield int(fields.get("id", 0)), fields.get("event", ""), json.loads(fields["data"])
+def _barrier() -> RegistryRequest:
+    """Return a linearizable read that needs no permission. It succeeds only at a node that is up to date."""
+    return RegistryRequest("GET", "/v1/session/info/00000000-0000-0000-0000-000000000000")
+
+
+async def _messages(response: aiohttp.ClientResponse) -> AsyncIterator[_Message]:
+    rest = b""
+    async for chunk in response.content.iter_any():
+        *messages, rest = (rest + chunk).split(b"\n\n")
+        for message in messages:
+            # Not `splitlines`, which also splits at Unicode line separators inside a key.
+            fields = dict(line.split(": ", 1) for line in message.decode().split("\n") if ": " in line)
+            if "data" in fields:
+                yield _Message(int(fields.get("id", 0)), fields.get("event", ""), json.loads(fields["data"]))

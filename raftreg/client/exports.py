@@ -18,6 +18,8 @@ from raftreg.client.failover import Stats, Try
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.load_balancing import consistent_hash, least_latency, random, round_robin, weighted
 from raftreg.client.records import Entry, HistoryEntry, Instances, RolledBack, ServiceInstance
+from raftreg.client.subscriptions import Subscription
+from raftreg.client.supervision import Health, WatchHealth
 from raftreg.client.sync import Client
 from raftreg.errors import Denied, RaftregError, Refused
 
@@ -29,6 +31,7 @@ __all__ = [
     "Conflict",
     "Denied",
     "Entry",
+    "Health",
     "HistoryEntry",
     "Instances",
     "InvalidSettings",
@@ -42,10 +45,12 @@ __all__ = [
     "ServiceInstance",
     "StaleRollback",
     "Stats",
+    "Subscription",
     "TooOld",
     "Try",
     "Unavailable",
     "Unknown",
+    "WatchHealth",
     "consistent_hash",
     "least_latency",
     "random",

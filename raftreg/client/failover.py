@@ -84,6 +84,10 @@ class KnownNodes:
         new_urls = urls - {other.url for other in remaining}
         self._nodes = remaining + [KnownNode(url, name=name) for url in new_urls]
 
+    def find(self, url: str) -> KnownNode:
+        """Return the node with this URL, or the preferred one if its name no longer has that address."""
+        return next((node for node in self._nodes if node.url == url), self._nodes[0])
+
     def avoid(self, url: str) -> None:
         """Back off from a node whose response turned out to be useless."""
         for node in self._nodes:

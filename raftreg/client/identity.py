@@ -1,21 +1,21 @@
 """A service's identity in the mesh: TLS contexts that follow its certificate, and the intentions for its callers."""
 
-import asyncio
-import json
-import logging
 import socket
 import ssl
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
+from raftreg.client.blocking_queries import responses
 from raftreg.client.failover import RegistryRequest, Reply
-from raftreg.client.transport import Requests, follow
-from raftreg.errors import Denied, RaftregError, Refused
+from raftreg.client.supervision import ClusterReplaced, ClusterTracker, WatchState
+from raftreg.client.transport import Requests
+from raftreg.client.watch import Watches
+from raftreg.errors import Denied, Refused
 from raftreg.mesh.names import WILDCARD, check_name, dns_name, parse_spiffe_id
 
-log = logging.getLogger("raftreg.client")
-
+_INTENTIONS: Final = "intention list"
 _SETTINGS: Final = ("check_hostname", "minimum_version", "maximum_version")
 # A certificate with its key, and the roots.
 Credentials = tuple[str, str]
@@ -82,6 +82,30 @@ class _FollowingContext(ssl.SSLContext):
         return delegate[1]
 
 
+@dataclass(frozen=True)
+class _Source:
+    """One of the queries that an identity follows."""
+
+    name: str
+    path: str
+    parameters: dict[str, str]
+    take: Callable[[Reply], None]
+
+    def request(self) -> RegistryRequest:
+        return RegistryRequest("GET", self.path, self.parameters)
+
+    def accept(self, reply: Reply) -> None:
+        try:
+            self.take(reply)
+        except (KeyError, TypeError):
+            raise Refused(502, f"{reply.node} did not return a valid registry response") from None
+
+    async def follow(self, requests: Requests, state: WatchState) -> None:
+        async for reply in responses(requests, self.request(), state):
+            self.accept(reply)
+            state.confirm()
+
+
 class MeshIdentity:
     """The certificate of one service, which watches keep current. Its methods send no requests."""
 
@@ -89,7 +113,10 @@ class MeshIdentity:
         self.service = check_name(service)
         self._leaf_pem = self._roots_pem = self._trust_domain = ""
         self._rules: dict[str, bool] = {}  # by source, in lower case
-        self._tasks: list[asyncio.Task[None]] = []
+        self._watches: Watches | None = None
+        self._states: list[WatchState] = []
+        self._cluster = ClusterTracker()  # of the intentions
+        self._are_rules_lost = False
         self._before_use: Callable[[], object] = lambda: None  # restarts the watches after a fork
 
     def server_context(self) -> ssl.SSLContext:
@@ -141,71 +168,66 @@ class MeshIdentity:
         self._before_use()
         return self._leaf_pem, self._roots_pem
 
-    def _sources(self) -> list[tuple[RegistryRequest, Callable[[Any], None]]]:
+    def _sources(self) -> list[_Source]:
         match = {"by": "destination", "name": self.service}
         return [
-            (RegistryRequest("GET", f"/v1/agent/connect/ca/leaf/{self.service}"), self._take_leaf),
-            (RegistryRequest("GET", "/v1/connect/ca/roots"), self._take_roots),
-            (RegistryRequest("GET", "/v1/connect/intentions/match", match), self._take_rules),
+            _Source("certificate", f"/v1/agent/connect/ca/leaf/{self.service}", {}, self._take_leaf),
+            _Source("CA bundle", "/v1/connect/ca/roots", {}, self._take_roots),
+            _Source(_INTENTIONS, "/v1/connect/intentions/match", match, self._take_rules),
         ]
 
     async def _load(self, requests: Requests, timeout_s: float) -> None:
-        for request, take in self._sources():
-            # A program that only makes calls needs no intentions. The watch reports the missing permission.
-            with suppress(*([Denied] if take == self._take_rules else [])):
-                _decode(await requests.send(request, timeout_s), take)
+        for source in self._sources():
+            try:
+                source.accept(await requests.send(source.request(), timeout_s))
+            except Denied:
+                # A program that only makes calls needs no intentions. The watch reports the missing permission.
+                if source.name != _INTENTIONS:
+                    raise
 
     def _start(self, requests: Requests) -> None:
-        self._tasks = [
-            asyncio.create_task(self._follow(requests, *source), name=f"raftreg: identity {self.service}")
-            for source in self._sources()
-        ]
+        watches = self._watches = requests.watches
+        self._before_use = lambda: watches.before_use()  # the client may replace the function
+        for source in self._sources():
+            state = watches.new_state(f"{source.name} of the identity {self.service}")
+            if source.name == _INTENTIONS:
+                state.on_failure = partial(self._deny_all_if_rejected, state)
+            self._states.append(state)
+            watches.start(state, partial(source.follow, requests, state))
 
     async def _stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        if self._watches is not None:
+            await self._watches.stop(*self._states)
         # Nothing would report a new deny any more.
-        self._rules, self._before_use = {}, lambda: None
+        self._rules = {}
+        self._before_use = lambda: None
 
-    async def _follow(
-        self, requests: Requests, request: RegistryRequest, take: Callable[[Any], None]
-    ) -> None:
-        reported = ""
+    def _deny_all_if_rejected(self, state: WatchState) -> None:
+        """Fail closed, since a new deny would go unnoticed. One rejection may only be a token's rotation."""
+        if isinstance(state.failure, Denied) and not state.health().ok:
+            self._rules = {}
 
-        def on_error(error: RaftregError) -> None:
-            nonlocal reported
-            if isinstance(error, Denied) and take == self._take_rules:
-                self._rules = {}
-            if str(error) != reported:
-                reported = str(error)
-                log.warning("the identity %s cannot be updated: %s", self.service, error)
-
-        async for reply in follow(requests, request, on_error):
-            try:
-                _decode(reply, take)
-                reported = ""
-            except Refused as error:
-                on_error(error)
-
-    def _take_leaf(self, leaf: Any) -> None:
+    def _take_leaf(self, reply: Reply) -> None:
+        leaf = reply.json()
         self._leaf_pem = leaf["PrivateKeyPEM"] + leaf["CertPEM"]
 
-    def _take_roots(self, roots: Any) -> None:
+    def _take_roots(self, reply: Reply) -> None:
+        roots = reply.json()
         self._roots_pem = "".join(root["RootCert"] for root in roots["Roots"])
         self._trust_domain = roots["TrustDomain"]
 
-    def _take_rules(self, matches: Any) -> None:
+    def _take_rules(self, reply: Reply) -> None:
         """The rules come in order of precedence, so none after the first wildcard can decide."""
         rules: dict[str, bool] = {}
-        for rule in matches[self.service]:
+        for rule in reply.json()[self.service]:
             if WILDCARD not in rules:
                 rules.setdefault(rule["SourceName"].lower(), rule["Action"] == "allow")
+        if self._cluster.is_replaced(reply):
+            self._are_rules_lost = bool(self._rules)
+        if self._are_rules_lost and not rules:
+            raise ClusterReplaced(
+                "The cluster was replaced by one without intentions for the service, so the last ones stay in use. "
+                "Create them again, or restore a backup."
+            )
+        self._are_rules_lost = False
         self._rules = rules
-
-
-def _decode(reply: Reply, take: Callable[[Any], None]) -> None:
-    try:
-        take(json.loads(reply.body))
-    except (KeyError, TypeError, ValueError):
-        raise Refused(502, f"{reply.node} did not return a valid registry response") from None

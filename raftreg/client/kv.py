@@ -4,21 +4,31 @@ import asyncio
 import base64
 import json
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing
 from datetime import UTC, datetime
 from typing import Any, Final
 
 from raftreg.client.authors import author_headers
+from raftreg.client.blocking_queries import FollowedRows, Row, RowKind, hidden_error, responses
 from raftreg.client.errors import Conflict, StaleRollback
 from raftreg.client.failover import RegistryRequest, error_text
 from raftreg.client.records import Entry, HistoryEntry, RolledBack
-from raftreg.client.transport import Requests, follow
+from raftreg.client.transport import Requests
 from raftreg.errors import RaftregError, Refused
 
 log = logging.getLogger("raftreg.client")
 
 _BACKOFF_S: Final = 0.01  # initial backoff after a conflict in `update`
 _BACKOFF_MAX_S: Final = 0.5
+
+KEYS: Final = RowKind(
+    identify=lambda row: row["Key"],
+    name=lambda row: row["Key"],
+    permissions=lambda row: {f"key:read:{row['Key']}"},
+    refill_s=60.0,  # enough for an import to finish
+    remedy="Write the keys again, or restore a backup.",
+)
 
 
 class AsyncKeyValues:
@@ -27,19 +37,18 @@ class AsyncKeyValues:
     def __init__(self, requests: Requests, timeout_s: float) -> None:
         self._requests, self._timeout_s = requests, timeout_s
 
-    async def get(self, key: str) -> Entry | Any:
-        """Return the entry, or None if the key does not exist.
-
-        The return type is not `Entry | None`, so that type checkers do not force a None check on every caller.
-        """
+    async def get(self, key: str) -> Entry | None:
+        """Return the entry, or None if the key does not exist."""
         request = RegistryRequest("GET", f"/v1/kv/{key}", accept=(200, 404))
         reply = await self._requests.send(request, self._timeout_s)
         return entry_of(reply.json()[0]) if reply.status == 200 else None
 
     async def list(self, prefix: str = "") -> tuple[Entry, ...]:
-        """Return all entries under the prefix, sorted by key."""
+        """Return all entries under the prefix, sorted by key. Raises Denied if ACLs hide them all."""
         request = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
         reply = await self._requests.send(request, self._timeout_s)
+        if reply.status == 404 and reply.is_filtered:
+            raise hidden_error([f"key:read:{prefix}"])
         return tuple(map(entry_of, reply.json())) if reply.status == 200 else ()
 
     async def put(
@@ -138,29 +147,44 @@ class AsyncKeyValues:
     async def watch(self, prefix: str) -> AsyncIterator[Entry]:
         """Yield all entries under the prefix, then each entry that changes.
 
-        Deletions are reported with `deleted` set. Rapid changes of one key may be coalesced.
+        Deletions are reported with `deleted` set. Rapid changes of one key may be coalesced. The iteration ends
+        when the client is closed.
         """
         previous: dict[str, Entry] = {}
-        async for entries in follow_keys(self._requests, prefix):
-            now = {entry.key: entry for entry in entries}
-            for key, entry in previous.items():
-                if key not in now:
-                    yield Entry(key, b"", entry.modify_index, entry.create_index, deleted=True)
-            for key, entry in now.items():
-                if entry != previous.get(key):
-                    yield entry
-            previous = now
+        async with aclosing(follow_keys(self._requests, prefix)) as results:
+            async for entries in results:
+                now = {entry.key: entry for entry in entries}
+                for key, entry in previous.items():
+                    if key not in now:
+                        yield Entry(key, b"", entry.modify_index, entry.create_index, deleted=True)
+                for key, entry in now.items():
+                    if entry != previous.get(key):
+                        yield entry
+                previous = now
 
 
-async def follow_keys(requests: Requests, prefix: str) -> AsyncIterator[tuple[Entry, ...]]:
+def follow_keys(requests: Requests, prefix: str) -> AsyncGenerator[tuple[Entry, ...]]:
     """Yield all entries whose key begins with the prefix, and again whenever one changes."""
     request = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
-    last = None
-    async for reply in follow(requests, request, _log_refusal):
-        entries = tuple(map(entry_of, reply.json())) if reply.status == 200 else ()
-        if entries != last:
-            last = entries
-            yield entries
+    followed = FollowedRows(requests, request, KEYS, f"key:read:{prefix}")
+    state = requests.watches.new_state(f'watch of the keys under "{prefix}"')
+    last: list[Row] | None = None
+
+    async def resume() -> AsyncGenerator[tuple[Entry, ...]]:
+        nonlocal last
+        async for reply in responses(requests, request, state):
+            try:
+                await followed.update(reply)
+            except RaftregError as error:
+                state.fail(error)
+                continue
+            followed.report(state)
+            if followed.rows is not last:
+                entries = tuple(map(entry_of, followed.rows))
+                last = followed.rows
+                yield entries
+
+    return requests.watches.iterate(state, resume)
 
 
 def entry_of(row: dict[str, Any]) -> Entry:
@@ -189,7 +213,3 @@ def _version_of(key: str, row: dict[str, Any]) -> HistoryEntry:
         flags=row["Flags"],
         deleted=row["Deleted"],
     )
-
-
-def _log_refusal(refusal: RaftregError) -> None:
-    log.warning("%s; the watch goes on", refusal)

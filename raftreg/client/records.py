@@ -116,10 +116,14 @@ def instances_of(body: bytes) -> tuple[ServiceInstance, ...]:
     Raises Refused for any other body, such as a proxy's error page.
     """
     try:
-        found = map(_instance, json.loads(body))
-        return tuple(sorted(found, key=lambda one: (one.id, one.address, one.port)))
+        return instances_from_rows(json.loads(body))
     except (KeyError, TypeError, ValueError, AttributeError):
         raise Refused(502, f"not a valid registry response: {body[:80]!r}") from None
+
+
+def instances_from_rows(rows: list[dict[str, Any]]) -> tuple[ServiceInstance, ...]:
+    """Convert the elements of a /v1/health/service response into instances, sorted by ID."""
+    return tuple(sorted(map(_instance, rows), key=lambda one: (one.id, one.address, one.port)))
 
 
 def _instance(row: dict[str, Any]) -> ServiceInstance:

@@ -65,6 +65,8 @@ class WatchState:
         self.subject = subject
         self.confirmed_at = clock.now()
         self.failure: Exception | str | None = None  # the latest one, even within its grace period
+        self.invalid_data: str | None = None  # why current data is not in use; the owner logs that
+        self.consequence = ""  # a sentence to add to the warning
         self.on_failure: Callable[[], object] = lambda: None
         self._clock = clock
         self._stale_s = stale_s
@@ -98,14 +100,15 @@ class WatchState:
         kind = Unavailable if isinstance(cause, Unknown) else type(cause)
         if now - self._failing_since >= grace_s and kind not in self._reported_kinds:
             self._reported_kinds.add(kind)
-            self._warn(_printable(f"The {self.subject} is not up to date. {describe_failure(cause)}"))
+            warning = f"The {self.subject} is not up to date. {describe_failure(cause)} {self.consequence}"
+            self._warn(_printable(warning.rstrip()))
         self.on_failure()
 
     def health(self) -> WatchHealth:
         """Return the current state. Any thread may call this."""
         failure = self.failure
         age = self.age
-        error = None
+        error = self.invalid_data
         if failure is not None and self._reported_kinds:
             error = describe_failure(failure)
         elif self._stale_s is not None and age > self._stale_s:

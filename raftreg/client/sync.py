@@ -193,6 +193,8 @@ class Client(Blocking):
     registered = entered(AsyncClient.registered)
     config = called(AsyncClient.config)
     lock = entered(AsyncClient.lock)
+    watch = iterated(AsyncClient.watch)
+    on_change = called(AsyncClient.on_change)
     events = iterated(AsyncClient.events)
 
     def identity(self, service: str) -> MeshIdentity:

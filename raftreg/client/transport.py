@@ -143,7 +143,8 @@ class Requests(Sender[ProgramAttempt]):
             allow_redirects=False,
             **self._tls_arguments(node),
         ) as response:
-            if response.status not in (200, 410):
+            is_from_node = Reply(response.status, response.headers, b"", node.url).is_from_node
+            if response.status not in (200, 410) or not is_from_node:
                 reply = Reply(response.status, response.headers, await response.read(), node.url)
                 if (failure := find_failure(reply, asked)) is not None:
                     raise aiohttp.ClientError(failure.why)

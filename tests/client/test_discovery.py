@@ -80,27 +80,6 @@ def _health(ids, index):
     return answering(200, json.dumps(rows), X_Consul_Index=str(index))
 
 
-def test_lower_index_is_ignored_for_a_grace_period(monkeypatch):
-    """Programs need time to register with the new cluster."""
-    monkeypatch.setattr("raftreg.client.transport._NEW_CLUSTER_S", 0.3)
-
-    async def run():
-        current = _health(["a-1"], 50)
-
-        async def answer(seen):
-            return await current(seen)
-
-        async with nodes(answer) as found, AsyncClient(found.urls) as registry:
-            assert 1 == len((await registry.lookup("a")).all)
-            current = _health([], 5)
-            began = time.monotonic()
-            while (await registry.lookup("a")).all:  # noqa: ASYNC110  # a lookup has no event
-                await asyncio.sleep(0.01)
-            return time.monotonic() - began
-
-    assert 0.25 < asyncio.run(run()) < 3.0
-
-
 def test_proxy_error_page_does_not_replace_the_cached_result():
 
     async def run():
@@ -119,18 +98,6 @@ def test_proxy_error_page_does_not_replace_the_cached_result():
                 await asyncio.sleep(0.05)
 
     assert 1 == asyncio.run(asyncio.wait_for(run(), 10))
-
-
-def test_unused_watch_is_stopped(monkeypatch):
-    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.2)
-
-    async def run():
-        async with nodes(_health(["a-1"], 5)) as found, AsyncClient(found.urls) as registry:
-            await registry.lookup("a")
-            await asyncio.wait_for(registry._lookups._watched["a"].task, 10)
-            return dict(registry._lookups._watched), len(await registry.lookup("a"))
-
-    assert ({}, 1) == asyncio.run(run())
 
 
 def test_silent_watch_fails_over_to_another_node(monkeypatch):

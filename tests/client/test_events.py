@@ -8,7 +8,7 @@ import pytest
 from raftreg.client import AsyncClient, Refused, TooOld
 from tests.client.nodes import answering, nodes
 
-HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nConnection: close\r\n\r\n"
+HEAD = b"HTTP/1.1 200 OK\r\nServer: raftreg\r\nContent-Type: text/event-stream\r\nConnection: close\r\n\r\n"
 
 
 def message(number, *ids):
@@ -17,18 +17,31 @@ def message(number, *ids):
     return f"id: {number}\nevent: change\ndata: {json.dumps({'Index': number, 'Changes': rows})}\n\n".encode()
 
 
+def at_index_100(stream):
+    """A node that is up to date, and responds with `stream` to a request for the events since an index."""
+
+    async def respond(seen):
+        if "since=" in seen.line:
+            return await stream(seen)
+        if "/events" in seen.line:
+            return HEAD + b"id: 100\nevent: progress\ndata: {}\n\n"
+        return await answering(200, "[]")(seen)
+
+    return respond
+
+
 def read(count, *answers, since=None, **filters):
     """The first changes, and the requests that the nodes got."""
 
     async def run():
-        async with nodes(*answers) as found, AsyncClient(found.urls) as registry:
+        async with nodes(*map(at_index_100, answers)) as found, AsyncClient(found.urls) as registry:
             seen = []
             async with asyncio.timeout(10):
                 async for change in registry.events(since=since, **filters):
                     seen.append((change.index, change.kind, change.action, change.fields["ID"]))
                     if len(seen) == count:
                         break
-            return seen, [seen.line for _, seen in found.seen]
+            return seen, [seen.line for _, seen in found.seen if "since=" in seen.line]
 
     return asyncio.run(run())
 
@@ -54,4 +67,10 @@ def test_expired_position_raises_with_the_resume_index():
         read(1, answering(410, '{"Oldest": 90, "Newest": 100}', Content_Type="application/json"), since=5)
     assert 100 == caught.value.newest
     with pytest.raises(Refused, match="404"):
-        read(1, answering(404, "no such path"))
+        read(1, answering(404, "no such path"), since=5)
+
+
+def test_position_beyond_the_newest_index_is_from_another_cluster():
+    with pytest.raises(TooOld) as caught:
+        read(1, answering(200), since=101)
+    assert 100 == caught.value.newest

@@ -1,0 +1,180 @@
+"""A watch whose result is kept in memory and optionally on disk. Lookups and settings are built on it."""
+
+import asyncio
+import json
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from dataclasses import replace
+from typing import Final, TypeVar
+
+from raftreg.client.blocking_queries import FollowedRows, Row, responses
+from raftreg.client.disk_cache import DiskCache
+from raftreg.client.errors import Unavailable
+from raftreg.client.failover import Reply
+from raftreg.client.subscriptions import Subscription
+from raftreg.client.transport import Requests
+from raftreg.client.watch import Wakeup
+from raftreg.errors import RaftregError
+
+T = TypeVar("T")
+
+_FALLBACK_S: Final = 0.5  # wait for a node this long before using old data
+
+
+class CachedWatch:
+    """Follows the rows of a query, and passes them to `apply` whenever they change."""
+
+    def __init__(
+        self,
+        requests: Requests,
+        subject: str,
+        rows: FollowedRows,
+        apply: Callable[[list[Row]], Awaitable[None]],
+        disk_cache: DiskCache,
+        cache_key: str,
+    ) -> None:
+        self._requests = requests
+        self._rows = rows
+        self._apply = apply
+        self._disk_cache = disk_cache
+        self._cache_key = cache_key
+        # A program with other addresses expects another cluster, and must not take that for a replacement.
+        self._cluster_key = f"cluster {cache_key} {','.join(sorted(requests.urls))}"
+        self._applied: list[Row] | None = None
+        self._latest: Reply | None = None
+        self._updating = asyncio.Lock()
+        self._wakeup = Wakeup()
+        self._subscriptions: set[Subscription] = set()
+        self._iterators = 0
+        self.state = requests.watches.new_state(subject)
+        self.state.on_failure = self._wakeup.notify
+
+    @property
+    def has_data(self) -> bool:
+        return self._applied is not None
+
+    @property
+    def is_running(self) -> bool:
+        return self._requests.watches.is_running(self.state)
+
+    @property
+    def has_listeners(self) -> bool:
+        return bool(self._subscriptions or self._iterators)
+
+    async def follow(self) -> None:
+        """Keep the data current. Pass this to `Watches.start`."""
+        # After a fork, the previous lock may be held by a task that never continues.
+        self._updating = asyncio.Lock()
+        latest = self._latest
+        async for reply in responses(self._requests, self._rows.request, self.state):
+            await self._accept(reply, latest_when_sent=latest)
+            await self._store()
+            latest = self._latest
+
+    async def stop(self) -> None:
+        """End the watch, its iterators and its subscriptions."""
+        for subscription in list(self._subscriptions):
+            subscription.close()
+        await self._requests.watches.stop(self.state)
+        self._wakeup.notify()
+
+    async def load(self, timeout_s: float) -> None:
+        """Wait for a response, or only briefly if there is old data in memory or on disk.
+
+        Raises the reason if there is no data in the end.
+        """
+        confirmed_at = self.state.confirmed_at
+
+        def is_decided() -> bool:
+            is_rejected = not isinstance(self.state.failure, Unavailable | None)
+            return is_rejected or (self.has_data and self.state.confirmed_at != confirmed_at)
+
+        if self.has_data or self._disk_cache.is_used:
+            await self._wakeup.until(is_decided, _FALLBACK_S)
+            async with self._updating:
+                if not self.has_data and await self._assume_stored():
+                    await self._apply_rows()
+        if not self.has_data:
+            await self._wakeup.until(is_decided, timeout_s)
+        if not self.has_data:
+            raise self._error(timeout_s)
+
+    async def refresh(self, timeout_s: float) -> None:
+        """Query a node now. Raises Unavailable immediately if the watch has just failed on every node."""
+        request = self._rows.request
+        if len(request.tries) >= self._requests.nodes.count:
+            raise Unavailable(self.state.subject, timeout_s, tuple(request.tries.values()))
+        latest = self._latest
+        reply = await self._requests.send(replace(request, tries={}), timeout_s)
+        await self._accept(reply, latest_when_sent=latest)
+
+    async def values(self, read: Callable[[], T], is_same: Callable[[T, T], bool]) -> AsyncGenerator[T]:
+        """Yield `read()` now and after each change, until the watch ends."""
+        self._iterators += 1
+        try:
+            value = read()
+
+            def has_news() -> bool:
+                return not self.is_running or not is_same(value, read())
+
+            while self.is_running:
+                yield value
+                await self._wakeup.until(has_news)
+                value = read()
+        finally:
+            self._iterators -= 1
+
+    def subscribe(
+        self, read: Callable[[], T], is_same: Callable[[T, T], bool], callback: Callable[[T], object]
+    ) -> Subscription:
+        """Call back with `read()` now and after each change. Any thread may call this."""
+        subscription = Subscription(self.state.subject, read, is_same, callback, self._subscriptions.discard)
+        self._subscriptions.add(subscription)
+        subscription._notify()
+        return subscription
+
+    def _error(self, timeout_s: float) -> RaftregError:
+        failure = self.state.failure
+        if isinstance(failure, RaftregError) and not isinstance(failure, Unavailable):
+            return failure.with_traceback(None)
+        return Unavailable(self.state.subject, timeout_s, tuple(self._rows.request.tries.values()))
+
+    async def _accept(self, reply: Reply, latest_when_sent: Reply | None) -> None:
+        async with self._updating:
+            latest = self._latest
+            if latest is not None and latest is not latest_when_sent and reply.index < latest.index:
+                return  # A concurrent request has brought a newer result.
+            if not self.has_data and reply.body.strip() in (b"", b"[]"):
+                # The disk cache shows whether the data was lost with its cluster.
+                await self._assume_stored()
+            self._latest = await self._rows.update(reply)
+            if self._rows.rows or self._rows.problem is None or self.has_data:
+                await self._apply_rows()
+            self._rows.report(self.state)
+            self._wakeup.notify()
+
+    async def _apply_rows(self) -> None:
+        rows = self._rows.rows
+        if rows is not self._applied:
+            await self._apply(rows)
+            self._applied = rows
+            for subscription in list(self._subscriptions):
+                subscription._notify()
+
+    async def _assume_stored(self) -> bool:
+        """Begin with the rows in the disk cache, and return whether it has an entry."""
+        stored = await self._disk_cache.load(self._cache_key)
+        if stored is None:
+            return False
+        body, age_s = stored
+        cluster = await self._disk_cache.load(self._cluster_key)
+        if not self._rows.assume(body, json.loads(cluster[0]) if cluster else ""):
+            self._disk_cache.report_damage(self._cache_key)
+            return False
+        self.state.confirmed_at = self._requests.clock.now() - age_s
+        return True
+
+    async def _store(self) -> None:
+        reply = self._latest
+        if reply is not None and self._rows.problem is None:
+            await self._disk_cache.store(self._cache_key, reply.body if reply.status == 200 else b"[]")
+            await self._disk_cache.store(self._cluster_key, json.dumps(reply.cluster_id).encode())

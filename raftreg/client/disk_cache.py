@@ -1,0 +1,90 @@
+"""Stores responses on disk, so that a program can start while no node is reachable."""
+
+import contextlib
+import hashlib
+import json
+import logging
+import os
+import threading
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from raftreg.client.watch import run_blocking
+from raftreg.clock import Clock
+
+log = logging.getLogger("raftreg.client")
+
+_NAME_MAX: Final = 100  # characters of the cache key in the file name
+
+
+class DiskCache:
+    """Stores one file per response. Its modification time is when a node last confirmed the response."""
+
+    def __init__(self, directory: str | Path | None, clock: Clock) -> None:
+        self._directory = None if directory is None else Path(directory)
+        self._clock = clock
+        self._last: dict[str, bytes] = {}
+        self._is_failing = False
+
+    @property
+    def is_used(self) -> bool:
+        """Whether a cache directory is configured."""
+        return self._directory is not None
+
+    async def store(self, name: str, body: bytes) -> None:
+        """Write a response, or touch its file if it is unchanged. I/O errors are only logged."""
+        if self._directory is not None:
+            try:
+                await run_blocking(self._store, self._file(name), body, self._last.get(name) == body)
+            except OSError as error:
+                if not self._is_failing:
+                    log.warning("cannot cache %s in %s: %s", name, self._directory, error.strerror)
+                self._is_failing = True
+            else:
+                self._is_failing = False
+                self._last[name] = body
+
+    async def load(self, name: str) -> tuple[bytes, float] | None:
+        """Return a cached response and its age in seconds, or None."""
+        if self._directory is None:
+            return None
+        try:
+            return await run_blocking(self._load, self._file(name))
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            log.warning("%s cannot be read from %s: %s", name, self._directory, error.strerror)
+            return None
+        except ValueError:
+            self.report_damage(name)
+            return None
+
+    def report_damage(self, name: str) -> None:
+        """Log that an entry cannot be used."""
+        log.warning("%s is damaged in %s, and not used", name, self._directory)
+
+    def _file(self, name: str) -> Path:
+        """Return the path for a cache key, which may contain any character."""
+        assert self._directory is not None
+        digest = hashlib.sha256(name.encode()).hexdigest()[:16]
+        return self._directory / f"{quote(name, safe=' ')[:_NAME_MAX].replace(' ', '-')}-{digest}.json"
+
+    @staticmethod
+    def _store(file: Path, body: bytes, is_same: bool) -> None:
+        if is_same:
+            with contextlib.suppress(FileNotFoundError):
+                os.utime(file)
+                return
+        file.parent.mkdir(parents=True, exist_ok=True)
+        # Another process or client may be writing the same entry.
+        new = file.with_suffix(f".{os.getpid()}-{threading.get_ident()}")
+        # Settings may be secrets.
+        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as handle:
+            handle.write(body)
+        new.replace(file)
+
+    def _load(self, file: Path) -> tuple[bytes, float]:
+        body = file.read_bytes()
+        json.loads(body)  # a power failure may have corrupted the file
+        return body, max(0.0, self._clock.wall() - file.stat().st_mtime)

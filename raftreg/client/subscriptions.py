@@ -1,0 +1,79 @@
+"""Calls an application's function when settings or instances change, without letting it delay anything else."""
+
+import inspect
+import logging
+import os
+import threading
+from collections.abc import Callable
+from typing import Any, Self
+
+log = logging.getLogger("raftreg.client")
+
+
+class Subscription:
+    """A callback that runs in a thread of its own. If it is slow, it skips to the latest value."""
+
+    def __init__(
+        self,
+        subject: str,
+        read: Callable[[], object],
+        is_same: Callable[[Any, Any], bool],
+        callback: Callable[[Any], object],
+        on_close: Callable[["Subscription"], object],
+    ) -> None:
+        if not callable(callback) or inspect.iscoroutinefunction(callback):
+            raise TypeError(
+                "`callback` must be a synchronous function. In asynchronous code, iterate over `watch`."
+            )
+        self._subject = subject
+        self._read = read
+        self._is_same = is_same
+        self._delivered: object = None
+        self._callback = callback
+        self._on_close = on_close
+        self._is_closed = False
+        self._has_news = False
+        self._reset_for_process()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Stop calling the function. A call that has begun is not interrupted."""
+        self._is_closed = True
+        self._on_close(self)
+
+    def _reset_for_process(self) -> None:
+        self._pid = os.getpid()
+        self._lock = threading.Lock()
+        self._has_thread = False
+
+    def _notify(self) -> None:
+        """Make sure that the callback gets the current value."""
+        if self._pid != os.getpid():
+            self._reset_for_process()  # A fork copies no threads.
+        with self._lock:
+            self._has_news = True
+            if not self._has_thread:
+                threading.Thread(target=self._deliver, name=f"raftreg: {self._subject}", daemon=True).start()
+                self._has_thread = True
+
+    def _deliver(self) -> None:
+        while True:
+            with self._lock:
+                if self._is_closed or not self._has_news:
+                    self._has_thread = False
+                    return
+                self._has_news = False
+            try:
+                value = self._read()
+                if self._delivered is None or not self._is_same(self._delivered, value):
+                    self._delivered = value
+                    self._callback(value)
+            except BaseException:  # Even SystemExit would only end this thread, and without a word.
+                log.exception(
+                    "The callback for the %s failed. It is called again at the next change.", self._subject
+                )
