@@ -1,7 +1,6 @@
 """The asynchronous client."""
 
 import asyncio
-import functools
 import logging
 import os
 from collections.abc import (
@@ -26,14 +25,14 @@ from raftreg.client.config import FollowedSettings
 from raftreg.client.discovery import Lookups
 from raftreg.client.disk_cache import DiskCache
 from raftreg.client.environment import ReloadingTls, node_urls, token_source
-from raftreg.client.errors import LockLost
 from raftreg.client.events import RegistryChange, changes
 from raftreg.client.failover import Stats
 from raftreg.client.http_sessions import ServiceSessions
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.kv import AsyncKeyValues
+from raftreg.client.leaders import LeaderFunction, LeaderLock, async_leader
 from raftreg.client.load_balancing import Picker, round_robin
-from raftreg.client.locks import Lock
+from raftreg.client.locks import Lock, check_lock_arguments
 from raftreg.client.records import Instances, ServiceInstance
 from raftreg.client.registration import InstanceSpec, RegisteredProgram, WorkerGroup
 from raftreg.client.subscriptions import Subscription
@@ -251,9 +250,7 @@ class AsyncClient:
                 identity._start(self._requests)
         return self._identities[service]
 
-    def lock(
-        self, key: str, *, wait: float | None = None, ttl: float = 10.0
-    ) -> AbstractAsyncContextManager[Lock]:
+    def lock(self, key: str, *, wait: float | None = None, ttl: float = 10.0) -> Lock:
         """Return a context manager that holds a distributed lock. Its `token` is a fencing token.
 
         If the lock is lost or not renewed in time, the body is cancelled before another program can acquire it, and
@@ -263,26 +260,17 @@ class AsyncClient:
 
     def leader(
         self, key: str, *, ttl: float = 10.0
-    ) -> Callable[[Callable[P, Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
+    ) -> Callable[[Callable[P, Awaitable[T]]], LeaderFunction[P, Coroutine[Any, Any, T]]]:
         """Return a decorator for leader election: the function runs only while this program holds the lock `key`.
 
-        A call waits for the lock. Another program takes over immediately when the function returns, and within `ttl`
-        seconds if this one dies. If the lock is lost, the function is cancelled and runs again once it is reacquired.
+        A call waits for the lock, also through outages. If the lock is lost, the function is cancelled, and runs again
+        once it is reacquired. The decorated function's `lock` has the fencing `token`.
         """
+        check_lock_arguments(key, ttl)
+        return lambda function: async_leader(function, key, partial(self._leader_lock, key, ttl))
 
-        def decorate(function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-            @functools.wraps(function)
-            async def lead(*arguments: P.args, **named: P.kwargs) -> T:
-                while True:
-                    try:
-                        async with self.lock(key, ttl=ttl):
-                            return await function(*arguments, **named)
-                    except LockLost as lost:
-                        log.warning("%s; waiting to reacquire it", lost)
-
-            return lead
-
-        return decorate
+    def _leader_lock(self, key: str, ttl: float) -> Lock:
+        return LeaderLock(self._requests, key, ttl, None, self._timeout_s)
 
     def events(
         self,

@@ -16,11 +16,13 @@ from raftreg.client.errors import (
 from raftreg.client.events import RegistryChange
 from raftreg.client.failover import Stats, Try
 from raftreg.client.identity import MeshIdentity
+from raftreg.client.leaders import Leadership
 from raftreg.client.load_balancing import consistent_hash, least_latency, random, round_robin, weighted
 from raftreg.client.records import Entry, HistoryEntry, Instances, RolledBack, ServiceInstance
 from raftreg.client.subscriptions import Subscription
 from raftreg.client.supervision import Health, WatchHealth
 from raftreg.client.sync import Client
+from raftreg.client.transactions import Delete, Expect, Get, Put, TxnResult
 from raftreg.errors import Denied, RaftregError, Refused
 
 __all__ = [
@@ -29,15 +31,20 @@ __all__ = [
     "Client",
     "ClientError",
     "Conflict",
+    "Delete",
     "Denied",
     "Entry",
+    "Expect",
+    "Get",
     "Health",
     "HistoryEntry",
     "Instances",
     "InvalidSettings",
+    "Leadership",
     "LockLost",
     "MeshIdentity",
     "NoInstance",
+    "Put",
     "RaftregError",
     "Refused",
     "RegistryChange",
@@ -48,6 +55,7 @@ __all__ = [
     "Subscription",
     "TooOld",
     "Try",
+    "TxnResult",
     "Unavailable",
     "Unknown",
     "WatchHealth",

@@ -4,7 +4,7 @@ import asyncio
 import base64
 import json
 import logging
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import aclosing
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -13,7 +13,9 @@ from raftreg.client.authors import author_headers
 from raftreg.client.blocking_queries import FollowedRows, Row, RowKind, hidden_error, responses
 from raftreg.client.errors import Conflict, StaleRollback
 from raftreg.client.failover import RegistryRequest, error_text
+from raftreg.client.lock_keys import is_only_a_lock
 from raftreg.client.records import Entry, HistoryEntry, RolledBack
+from raftreg.client.transactions import Fence, KeyOperation, KeyTransaction, TxnResult
 from raftreg.client.transport import Requests
 from raftreg.errors import RaftregError, Refused
 
@@ -86,21 +88,31 @@ class AsyncKeyValues:
 
         `change` gets None if the key does not exist. It is called again after a concurrent modification.
         """
-        clock = self._requests.clock
-        deadline, pause_s = clock.now() + self._timeout_s, _BACKOFF_S
+        update = KeyUpdate(self, key, why)
         while True:
-            entry = await self.get(key)
-            value = change(None if entry is None else entry.value)
-            index, flags = (0, 0) if entry is None else (entry.modify_index, entry.flags)
-            try:
-                await self.put(key, value, cas=index, flags=flags, why=why)
-            except Conflict:
-                if clock.now() >= deadline:
-                    raise
-                await asyncio.sleep(pause_s * clock.uniform(0.0, 1.0))
-                pause_s = min(2 * pause_s, _BACKOFF_MAX_S)
-            else:
+            value = change(await update.read())
+            if await update.write(value):
                 return value
+
+    async def txn(
+        self, operations: Iterable[KeyOperation], *, lock: Fence | None = None, why: str | None = None
+    ) -> TxnResult:
+        """Apply `Put`, `Delete`, `Expect` and `Get` operations in order: either all of them, or none.
+
+        Raises Conflict if a `cas` does not match. With `lock`, raises LockLost unless that lock is still held at the
+        moment when the registry applies the transaction.
+        """
+        transaction = KeyTransaction(operations, lock)
+        request = RegistryRequest(
+            "PUT", "/v1/txn", body=transaction.body, accept=(200, 409), headers=author_headers(None, why)
+        )
+        reply = await self._requests.send(request, self._timeout_s)
+        if reply.status == 409:
+            if not reply.body.startswith(b"{"):
+                raise Refused(reply.status, f"{request.what}: {error_text(reply.body)}")
+            raise transaction.error(reply.json()["Errors"])
+        entries = map(entry_of, transaction.rows(reply.json()["Results"] or []))
+        return TxnResult(reply.index, {entry.key: entry for entry in entries})
 
     async def history(self, key: str) -> tuple[HistoryEntry, ...]:
         """Return the versions of a key, newest first. A key without a rule has none."""
@@ -161,6 +173,40 @@ class AsyncKeyValues:
                     if entry != previous.get(key):
                         yield entry
                 previous = now
+
+
+class KeyUpdate:
+    """The two steps of `update`. They are separate, so that the caller's own thread can compute the value."""
+
+    def __init__(self, kv: AsyncKeyValues, key: str, why: str | None) -> None:
+        self._kv = kv
+        self._why = why
+        self._clock = kv._requests.clock
+        self._entry = Entry(key, b"", 0)
+        self._deadline = self._clock.now() + kv._timeout_s
+        self._pause_s = _BACKOFF_S
+
+    async def read(self) -> bytes | None:
+        """Return the current value. A key that exists only because it is locked has none."""
+        entry = await self._kv.get(self._entry.key)
+        if entry is None or is_only_a_lock(entry):
+            self._entry = Entry(self._entry.key, b"", entry.modify_index if entry else 0)
+            return None
+        self._entry = entry
+        return self._entry.value
+
+    async def write(self, value: bytes) -> bool:
+        """Store the value, or return False if the key has changed since `read`. Raises Conflict after the timeout."""
+        entry = self._entry
+        try:
+            await self._kv.put(entry.key, value, cas=entry.modify_index, flags=entry.flags, why=self._why)
+        except Conflict:
+            if self._clock.now() >= self._deadline:
+                raise
+            await asyncio.sleep(self._pause_s * self._clock.uniform(0.0, 1.0))
+            self._pause_s = min(2 * self._pause_s, _BACKOFF_MAX_S)
+            return False
+        return True
 
 
 def follow_keys(requests: Requests, prefix: str) -> AsyncGenerator[tuple[Entry, ...]]:

@@ -2,11 +2,13 @@
 
 import base64
 import os
+import re
 import shlex
 import socket
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from raftreg.client.records import Entry
 from raftreg.model.keys import LOCK_FLAG as LOCK_FLAG
 from raftreg.model.keys import SEMAPHORE_FLAG as SEMAPHORE_FLAG
 
@@ -17,16 +19,25 @@ WATCH_S: Final = 2.0  # short, so that a hung node is noticed quickly
 WATCH_TIMEOUT_S: Final = 3.0
 
 
-def acquire_operations(key: str, session: str, modify_index: int) -> list[object]:
+def is_only_a_lock(entry: Entry) -> bool:
+    """Return whether a key holds no data: its value is empty, or the host name and process ID that a lock wrote."""
+    # Early releases set no flag.
+    is_lock_key = entry.flags == LOCK_FLAG or (entry.flags == 0 and entry.key.endswith("/.lock"))
+    return is_lock_key and re.fullmatch(rb"([\w.-]+ \d+)?", entry.value) is not None
+
+
+def acquire_operations(key: str, session: str, modify_index: int, data: Entry | None = None) -> list[object]:
     """Return a transaction that locks the key unless it has changed since it was read; index 0 means it was absent.
 
-    A plain `?acquire` would overwrite a semaphore that was created in between.
+    A plain `?acquire` would overwrite a semaphore that was created in between. The key keeps the value and flags of
+    `data`; without that, its value names this process.
     """
     unchanged = (
         {"Verb": "check-index", "Index": modify_index} if modify_index else {"Verb": "check-not-exists"}
     )
-    holder = base64.b64encode(f"{socket.gethostname()} {os.getpid()}".encode()).decode()
-    lock = {"Verb": "lock", "Session": session, "Flags": LOCK_FLAG, "Value": holder}
+    value = data.value if data else f"{socket.gethostname()} {os.getpid()}".encode()
+    flags = data.flags if data else LOCK_FLAG
+    lock = {"Verb": "lock", "Session": session, "Flags": flags, "Value": base64.b64encode(value).decode()}
     return [{"KV": {"Key": key, **operation}} for operation in (unchanged, lock)]
 
 

@@ -1,63 +1,84 @@
-"""Distributed locks with fencing tokens.
-
-A lock's session has a TTL but no health checks, so a node failure does not release it. The registry never expires a
-session before a full TTL after its last confirmed renewal. The holder measures from when it sent that renewal and gives
-up earlier, so its body is cancelled before another program can acquire the lock. It also watches the key, because a
-lock can be deleted or released while its session lives on.
-"""
+"""Distributed locks with fencing tokens. `lock_session` explains why two holders never overlap."""
 
 import asyncio
 import json
 import logging
+from collections.abc import Coroutine
+from contextlib import ExitStack, aclosing, suppress
 from types import TracebackType
-from typing import Final, Self
+from typing import Any, Final, Self
 
+from raftreg.client.blocking_queries import REJECTION_GRACE_S, responses
 from raftreg.client.errors import Busy, LockLost
 from raftreg.client.failover import RegistryRequest
 from raftreg.client.kv import entry_of
 from raftreg.client.lock_keys import (
-    RENEWALS_PER_TTL,
-    RETRY_S,
     SEMAPHORE_FLAG,
-    VALID_TTL_RATIO,
-    WATCH_S,
-    WATCH_TIMEOUT_S,
     acquire_error,
     acquire_operations,
+    is_only_a_lock,
     semaphore_conflict,
 )
+from raftreg.client.lock_session import LockSession
 from raftreg.client.records import Entry
+from raftreg.client.supervision import WatchState
 from raftreg.client.transport import Requests
-from raftreg.errors import RaftregError, Refused
+from raftreg.errors import Denied, RaftregError, Refused
 
 log = logging.getLogger("raftreg.client")
 
+# The nodes' limits for the TTL of a session.
+_TTL_S_MIN: Final = 10
+_TTL_S_MAX: Final = 24 * 3600
 _NO_SESSION: Final = "invalid session"  # in the error of a transaction
 _PAUSE_S: Final = 0.1
-_RELEASE_S: Final = 2.0  # timeout for the release; after that the TTL frees the lock
+_RELEASE_S: Final = 2.0  # timeout for each step of the release; after that the TTL frees the lock
+_CLEANUP_S: Final = 0.25  # the same after a loss, when the registry is probably unreachable
+
+
+def check_lock_arguments(key: object, ttl: object, wait: object = None) -> None:
+    """Raise ValueError for an argument with which no lock can be acquired."""
+    if not isinstance(key, str) or not key:
+        raise ValueError(f"`key` must be a string that is not empty, not {key!r}")
+    if not isinstance(ttl, int | float) or not _TTL_S_MIN <= ttl <= _TTL_S_MAX:
+        raise ValueError(f"`ttl` must be between {_TTL_S_MIN} and {_TTL_S_MAX} seconds, not {ttl!r}")
+    if not isinstance(wait, int | float | None):
+        raise ValueError(f"`wait` must be a number of seconds, or None for no limit, not {wait!r}")
 
 
 class Lock:
-    """A distributed lock, held for the duration of an `async with` block."""
+    """A distributed lock, held for the duration of an `async with` block.
+
+    Tasks that share one object take turns. The lock is not reentrant.
+    """
 
     def __init__(
         self, requests: Requests, key: str, ttl_s: float, wait_s: float | None, timeout_s: float
     ) -> None:
-        self._requests, self.key, self._ttl_s, self._wait_s = requests, key, ttl_s, wait_s
-        self._clock, self._timeout_s = requests.clock, timeout_s
-        self._session = ""
+        check_lock_arguments(key, ttl_s, wait_s)
+        self.key = key
+        self._requests = requests
+        self._clock = requests.clock
+        self._ttl_s = ttl_s
+        self._wait_s = wait_s
+        self._timeout_s = timeout_s
+        self._state = WatchState(f"lock {key}", self._clock)
+        self._mutex = asyncio.Lock()
+        self._mutex_loop: asyncio.AbstractEventLoop | None = None
+        # The other fields belong to `_task`, which holds the mutex from before the acquisition until after the release.
+        self._task: asyncio.Task[object] | None = None
+        self._on_exit = ExitStack()
+        self._session: LockSession | None = None
         self._token: int | None = None
-        self._valid_until = 0.0
-        self._renew_task: asyncio.Task[None] | None = None
-        self._watch_task: asyncio.Task[None] | None = None
-        self._body: asyncio.Task[object] | None = None
-        self._cancellations = 0
-        self._cancelled = False  # whether this lock cancelled the body
+        self._holder = ""  # the other program, while this one waits
+        self._earlier_cancellations = 0
+        self._has_cancelled_task = False
 
     @property
     def held(self) -> bool:
         """Whether the lock is still guaranteed to be held."""
-        return self._token is not None and self._clock.now() < self._valid_until
+        session = self._session
+        return self._token is not None and session is not None and session.is_valid
 
     @property
     def token(self) -> int:
@@ -65,173 +86,222 @@ class Lock:
 
         A store that rejects lower tokens is safe from stale holders.
         """
-        if self._token is None or not self.held:
+        token = self._token
+        if token is None or not self.held:
             raise LockLost(self.key)
-        return self._token
+        return token
+
+    @property
+    def session(self) -> str:
+        """The ID of the session that holds the lock. Raises LockLost if the lock is lost."""
+        session = self._session
+        if session is None or not self.held:
+            raise LockLost(self.key)
+        return session.id
 
     async def __aenter__(self) -> Self:
+        self._requests.watches.before_use()
+        deadline = None if self._wait_s is None else asyncio.get_running_loop().time() + self._wait_s
+        await self._lock_mutex(deadline)
         try:
-            if self._wait_s is None:
-                await self._acquire()
-            else:
-                await self._acquire_within(self._wait_s)
-            if not self.held:
-                raise LockLost(self.key)
+            self._on_exit.enter_context(self._requests.watches.including(self._state))
+            # The first attempt has no deadline, so that `wait=0` can succeed.
+            if not await self._first_attempt():
+                await self._acquire_by(deadline)
         except BaseException:
-            await self._end()
+            await self._exit(_RELEASE_S)
             raise
-        self._body, self._cancelled = asyncio.current_task(), False
-        self._cancellations = self._body.cancelling() if self._body is not None else 0
-        task_name = f"raftreg: watch {self.key}"
-        self._watch_task = asyncio.create_task(self._watch(self._token or 0), name=task_name)
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        was_held, self._token = self.held, None
-        if was_held:
-            await self._end()
+        if self.held:
+            await self._exit(_RELEASE_S)
             return
-        self._stop_tasks()
-        is_own_cancel = self._cancelled and isinstance(error, asyncio.CancelledError)
-        if self._cancelled and self._body is not None:
+        is_own_cancellation = False
+        if self._has_cancelled_task and self._task is not None:
             # As in asyncio.timeout: an outside cancellation must still propagate.
-            is_own_cancel = self._body.uncancel() <= self._cancellations and is_own_cancel
-        if error is None or is_own_cancel:
+            has_no_other = self._task.uncancel() <= self._earlier_cancellations
+            is_own_cancellation = has_no_other and isinstance(error, asyncio.CancelledError)
+        elif self._token is not None:  # The block has noticed the loss before the session's timer ran.
+            self._report_loss("It could not be renewed within its TTL.")
+        await self._exit(_CLEANUP_S)
+        if error is None or is_own_cancellation:
             raise LockLost(self.key) from error
 
-    async def _acquire_within(self, wait_s: float) -> None:
-        """Acquire the lock, or raise Busy after `wait_s`. At least one attempt is made."""
-        deadline = self._clock.now() + wait_s
-        holder = await self._try()
-        if holder is None:
-            return
+    async def _lock_mutex(self, deadline: float | None) -> None:
+        """Wait for the other tasks that use this object."""
+        task = asyncio.current_task()
+        assert task is not None
+        if task is self._task:
+            raise reentry_error(self.key)
+        if self._mutex_loop is not task.get_loop():
+            if self._mutex.locked():
+                raise RuntimeError(f'this object for the lock "{self.key}" is in use in another event loop')
+            self._mutex = asyncio.Lock()
+            self._mutex_loop = task.get_loop()
         try:
-            async with asyncio.timeout(max(0.0, deadline - self._clock.now())):
-                await self._acquire(holder)
+            async with asyncio.timeout_at(deadline):
+                await self._mutex.acquire()
         except TimeoutError:
-            raise Busy(self.key, holder.text) from None
+            raise Busy(self.key, "another task of this program" if self.held else self._holder) from None
+        self._on_exit.callback(self._mutex.release)
+        self._task = task
+        self._earlier_cancellations = task.cancelling()
+        self._has_cancelled_task = False
 
-    async def _acquire(self, holder: Entry | None = None) -> None:
-        holder = holder or await self._try()
-        while holder is not None:
-            request = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404))
-            index = holder.modify_index
-            while holder is not None and holder.session is not None:
-                reply = await self._requests.watch(request, index)
-                index = reply.index
-                holder = entry_of(reply.json()[0]) if reply.status == 200 else None
-            # A lock delay may block a lock that has no holder.
-            await asyncio.sleep(_PAUSE_S * self._clock.uniform(0.0, 1.0))
-            holder = await self._try()
+    async def _first_attempt(self) -> bool:
+        """Unlike later attempts, this one passes its errors to the caller, who may have a request to respond to."""
+        return await self._attempt()
 
-    async def _try(self) -> Entry | None:
-        """Try once to acquire the lock. Return None on success, otherwise the key's entry.
+    async def _acquire_by(self, deadline: float | None) -> None:
+        """Wait for the lock, also through outages. Raises Busy at the deadline."""
+        try:
+            async with asyncio.timeout_at(deadline):
+                while not self.held:
+                    await self._wait_until_free()
+                    # A lock delay may block a lock that has no holder, so do not spin.
+                    await asyncio.sleep(_PAUSE_S * self._clock.uniform(0.0, 1.0))
+                    try:
+                        await self._attempt()
+                    except RaftregError as error:
+                        if type(error) is Refused and error.status in (409, 413):
+                            raise  # This key cannot be locked.
+                        self._state.fail(error, grace_s=REJECTION_GRACE_S)
+                        await self._requests.watches.pause()
+        except TimeoutError:
+            raise Busy(self.key, self._holder) from None
+
+    async def _wait_until_free(self) -> None:
+        request = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404))
+        async with aclosing(responses(self._requests, request, self._state)) as replies:
+            async for reply in replies:
+                holder = entry_of(reply.json()[0]).session if reply.status == 200 else None
+                # An attempt whose outcome was unknown may have succeeded.
+                if holder is None or (self._session is not None and holder == self._session.id):
+                    return
+                self._state.confirm()
+
+    async def _attempt(self) -> bool:
+        """Try once to acquire the lock, and return whether it is held.
 
         Raises Refused if the key belongs to a semaphore, or if a rule or the ACLs do not allow the lock.
         """
-        # The session may have ended while this program waited, for example while no node responded.
-        if self._clock.now() >= self._valid_until:
-            await self._begin()
-        entry = await self._read()
+        session = await self._valid_session()
+        entry = await self._read(self._timeout_s)
         if entry.flags == SEMAPHORE_FLAG:
             raise Refused(409, semaphore_conflict(self.key))
         if entry.session is None:
-            body = json.dumps(acquire_operations(self.key, self._session, entry.modify_index)).encode()
-            request = RegistryRequest("PUT", "/v1/txn", body=body, accept=(200, 409))
-            reply = await self._requests.send(request, self._timeout_s)
-            errors = reply.json()["Errors"] if reply.status == 409 else []
-            if problem := acquire_error(self.key, errors):
-                raise Refused(409, problem)
-            if errors and errors[0]["What"].startswith(_NO_SESSION):
-                self._valid_until = 0.0
-                return await self._try()
-            entry = await self._read()
-        if entry.session != self._session:
-            return entry
+            await self._lock_key(entry, session)
+            entry = await self._read(self._timeout_s)
+        if entry.session != session.id or not session.is_valid:
+            # The value of any other key belongs to the application, and may be a secret.
+            self._holder = entry.value.decode(errors="replace") if is_only_a_lock(entry) else ""
+            return False
         self._token = entry.modify_index
-        return None
+        self._state.confirm()
+        session.monitor(entry.modify_index, self._on_loss)
+        return True
 
-    async def _read(self) -> Entry:
+    async def _valid_session(self) -> LockSession:
+        """Return the session. It is replaced if it ended while this program waited, as in an outage."""
+        if self._session is None or not self._session.is_valid:
+            if self._session is not None:
+                self._session.stop()
+            self._session = LockSession(self._requests, self.key, self._ttl_s, self._state)
+            await self._session.create(self._timeout_s)
+        return self._session
+
+    async def _lock_key(self, entry: Entry, session: LockSession) -> None:
+        """Lock the key, unless it has changed since `entry` was read."""
+        has_data = entry.modify_index != 0 and not is_only_a_lock(entry)
+        operations = acquire_operations(self.key, session.id, entry.modify_index, entry if has_data else None)
+        request = RegistryRequest(
+            "PUT", "/v1/txn", body=json.dumps(operations).encode(), accept=(200, 409, 413)
+        )
+        reply = await self._requests.send(request, self._timeout_s)
+        if reply.status == 413:
+            raise Refused(
+                413, f'The value of "{self.key}" is too large to keep under a lock. Lock another key.'
+            )
+        errors = reply.json()["Errors"] if reply.status == 409 else []
+        if problem := acquire_error(self.key, errors):
+            if any(error["What"].startswith("Permission denied") for error in errors):
+                raise Denied(f'key:write "{self.key}"', status=409, text=problem)
+            raise Refused(409, problem)
+        if any(error["What"].startswith(_NO_SESSION) for error in errors):
+            session.stop()
+
+    async def _read(self, timeout_s: float) -> Entry:
         """Return the entry of the key; an empty one with index 0 if it does not exist."""
         request = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404))
-        found = await self._requests.send(request, self._timeout_s)
-        return entry_of(found.json()[0]) if found.status == 200 else Entry(self.key, b"", 0)
+        reply = await self._requests.send(request, timeout_s)
+        return entry_of(reply.json()[0]) if reply.status == 200 else Entry(self.key, b"", 0)
 
-    async def _begin(self) -> None:
-        """Create a session and start renewing it."""
-        body = {"Name": self.key, "TTL": f"{self._ttl_s:g}s", "Checks": [], "LockDelay": "0s"}
-        sent_at = self._clock.now()
-        request = RegistryRequest("PUT", "/v1/session/create", body=json.dumps(body).encode())
-        reply = await self._requests.send(request, self._timeout_s)
-        self._session = str(reply.json()["ID"])
-        self._valid_until = sent_at + self._ttl_s * VALID_TTL_RATIO
-        if self._renew_task is not None:
-            self._renew_task.cancel()
-        self._renew_task = asyncio.create_task(self._renew(), name=f"raftreg: lock {self.key}")
+    def _on_loss(self, reason: str) -> None:
+        self._report_loss(reason)
+        assert self._task is not None
+        # In the synchronous client, this task has ended with the acquisition, so the cancellation has no effect.
+        self._has_cancelled_task = True
+        self._task.cancel()
 
-    async def _renew(self) -> None:
-        """Renew the session until it is lost. Then cancel the body."""
-        request = RegistryRequest("PUT", f"/v1/session/renew/{self._session}", accept=(200, 404))
-        interval_s = self._ttl_s / RENEWALS_PER_TTL
-        while (left_s := self._valid_until - self._clock.now()) > 0:
-            due_s = left_s - self._ttl_s * VALID_TTL_RATIO + interval_s
-            await asyncio.sleep(min(left_s, max(RETRY_S, due_s)))
-            sent_at = self._clock.now()
-            if sent_at >= self._valid_until:
-                break
-            try:
-                async with asyncio.timeout(self._valid_until - sent_at):
-                    reply = await self._requests.send(request, interval_s)
-            except TimeoutError:
-                break
-            except RaftregError as failure:
-                log.warning("the lock %s is not renewed: %s", self.key, failure)
-                continue
-            if reply.status == 404:
-                break
-            self._valid_until = sent_at + self._ttl_s * VALID_TTL_RATIO
-        self._mark_lost()
+    def _report_loss(self, reason: str) -> None:
+        text = f"The lock {self.key!r} is lost, and another program may hold it. {reason}"
+        log.error("%s", text)
+        self._state.fail_without_warning(text)
 
-    async def _watch(self, index: int) -> None:
-        """Watch the key, and cancel the body if the session loses it or it cannot be read for a TTL."""
-        seen_at = self._clock.now()
-        while (began := self._clock.now()) < seen_at + self._ttl_s * VALID_TTL_RATIO:
-            request, previous = RegistryRequest("GET", f"/v1/kv/{self.key}", accept=(200, 404)), index
-            try:
-                async with asyncio.timeout(WATCH_TIMEOUT_S):
-                    reply = await self._requests.watch(request, index, WATCH_S)
-                if reply.status == 404 or reply.json()[0].get("Session") != self._session:
-                    break
-                index, seen_at = reply.index, self._clock.now()
-            except (TimeoutError, RaftregError) as failure:
-                log.warning("the lock %s cannot be read: %s", self.key, str(failure) or "no response")
-                # A read that does not block fails over to other nodes.
-                index = 0
-            if index in (0, previous):
-                await asyncio.sleep(max(0.0, began + RETRY_S - self._clock.now()))
-        self._mark_lost()
+    async def _abandon(self) -> None:
+        """Finish the release after the synchronous client was interrupted while it entered or left the block."""
+        if self._token is not None:
+            await self._exit(_RELEASE_S)
+        # A cancelled task holds the mutex until it has released the lock.
+        await self._mutex.acquire()
+        self._mutex.release()
 
-    def _mark_lost(self) -> None:
-        self._valid_until = 0.0
-        self._stop_tasks()
-        if self._token is not None and self._body is not None and not self._cancelled:
-            self._cancelled = True
-            self._body.cancel()
+    async def _exit(self, timeout_s: float) -> None:
+        """Release the lock, and admit the next task."""
+        session = self._session
+        # `held` must be false before another program can acquire the lock.
+        self._token = None
+        self._session = None
+        self._task = None
+        with self._on_exit.pop_all():
+            if session is not None:
+                session.stop()
+                if session.id:
+                    await _run_to_completion(self._release(session.id, timeout_s))
 
-    def _stop_tasks(self) -> None:
-        for task in (self._renew_task, self._watch_task):
-            if task is not None:
-                task.cancel()
+    async def _release(self, session_id: str, timeout_s: float) -> None:
+        """Remove the key if it is only a lock. Then destroy the session, which releases any other key."""
+        try:
+            # A key that may not be removed is harmless, and the session must end anyway.
+            with suppress(Refused):
+                entry = await self._read(timeout_s)
+                if entry.session == session_id and is_only_a_lock(entry):
+                    delete = RegistryRequest("DELETE", f"/v1/kv/{self.key}", {"cas": entry.modify_index})
+                    await self._requests.send(delete, timeout_s)
+            await self._requests.send(RegistryRequest("PUT", f"/v1/session/destroy/{session_id}"), timeout_s)
+        except RaftregError as error:
+            level = logging.WARNING if self._state.health().ok else logging.DEBUG  # one warning per outage
+            log.log(level, "The lock %r cannot be released, so it expires with its TTL: %s", self.key, error)
 
-    async def _end(self) -> None:
-        """Destroy the session, which releases the lock."""
-        self._stop_tasks()
-        self._valid_until = 0.0
-        if self._session:
-            request = RegistryRequest("PUT", f"/v1/session/destroy/{self._session}")
-            try:
-                await self._requests.send(request, _RELEASE_S)
-            except RaftregError as failure:
-                log.warning("cannot release the lock %s, so it expires with its TTL: %s", self.key, failure)
+
+def reentry_error(key: str) -> RuntimeError:
+    return RuntimeError(
+        f'the lock "{key}" is not reentrant: remove the inner `with`, which would wait forever'
+    )
+
+
+async def _run_to_completion(work: Coroutine[Any, Any, None]) -> None:
+    """Postpone cancellations until the work is done. One `shield` is not enough, since anyio cancels every await."""
+    task = asyncio.create_task(work)
+    cancellation: asyncio.CancelledError | None = None
+    while not task.done():
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError as error:
+            cancellation = error
+    if cancellation is not None:
+        raise cancellation
+    task.result()

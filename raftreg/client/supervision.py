@@ -104,6 +104,11 @@ class WatchState:
             self._warn(_printable(warning.rstrip()))
         self.on_failure()
 
+    def fail_without_warning(self, cause: str) -> None:
+        """Record an outage that the caller has logged itself."""
+        self.failure = cause
+        self._reported_kinds.add(str)
+
     def health(self) -> WatchHealth:
         """Return the current state. Any thread may call this."""
         failure = self.failure

@@ -11,12 +11,15 @@ from raftreg.client.calls import Balancer, RecordedCall
 from raftreg.client.client import AsyncClient
 from raftreg.client.failover import Stats
 from raftreg.client.identity import MeshIdentity
-from raftreg.client.kv import AsyncKeyValues
+from raftreg.client.kv import AsyncKeyValues, KeyUpdate
+from raftreg.client.leaders import LeaderFunction, blocking_leader
 from raftreg.client.load_balancing import Picker, round_robin
+from raftreg.client.locks import check_lock_arguments
 from raftreg.client.loop_thread import LoopThread, _caller_state, shared_loop_thread
 from raftreg.client.records import ServiceInstance
 from raftreg.client.supervision import Health
 from raftreg.client.sync_http import HttpSession
+from raftreg.client.sync_locks import BlockingLock
 
 T = TypeVar("T")
 
@@ -122,10 +125,19 @@ class KeyValues(Blocking):
     list = called(AsyncKeyValues.list)
     put = called(AsyncKeyValues.put)
     delete = called(AsyncKeyValues.delete)
-    update = called(AsyncKeyValues.update)
+    txn = called(AsyncKeyValues.txn)
     history = called(AsyncKeyValues.history)
     rollback = called(AsyncKeyValues.rollback)
     watch = iterated(AsyncKeyValues.watch)
+
+    def update(self, key: str, change: Callable[[bytes | None], bytes], *, why: str | None = None) -> bytes:
+        """Atomically replace the value with `change(value)`. See `AsyncKeyValues.update`."""
+        update = KeyUpdate(self._wrapped(), key, why)
+        while True:
+            # On the background loop, a slow function would delay the renewals of other threads' locks.
+            value = change(shared_loop_thread().run(update.read()))
+            if shared_loop_thread().run(update.write(value)):
+                return value
 
 
 class Client(Blocking):
@@ -192,7 +204,6 @@ class Client(Blocking):
     _choose = called_here(AsyncClient._choose)
     registered = entered(AsyncClient.registered)
     config = called(AsyncClient.config)
-    lock = entered(AsyncClient.lock)
     watch = iterated(AsyncClient.watch)
     on_change = called(AsyncClient.on_change)
     events = iterated(AsyncClient.events)
@@ -203,22 +214,22 @@ class Client(Blocking):
         identity._before_use = self._wrapped
         return identity
 
-    def leader(self, key: str, *, ttl: float = 10.0) -> Callable[[Callable[P, T]], Callable[P, T]]:
+    def lock(self, key: str, *, wait: float | None = None, ttl: float = 10.0) -> BlockingLock:
+        """Return a context manager that holds a distributed lock. See `AsyncClient.lock`.
+
+        Losing the lock cannot interrupt the block, so check `held`. LockLost is raised at the end of the block.
+        """
+        check_lock_arguments(key, ttl, wait)
+        return BlockingLock(lambda: self._wrapped().lock(key, wait=wait, ttl=ttl))
+
+    def leader(self, key: str, *, ttl: float = 10.0) -> Callable[[Callable[P, T]], LeaderFunction[P, T]]:
         """Return a decorator for leader election: the function starts once this program holds the lock `key`.
 
-        Another program takes over immediately when the function returns, and within `ttl` seconds if this one dies.
-        Losing the lock cannot interrupt the function; LockLost is raised when it returns.
+        Losing the lock cannot interrupt the function, so it must check its own `lock.held` and return. LockLost is
+        raised then.
         """
-
-        def decorate(function: Callable[P, T]) -> Callable[P, T]:
-            @functools.wraps(function)
-            def lead(*arguments: P.args, **named: P.kwargs) -> T:
-                with self.lock(key, ttl=ttl):
-                    return function(*arguments, **named)
-
-            return lead
-
-        return decorate
+        check_lock_arguments(key, ttl)
+        return lambda function: blocking_leader(function, key, lambda: self._wrapped()._leader_lock(key, ttl))
 
     def http(
         self,

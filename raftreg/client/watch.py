@@ -45,7 +45,12 @@ class Watches:
     @contextmanager
     def reporting(self, subject: str) -> Iterator[WatchState]:
         """Include work that has its own task, such as a heartbeat, in `health` for the duration of the block."""
-        state = WatchState(subject, self._clock)
+        with self.including(WatchState(subject, self._clock)) as state:
+            yield state
+
+    @contextmanager
+    def including(self, state: WatchState) -> Iterator[WatchState]:
+        """Like `reporting`, for a state that outlives the block."""
         self._states[state] = None
         try:
             yield state

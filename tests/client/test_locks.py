@@ -3,10 +3,12 @@
 import asyncio
 import json
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
+import anyio
 import pytest
 
-from raftreg.client import AsyncClient, Busy, Client, LockLost
+from raftreg.client import AsyncClient, Busy, Client, LockLost, Unavailable
 from raftreg.client.lock_keys import LOCK_FLAG, SEMAPHORE_FLAG
 from raftreg.errors import Refused
 from tests.e2e.cluster import request, wait_until
@@ -111,9 +113,9 @@ def test_takeover_loses_the_lock_but_a_plain_write_does_not(node):
 def test_the_key_has_the_flag_of_consul_and_a_semaphore_is_left_alone(node):
     """A key without flags is from an earlier release."""
     with Client(node.address) as registry:
-        registry.kv.put("lock/old", b"")
-        with registry.lock("lock/old"):
-            assert LOCK_FLAG == registry.kv.get("lock/old").flags
+        registry.kv.put("lock/old/.lock", b"")
+        with registry.lock("lock/old/.lock"):
+            assert LOCK_FLAG == registry.kv.get("lock/old/.lock").flags
         index = registry.kv.put("lock/semaphore", b"{}", flags=SEMAPHORE_FLAG)
         with pytest.raises(Refused, match="belongs to a semaphore"), registry.lock("lock/semaphore"):
             raise AssertionError("it must not be held")
@@ -133,19 +135,20 @@ def test_a_lock_that_a_rule_rejects_fails_at_once(node):
             assert lock.held
 
 
+@pytest.mark.slow
 def test_a_lock_that_is_not_renewed_in_time_is_lost(node):
     """The holder gives up before the registry does, even if it cannot reach a node."""
 
+    async def unreachable(request, timeout_s, *_):
+        raise Unavailable(request.what, timeout_s)
+
     async def run():
         async with AsyncClient(node.address) as registry, registry.lock("lock/late") as lock:
-            lock._valid_until = lock._clock.now() + 0.1
-            lock._renew_task.cancel()
-            lock._requests._token = lambda: "unknown"
-            lock._renew_task = asyncio.create_task(lock._renew())
-            await asyncio.sleep(20)
+            lock._requests.send = unreachable
+            await asyncio.sleep(60)
 
     with pytest.raises(LockLost):
-        asyncio.run(asyncio.wait_for(run(), 10))
+        asyncio.run(asyncio.wait_for(run(), 30))
 
 
 def test_session_that_ends_while_waiting_is_replaced(node):
@@ -155,10 +158,10 @@ def test_session_that_ends_while_waiting_is_replaced(node):
             async with registry.lock("lock/waiting"):
                 waiting = registry.lock("lock/waiting")
                 task = asyncio.create_task(_token(waiting))
-                while not waiting._session:  # noqa: ASYNC110  # a lock has no event for this
+                while not waiting._holder:  # noqa: ASYNC110  # a lock has no event for this
                     await asyncio.sleep(0.01)
                 await asyncio.sleep(0.1)
-                await asyncio.to_thread(node.put, f"/v1/session/destroy/{waiting._session}")
+                await asyncio.to_thread(node.put, f"/v1/session/destroy/{waiting._session.id}")
             return await asyncio.wait_for(task, 10)
 
     assert asyncio.run(run()) > 0
@@ -188,7 +191,7 @@ def test_sync_lock_reports_loss_through_its_token(node):
     def work(registry):
         with registry.lock("lock/thread") as lock:
             tokens.append(lock.token)
-            lock._valid_until = 0.0
+            lock._session._renewed_at -= 10
             with pytest.raises(LockLost):
                 tokens.append(lock.token)
 
@@ -248,3 +251,126 @@ def test_the_session_depends_on_its_ttl_alone(node):
         found = json.loads(node.get(f"/v1/session/info/{session}"))
         assert (10_000_000_000, 0) == (int(float(found[0]["TTL"][:-1]) * 1e9), found[0]["LockDelay"])
         assert not found[0].get("Checks") and not found[0].get("NodeChecks")  # noqa: PT018
+
+
+async def test_tasks_that_share_a_lock_object_take_turns(node):
+    steps = []
+
+    async def work(lock):
+        async with lock:
+            steps.append("enter")
+            with pytest.raises(RuntimeError, match="not reentrant"):
+                await _token(lock)
+            await asyncio.sleep(0.02)
+            assert lock.held
+            steps.append("exit")
+
+    async with AsyncClient(node.address) as registry:
+        lock = registry.lock("lock/shared")
+        await asyncio.gather(*(work(lock) for _ in range(3)))
+    assert ["enter", "exit"] * 3 == steps
+
+
+def test_threads_that_share_a_lock_object_take_turns(node):
+    steps = []
+
+    def work(manager):
+        with manager as lock:
+            steps.append("enter")
+            with pytest.raises(RuntimeError, match="not reentrant"), manager:
+                steps.append("nested")
+            threading.Event().wait(0.02)
+            assert lock.held
+            steps.append("exit")
+
+    with Client(node.address) as registry, ThreadPoolExecutor() as pool:
+        list(pool.map(work, [registry.lock("lock/threads")] * 3))
+    assert ["enter", "exit"] * 3 == steps
+
+
+def test_another_thread_may_leave_the_block(node):
+    with Client(node.address) as registry, ThreadPoolExecutor() as pool:
+        manager = registry.lock("lock/handed-over")
+        pool.submit(manager.__enter__).result()
+        manager.__exit__(None, None, None)
+        assert registry.kv.get("lock/handed-over") is None
+
+
+@pytest.mark.parametrize("value", [b"", b"apples 40", b"\xff"])
+def test_a_locked_key_keeps_its_data(node, value):
+    with Client(node.address) as registry:
+        registry.kv.put("lock/stock", value, flags=7)
+        with registry.lock("lock/stock"):
+            with pytest.raises(Busy, match="another program"), registry.lock("lock/stock", wait=0):
+                raise AssertionError("it is held")
+            assert value == registry.kv.get("lock/stock").value
+        entry = registry.kv.get("lock/stock")
+    assert value == entry.value
+    assert 7 == entry.flags
+    assert entry.session is None
+
+
+def test_the_key_is_removed_unless_the_holder_stored_a_value(node):
+    with Client(node.address) as registry:
+        with registry.lock("lock/count") as lock:
+            first = lock.token
+        assert registry.kv.get("lock/count") is None
+        with registry.lock("lock/count") as lock:
+            assert first < lock.token
+            registry.kv.update("lock/count", lambda old: old or b"apples 1")
+        assert "apples 1" == registry.kv.get("lock/count").text
+
+
+async def test_cancellation_by_anyio_at_any_await_releases_the_lock(node):
+    """The cancellation comes during the first request, then during the second one, and so on."""
+
+    async def cancel_after(scope, requests):
+        while registry.stats.requests < requests:  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        scope.cancel()
+
+    async with AsyncClient(node.address) as registry:
+        for count in range(1, 8):  # four requests acquire the lock, and three release it
+            with anyio.CancelScope() as scope:
+                canceller = asyncio.create_task(cancel_after(scope, registry.stats.requests + count))
+                async with registry.lock("lock/anyio", ttl=600):
+                    await asyncio.sleep(0.01)
+            await canceller
+            assert scope.cancelled_caught
+            entry = await registry.kv.get("lock/anyio")
+            assert entry is None or entry.session is None
+
+
+def test_update_calls_its_function_in_the_calling_thread(node):
+    with Client(node.address) as registry:
+        value = registry.kv.update("lock/update", lambda _: b"%d" % threading.get_ident())
+    assert threading.get_ident() == int(value)
+
+
+def test_a_synchronous_leader_finds_out_that_it_was_deposed(node, caplog):
+    with Client(node.address) as registry:
+
+        @registry.leader("lead/deposed")
+        def work():
+            assert work.lock.token > 0
+            end_session(node, "lead/deposed")
+            wait_until("the loss", lambda: not registry.health().ok)
+            assert not work.lock.held
+            assert ["ERROR"] == [record.levelname for record in caplog.records]
+
+        assert not work.lock.held
+        with pytest.raises(LockLost):
+            work()
+
+
+async def test_a_candidate_waits_through_an_outage():
+    async with AsyncClient("127.0.0.1:1", timeout=0.05) as registry:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(registry.leader("lead/outage")(asyncio.sleep)(0), 0.3)
+
+
+@pytest.mark.parametrize("client", [Client, AsyncClient])
+@pytest.mark.parametrize("method", ["lock", "leader"])
+def test_a_short_ttl_is_rejected_at_the_call(client, method):
+    with pytest.raises(ValueError, match="`ttl` must be between 10 and 86400 seconds, not 5"):
+        getattr(client("127.0.0.1:1"), method)("key", ttl=5)

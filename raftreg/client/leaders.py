@@ -1,0 +1,134 @@
+"""Leader election: decorates a function so that it runs in one program at a time."""
+
+import functools
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, ParamSpec, Protocol, Self, TypeVar, cast, overload
+
+from raftreg.client.errors import LockLost, Unavailable, Unknown
+from raftreg.client.locks import Lock
+from raftreg.client.sync_locks import BlockingLock
+from raftreg.errors import Refused
+
+P = ParamSpec("P")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+
+class LeaderLock(Lock):
+    """A lock that waits through outages from its first attempt, because a candidate has nothing else to do."""
+
+    _has_started = False
+
+    async def _first_attempt(self) -> bool:
+        if self._has_started:
+            return False  # After a loss, even a rejection is retried, since an operator may undo its cause.
+        self._has_started = True
+        try:
+            return await self._attempt()
+        except (Unavailable, Unknown, Refused) as error:
+            if isinstance(error, Refused) and error.status < 500:
+                raise
+            self._state.fail(error)
+            return False
+
+
+class Leadership:
+    """The lock of a function that is decorated with `leader`. Its members are those of `Lock`."""
+
+    def __init__(self, key: str) -> None:
+        self.key = key
+        self._latest: Lock | None = None
+        # A deposed call must see its own lock, even if another thread of this program is the new leader.
+        self._own: ContextVar[Lock] = ContextVar(f"raftreg: leader {key}")
+
+    @property
+    def held(self) -> bool:
+        """Whether this call of the function is still the leader. Outside the function, whether any call is."""
+        lock = self._own.get(self._latest)
+        return lock is not None and lock.held
+
+    @property
+    def token(self) -> int:
+        """The fencing token. Raises LockLost unless `held` is true."""
+        return self._lock().token
+
+    @property
+    def session(self) -> str:
+        """The ID of the session that holds the lock. Raises LockLost unless `held` is true."""
+        return self._lock().session
+
+    def _lock(self) -> Lock:
+        lock = self._own.get(self._latest)
+        if lock is None:
+            raise LockLost(self.key)
+        return lock
+
+    @contextmanager
+    def _holding(self, lock: Lock) -> Iterator[None]:
+        self._latest = lock
+        previous = self._own.set(lock)
+        try:
+            yield
+        finally:
+            self._own.reset(previous)
+
+
+class LeaderFunction(Protocol[P, T_co]):
+    """The type of a function or method that is decorated with `leader`."""
+
+    lock: Leadership
+    __name__: str
+
+    def __call__(self, *arguments: P.args, **named: P.kwargs) -> T_co: ...
+
+    @overload
+    def __get__(self, instance: None, owner: type, /) -> Self: ...
+
+    @overload
+    def __get__(self, instance: object, owner: type | None = None, /) -> "LeaderFunction[..., T_co]": ...
+
+
+def async_leader(
+    function: Callable[P, Awaitable[T]], key: str, new_lock: Callable[[], Lock]
+) -> LeaderFunction[P, Coroutine[Any, Any, T]]:
+    """Return the decorated function for `AsyncClient.leader`."""
+    leadership = Leadership(key)
+
+    @functools.wraps(function)
+    async def lead(*arguments: P.args, **named: P.kwargs) -> T:
+        lock = new_lock()
+        while True:
+            try:
+                async with lock:
+                    with leadership._holding(lock):
+                        return await function(*arguments, **named)
+            except LockLost:
+                continue  # The lock has logged its loss.
+
+    return _with_lock(lead, leadership)
+
+
+def blocking_leader(function: Callable[P, T], key: str, new_lock: Callable[[], Lock]) -> LeaderFunction[P, T]:
+    """Return the decorated function for `Client.leader`."""
+    if inspect.iscoroutinefunction(function):
+        raise TypeError(
+            "an `async def` function would run after the lock is released: use `AsyncClient.leader`"
+        )
+    leadership = Leadership(key)
+
+    @functools.wraps(function)
+    def lead(*arguments: P.args, **named: P.kwargs) -> T:
+        with BlockingLock(new_lock) as lock, leadership._holding(lock):
+            return function(*arguments, **named)
+
+    return _with_lock(lead, leadership)
+
+
+def _with_lock(function: Callable[P, T], leadership: Leadership) -> LeaderFunction[P, T]:
+    # It remains a real function, so that it works as a method and frameworks can inspect it.
+    decorated = cast(LeaderFunction[P, T], function)
+    decorated.lock = leadership
+    return decorated
