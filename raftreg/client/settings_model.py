@@ -7,6 +7,7 @@ from typing import Any, Generic, TypeVar, get_args, get_type_hints
 
 import msgspec
 
+from raftreg.client.records import Entry
 from raftreg.client.settings_values import (
     Converter,
     msgspec_converter,
@@ -199,6 +200,13 @@ class SettingsModel(Generic[T]):
                 yield SettingsField(
                     name, name, convert, hint, is_required=parameter.default is parameter.empty
                 )
+
+
+def relative_key(entry: Entry, prefix: str) -> str:
+    """Return the key without the prefix, or "" if the entry only marks a folder."""
+    if entry.key.endswith("/") and not entry.value:
+        return ""
+    return entry.key.removeprefix(prefix).strip("/")
 
 
 def unsupported_type_text(field: SettingsField) -> str:

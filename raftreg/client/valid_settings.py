@@ -15,6 +15,7 @@ from raftreg.client.settings_model import (
     SettingsModel,
     contains_secret,
     pydantic_errors,
+    relative_key,
     unsupported_type_text,
 )
 from raftreg.client.settings_values import untyped
@@ -68,19 +69,20 @@ class ValidSettings(Generic[T]):
         An invalid key keeps its last valid value, and a deleted key reverts to its default if it has one.
         """
         previous = self._in_use
-        stored = {entry.key: entry.value for entry in entries}
+        stored: dict[str, bytes] = {}
         self.rejected = {}
         self._unsupported = []
         settings: _Settings = {}
         unknown: list[str] = []
-        for key, content in stored.items():
-            relative_key = key.removeprefix(self._prefix).strip("/")
-            if not relative_key or (key.endswith("/") and not content):
-                continue  # It only marks a folder.
-            if fields := self._model.find(relative_key):
-                settings |= self._convert(key, content, fields)
+        for entry in entries:
+            name = relative_key(entry, self._prefix)
+            if not name:
+                continue
+            stored[entry.key] = entry.value
+            if fields := self._model.find(name):
+                settings |= self._convert(entry.key, entry.value, fields)
             else:
-                unknown.append(key)
+                unknown.append(entry.key)
         if settings != previous or not self.has_value:
             self._apply(settings)
         self._report(unknown, stored)

@@ -30,22 +30,7 @@ class Limits:
     requests: int = 10
 
 
-rows = ["a row"]
 index = 1
-
-
-class Store:
-    """Keeps rows, with the token of the program that wrote them."""
-
-    def __init__(self) -> None:
-        self.written: list[tuple[object, int]] = []
-
-    async def write(self, rows: list[str], fence: int = 0) -> None:
-        """Write the rows."""
-        self.written.append((rows, fence))
-
-
-store = Store()
 
 
 async def serve() -> None:
@@ -58,6 +43,11 @@ async def serve() -> None:
 def samples() -> list[str]:
     """The code of each."""
     return [block.code for block in blocks(PAGE) if block.how.startswith(_MARK)]
+
+
+def programs() -> list[str]:
+    """The complete programs, which tests/docs runs."""
+    return [block.code for block in blocks(PAGE) if re.search(r"^from raftreg", block.code, re.MULTILINE)]
 
 
 def module(code: str) -> str:

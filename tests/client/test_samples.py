@@ -10,7 +10,7 @@ import pytest
 
 from raftreg.client import AsyncClient, Client
 from tests.client.listening import Program
-from tests.client.samples import module, samples, without_await
+from tests.client.samples import module, programs, samples, without_await
 from tests.e2e.cluster import wait_until
 
 ROOT = Path(__file__).parents[2]
@@ -53,7 +53,7 @@ def run(request, trio, tmp_path, monkeypatch):
                     found.sample(registry)
         except Enough:
             pass
-        return printed, found.called + found.store.written
+        return printed, found.called
 
     return run_sample
 
@@ -71,7 +71,9 @@ def _awaited(function):
 
 
 def test_type_checkers_accept_the_samples(tmp_path):
-    """With mypy --strict, in both forms."""
+    """With mypy --strict: complete programs as they are, and fragments in both forms."""
+    for number, code in enumerate(programs()):
+        (tmp_path / f"program_{number}.py").write_text(code)
     for number, code in enumerate(SAMPLES):
         text = module(code)
         (tmp_path / f"sample_{number}.py").write_text(text)
@@ -129,16 +131,6 @@ def test_keys_sample_updates_its_keys(run, trio):
 
 def test_settings_sample_reads_its_values(run, trio):
     assert ([], []) == run("config(")
-
-
-def test_lock_sample_passes_the_fencing_token(run):
-    _, ((rows, fence),) = run("lock(")
-    assert ["a row"] == rows
-    assert fence > 0
-
-
-def test_leader_sample_does_the_work_once(run):
-    assert ([], [(["a row"], 0)]) == run("leader(")
 
 
 def test_events_sample_prints_a_service_change(run, trio):

@@ -1,4 +1,4 @@
-"""Framework integrations. `grpc`, `httpx` and `requests` need their libraries; the others need nothing extra."""
+"""Framework integrations. `grpc`, `httpx`, `pydantic_settings` and `requests` need their libraries."""
 
 from importlib import import_module
 from types import ModuleType
@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from raftreg.client.plugins import aiohttp, starlette, wsgi
 
 if TYPE_CHECKING:
-    from raftreg.client.plugins import grpc, httpx, requests
+    from raftreg.client.plugins import grpc, httpx, pydantic_settings, requests
 
-__all__ = ["aiohttp", "grpc", "httpx", "requests", "starlette", "wsgi"]
+__all__ = ["aiohttp", "grpc", "httpx", "pydantic_settings", "requests", "starlette", "wsgi"]
 
 
 def __getattr__(name: str) -> ModuleType:

@@ -1,0 +1,53 @@
+"""The registry as a source of pydantic-settings."""
+
+import pytest
+from pydantic import BaseModel, SecretStr, ValidationError
+from pydantic_settings import BaseSettings
+
+from raftreg.client import Client, Unavailable, plugins
+
+pytestmark = pytest.mark.quick
+
+
+class Database(BaseModel):
+    host: str
+    password: SecretStr
+
+
+def load(prefix, registry=None):
+    class Settings(BaseSettings, env_prefix="SHOP_", env_nested_delimiter="__"):
+        db: Database
+        max_sizes: list[int] = [0]
+
+        @classmethod
+        def settings_customise_sources(cls, settings_cls, env_settings, **others):
+            return env_settings, plugins.pydantic_settings.RegistrySource(
+                settings_cls, prefix, registry=registry
+            )
+
+    return Settings()
+
+
+def test_the_environment_overrides_the_registry(node, monkeypatch):
+    with Client(node.address) as registry:
+        for key, value in {"db/host": "a", "db/password": "123\n", "MAX-SIZES": "[1]", "other": ""}.items():
+            registry.kv.put(f"source/{key}", value)
+    monkeypatch.setenv("RAFTREG_HTTP_ADDR", node.address)
+    monkeypatch.setenv("SHOP_DB__HOST", "b")
+    settings = load("source/")
+    assert "b" == settings.db.host
+    assert "'123'" == repr(settings.db.password.get_secret_value())
+    assert [1] == settings.max_sizes
+
+
+def test_a_validation_error_does_not_quote_a_secret(node):
+    with Client(node.address) as registry:
+        registry.kv.put("source-secret/db/password", "hunter2")
+        with pytest.raises(ValidationError, match=r"db\.host") as raised:
+            load("source-secret/", registry)
+    assert "hunter2" not in str(raised.value)
+
+
+def test_an_outage_is_an_error():
+    with Client("127.0.0.1:1", timeout=0.05) as registry, pytest.raises(Unavailable):
+        load("source/", registry)
