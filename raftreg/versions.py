@@ -20,7 +20,7 @@ PROTOCOL_MIN = 1
 PROTOCOL_MAX = 1
 
 LEVEL_MIN = 1  # the lowest cluster feature level that this release supports
-LEVEL_MAX = 10
+LEVEL_MAX = 11
 
 STANDBYS = 2  # permanent learners in the Raft configuration
 # An instance is identified by ID and address, and its record moves between nodes with the sessions that depend on its
@@ -49,6 +49,8 @@ COMPACTION = 8  # `raftreg operator compact`
 ROLLOUT_EVIDENCE = 9
 RULE_FORMATS = 9  # the formats `properties` and `auto` in rules for keys
 MESH = 10  # the certificate authority and intentions
+# Instances that run on a member's machine are marked when it is absent, and never move.
+LOCAL_INSTANCES = 11
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9

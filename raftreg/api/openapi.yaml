@@ -53,8 +53,8 @@ paths:
                 StateIndex: 36
                 MembersIndex: 38
                 Removed: false
-                FeatureLevel: 10
-                KnownLevels: [1, 10]
+                FeatureLevel: 11
+                KnownLevels: [1, 11]
                 TooOld: ""
                 CertificateExpires: null
                 Peers:
@@ -67,7 +67,7 @@ paths:
                     Role: voter
                     Connected: true
                     LastContactSeconds: 0.0
-                    KnownLevels: [1, 10]
+                    KnownLevels: [1, 11]
                     Lag: 0
                   - ID: n2.3f1109b2
                     Name: n2
@@ -78,7 +78,7 @@ paths:
                     Role: standby
                     Connected: true
                     LastContactSeconds: 0.007
-                    KnownLevels: [1, 10]
+                    KnownLevels: [1, 11]
                     Lag: 1
                 Strangers:
                   - ID: n3.42aa7765
@@ -175,7 +175,7 @@ paths:
               example:
                 Node: n1
                 Version: 0.3.0
-                FeatureLevel: 10
+                FeatureLevel: 11
                 Leader: n1
                 CaughtUp: true
                 NotMember: null
