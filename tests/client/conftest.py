@@ -69,3 +69,11 @@ def node() -> Iterator[Registrar]:
     """The node. Tests share it, so each uses names of its own."""
     with Registrar() as started:
         yield started
+
+
+@pytest.fixture
+def short_waits(monkeypatch, caplog):
+    """Shorten the client's waits, and capture its log."""
+    monkeypatch.setattr("raftreg.client.transport.WAIT_S", 0.1)
+    monkeypatch.setattr("raftreg.client.watch._RETRY_S", 0.1)
+    caplog.set_level("INFO", "raftreg.client")

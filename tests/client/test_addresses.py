@@ -1,0 +1,63 @@
+"""The client gets past addresses that do not lead to a working node, and reports malformed ones."""
+
+import asyncio
+import socket
+from contextlib import closing
+
+import pytest
+
+from raftreg.client import AsyncClient
+from raftreg.client.environment import node_urls
+from raftreg.client.failover import RegistryRequest
+from raftreg.errors import ConfigError
+from tests.asynchronous import until
+from tests.client.following import logged
+from tests.client.nodes import answering, nodes
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("short_waits")]
+
+
+@pytest.mark.parametrize("status", [200, 302, 403, 404, 500])
+async def test_response_of_another_server_is_a_failure_of_its_address(status):
+    async def gateway(seen):
+        return f"HTTP/1.1 {status} OK\r\nContent-Length: 2\r\n\r\n[]".encode()
+
+    async with nodes(gateway, answering(404)) as found:
+        requests = found.requests()
+        reply = await requests.send(RegistryRequest("GET", "/v1/kv/a", accept=(200, 404)), 30)
+        await requests.close()
+    assert found.urls[1] == reply.node
+
+
+async def test_client_fails_over_among_the_addresses_of_a_name(node, monkeypatch):
+    resolve = socket.getaddrinfo
+
+    def two_addresses(host, *arguments, **options):
+        hosts = ["127.0.0.2", "127.0.0.1"] if host == "localhost" else [host]
+        return [record for each in hosts for record in resolve(each, *arguments, **options)]
+
+    async def without_leader(reader, writer):
+        with closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(await answering(503, "No cluster leader", Connection="close")(None))
+
+    monkeypatch.setattr(socket, "getaddrinfo", two_addresses)
+    async with (
+        await asyncio.start_server(without_leader, "127.0.0.2", node.port),
+        AsyncClient(f"localhost:{node.port}", timeout=30) as registry,
+    ):
+        assert await registry.kv.get("absent") is None
+        await until(lambda: registry._requests.nodes.count == 3)  # the name and its two addresses
+
+
+@pytest.mark.parametrize("password", ["secret", "secret,secret", "secret/secret"])
+def test_password_in_an_address_is_rejected_without_being_shown(password):
+    with pytest.raises(ConfigError, match="password") as caught:
+        node_urls(f"http://me:{password}@127.0.0.1:1")
+    assert "secret" not in str(caught.value)
+
+
+def test_path_in_an_address_is_reported(caplog):
+    node_urls("http://127.0.0.1:1/,http://127.0.0.1:2/registry")
+    (warning,) = logged(caplog, "WARNING")
+    assert "127.0.0.1:2 is ignored" in warning

@@ -1,0 +1,101 @@
+"""Data that was lost with its cluster is not taken for deleted."""
+
+import json
+from dataclasses import replace
+
+import aiohttp
+import pytest
+
+from raftreg.client import Client, TooOld, Unavailable, discovery
+from raftreg.client.failover import Reply
+from tests.client.following import Consumer, Follower, Pool, call, eventually, fill, register
+from tests.dev_node import DevNode
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("short_waits")]
+
+
+@pytest.mark.parametrize("sends_id", [True, False])
+def test_lost_data_stays_until_the_new_cluster_has_its_own(monkeypatch, sends_id):
+    monkeypatch.setattr(discovery, "_INSTANCES", replace(discovery._INSTANCES, refill_s=0.3))
+    if not sends_id:
+        monkeypatch.setattr(Reply, "cluster_id", "")
+    with DevNode() as old:
+        for number in range(20):  # so that the new cluster's indexes are lower
+            call(old, "PUT", "kv/other", number)
+        fill(old)
+        registry = Client(old.address)
+        program = Follower(registry)
+        events = Consumer(registry.events(since=registry.kv.get("pool/size").modify_index))
+        eventually(lambda: events.values)
+    with DevNode(http=old.address) as new, registry:
+        eventually(lambda: len(program.errors("was replaced")) == 3)
+        program.assert_first_data()
+        eventually(lambda: isinstance(events.error, TooOld))
+        with pytest.raises(Unavailable, match="was replaced"):
+            registry.lookup("db", max_age=0)
+
+        register(new, 2)
+        eventually(lambda: program.ports() == [2])
+        registry.kv.put("pool/size", "6")
+        eventually(lambda: program.settings.value == Pool(6, "7"))
+        assert program.errors("pool/name")
+        registry.kv.put("pool/name", "8")
+        eventually(lambda: registry.health().ok)
+        registry.kv.delete("pool/", recurse=True)
+        eventually(lambda: program.settings.value == Pool())
+
+
+def test_events_notice_a_new_cluster_with_higher_indexes():
+    with DevNode() as old:
+        registry = Client(old.address)
+        events = registry.events(since=registry.kv.put("a", "1") - 1, kind="key")
+        next(events)
+    with DevNode(http=old.address), registry:
+        for number in range(20):
+            newest = registry.kv.put("a", str(number))
+        with pytest.raises(TooOld) as caught:
+            next(events)
+        assert caught.value.newest >= newest
+
+
+def fill_cache(node, directory):
+    fill(node)
+    with Client(node.address, cache_dir=directory) as registry:
+        Follower(registry)
+        # The lookup and the settings each store their result and their cluster's ID.
+        eventually(lambda: len(list(directory.glob("*.json"))) == 4)
+
+
+def test_disk_cache_outlives_the_cluster(tmp_path):
+    with DevNode() as old:
+        fill_cache(old, tmp_path)
+    with DevNode(http=old.address):
+        for _ in range(2):
+            with Client(old.address, cache_dir=tmp_path) as registry:
+                assert Pool(5, "7") == registry.config("pool/", Pool).value
+                assert 1 == len(registry.lookup("db"))
+                eventually(lambda: not registry.health().ok)
+
+
+def test_disk_cache_does_not_undo_a_deletion(tmp_path):
+    with DevNode() as node:
+        fill_cache(node, tmp_path)
+        call(node, "DELETE", "kv/pool/?recurse")
+        with Client(node.address, cache_dir=tmp_path) as registry:
+            settings = registry.config("pool/", Pool)
+            eventually(lambda: settings.value == Pool())
+            assert registry.health().ok
+
+
+async def test_all_nodes_send_the_same_cluster_id_on_every_kind_of_response(trio):
+    cluster_id = json.loads(trio.get("/v1/raftreg/status"))["ClusterID"]
+    async with aiohttp.ClientSession() as session:
+        for address in trio.address.split(","):
+            for method, path in [
+                ("PUT", "kv/a"),
+                ("GET", "kv/a"),
+                ("GET", "health/service/a"),
+                ("GET", "nothing"),
+            ] * 2:
+                async with session.request(method, f"http://{address}/v1/{path}") as response:
+                    assert cluster_id == response.headers["X-Raftreg-Cluster-ID"]

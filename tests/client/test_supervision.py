@@ -1,0 +1,99 @@
+"""Watches survive exceptions and outages, report them once, and end with their client."""
+
+import asyncio
+
+import pytest
+
+from raftreg.client import AsyncClient, Client
+from raftreg.client.watch import Watches
+from raftreg.clock import SystemClock
+from tests.asynchronous import until
+from tests.client.following import Consumer, Follower, Pool, eventually, fill, logged, register
+from tests.dev_node import DevNode
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("short_waits")]
+
+
+async def test_watch_restarts_after_any_exception(caplog):
+    watches = Watches(SystemClock())
+    state = watches.new_state("watch of a\nb")
+    failures = [AssertionError("again"), AssertionError("first")]
+
+    async def run():
+        if failures:
+            raise failures.pop()
+        state.confirm()
+
+    watches.start(state, run)
+    await until(lambda: not watches.is_running(state))
+    (warning,) = logged(caplog, "WARNING")
+    assert "AssertionError (first)" in warning
+    assert ["The watch of a\\nb has recovered."] == logged(caplog, "INFO")
+
+
+def test_old_data_is_unhealthy_even_without_a_failure():
+    state = Watches(SystemClock()).new_state("watch")
+    state.confirm(age_s=31)
+    assert not state.health().ok
+
+
+def test_outage_is_reported_once_for_each_watch(monkeypatch, caplog):
+    with DevNode() as node:
+        fill(node)
+        registry = Client(node.address)
+        program = Follower(registry)
+        assert registry.health().ok
+        assert [] == logged(caplog, "WARNING")
+        monkeypatch.setattr("raftreg.client.blocking_queries.OUTAGE_S", 0.1)
+    with registry:
+        eventually(lambda: len(program.errors("refused the connection")) == 3)
+        eventually(lambda: program.settings.age > 1)
+        assert not registry.health()
+        program.assert_first_data()
+    assert 3 == len(logged(caplog, "WARNING"))
+
+
+def test_idle_lookup_stops_its_watch_but_keeps_its_result(monkeypatch):
+    monkeypatch.setattr("raftreg.client.discovery._IDLE_S", 0.3)
+    with DevNode() as node:
+        fill(node)
+        registry = Client(node.address)
+        registry.lookup("db")
+        eventually(lambda: not registry.health().watches)
+        register(node, 2)
+        eventually(lambda: len(registry.lookup("db")) == 2)
+        eventually(lambda: not registry.health().watches)
+    with registry:
+        assert 2 == len(registry.lookup("db"))
+
+
+def test_invalid_setting_shows_in_health(node):
+    with Client(node.address) as registry:
+        registry.kv.put("unhealthy/size", "many")
+        settings = registry.config("unhealthy/", Pool)
+        assert "unhealthy/size is not in use" in registry.health().watches[0].error
+        registry.kv.put("unhealthy/size", "2")
+        eventually(lambda: registry.health().ok)
+        assert 2 == settings.value.size
+
+
+def test_close_ends_all_iterators(node):
+    with Client(node.address) as registry:
+        index = registry.kv.put("closing/a", "1")
+        iterators = [
+            registry.kv.watch("closing/"),
+            registry.events(since=index - 1),
+            registry.watch("closing"),
+        ]
+        consumers = [Consumer(iterator) for iterator in iterators]
+        eventually(lambda: all(consumer.values for consumer in consumers))
+    eventually(lambda: not any(consumer.is_alive() for consumer in consumers))
+    assert [None] * 3 == [consumer.error for consumer in consumers]
+
+
+async def test_cancelling_a_consumer_ends_its_watch(node):
+    async with AsyncClient(node.address) as registry:
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.1):
+                await anext(registry.kv.watch("nothing/"))
+        assert () == registry.health().watches
