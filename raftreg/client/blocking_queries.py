@@ -41,6 +41,9 @@ async def responses(requests: Requests, request: RegistryRequest, state: WatchSt
         except RaftregError as error:
             index = 0
             state.fail(error, grace_s=grace_s)
+            if isinstance(error, Refused) and not isinstance(error, Denied):
+                # Another node may not have the fault, or may be newer.
+                requests.nodes.failed(requests.nodes.in_order()[0])
             await requests.watches.pause()
             continue
         is_unchanged = reply.index == index

@@ -87,6 +87,20 @@ class ReloadingTls:
         return versions
 
 
+def tls_source(
+    ca_file: str | Path | None, client_cert: str | Path | None, client_key: str | Path | None
+) -> ReloadingTls:
+    """Return the TLS settings for a client's arguments. Raises ConfigError if a given file is unusable."""
+    # A certificate must not be paired with another one's key from the environment.
+    files = {"CACERT": ca_file, "CLIENT_CERT": client_cert, "CLIENT_KEY": client_key or client_cert}
+    # The program may change its directory later.
+    given = {variable: str(Path(file).expanduser().absolute()) for variable, file in files.items() if file}
+    source = ReloadingTls(os.environ, given)
+    if given:
+        source()
+    return source
+
+
 def _file_version(file: Path) -> tuple[int, int, int] | None:
     try:
         status = file.stat()

@@ -222,7 +222,8 @@ class MeshIdentity:
         for rule in reply.json()[self.service]:
             if WILDCARD not in rules:
                 rules.setdefault(rule["SourceName"].lower(), rule["Action"] == "allow")
-        if self._cluster.is_replaced(reply):
+        # Only the cluster's ID is proof enough to keep allowing callers.
+        if self._cluster.is_replaced(reply, compare_index=False):
             self._are_rules_lost = bool(self._rules)
         if self._are_rules_lost and not rules:
             raise ClusterReplaced(

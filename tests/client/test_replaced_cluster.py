@@ -8,7 +8,8 @@ import pytest
 
 from raftreg.client import Client, TooOld, Unavailable, discovery
 from raftreg.client.failover import Reply
-from tests.client.following import Consumer, Follower, Pool, call, eventually, fill, register
+from tests.client.conftest import Registrar
+from tests.client.following import Consumer, Follower, Pool, call, eventually, fill, logged, register
 from tests.dev_node import DevNode
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("short_waits")]
@@ -56,6 +57,36 @@ def test_events_notice_a_new_cluster_with_higher_indexes():
         with pytest.raises(TooOld) as caught:
             next(events)
         assert caught.value.newest >= newest
+
+
+def test_restored_backup_is_an_ordinary_change(caplog):
+    with Registrar() as node, Client(node.address) as registry:
+        empty_backup = node.get("/v1/snapshot")
+        fill(node)
+        program = Follower(registry)
+        staged = registry.config("pool/", Pool, instance="db-1")
+        node._ask("PUT", "/v1/snapshot", empty_backup)
+        eventually(lambda: program.settings.value == Pool())
+        eventually(lambda: staged.value == Pool())
+        eventually(lambda: program.ports() == [])
+        eventually(lambda: len(program.deleted_keys()) == 2)
+    assert [] == logged(caplog, "WARNING")
+
+
+def test_identity_keeps_its_intentions_and_takes_the_new_certificate():
+    intention = "connect/intentions/exact?source=web&destination=db"
+    with DevNode() as old:
+        call(old, "PUT", intention, {"Action": "allow"})
+        registry = Client(old.address)
+        identity = registry.identity("db")
+        old_leaf = identity._leaf_pem
+    with DevNode(http=old.address) as new, registry:
+        eventually(lambda: any("replaced" in str(watch.error) for watch in registry.health().watches))
+        eventually(lambda: identity._leaf_pem != old_leaf)
+        assert {"web": True} == identity._rules
+        call(new, "PUT", intention, {"Action": "deny"})
+        eventually(lambda: registry.health().ok)
+        assert {"web": False} == identity._rules
 
 
 def fill_cache(node, directory):
