@@ -72,7 +72,8 @@ class MissingPermissions:
 
 
 HIDDEN: Final = "<hidden>"  # replaces a secret or a name that the token may not read
-_RECORDED_MAX: Final = 5  # permissions recorded per request
+_RECORDED_MAX: Final = 5  # missing permissions recorded per request
+AUDITED_MAX: Final = 8192  # characters of the permissions in one audit event
 _QUOTED_MAX: Final = 200  # characters of a name
 _KEYRING_ERRORS: Final = {
     "read": "Reading keyring denied by ACLs",
@@ -106,11 +107,21 @@ class AccessVerdict:
         self.hides = False
 
     def note(self, needs: Iterable[str], *, hides: bool = False) -> None:
-        """Record permissions, up to _RECORDED_MAX."""
         for need in needs:
-            if len(self.needs) < _RECORDED_MAX:
-                self.needs[need] = None
+            self.needs[need] = None
         self.hides = self.hides or hides
+
+    def summary(self) -> str:
+        """List the permissions. A list that would be too long ends with the number of those that it omits."""
+        listed: list[str] = []
+        length = 0
+        for need in self.needs:
+            length += len(need) + len(", ")
+            if length > AUDITED_MAX:
+                listed.append(f"and {len(self.needs) - len(listed)} more")
+                break
+            listed.append(need)
+        return ", ".join(listed)
 
 
 # None unless the current request is audited.

@@ -3,6 +3,7 @@
 import re
 from typing import TYPE_CHECKING, Final
 
+from raftreg.access.authorizer import AUDITED_MAX
 from raftreg.access.resolver import KINDS
 from raftreg.formats.lazy_regex import lazy_pattern
 from raftreg.runtime import redaction
@@ -52,14 +53,19 @@ def masked_path(path: str, secret: str, state: State) -> str:
     return masked(path, secret, state, may_name=path.startswith(_PATHS_WITH_NAMES))
 
 
-def masked(text: str, secret: str, state: State, *, may_name: bool = True) -> str:
+def masked(text: str, secret: str, state: State, *, may_name: bool = True, limit: int = _LENGTH_MAX) -> str:
     """Redact token secrets and session IDs in text from a request.
 
     With `may_name`, unknown UUIDs are assumed to be user-chosen names and are left in place.
     """
     return redaction.redact(
-        text, secret, hides=lambda uuid: not _is_public_id(uuid, state, may_name), limit=_LENGTH_MAX
+        text, secret, hides=lambda uuid: not _is_public_id(uuid, state, may_name), limit=limit
     )
+
+
+def masked_permissions(text: str, secret: str, state: State) -> str:
+    """Like `masked`, with room for the whole of an `AccessVerdict.summary`, whose end says what it omits."""
+    return masked(text, secret, state, limit=2 * AUDITED_MAX)
 
 
 def _is_public_id(found: str, state: State, may_be_name: bool) -> bool:

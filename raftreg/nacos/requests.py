@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from raftreg.access import AclResolver
 from raftreg.access.authorizer import VERDICT, AccessVerdict
-from raftreg.access.redaction import masked
+from raftreg.access.redaction import masked, masked_permissions
 from raftreg.api.context import ApiContext
 from raftreg.api.middleware.rate_limit import RateLimiter
 from raftreg.errors import Denied, RaftregError, Refused
@@ -155,7 +155,7 @@ class NacosRequests:
             remote=connection.peer,
             method="NACOS",
             path=masked("/".join([payload.type, *_subject(request)]), secret, state),
-            needs=masked(", ".join(verdict.needs), secret, state),
+            needs=masked_permissions(verdict.summary(), secret, state),
             decision="deny" if status == 403 or verdict.hides else "allow",
             status=status,
         )

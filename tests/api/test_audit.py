@@ -93,6 +93,17 @@ def test_writes_denials_and_acl_requests_are_logged(
     assert expected == {name: event[name] for name in expected}
 
 
+def test_every_key_of_a_transaction_is_named_or_counted(audited: Audited) -> None:
+    def needs(keys: list[str]) -> list[str]:
+        body = json.dumps([{"KV": {"Verb": "set", "Key": key}} for key in keys]).encode()
+        return audited.event(audited.ask("PUT", "/v1/txn", body, X_Consul_Token=SECRET))["needs"].split(", ")
+
+    keys = [f"many/{number}" for number in range(128)]
+    assert [f'key:write "{key}"' for key in keys] == needs(keys)
+    *named, rest = needs([key + "x" * 150 for key in keys])
+    assert f"and {len(keys) - len(named)} more" == rest
+
+
 def test_oversized_body_is_logged_as_rejected(audited: Audited) -> None:
     reply = audited.ask("PUT", "/v1/kv/large", bytes(600_000), X_Consul_Token=SECRET)
     assert 413 == audited.event(reply)["status"]

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from raftreg.access.authorizer import HIDDEN, VERDICT, AccessVerdict
 from raftreg.access.guard import UNKNOWN
-from raftreg.access.redaction import masked, masked_path
+from raftreg.access.redaction import masked, masked_path, masked_permissions
 from raftreg.api.context import ApiContext
 from raftreg.api.dispatch import HttpHandler
 from raftreg.api.errors import MISSING
@@ -58,13 +58,13 @@ class Auditor:
             except asyncio.CancelledError:
                 if facts is not None or request.forwarded_to:
                     facts = facts or self._request_fields(request)
-                    self._note(request, facts, ", ".join(verdict.needs), _CLIENT_CLOSED)
+                    self._note(request, facts, verdict.summary(), _CLIENT_CLOSED)
                 raise
             is_denied = verdict.hides or _is_denial(response)
             if facts is not None or is_denied or _is_refusal(response) or request.forwarded_to:
                 facts = facts or self._request_fields(request)
                 missing = response.headers.get(MISSING, "")
-                needs = missing if missing and HIDDEN not in missing else ", ".join(verdict.needs) or missing
+                needs = missing if missing and HIDDEN not in missing else verdict.summary() or missing
                 self._note(request, facts, needs, response.status, is_denied=is_denied)
                 response.headers[REQUEST_ID] = facts.id
                 response.repeat = None
@@ -106,7 +106,7 @@ class Auditor:
                 request.peer or "",
                 request.method,
                 path,
-                masked(needs, request.secret, self._context.registry.state) if needs else "",
+                masked_permissions(needs, request.secret, self._context.registry.state) if needs else "",
                 "deny" if is_denied else "allow",
                 status,
             ),
