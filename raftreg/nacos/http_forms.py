@@ -26,8 +26,9 @@ _FLAGS: Final = {"true": True, "false": False}
 class Form:
     """The parameters in the query string and the body. As in Nacos, an empty value counts as missing."""
 
-    def __init__(self, values: Mapping[str, str]) -> None:
-        self._values = values
+    def __init__(self, values: Mapping[str, str], path: str = "") -> None:
+        # Nacos trims the parameters of its naming service, but not those of configurations.
+        self._values = {name: value.strip() for name, value in values.items()} if "/ns/" in path else values
 
     @classmethod
     async def parse(cls, request: Request) -> "Form":
@@ -38,14 +39,15 @@ class Form:
             values[name] = _text(
                 [one async for one in paced(chunks, 1)] if len(value) > _SHORT_VALUE_MAX else chunks
             )
-        return cls(values)
+        return cls(values, request.path)
 
     @classmethod
     def parse_small(cls, request: Request) -> "Form":
         """Like `parse`, without yielding. Raises Refused (413) for a large request."""
         if len(request.query.text) + len(request.body) > _CHUNK:
             raise Refused(413, "the request is too large")
-        return cls({name: _text(_decode(value)) for name, value in _encoded_values(request).items()})
+        values = {name: _text(_decode(value)) for name, value in _encoded_values(request).items()}
+        return cls(values, request.path)
 
     def get(self, *names: str) -> str:
         """Return the first of these parameters that is set, or ""."""

@@ -54,10 +54,12 @@ class HttpNaming:
         return http.result("ok")
 
     async def update(self, http: HttpCall) -> Response:
-        name, form = _writable_name(http), http.form
-        if form.flag("healthy") is False:
-            raise Refused(400, "an update cannot change the health: set enabled=false instead")
+        """As in Nacos, `healthy` is ignored. A request that sets nothing else fails, rather than pass for a drain."""
+        name = _writable_name(http)
+        form = http.form
         update = InstanceUpdate(_weight(form), form.flag("enabled", "enable"), _metadata(form))
+        if update == InstanceUpdate() and form.flag("healthy") is False:
+            raise Refused(400, "an update cannot change the health: set enabled=false instead")
         if update == InstanceUpdate():
             raise Refused(400, "the update would change nothing: set enabled, weight or metadata")
         await self._registrations.update(http.call.registry, name, _instance(form), update)

@@ -51,7 +51,8 @@ _PAIRS_MAX: Final = 1024
 
 
 def bare_address(ip: str) -> str:
-    """Remove the brackets that Spring Cloud Alibaba puts around an IPv6 address. Other protocols have none."""
+    """Remove surrounding spaces, and the brackets that Spring Cloud Alibaba puts around an IPv6 address."""
+    ip = ip.strip()
     return ip[1:-1] if ip.startswith("[") and ip.endswith("]") else ip
 
 
@@ -85,7 +86,9 @@ def registration_of(
     owner = connection.id if connection else BY_BEATS if by_beats else ""
     own: Json = {"Weight": instance.weight, "Cluster": cluster, "Connection": owner}
     meta, address = checked_meta(instance.metadata or {}), bare_address(instance.ip)
-    if address != instance.ip:
+    if " " in address:
+        raise Refused(400, f'the IP address "{address}" contains a space: give exactly one address')
+    if address != instance.ip.strip():
         own["Brackets"] = True
     service = Service(
         node,

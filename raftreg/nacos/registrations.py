@@ -35,6 +35,7 @@ from raftreg.nacos.instances import (
     registration_of,
 )
 from raftreg.nacos.messages import Json, NacosInstance, NacosNamingRequest
+from raftreg.nacos.migration import conversion_steps, unconverted_id
 from raftreg.nacos.names import NacosName
 from raftreg.nacos.overrides import InstanceUpdate, close_steps, has_overrides, update_steps, with_overrides
 from raftreg.registry import Registry
@@ -96,6 +97,10 @@ class NacosRegistrations:
         if self._is_connected(service_id):
             raise Refused(409, "a connected gRPC client has registered this instance: change it with PUT")
         command = registration_of(self._context.node_name, name, instance, None, by_beats=instance.ephemeral)
+        # During an upgrade, `MigrationDuty` has not run yet.
+        old, _ = self._find(unconverted_id(name, instance))
+        if old is not None and (steps := conversion_steps(self._registry.state.catalog, old)):
+            await _transact(registry, steps)
         await self._register(registry, command)
 
     def takes_beats(self, service_id: str) -> bool:
@@ -164,9 +169,10 @@ class NacosRegistrations:
 
     def _ids_of(self, name: NacosName, instance: NacosInstance) -> list[str]:
         """Return the IDs of the Nacos records that a request means. As in Nacos 2, it need not name their cluster."""
-        exact, _ = self._find(instance_id(name, instance))
-        if exact is not None or instance.cluster_name not in _ANY_CLUSTER:
-            return [] if exact is None else [exact.id]
+        candidates = dict.fromkeys((instance_id(name, instance), unconverted_id(name, instance)))
+        exact = [service.id for service, _ in map(self._find, candidates) if service is not None]
+        if exact or instance.cluster_name not in _ANY_CLUSTER:
+            return exact
         endpoint = endpoint_of(instance.ip, instance.port)
         return [
             service.id

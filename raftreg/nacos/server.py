@@ -15,12 +15,14 @@ from h2.exceptions import StreamClosedError
 from raftreg.access import AclResolver
 from raftreg.api.context import ApiContext
 from raftreg.config.client_limits import ClientLimits
+from raftreg.duties.supervisor import DutyWorker
 from raftreg.errors import RaftregError, Refused, StartRefused
 from raftreg.formats.addresses import Address
 from raftreg.http.budgets import ClientBudgets
 from raftreg.http.grpc_listener import GrpcListener, GrpcMethod, IncomingCall
 from raftreg.nacos.connections import NacosConnection
 from raftreg.nacos.messages import NacosPayload, NacosSetupRequest, decode_payload, encode_payload
+from raftreg.nacos.migration import MigrationDuty
 from raftreg.nacos.requests import NacosRequests
 from raftreg.runtime.audit_log import AuditFile
 from raftreg.runtime.startup import check_free, refusal
@@ -84,6 +86,10 @@ class NacosServer:
             raise StartRefused(f"{PURPOSE}: {refusal(self._listen, error)}") from None
         self._spawn(self._tick())
         self._spawn(self._keep_renewing())
+        worker = DutyWorker()
+        migration = MigrationDuty(self._registry, worker.wake)
+        self._registry.on_topics(migration.on_topics, keys=False)
+        self._spawn(worker.run(migration))
         log.info("Nacos on %s: give clients this port minus 1000", self._listen)
 
     async def stop(self) -> None:

@@ -38,6 +38,22 @@ async def test_login_succeeds_without_acls():
         await (await node.connect("a+b")).register("web", 1)
 
 
+async def test_login_reads_a_multipart_form_and_rejects_a_body_that_it_cannot_read():
+    async with nacos_node(acl="deny") as node:
+        secret, _ = await node.token(TEAM)
+
+        async def log_in(name, value):
+            body = f'--x\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n--x--\r\n'
+            return await node.http(
+                "POST", LOGINS[0], body.encode(), Content_Type="multipart/form-data; boundary=x"
+            )
+
+        assert secret == (await log_in("password", secret)).json()["accessToken"]
+        assert 403 == (await log_in("password", "wrong")).status
+        assert 400 == (await log_in("username", "nacos")).status
+        assert 400 == (await node.http("POST", LOGINS[0], {"password": secret})).status
+
+
 async def test_token_is_authorized_audited_and_never_logged(tmp_path, caplog):
     caplog.set_level("DEBUG", "raftreg")
     unknown = "99999999-2222-3333-4444-555555555555"

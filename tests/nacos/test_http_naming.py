@@ -175,3 +175,16 @@ async def test_brackets_of_an_ipv6_address_reach_only_nacos_clients():
         for weight, ip in enumerate(("[2001:db8::1]", "2001:db8:0:0:0:0:0:1"), 2):
             assert "ok" == (await node.form("PUT", V1, **WEB | {"ip": ip}, weight=weight)).text
             assert [("[2001:db8::1]", weight)] == [(one["ip"], one["weight"]) for one in await hosts(node)]
+
+
+async def test_parameters_are_trimmed_except_in_configurations():
+    async with nacos_node() as node:
+        padded = {"serviceName": " web", "ip": "192.0.2.5 ", "port": "80\n", "ephemeral": "false "}
+        assert "ok" == (await node.form("POST", "v1/ns/instance", **padded)).text
+        assert ["192.0.2.5"] == [host["ip"] for host in await hosts(node)]
+        reply = await node.form("POST", "v1/ns/instance", **padded | {"ip": "192.0.2.5 172.17.0.1 "})
+        assert "give exactly one address" in reply.text
+        await node.form("DELETE", "v1/ns/instance", **padded)
+        assert [] == await hosts(node)
+        await node.form("POST", "v1/cs/configs", dataId="a", group="G", content=" x\n")
+        assert " x\n" == (await node.form("GET", "v1/cs/configs", dataId="a", group="G")).text

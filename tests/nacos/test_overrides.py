@@ -52,6 +52,7 @@ def register_in_eureka(node, app="web"):
     [
         ({"enabled": "false"}, {"enabled": "true"}),
         ({"weight": 0}, {"weight": 1}),
+        ({"enabled": "false", "healthy": "false"}, {"enabled": "true", "healthy": "true"}),
         (None, {"enabled": "true"}),
     ],
 )
