@@ -7,8 +7,7 @@ from msgspec.structs import replace
 from raftreg.api.context import ApiContext, Handler
 from raftreg.datacenters import ALL
 from raftreg.datacenters.wan_addresses import TRANSLATED
-from raftreg.errors import Refused
-from raftreg.http.message import QueryString, Request, Response
+from raftreg.http.message import Request, Response
 
 _LOOKUPS: Final = ("/v1/catalog/", "/v1/health/")
 # The same name on nodes of several datacenters is a coincidence, so lookups by node are not merged.
@@ -31,7 +30,9 @@ async def look_up(handler: Handler, context: ApiContext, request: Request) -> Re
     view = context.datacenters.view(name, local) if is_served and context.datacenters else None
     if view is None:
         return await handler(context, request)
-    _check_parameters(query, name)
+    if name != ALL and "near" in query:
+        # As in Consul, the result stays unsorted, because distances between datacenters are not comparable.
+        request.query = query.without("near")
     if name != ALL and "stale" not in query:
         # For the local ACLs.
         await local.try_catch_up()
@@ -40,12 +41,3 @@ async def look_up(handler: Handler, context: ApiContext, request: Request) -> Re
     if context.datacenters is not None and context.datacenters.translates:
         response.headers[TRANSLATED] = "true"
     return response
-
-
-def _check_parameters(query: QueryString, name: str) -> None:
-    """Raise Refused (400) for a parameter that needs coordinates or configuration entries, which are not copied."""
-    given = "near" if query.get("near") else "merge-central-config"
-    if given in query:
-        advice = "Omit it" if name == ALL else "Omit it, or add ?consistent to forward the request"
-        text = f'Invalid query parameter: "{given}" is not supported in the copy of another datacenter. {advice}.'
-        raise Refused(400, text)

@@ -5,14 +5,16 @@ Records are translated as they enter a copy, so that all protocols agree. Forwar
 
 import asyncio
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from raftreg.datacenters.frames import CatalogFrame, CatalogUnit
 from raftreg.formats.json_text import json_bytes
-from raftreg.model import WanAddresses
+from raftreg.model import Node, Service, WanAddresses
+
+Record = TypeVar("Record", Node, Service)
 
 TRANSLATED: Final = "X-Consul-Translate-Addresses"  # a response header
 _ROWS_AT_ONCE: Final = 128
@@ -42,17 +44,31 @@ def translate_frame(frame: CatalogFrame) -> CatalogFrame:
 
 
 def _translate_unit(unit: CatalogUnit) -> CatalogUnit:
-    node, service = unit.node, unit.service
-    if node is not None and node.tagged_addresses:
-        address, _ = _wan(node.tagged_addresses, node.address)
-        if address != node.address:
-            node = replace(node, address=address, tagged_addresses=WanAddresses(node.tagged_addresses))
-    if service is not None and service.tagged_addresses:
-        address, port = _wan(service.tagged_addresses, service.address, service.port)
-        if (address, port) != (service.address, service.port):
-            tagged = WanAddresses(service.tagged_addresses)
-            service = replace(service, address=address, port=port, tagged_addresses=tagged)
+    node = None if unit.node is None else translate_node(unit.node)
+    service = None if unit.service is None else translate_service(unit.service)
     return replace(unit, node=node, service=service)
+
+
+def translate_node(node: Node) -> Node:
+    address, _ = _wan(node.tagged_addresses, node.address)
+    if address == node.address:
+        return node
+    tagged = WanAddresses(node.tagged_addresses or {}, address=node.address)
+    return replace(node, address=address, tagged_addresses=tagged)
+
+
+def translate_service(service: Service) -> Service:
+    address, port = _wan(service.tagged_addresses, service.address, service.port)
+    if (address, port) == (service.address, service.port):
+        return service
+    tagged = WanAddresses(service.tagged_addresses or {}, address=service.address, port=service.port)
+    return replace(service, address=address, port=port, tagged_addresses=tagged)
+
+
+def untranslated(record: Record) -> Record:
+    """Return a record with its registered address. Filters see that one, as they do when a lookup is forwarded."""
+    tagged = record.tagged_addresses
+    return replace(record, **tagged.registered) if isinstance(tagged, WanAddresses) else record
 
 
 async def translate_json(body: bytes | msgspec.Raw) -> bytes:

@@ -39,6 +39,14 @@ class RecordGroup(FrozenStruct, frozen=True):
     address: bytes = b""
 
 
+class RemoteQuery(FrozenStruct, frozen=True):
+    """A prepared query of a linked datacenter, whose name was looked up in `domain`."""
+
+    datacenter: str
+    name: str
+    domain: str
+
+
 class AnswerPlan(FrozenStruct, frozen=True):
     """A cacheable description of a response.
 
@@ -59,6 +67,7 @@ class AnswerPlan(FrozenStruct, frozen=True):
     forward: bool = False  # a recursor may have an answer
     outside: bytes | None = None  # an out-of-zone CNAME target for a recursor to resolve
     lacks: tuple[str, ...] = ()  # missing ACL permissions that filter this answer
+    remote_query: RemoteQuery | None = None  # its result replaces this plan, which is the answer if it fails
 
     def groups(self, token: Token, limit: int) -> list[RecordGroup]:
         """Return up to `limit` record groups (0 for all), in response order."""

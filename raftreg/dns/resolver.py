@@ -12,7 +12,7 @@ from raftreg.config.dns import DOMAIN, ZoneSettings
 from raftreg.datacenters import ALL
 from raftreg.dns import wire
 from raftreg.dns.indexes import CachedValue, NameIndexes
-from raftreg.dns.plans import AdditionalRecord, AnswerPlan, RecordGroup
+from raftreg.dns.plans import AdditionalRecord, AnswerPlan, RecordGroup, RemoteQuery
 from raftreg.dns.records import (
     AT_ONCE,
     Collect,
@@ -28,6 +28,7 @@ from raftreg.dns.records import (
     text_extras,
 )
 from raftreg.dns.remote import ALL_LABEL, RemoteLookups, remote_topic
+from raftreg.dns.remote_queries import RemoteQueryResult
 from raftreg.dns.wire import QUESTION_NAME, encode_name, labels_of, record, split_records
 from raftreg.dns.zone import (
     AddressDnsName,
@@ -94,6 +95,20 @@ class Resolver:
             return AnswerPlan(wire.NOTIMP)
         return self._plan_zone(labels, self._zone_query(kind, name, domain, LEVELS_MAX))
 
+    def plan_remote_result(
+        self, question: wire.Question, query: RemoteQuery, result: RemoteQueryResult
+    ) -> AnswerPlan:
+        """Return the plan for the result of a plan's `remote_query`. May raise Unfinished."""
+        within = ZoneQuery(question.type, question.name, query.domain, result.datacenter, LEVELS_MAX)
+        ttl = (
+            self._settings.service_ttl(result.service)
+            if result.ttl is None
+            else min(result.ttl, wire.TTL_MAX)
+        )
+        plan = instances_plan(result.instances, lambda _: 0, within, ttl, self._follow, self._collect(within))
+        # The other datacenter has shuffled the instances, and put the nearest first.
+        return replace(plan, by_chance=False)
+
     def _collect(self, within: ZoneQuery, version: int = 0) -> Collect:
         """Return the record collector for a query. `version` must change when the instance filter does."""
 
@@ -139,10 +154,10 @@ class Resolver:
         label = find_datacenter(before, self._is_datacenter) or own
         parsed_name, datacenter = parse_name(before, label), ""
         if label != own and remote is not None:
-            if isinstance(parsed_name, QueryDnsName) or (
-                label == ALL_LABEL and isinstance(parsed_name, NodeDnsName)
-            ):
+            if label == ALL_LABEL and isinstance(parsed_name, NodeDnsName | QueryDnsName):
                 return within.absent()
+            if isinstance(parsed_name, QueryDnsName):
+                return replace(_FAILED, remote_query=RemoteQuery(label, parsed_name.name, within.domain))
             if label == ALL_LABEL:
                 datacenter = ALL
             elif remote.has_copy(label):

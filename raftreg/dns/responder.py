@@ -14,9 +14,10 @@ from raftreg.clock import Clock
 from raftreg.config.dns import ZoneSettings
 from raftreg.dns import wire
 from raftreg.dns.indexes import NameIndexes
-from raftreg.dns.plans import AnswerPlan, ResponseLimits, assemble, error_message
+from raftreg.dns.plans import AnswerPlan, RemoteQuery, ResponseLimits, assemble, error_message
 from raftreg.dns.records import AT_ONCE, FindQuery, Lookup, RecordCollector, Unfinished
 from raftreg.dns.remote import RemoteLookups, remote_topic
+from raftreg.dns.remote_queries import RemoteQueryResult
 from raftreg.dns.resolver import Resolver
 from raftreg.dns.wire import Malformed, Question, parse_question
 from raftreg.errors import Refused
@@ -117,6 +118,19 @@ class Responder:
         plan = self._plan(question, is_resumed)
         return DnsReply(self.assemble(plan, question, udp), plan.rcode, question, plan)
 
+    def reply_from(
+        self, question: Question, query: RemoteQuery, result: RemoteQueryResult, *, udp: bool
+    ) -> DnsReply:
+        """Return the response for the result of a plan's `remote_query`. Call it again while it `is_unfinished`."""
+        try:
+            plan = self._resolver().plan_remote_result(question, query, result)
+        except Unfinished:
+            return DnsReply(b"", wire.SERVFAIL, is_unfinished=True)
+        except Refused:  # the node's DNS token is unknown
+            plan = AnswerPlan(wire.SERVFAIL, flags=0)
+        plan = replace(plan, lacks=self._missing_permissions())
+        return DnsReply(self.assemble(plan, question, udp), plan.rcode, question, plan)
+
     def assemble(self, plan: AnswerPlan, question: Question, udp: bool) -> bytes:
         """Render a plan as a response message."""
         return assemble(
@@ -151,10 +165,13 @@ class Responder:
             plan = self._make_plan(key)
         return plan
 
-    def _make_plan(self, key: _Key) -> AnswerPlan:
-        resolver = Resolver(
+    def _resolver(self) -> Resolver:
+        return Resolver(
             self._lookup, self._settings, self._name_indexes, self._collector, self._find_query, self._remote
         )
+
+    def _make_plan(self, key: _Key) -> AnswerPlan:
+        resolver = self._resolver()
         try:
             plan = resolver.plan(*key)
         except Unfinished:

@@ -14,9 +14,11 @@ from raftreg.clock import Clock, stopwatch
 from raftreg.config import Config
 from raftreg.config.dns import ZoneSettings
 from raftreg.datacenters import Datacenters
+from raftreg.datacenters.forwarder import Forwarder
 from raftreg.dns import wire
 from raftreg.dns.recursors import Recursors
 from raftreg.dns.remote import RemoteLookups
+from raftreg.dns.remote_queries import RemoteQueries
 from raftreg.dns.responder import NOTHING_YET, DnsReply, Responder
 from raftreg.errors import StartRefused
 from raftreg.formats.addresses import Address
@@ -97,7 +99,7 @@ def _as_source(level: int, kind: int, info: bytes) -> tuple[int, int, bytes]:
 IDLE_S: Final = 10.0  # an idle connection is closed after this time
 WRITE_S: Final = 5.0  # write timeout per response
 CONNECTIONS_MAX: Final = 512
-FORWARDED_MAX: Final = 256  # UDP queries waiting for a recursor or a large answer
+FORWARDED_MAX: Final = 256  # UDP queries waiting for a recursor, another datacenter or a large answer
 _DATAGRAMS_AT_ONCE: Final = 64  # so that a flood leaves time for other work
 _TIME_SLICE_S: Final = 0.002
 _QUERY_MAX: Final = 4096  # bytes that are parsed, because a query of 64 KiB can take milliseconds
@@ -121,12 +123,14 @@ class DnsListener:
         recursors: Recursors | None = None,
         note: Note | None = None,
         budget: ConnectionBudget | None = None,
+        remote_queries: RemoteQueries | None = None,
     ) -> None:
         """`note` is called with the client address and the response whenever ACLs filtered an answer."""
         self.port = port
         self._host = host
         self._responder = answerer
         self._recursors = recursors
+        self._remote_queries = remote_queries
         self._count = count
         self._note = note
         self._budget = budget or ConnectionBudget()
@@ -198,7 +202,7 @@ class DnsListener:
             if reply is None:
                 continue
             self._report_filtered(reply, path.client)
-            if reply.is_unfinished or self._may_recurse(reply):
+            if self._is_incomplete(reply):
                 self._respond_later(query, reply, path)
             else:
                 self._send(reply.data, reply.rcode, path)
@@ -259,7 +263,7 @@ class DnsListener:
                 return
             self._report_filtered(reply, writer.get_extra_info("peername"))
             data, rcode = reply.data, reply.rcode
-            if reply.is_unfinished or self._may_recurse(reply):
+            if self._is_incomplete(reply):
                 data = await self._complete(query, reply, udp=False)
                 rcode = data[3] & 0x0F
                 if writer.is_closing():
@@ -284,12 +288,13 @@ class DnsListener:
             return DnsReply(wire.bare_reply(query, wire.SERVFAIL), wire.SERVFAIL)
 
     async def _complete(self, query: bytes, reply: DnsReply, *, udp: bool) -> bytes:
-        """Finish a response that needs a recursor or several event loop iterations."""
+        """Finish a response that needs a recursor, another datacenter or several event loop iterations."""
         if reply.is_unfinished:
             async with self._build_lock:  # one at a time, so that each iteration builds one batch
                 while reply.is_unfinished:
                     await asyncio.sleep(0)
                     reply = self._reply(query, udp=udp, is_resumed=True) or reply
+        reply = await self._with_remote_result(reply, udp=udp)
         if self._may_recurse(reply):
             assert self._recursors is not None
             if not self._budget.may_borrow():
@@ -297,6 +302,26 @@ class DnsListener:
             with self._budget.borrowing():
                 return await self._recursors.improve(self._responder, query, reply, udp=udp)
         return reply.data
+
+    async def _with_remote_result(self, reply: DnsReply, *, udp: bool) -> DnsReply:
+        """Run the prepared query of another datacenter that the reply stands for, if any."""
+        question = reply.question
+        query = None if reply.plan is None else reply.plan.remote_query
+        if query is None or question is None or self._remote_queries is None:
+            return reply
+        result = await self._remote_queries.execute(query)
+        if result is None:
+            return reply
+        async with self._build_lock:
+            while True:
+                await asyncio.sleep(0)
+                reply = self._responder.reply_from(question, query, result, udp=udp)
+                if not reply.is_unfinished:
+                    return reply
+
+    def _is_incomplete(self, reply: DnsReply) -> bool:
+        is_remote = reply.plan is not None and reply.plan.remote_query is not None
+        return reply.is_unfinished or is_remote or self._may_recurse(reply)
 
     def _may_recurse(self, reply: DnsReply) -> bool:
         """Return whether a recursor must be asked before the answer is sent."""
@@ -348,7 +373,9 @@ class DnsService:
 
         remote = None if datacenters is None else RemoteLookups(datacenters, lookup.registry_of)
         responder = Responder(lookup, settings, clock, index, lookup.lacked, lookup.find_query, remote)
+        remote_queries = None
         if datacenters is not None:
+            remote_queries = RemoteQueries(datacenters, access, Forwarder(lambda: registry.stopping, budget))
             datacenters.on_topics(responder.on_remote_topics)
         registry.on_topics(responder.on_topics, keys=False)
         access.on_forget(responder.forget)
@@ -370,6 +397,7 @@ class DnsService:
                 recursors=recursors,
                 note=note,
                 budget=budget,
+                remote_queries=remote_queries,
             )
 
     async def start(self) -> None:

@@ -73,7 +73,14 @@ class RemoteNode(Node, frozen=True):
 
 
 class WanAddresses(dict[str, Any]):
-    """The tagged addresses of a remote record whose address was replaced by its WAN address. It is never stored."""
+    """The tagged addresses of a remote record whose address was replaced by its WAN address. It is never stored.
+
+    `registered` has the previous values of the record's replaced fields.
+    """
+
+    def __init__(self, tagged: Mapping[str, Any], **registered: object) -> None:
+        super().__init__(tagged)
+        self.registered = registered
 
 
 class Weights(TableRow, frozen=True, array_like=True):

@@ -90,14 +90,18 @@ async def test_the_command_line_reports_an_old_copy(tmp_path, monkeypatch):
             assert result.stderr.count("comes from a copy of dc2 that is") == 1
 
 
-@pytest.mark.parametrize("parameter", ["near=_agent", "merge-central-config"])
-async def test_a_parameter_that_a_copy_cannot_honour_is_rejected(tmp_path, parameter):
+async def test_a_copy_ignores_near_and_rejects_merging_only_for_proxies(tmp_path):
     async with Sites(tmp_path) as sites:
-        dc1, _ = await pair(sites)
+        dc1, dc2 = await pair(sites)
+        await dc2.register("web")
+        await dc2.register("proxy", Kind="connect-proxy", Proxy={"DestinationServiceName": "web"})
+        await dc1.until_copied(dc2)
+        merged = "/v1/health/service/proxy?merge-central-config"
         for dc in ("dc2", "*"):
-            reply = await dc1.get(f"/v1/health/service/web?dc={dc}&{parameter}")
-            assert (reply.status, parameter.partition("=")[0] in reply.text) == (400, True)
-        assert (await dc1.get(f"/v1/health/service/web?dc=dc2&consistent&{parameter}")).json == []
+            for parameter in ("near=_agent", "merge-central-config"):
+                assert len((await dc1.get(f"/v1/health/service/web?dc={dc}&{parameter}")).json) == 1
+            assert (await dc1.get(f"{merged}&dc={dc}")).status == 400
+        assert len((await dc1.get(f"{merged}&dc=dc2&consistent")).json) == 1
 
 
 async def test_a_merged_lookup_rejects_a_minimum_index(tmp_path):

@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from tests.asynchronous import until
 from tests.conformance import dns_client
 from tests.datacenters.sites import ROOT, Sites, quick_links
@@ -220,3 +222,75 @@ async def test_wan_addresses_are_translated_for_all_protocols(tmp_path):
         dc1.flags["translate-wan-addrs"] = "false"
         await dc1.relink({"dc2": dc2})
         await expect_dns(dc1, "web.service.dc2", ["10.2.0.1"])
+
+
+@pytest.mark.slow
+async def test_a_filter_sees_the_registered_address_in_a_copy_and_when_forwarded(tmp_path):
+    async with Sites(tmp_path) as sites:
+        dc2 = await sites.start("dc2")
+        dc1 = await sites.start("dc1", {"dc2": dc2}, translate_wan_addrs=True)
+        tagged = {"wan": {"Address": "198.51.100.2", "Port": 8443}}
+        # The second registration changes only what the translation hides.
+        for address, port in (("10.2.0.1", 80), ("10.2.0.2", 81)):
+            node = {"Node": "far", "Address": address, "TaggedAddresses": {"wan": "198.51.100.9"}}
+            service = {"Service": "web", "Address": address, "Port": port, "TaggedAddresses": tagged}
+            assert (await dc2.put("/v1/catalog/register", node | {"Service": service})).json
+            await dc1.until_copied(dc2)
+            filters = {
+                "health/service/web": f'Node.Address == "{address}" and Service.Port == {port}',
+                "catalog/service/web": f'Address == "{address}" and ServiceAddress == "{address}"',
+                "catalog/services": f"ServicePort == {port}",
+                "catalog/nodes": f'Address == "{address}"',
+                "catalog/node/far": f"Port == {port}",
+            }
+            for path, text in filters.items():
+                target = f"/v1/{path}?dc=dc2&filter={text}"
+                copied = (await dc1.get(target)).json
+                assert copied, path
+                assert copied == (await dc1.get(f"{target}&consistent")).json
+
+
+@pytest.mark.slow
+async def test_dns_runs_a_prepared_query_of_a_linked_datacenter(tmp_path):
+    async with Sites(tmp_path) as sites:
+        dc2 = await sites.start("dc2")
+        dc1 = await start_with_dns(sites, {"dc2": dc2}, translate_wan_addrs=True)
+        await dc1.until_up("dc2")
+        await dc2.register("web", address="10.2.0.1")
+        assert await dig(dc1, "find.query.dc2") == "NXDOMAIN"
+        await create_query(dc2, "find", {}, DNS={"TTL": "7s"})
+        assert await dig(dc1, "find.query.dc2") == ["10.2.0.1"]
+        await dc1.until_copied(dc2)
+        assert await dig(dc1, "find.query.dc2", "SRV") == await dig(dc1, "web.service.dc2", "SRV")
+        await dc2.register("web", TaggedAddresses={"wan": {"Address": "198.51.100.2", "Port": 1}})
+        server = ("127.0.0.1", dc1.server.dns_port)
+        (record,) = (await asyncio.to_thread(dns_client.ask, server, "find.query.dc2.consul", "A"))["answer"]
+        assert record["data"] == "198.51.100.2"
+        assert record["ttl"] == 7
+        await dc2.stop()
+        assert await dig(dc1, "find.query.dc2") == "SERVFAIL"
+
+
+@pytest.mark.slow
+async def test_a_remote_prepared_query_runs_with_the_dns_token_unless_that_is_local(tmp_path, caplog):
+    async with Sites(tmp_path) as sites:
+        dc2 = await sites.start("dc2", acl="deny")
+        dc1 = await start_with_dns(sites, {"dc2": dc2}, {"dc2": ROOT}, acl="deny")
+        await dc1.until_up("dc2")
+        await dc2.register("web", address="10.2.0.1")
+        await create_query(dc2, "find", {}, token=ROOT)
+
+        async def use_new_token(**fields):
+            secret = (await dc1.put("/v1/acl/token", fields, token=ROOT)).json["SecretID"]
+            assert (await dc1.put("/v1/agent/token/dns", {"Token": secret}, token=ROOT)).status == 200
+            return secret
+
+        rules = EVERY + 'service "web" { policy = "read" }'
+        assert await dig(dc1, "find.query.dc2") == "NXDOMAIN"
+        secret = await use_new_token()
+        assert await dig(dc1, "find.query.dc2") == "SERVFAIL"
+        assert "DNS token was rejected" in caplog.text
+        await dc2.create_token(rules, secret)
+        assert await dig(dc1, "find.query.dc2") == ["10.2.0.1"]
+        await dc2.create_token(rules, await use_new_token(Local=True))
+        assert await dig(dc1, "find.query.dc2") == "NXDOMAIN"

@@ -20,6 +20,7 @@ from raftreg.api.schema.catalog import DEREGISTER, REGISTER, deregister_command,
 from raftreg.api.schema.central_config import merger, with_config
 from raftreg.api.schema.decode import decode_body
 from raftreg.api.schema.encode import Json, flat_service_json, node_json, service_json
+from raftreg.datacenters.wan_addresses import untranslated
 from raftreg.errors import Refused
 from raftreg.http.large_json import LEFT_OUT, LIST, OBJECT, ROWS_MAX, Frame
 from raftreg.http.message import Request, Response
@@ -87,9 +88,11 @@ async def get_nodes(context: LookupContext, request: Request) -> Response:
     result = await read(context, options, Nodes())
 
     def row(node: Node) -> object:
-        if has_pairs(node.meta, meta):
-            return filtered_row(predicate, node_json(node, context.datacenter))
-        return LEFT_OUT
+        if not has_pairs(node.meta, meta):
+            return LEFT_OUT
+        if predicate is not None and not predicate.matches(node_json(untranslated(node), context.datacenter)):
+            return LEFT_OUT
+        return node_json(node, context.datacenter)
 
     rows = partial(nearest, context, near, result.value, lambda node: node, row)
     variant = meta, near_variant(context, near)
@@ -119,7 +122,7 @@ async def _filtered_services(
         tags: dict[str, set[str]] = {}
         for node, service in result.value:
             if has_pairs(node.meta, meta) and predicate.matches(
-                flat_service_json(node, service, context.datacenter)
+                flat_service_json(untranslated(node), untranslated(service), context.datacenter)
             ):
                 tags.setdefault(service.name, set()).update(service.tags or ())
             yield LEFT_OUT  # Filtering an instance costs about as much as encoding a row.
@@ -153,9 +156,14 @@ async def _service_list(
 
     def row(pair: tuple[Node, Service]) -> object:
         node, service = pair
-        if has_tags(service, tags) and has_pairs(node.meta, meta):
-            return filtered_row(predicate, flat_service_json(node, merged(service), context.datacenter))
-        return LEFT_OUT
+        if not has_tags(service, tags) or not has_pairs(node.meta, meta):
+            return LEFT_OUT
+        service = merged(service)
+        if predicate is not None:
+            registered = flat_service_json(untranslated(node), untranslated(service), context.datacenter)
+            if not predicate.matches(registered):
+                return LEFT_OUT
+        return flat_service_json(node, service, context.datacenter)
 
     rows = partial(nearest, context, near, result.value, itemgetter(0), row)
     variant = tags, meta, near_variant(context, near)
@@ -185,11 +193,13 @@ async def _node(context: LookupContext, request: Request, absent: object, frame:
     node, services = result.value
 
     def rows() -> Iterator[object]:
-        for service in services:
-            row = service_json(merged(service))
-            yield (
-                filtered_item(service.id, predicate, row) if frame is OBJECT else filtered_row(predicate, row)
-            )
+        for service in map(merged, services):
+            if predicate is not None and not predicate.matches(service_json(untranslated(service))):
+                yield LEFT_OUT
+            elif frame is OBJECT:
+                yield service.id, service_json(service)
+            else:
+                yield service_json(service)
 
     within = replace(frame, before={"Node": node_json(node, context.datacenter)}, name="Services")
     return rows_response(options, result, metered(predicate, rows), frame=within, variant=request.path)

@@ -24,6 +24,7 @@ from raftreg.api.request_options import RequestOptions, parse_bool, parse_option
 from raftreg.api.responses import json_bytes, rows_response
 from raftreg.api.schema.central_config import merger, with_config
 from raftreg.api.schema.encode import check_json, health_json
+from raftreg.datacenters.wan_addresses import untranslated
 from raftreg.errors import Refused
 from raftreg.http.large_json import LEFT_OUT
 from raftreg.http.message import Request, Response
@@ -109,7 +110,14 @@ async def _instances(
         if reuses_rows:
             key = context.datacenter, node.name, service.id
             return Raw(result.encodings.row(key, (node, merged(service), checks), encode))
-        return filtered_row(predicate, health_json(node, merged(service), checks, context.datacenter))
+        service = merged(service)
+        body = health_json(node, service, checks, context.datacenter)
+        if predicate is None:
+            return body
+        registered = untranslated(node), untranslated(service)
+        if registered == (node, service):
+            return filtered_row(predicate, body)
+        return body if predicate.matches(health_json(*registered, checks, context.datacenter)) else LEFT_OUT
 
     rows = partial(nearest, context, near, result.value, itemgetter(0), row)
     variant = passing, tags, meta, near_variant(context, near)

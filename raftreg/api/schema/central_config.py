@@ -54,7 +54,25 @@ def merger(context: LookupContext, request: Request) -> Callable[[Service], Serv
     """
     if _PARAMETER not in request.query:
         return lambda service: service
+    local = context.registry if context.access is None else context.access.registry
+    if request.query.get("dc") not in ("", local.datacenter):
+        return _reject_proxy
     return partial(_merge_defaults, context.registry.state.config, _Budget())
+
+
+def _has_defaults(kind: str) -> bool:
+    return kind == "connect-proxy" or kind.endswith("-gateway")
+
+
+def _reject_proxy(service: Service) -> Service:
+    """A copy of another datacenter has no configuration entries, so it can serve only instances that need none."""
+    if _has_defaults(str((service.extra or {}).get("Kind", ""))):
+        raise Refused(
+            400,
+            f'Invalid query parameter: "{_PARAMETER}" is not supported for proxies in the copy of another datacenter. '
+            "Omit it, or name one datacenter and add ?consistent to forward the request.",
+        )
+    return service
 
 
 class _Budget:
@@ -80,7 +98,7 @@ class _Budget:
 def _merge_defaults(entries: ConfigEntries, budget: _Budget, service: Service) -> Service:
     extra = service.extra or {}
     kind = str(extra.get("Kind", ""))
-    if kind != "connect-proxy" and not kind.endswith("-gateway"):
+    if not _has_defaults(kind):
         return service
     own = _object(extra.get("Proxy"))
     name = own.get("DestinationServiceName", "") if kind == "connect-proxy" else service.name
