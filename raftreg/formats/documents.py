@@ -3,7 +3,7 @@
 import json
 import math
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from typing import Any, Final, NoReturn
 
@@ -25,6 +25,9 @@ _CONTINUATION: Final = lazy_pattern(r"\\(?:\r\n?|\n)[ \t\f]*+|(\\.)")
 _SPRING_SEPARATOR: Final = lazy_pattern(r"[#!]---\s*")  # a comment that begins the next document
 _SCALAR: Final = lazy_pattern(r"true|false|-?(?:0|[1-9][0-9]{0,99})(?:\.[0-9]+)?(?:[eE][-+]?[0-9]+)?")
 _TYPE_KEYWORDS: Final = ("type", "enum", "const", "anyOf", "oneOf")
+# JSON Schema has no infinity or NaN, so a document with one is validated with each of these numbers in its place.
+# Together they violate every maximum, every minimum and the type `integer`. An infinity keeps its own sign.
+_STAND_INS: Final = (sys.float_info.max, -sys.float_info.max, 2**51 + 0.5)
 AUTO: Final = "auto"  # the format that follows from the extension of a key
 
 
@@ -53,11 +56,9 @@ class DocumentValidator:
             raise self.explain(mismatches[0])
 
     def parse(self, value: bytes) -> list[object]:
-        """Return the documents of a value. Raises InvalidDocument if it does not have the format."""
-        # YAML and TOML can express infinity and NaN, but a schema would let them pass any minimum and maximum.
-        require_finite = self._schema is not None or self._parse is _json
+        """Return the documents to validate for a value. Raises InvalidDocument if it does not have the format."""
         try:
-            return [_plain(one, (), require_finite) for one in self._parse(value.decode())]
+            return [variant for one in self._parse(value.decode()) for variant in _finite_variants(one)]
         except InvalidDocument:
             raise
         except UnicodeDecodeError as error:
@@ -91,6 +92,10 @@ class DocumentValidator:
         try:
             self._schema.validate(mismatch)
         except ValueError as error:
+            instance = getattr(error, "instance", None)
+            if isinstance(instance, float) and abs(instance) in _STAND_INS:
+                reason = "the number is infinite, NaN or too large, which the schema does not allow here"
+                return InvalidDocument(_pointer(getattr(error, "instance_path", ())), reason)
             return _schema_error(error)
         return InvalidDocument(_pointer(()), "the value does not match the schema")
 
@@ -157,12 +162,32 @@ class _Constant(str):
     """NaN or Infinity, which Python accepts but JSON does not."""
 
 
-def _plain(value: object, path: tuple[object, ...], require_finite: bool) -> object:
+class _StandIn:
+    """Replaces infinity and NaN with one of `_STAND_INS`, and records whether there was any."""
+
+    def __init__(self, number: float) -> None:
+        self._number = number
+        self.is_used = False
+
+    def replace(self, value: float) -> float:
+        self.is_used = True
+        return self._number if math.isnan(value) else math.copysign(self._number, value)
+
+
+def _finite_variants(document: object) -> Iterator[object]:
+    """Yield the document in JSON's types: once, or for each of `_STAND_INS` if it contains infinity or NaN."""
+    for stand_in in map(_StandIn, _STAND_INS):
+        yield _plain(document, (), stand_in)
+        if not stand_in.is_used:
+            return
+
+
+def _plain(value: object, path: tuple[object, ...], stand_in: _StandIn) -> object:
     """Convert parsed data to JSON's types. Dates and the names of members become strings."""
     if type(value) is _Constant:
         raise InvalidDocument(_pointer(path), f"{value} is not valid JSON")
-    if require_finite and isinstance(value, float) and not math.isfinite(value):
-        raise InvalidDocument(_pointer(path), "the number is infinite, NaN or too large")
+    if isinstance(value, float) and not math.isfinite(value):
+        return stand_in.replace(value)
     if value is None or isinstance(value, str | int | float):
         return value
     if not isinstance(value, dict | list | tuple | set):
@@ -170,12 +195,12 @@ def _plain(value: object, path: tuple[object, ...], require_finite: bool) -> obj
     if len(path) == DEPTH_MAX:
         raise InvalidDocument(_pointer(path), _TOO_DEEP)
     if not isinstance(value, dict | _Pairs):
-        return [_plain(item, (*path, place), require_finite) for place, item in enumerate(value)]
+        return [_plain(item, (*path, place), stand_in) for place, item in enumerate(value)]
     members: dict[str, object] = {}
     for given, item in value.items() if isinstance(value, dict) else value:
         if (name := str(given)) in members:
             raise InvalidDocument(_pointer(path), f'duplicate name "{name}"')
-        members[name] = _plain(item, (*path, name), require_finite)
+        members[name] = _plain(item, (*path, name), stand_in)
     return members
 
 

@@ -91,10 +91,31 @@ def test_continuation_lines_are_joined_as_the_library_would():
             assert [dict(pairs)] == DocumentValidator("properties").parse(text.encode())
 
 
-def test_without_a_schema_only_json_lacks_infinity():
-    DocumentValidator("yaml").check(b"a: .inf")
-    with pytest.raises(InvalidDocument, match="infinite"):
-        DocumentValidator("json").check(b"1e999")
+@pytest.mark.parametrize(
+    ("kind", "text"), [("toml", "a = inf"), ("yaml", "a: .inf"), ("json", '{"a": 1e999}')]
+)
+@pytest.mark.parametrize("constraint", [None, {}, {"type": "number"}, {"minimum": 0}])
+def test_infinity_passes_where_the_schema_does_not_exclude_it(kind, text, constraint):
+    schema = "" if constraint is None else json.dumps({"properties": {"a": constraint}})
+    DocumentValidator(kind, schema).check(text.encode())
+
+
+@pytest.mark.parametrize(
+    ("number", "constraint"),
+    [
+        ("inf", {"type": "integer"}),
+        ("inf", {"type": "null"}),
+        ("inf", {"maximum": 2**63}),
+        ("-inf", {"minimum": 0}),
+        ("nan", {"minimum": 0}),
+        ("nan", {"maximum": 0}),
+    ],
+)
+def test_a_constraint_that_excludes_infinity_or_nan_names_the_field(number, constraint):
+    validator = DocumentValidator("toml", json.dumps({"properties": {"a": constraint}}))
+    validator.check(f"b = {number}".encode())
+    with pytest.raises(InvalidDocument, match="at /a: the number is infinite"):
+        validator.check(f"a = {number}".encode())
 
 
 @pytest.mark.parametrize(
