@@ -17,7 +17,7 @@ from raftreg.api.endpoints.unsupported import not_found
 from raftreg.api.errors import FAILED_READ_HEADERS, explain, failure_response, unexpected_response
 from raftreg.api.forwarding import destination, forward, may_be_forwarded
 from raftreg.api.lookups import is_remote_lookup, look_up
-from raftreg.api.request_options import check_scope
+from raftreg.api.request_options import check_scope, without_false_flags
 from raftreg.api.routes import BODY_SETTING, NAMED, OPEN, ROUTES, Route
 from raftreg.api.space_usage import with_consumers
 from raftreg.errors import Denied, RaftregError, Refused
@@ -73,6 +73,8 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
         try:
             if request.failure is not None:
                 raise request.failure
+            if request.query and route.path.startswith("/v1/raftreg/"):
+                request.query = without_false_flags(request.query)
             if (links or "dc" in request.query) and (datacenter := destination(context, request, route)):
                 return await forward(context, request, route, datacenter)
             size = len(raw_path) + len(request.query.text)

@@ -171,6 +171,41 @@ def parse_bool(text: str) -> bool | None:
     return False if text in _FALSE else None
 
 
+# --- Parameters of raftreg's own routes, which need not behave like Consul's
+
+_FLAGS: Final = frozenset(
+    {"cached", "consistent", "pretty", "stale"}
+    | {"confirm", "dry-run", "keys", "peek", "raw", "recurse"}
+    | {"digest", "findings", "partial", "reset", "values"}
+)
+_FLAG_ON: Final = ("", "1", "t", "true", "y", "yes", "on")
+_FLAG_OFF: Final = ("0", "f", "false", "n", "no", "off")
+
+
+def parse_flag(query: QueryString, name: str) -> bool:
+    """Return whether a flag is present and not false. Raises Refused (400) if its value is not a boolean."""
+    value = query.get(name, "false").lower()
+    if value not in _FLAG_ON and value not in _FLAG_OFF:
+        raise Refused(400, f"Invalid {name}: it must be true or false")
+    return value in _FLAG_ON
+
+
+def without_false_flags(query: QueryString) -> QueryString:
+    """Drop flags such as `recurse=false`, because handlers test only for their presence. Raises Refused (400)."""
+    unset = [name for name in sorted(_FLAGS & query) if not parse_flag(query, name)]
+    # A truncated query has to keep its text, by which it is rejected later.
+    if not unset or query.is_truncated:
+        return query
+    # The text changes too, because it may be forwarded to a datacenter that runs an older release.
+    return QueryString.parse(query.without(*unset).encode())
+
+
+def parse_count(query: QueryString, name: str, default: int) -> int:
+    """Return a parameter that is a whole number. Raises Refused (400)."""
+    text = query.get(name) or str(default)
+    return _parse_index(text, f"Invalid {name}: it must be a whole number, such as {default}")
+
+
 # --- Namespaces and partitions: only `default` is accepted
 #
 # Ignoring the parameter would be unsafe: a request meant for one namespace would read, write or delete everyone's data.

@@ -157,6 +157,11 @@ def delete_rule(prefix: str, why: str | None, http_addr: str | None) -> None:
     "--purge", is_flag=True, help="Permanently delete the earlier versions, such as a leaked secret."
 )
 @click.option(
+    "--recurse",
+    is_flag=True,
+    help="Cover all keys with the prefix. --purge needs this if PREFIX/ is also a key.",
+)
+@click.option(
     "--since", metavar=_POINT_METAVAR, help="List only versions after this index, time or age, such as 1h."
 )
 @click.option("--limit", type=click.IntRange(1, 10_000), metavar="N", help="List at most N versions.  [1000]")
@@ -170,6 +175,7 @@ def history(
     http_addr: str | None,
     since: str | None = None,
     limit: int | None = None,
+    recurse: bool = False,
 ) -> None:
     """List the versions of KEY, or of all keys with a prefix that ends in /: who wrote each, when and why.
 
@@ -184,8 +190,17 @@ def history(
         )
     if purge and not key:
         raise ConfigError("--purge needs a key, or a prefix that ends in /")
-    client, recurse = client_for(http_addr), _is_prefix(key)
-    path, parameters = f"/v1/raftreg/kv/history/{key}", {"recurse": recurse, "since": since, "limit": limit}
+    client = client_for(http_addr)
+    path = f"/v1/raftreg/kv/history/{key}"
+    if _is_prefix(key) and not recurse:
+        # A purge cannot be undone, so an ambiguous name gets its narrower meaning.
+        if purge and _is_or_was_key(client, key):
+            table.warn(
+                f'"{key}" is itself a key, so the keys below it are not purged. To purge them, add `--recurse`.'
+            )
+        else:
+            recurse = True
+    parameters = {"recurse": recurse, "since": since, "limit": limit}
     if purge:
         if not _history(client, key, path, {"recurse": recurse, "limit": 1})["Versions"]:
             raise client.not_found(f'no history under "{key}"')
@@ -211,16 +226,21 @@ def _is_prefix(target: str) -> bool:
     return target.endswith("/") or not target
 
 
+def _is_or_was_key(client: Client, key: str) -> bool:
+    paths = (f"/v1/kv/{key}", f"/v1/raftreg/kv/history/{key}")
+    return any(client.call("GET", path, accept=(200, 403, 404)).status == 200 for path in paths)
+
+
 def _history(client: Client, key: str, path: str, parameters: dict[str, Any]) -> dict[str, Any]:
     response = client.call("GET", path, parameters, accept=(200, 404))
-    if response.status == 404 and _is_prefix(key) and not response.body:
+    if response.status == 404 and parameters["recurse"] and not response.body:
         raise _failure(client, response, "the history of a prefix")
     if response.status == 404:
         hint = "" if _is_prefix(key) else ", and a prefix must end in /"
         raise client.not_found(
             f'no history of "{key}"', f"only keys with a rule have one (see raftreg kv rule){hint}"
         )
-    return response.table("Versions") if _is_prefix(key) else {"Versions": response.rows()}
+    return response.table("Versions") if parameters["recurse"] else {"Versions": response.rows()}
 
 
 def _warn_omitted(result: dict[str, Any], field: str, consequence: str) -> None:

@@ -83,6 +83,17 @@ def test_history_shows_who_and_why_as_plain_text(cli):
     assert 2 == cli.run("kv", "put", "log/a", "", "--why", "x" * 257).exit_code
 
 
+def test_a_purge_below_a_folder_key_needs_recurse(cli):
+    cli.output("kv", "put", "folder/", "")
+    write(cli, "folder/a", b"1", b"2")
+    result = cli.run("kv", "history", "folder/", "--purge")
+    assert "purged the earlier versions of folder/\n" == result.stdout
+    assert "add `--recurse`" in result.stderr
+    assert 2 == len(versions(cli, "folder/a"))
+    cli.output("kv", "history", "folder/", "--purge", "--recurse")
+    assert 1 == len(versions(cli, "folder/a"))
+
+
 def test_an_old_version_can_be_read_until_it_is_purged(cli):
     first, _ = write(cli, "secret/a", b"hunter2", b"clean")
     assert "hunter2\n" == cli.output("kv", "get", "secret/a", "--at", str(first))

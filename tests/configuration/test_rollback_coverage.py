@@ -174,8 +174,44 @@ async def test_a_point_in_the_future_is_rejected(center):
     index = await center.set("app/a", b"1")
     for point in (index + 1, 1_900_000_000, "2999-01-01T00:00:00Z"):
         assert 400 == await roll_back(center, Key="app/a", To=point)
-        for target in ("value/app/a?at", "diff/app/?recurse&from", "history/app/?recurse&since"):
+        for target in ("diff/app/?recurse&from", "history/app/?recurse&since"):
             assert 400 == (await center.call("GET", f"{target}={point}")).status
+    assert 400 == (await center.call("GET", f"value/app/a?at={index + 1}")).status
+
+
+@async_test(run)
+async def test_a_read_at_a_future_time_gets_the_current_value(center):
+    await center.rule()
+    await center.set("app/a", b"1")
+    index = await center.set("app/a", b"2")
+    assert {"app/a": b"2"} == await center.values("at=2999-01-01T00:00:00Z")
+    assert index == (await center.ok("GET", "diff/app/a?to=2999-01-01T00:00:00Z")).json["To"]
+
+
+@async_test(run)
+async def test_a_flag_that_is_false_is_not_set(center):
+    await center.rule()
+    for value in (b"1", b"2"):
+        await center.txn(("set", "app/db", value), ("set", "app/db-replica", value))
+    for false in ("false", "False", "0"):
+        await center.ok("DELETE", f"history/app/db?recurse={false}")
+    assert [b"2"] == await center.versions("app/db")
+    assert [b"2", b"1"] == await center.versions("app/db-replica")
+    assert "2" == (await center.ok("GET", "value/app/db?recurse=false&keys=false&raw=True")).text
+    assert 2 == len((await center.ok("GET", "/v1/kv/app/db?recurse=false")).json), "as in Consul"
+
+
+@async_test(run)
+async def test_a_bad_parameter_gets_400_with_its_name(center):
+    for path, name in (
+        ("kv/history/a", "recurse"),
+        ("kv/history/a", "limit"),
+        ("activity", "limit"),
+        ("cluster", "samples"),
+    ):
+        reply = await center.call("GET", f"/v1/raftreg/{path}?{name}=many")
+        assert 400 == reply.status
+        assert reply.text.startswith(f"Invalid {name}: it must be")
 
 
 @async_test(run)

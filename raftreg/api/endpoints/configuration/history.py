@@ -22,7 +22,12 @@ from raftreg.api.endpoints.configuration.timelines import (
 )
 from raftreg.api.endpoints.kv import RAW_HEADERS, entry_json, get_key
 from raftreg.api.registry_calls import read, write
-from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options, parse_unsigned
+from raftreg.api.request_options import (
+    RequestOptions,
+    check_datacenter,
+    parse_count,
+    parse_options,
+)
 from raftreg.api.responses import index_headers, local_rows_response, rows_response, written_response
 from raftreg.errors import Refused
 from raftreg.http.large_json import Frame
@@ -34,6 +39,7 @@ from raftreg.registry.history_cleanup import keys_with_history, purge_histories
 from raftreg.runtime.event_loop import paced, wait_for_slot
 from raftreg.state.features.kv_history import HistoryPurge, KeyVersion
 from raftreg.state.history_queries import NOW, HistoryGaps, KeyTimeline, KeyTimelines
+from raftreg.state.queries import KVGet
 
 _VERSIONS, _VERSIONS_MAX = 1000, 10_000  # in the history of a prefix: by default, and at most
 
@@ -41,7 +47,7 @@ _VERSIONS, _VERSIONS_MAX = 1000, 10_000  # in the history of a prefix: by defaul
 async def get_history(context: ApiContext, request: Request) -> Response:
     """GET /v1/raftreg/kv/history/KEY: list the versions of a key, or with `recurse` of a prefix, newest first."""
     options, query = parse_options(context, request), request.query
-    limit = parse_unsigned(query.get("limit")) if "limit" in query else _VERSIONS
+    limit = parse_count(query, "limit", _VERSIONS)
     if not 1 <= limit <= _VERSIONS_MAX:
         raise Refused(400, f"Invalid limit: it must be between 1 and {_VERSIONS_MAX}")
     result = await read(context, options, KeyTimelines(request.rest, "recurse" in query))
@@ -123,7 +129,7 @@ async def get_diff(context: ApiContext, request: Request) -> Response:
         raise Refused(404, f'The key "{key}" has no history')
     new = result.index
     if "to" in query:
-        new = await parse_recorded_point(context, timelines, query.get("to"), "to")
+        new = await parse_recorded_point(context, timelines, query.get("to"), "to", allow_future=True)
     if "from" in query:
         old = await parse_recorded_point(context, timelines, query.get("from"), "from")
     else:
@@ -163,7 +169,7 @@ async def delete_history(context: ApiContext, request: Request) -> Response:
         keys = await keys_with_history(registry, key)
         if recurse:
             return written_response(await purge_histories(registry, keys or [key]))
-        if keys and key not in keys:
+        if keys and key not in keys and registry.whole.local(KVGet(key)).value is None:
             raise Refused(400, f'"{key}" is a prefix. Add ?recurse to purge the histories of its keys.')
     return written_response(await write(context, request, HistoryPurge(key)))
 
@@ -184,7 +190,8 @@ async def get_value(context: ApiContext, request: Request) -> Response:
         return _entries_response(request, options, values, values.value)
     options = parse_options(context, request)
     result = await read(context, options, KeyTimelines(key, recurse))
-    index, entries = await parse_recorded_point(context, result.value, query.get("at"), "at"), []
+    index = await parse_recorded_point(context, result.value, query.get("at"), "at", allow_future=True)
+    entries = []
     gaps, missing = HistoryGaps(context.registry.state, key, index, index), Omissions(context.registry, key)
     first_missing = None
     async for timeline in paced(result.value, AT_ONCE):

@@ -41,10 +41,16 @@ def check_has_rule(state: State, key: str, *, recurse: bool) -> None:
 
 
 async def parse_recorded_point(
-    context: ApiContext, timelines: Iterable[KeyTimeline], given: object, name: str
+    context: ApiContext,
+    timelines: Iterable[KeyTimeline],
+    given: object,
+    name: str,
+    *,
+    allow_future: bool = False,
 ) -> int:
     """Like `parse_point`, but reject a point whose values the last restore has discarded."""
-    index, table = await parse_point(context, timelines, given, name), context.registry.state.kv_history
+    index = await parse_point(context, timelines, given, name, allow_future=allow_future)
+    table = context.registry.state.kv_history
     if table.backup_index < index < table.restore_index:
         raise Refused(
             400,
@@ -54,8 +60,18 @@ async def parse_recorded_point(
     return index
 
 
-async def parse_point(context: ApiContext, timelines: Iterable[KeyTimeline], given: object, name: str) -> int:
-    """Return the index for an index, an RFC 3339 time, or a duration before now. Raises Refused (400)."""
+async def parse_point(
+    context: ApiContext,
+    timelines: Iterable[KeyTimeline],
+    given: object,
+    name: str,
+    *,
+    allow_future: bool = False,
+) -> int:
+    """Return the index for an index, an RFC 3339 time, or a duration before now. Raises Refused (400).
+
+    With `allow_future`, a later time means now. Elsewhere, a wrong time zone would look as if nothing had changed.
+    """
     text, state = str(given), context.registry.state
     if text.isascii() and text.isdigit() and len(text) <= len(str(NOW)):
         if (index := int(text)) <= state.index:
@@ -69,7 +85,7 @@ async def parse_point(context: ApiContext, timelines: Iterable[KeyTimeline], giv
     if time_ms is None:
         examples = "a time such as 2030-01-31T12:00:00Z, or an age such as 90m"
         raise Refused(400, f"Invalid {name}: give an index, {examples}")
-    if time_ms > now_ms + _CLOCK_SKEW_MS:
+    if time_ms > now_ms + _CLOCK_SKEW_MS and not allow_future:
         raise Refused(400, f"Invalid {name}: the time is in the future, since it is now {time_text(now_ms)}")
     return await _index_at(state, timelines, time_ms)
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.records import mark_filtered
-from raftreg.api.request_options import check_datacenter, parse_unsigned
+from raftreg.api.request_options import check_datacenter, parse_count
 from raftreg.api.responses import local_rows_response
 from raftreg.api.schema.event_stream import EventFilter, change_json, parse_filter, time_text
 from raftreg.http.message import Request, Response
@@ -28,7 +28,7 @@ async def get_activity(context: ApiContext, request: Request) -> Response:
     check_datacenter(context, query.get("dc"))
     key = query.get("key")
     event_filter = EventFilter(under=(key,)) if key else parse_filter(query)
-    limit = min(parse_unsigned(query.get("limit") or str(_LIMIT)), _LIMIT_MAX)
+    limit = min(parse_count(query, "limit", _LIMIT), _LIMIT_MAX)
     await context.registry.check_complete()
     rows: list[dict[str, Any]] = []
     listed_keys: set[str] = set()

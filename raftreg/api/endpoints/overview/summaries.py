@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.status import http_addresses
 from raftreg.api.registry_calls import read
-from raftreg.api.request_options import parse_options, parse_unsigned
+from raftreg.api.request_options import parse_count, parse_options
 from raftreg.api.responses import index_headers, json_response, local_rows_response, rows_response
 from raftreg.api.schema.event_stream import time_text
 from raftreg.duties.cluster_history import SAMPLES_MAX, VIEW_CALL
@@ -106,7 +106,7 @@ async def get_cluster(context: ApiContext, request: Request) -> Response:
     `samples` limits the result to the newest samples. Without a leader, or below feature level TIMES, this node returns
     its own view.
     """
-    limit = parse_unsigned(request.query.get("samples") or str(SAMPLES_MAX))
+    limit = parse_count(request.query, "samples", SAMPLES_MAX)
     view = await _leaders_view(context, min(limit, SAMPLES_MAX))
     addresses = http_addresses(context)
     for member in view["Members"]:
