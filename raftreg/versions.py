@@ -51,6 +51,7 @@ RULE_FORMATS = 9  # the formats `properties` and `auto` in rules for keys
 MESH = 10  # the certificate authority and intentions
 # Instances that run on a member's machine are marked when it is absent, and never move.
 LOCAL_INSTANCES = 11
+HEALTH_ONLY_ROLLOUTS = 11  # rollouts whose steps do not wait for fetches
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9

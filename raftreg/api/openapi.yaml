@@ -2507,6 +2507,10 @@ components:
           type: string
           default: 3s
           description: How long an instance may be critical or gone, in total, before the rollout is aborted.
+        HealthOnly:
+          type: boolean
+          default: false
+          description: With `Steps`, a step does not wait until its instances have fetched the new values.
         Who: {type: string}
         Why: {type: string}
 
@@ -2528,6 +2532,7 @@ components:
         Why: {type: string}
         Wait: {type: string}
         Grace: {type: string}
+        HealthOnly: {type: boolean}
         CreateIndex: {type: integer, format: int64}
         ModifyIndex: {type: integer, format: int64}
         Waiting: {type: string, description: What a running rollout waits for. Only in responses to GET.}
@@ -2606,6 +2611,5 @@ components:
         TrustedUntil: {type: string, format: date-time, description: Only for a root that is no longer active.}
 
     Flag:
-      description: A flag is set by its presence, as in `?recurse`. To unset it, omit it.
+      description: A flag is set by its presence, as in `?recurse`. To unset it, omit it or give it the value `false`.
       type: boolean
-      const: true

@@ -190,7 +190,12 @@ def import_keys(
         say(f"dry run: {format_key_count(len(changes))} would change")
         return
     writer = BatchWriter(client, author(why), check_index=needs_plan)
-    if reason := writer.apply(changes, lambda done: f"imported {done} of {len(changes)} keys"):
+    reason = writer.apply(changes, lambda done: f"imported {done} of {len(changes)} keys")
+    if prune and changes and not reason:
+        reason = writer.check_result(
+            lambda: _plan_import(writes, read_keys(client, prefix), prune, warns=False)
+        )
+    if reason:
         folder = prefix[: prefix.rfind("/") + 1]
         print_applied(writer, writer.revert_commands(folder, target_options(client)), obstacle)
         raise stopped(writer, len(changes), reason)
@@ -218,7 +223,7 @@ def _read_export(file: str, namespace: str | None) -> list[PlannedChange]:
 
 
 def _plan_import(
-    writes: list[PlannedChange], stored: dict[str, StoredKey], prune: str | None
+    writes: list[PlannedChange], stored: dict[str, StoredKey], prune: str | None, *, warns: bool = True
 ) -> list[PlannedChange]:
     """Return the writes that change a key, followed by the deletions for --prune."""
     changes = [
@@ -229,10 +234,10 @@ def _plan_import(
     ]
     extra = stored.keys() - {write.key for write in writes}
     for key in sorted(key for key in extra if prune and key.startswith(prune)):
-        if stored[key].is_held:
-            table.warn(f'"{key}" is not deleted, because a session holds its lock')
-        else:
+        if not stored[key].is_held:
             changes.append(PlannedChange(key, None, 0, stored[key]))
+        elif warns:
+            table.warn(f'"{key}" is not deleted, because a session holds its lock')
     return changes
 
 
@@ -401,6 +406,9 @@ for _command in (edit, export_keys, import_keys, sync, rule, history, diff, roll
 @click.option("--detailed", is_flag=True, help="Also show flags and indexes.")
 @click.option("--at", metavar="INDEX|TIME", help="Read from the history, at this index or RFC 3339 time.")
 @click.option("--instance", metavar="ID", help="Include the values that a rollout gives this instance.")
+@click.option(
+    "--fetch", is_flag=True, help="Count this read as a fetch by --instance, so that a rollout can advance."
+)
 @consistency
 @output
 @datacenter
@@ -415,6 +423,7 @@ def get(
     http_addr: str | None,
     at: str | None = None,
     instance: str | None = None,
+    fetch: bool = False,
 ) -> None:
     """Print the value of KEY. Exits with 1 if it does not exist.
 
@@ -425,13 +434,15 @@ def get(
       raftreg kv get app/ --recurse
       raftreg kv get app/colour --detailed        (shows the ModifyIndex for --cas)
     """
+    if fetch and not instance:
+        raise ConfigError("--fetch needs --instance ID")
     parameters = {
         "recurse": recurse,
         "stale": stale,
         "consistent": consistent,
         "at": at,
         "instance": instance,
-        "peek": instance is not None,
+        "peek": instance is not None and not fetch,
     }
     path = "/v1/kv/" if at is None and instance is None else "/v1/raftreg/kv/value/"
     client = client_for(http_addr)

@@ -1,6 +1,8 @@
 """Changes many keys for `kv sync` and `kv import`: validates first, writes in batches, and reports how to revert.
 
 Each write is a check-and-set on the index that the plan saw, so it never overwrites a concurrent write or lock.
+The keys that need no write can change too, as when two jobs sync different commits. The first transaction checks as
+many of them as fit. No transaction can check for new keys, so `check_result` reads everything again at the end.
 """
 
 import base64
@@ -11,6 +13,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Any, Final
 
 import click
@@ -87,7 +90,9 @@ def stored_keys(rows: Sequence[Mapping[str, Any]]) -> dict[str, StoredKey]:
 
 
 def read_keys(client: Client, prefix: str) -> dict[str, StoredKey]:
-    response = client.call("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
+    response = client.call(
+        "GET", f"/v1/kv/{prefix}", {"recurse": True, "consistent": True}, accept=(200, 404)
+    )
     return stored_keys(response.rows()) if response.status == 200 else {}
 
 
@@ -184,8 +189,19 @@ class BatchWriter:
     `indexes` has the index of each applied batch. After a failure, `uncertain` is the batch whose outcome is unknown.
     """
 
-    def __init__(self, client: Client, headers: Mapping[str, str], *, check_index: bool = True) -> None:
-        self._client, self._headers, self._check_index = client, headers, check_index
+    def __init__(
+        self,
+        client: Client,
+        headers: Mapping[str, str],
+        *,
+        check_index: bool = True,
+        unchanged: Mapping[str, StoredKey] | None = None,
+    ) -> None:
+        """`unchanged` has the keys that the plan leaves out because they already had the right value."""
+        self._client = client
+        self._headers = headers
+        self._check_index = check_index
+        self._unchanged = unchanged or {}
         self.applied: list[PlannedChange] = []
         self.indexes: list[int] = []
         self.uncertain: Sequence[PlannedChange] = ()
@@ -209,8 +225,11 @@ class BatchWriter:
 
     def _write(self, batch: Sequence[PlannedChange]) -> int:
         # These statuses mean that nothing was applied.
-        accept, first = (200, 400, 403, 409, 413, 429, 507), batch[0]
-        if len(batch) == 1 and first.value is not None:
+        accept = (200, 400, 403, 409, 413, 429, 507)
+        first = batch[0]
+        operations = [change.operation(check_index=self._check_index) for change in batch]
+        guards = {} if self.applied else _index_checks(self._unchanged, operations)
+        if len(batch) == 1 and first.value is not None and not guards:
             # A PUT accepts values that are too large for a transaction.
             parameters = {"flags": first.flags, "cas": first.cas if self._check_index else None}
             path = f"/v1/kv/{first.key}"
@@ -219,15 +238,29 @@ class BatchWriter:
             )
             stale = [first.key] if response.status == 200 and response.json() is not True else []
         else:
-            operations = [change.operation(check_index=self._check_index) for change in batch]
-            response = self._client.put("/v1/txn", operations, accept=accept, headers=self._headers)
-            stale = [batch[place].key for place in _stale_operations(response)]
+            body = [*operations, *guards.values()]
+            keys = [*(change.key for change in batch), *guards]
+            response = self._client.put("/v1/txn", body, accept=accept, headers=self._headers)
+            stale = [keys[place] for place in _stale_operations(response)]
         if stale:
             raise _BatchRejected(f"another client changed or locked {format_keys(stale)} in the meantime")
         if response.status != 200:
             raise _BatchRejected(str(self._client.failure(response)))
         # Early releases send no index.
         return int(response.headers.get("x-consul-index", 0))
+
+    def check_result(self, plan_again: Callable[[], Sequence[PlannedChange]]) -> str:
+        """After `apply`, return why the keys may be a mixture with another client's changes, or "".
+
+        `plan_again` reads the keys, and returns the changes that are still needed.
+        """
+        try:
+            remaining = plan_again()
+        except CommandFailed as failed:
+            return f"the result could not be read back ({failed})"
+        # A write after the last batch is an ordinary later change. A sync that made it reports the mixture.
+        keys = [change.key for change in remaining if change.cas <= self.indexes[-1]]
+        return f"another client changed {format_keys(keys)} in the meantime" if keys else ""
 
     def revert_commands(self, prefix: str, options: Sequence[str]) -> list[str]:
         """Return the commands that revert what was applied: one if it fits, and else one for each batch."""
@@ -242,11 +275,28 @@ class BatchWriter:
         ]
 
 
+def _index_checks(unchanged: Mapping[str, StoredKey], operations: Sequence[object]) -> dict[str, object]:
+    """Return a check-index operation by key, for as many keys as fit into one transaction with `operations`."""
+    checks: dict[str, object] = {}
+    size = len(json.dumps(operations))
+    for key, stored in islice(unchanged.items(), OPERATIONS_MAX - len(operations)):
+        check = {"KV": {"Verb": "check-index", "Key": key, "Index": stored.index}}
+        size += len(json.dumps(check))
+        if size > _BODY_MAX:
+            break
+        checks[key] = check
+    return checks
+
+
 def _stale_operations(response: CommandResponse) -> list[int]:
     if response.status != 409 or not response.body.startswith(b"{"):
         return []
     errors = response.table("Errors")["Errors"]
-    return [error["OpIndex"] for error in errors if error["What"].endswith("index is stale")]
+    return [error["OpIndex"] for error in errors if _is_stale_error(error["What"])]
+
+
+def _is_stale_error(text: str) -> bool:
+    return text.endswith("index is stale") or text.startswith(("failed index check", "failed to check index"))
 
 
 @contextmanager
@@ -264,11 +314,16 @@ def _sigterm_interrupts() -> Iterator[None]:
 
 def target_options(client: Client) -> list[str]:
     """Return the options that send a printed command to the same cluster as the current one."""
-    context: click.Context | None = click.get_current_context()
+    context: click.Context | None = click.get_current_context(silent=True)
     while context is not None and not context.params.get("http_addr"):
         context = context.parent
     address = [] if context is None else ["--http-addr", context.params["http_addr"]]
     return address + (["--dc", client.datacenter] if client.datacenter else [])
+
+
+def rollout_command(client: Client, *words: str) -> str:
+    """Return a `kv rollout` command for the user to run against the same cluster."""
+    return shlex.join(["raftreg", "kv", "rollout", *words, *target_options(client)])
 
 
 def print_applied(writer: BatchWriter, commands: Sequence[str], obstacle: str, summary: str = "") -> None:

@@ -2,7 +2,7 @@
 
 import os
 import stat
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
@@ -68,6 +68,19 @@ def read_directory(directory: Path) -> tuple[dict[str, bytes], list[str]]:
     return files, problems
 
 
+def empty_directories(directory: Path, files: Iterable[str], missing: Iterable[str]) -> list[str]:
+    """Return the directories above the `missing` files that exist, but contain none of `files` at any depth.
+
+    Git removes a directory with its last file, so an empty one is usually a submodule or a volume that is absent.
+    """
+    candidates = _folders_of(missing) - _folders_of(files)
+    return sorted(name for name in candidates if os.path.isdir(directory / name))
+
+
+def _folders_of(names: Iterable[str]) -> set[str]:
+    return {name[:end] for name in names for end, char in enumerate(name) if char == "/"}
+
+
 def _link_target(root: Path, path: str) -> str:
     target = Path(os.path.realpath(path))
     if not target.is_relative_to(root):
@@ -104,7 +117,7 @@ def write_directory(directory: Path, files: Mapping[str, bytes]) -> dict[str, st
     problems: dict[str, str] = {}
     written: set[int] = set()  # inodes
     safe = {name for name in files if not path_problem(name)}
-    folders = {name[:end] for name in safe for end, char in enumerate(name) if char == "/"}
+    folders = _folders_of(safe)
     root = os.open(directory, _OPEN_DIR_FLAGS)
     try:
         for name, content in files.items():

@@ -9,7 +9,7 @@ import click
 
 from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
-from raftreg.cli.kv_changes import target_options
+from raftreg.cli.kv_changes import rollout_command, target_options
 from raftreg.cli.options import (
     CommandGroup,
     author,
@@ -87,6 +87,11 @@ def _duration(context: click.Context, parameter: click.Parameter, text: str | No
     callback=_duration,
     help="Abort when a chosen instance was critical or gone for this long in total.  [3s]",
 )
+@click.option(
+    "--health-only",
+    is_flag=True,
+    help="Let steps pass on health alone, even if no instance has fetched the values.",
+)
 @why_option
 @output
 @datacenter
@@ -103,6 +108,7 @@ def start(
     why: str | None,
     as_json: bool,
     http_addr: str | None,
+    health_only: bool = False,
 ) -> None:
     """Give new values to some instances of SERVICE. Every key needs a rule.
 
@@ -118,15 +124,35 @@ def start(
         raise ConfigError("choose the instances with exactly one of --instance, --percent and --steps")
     if wait and not steps:
         raise ConfigError("--wait needs --steps; without steps, a rollout runs until you promote or abort it")
+    if health_only and not steps:
+        raise ConfigError(
+            "--health-only needs --steps; without steps, a rollout runs until you promote or abort it"
+        )
     changes = [*map(_change, pairs), *({"Key": key, "Delete": True} for key in deleted)]
     warn_about_keys(pair.partition("=")[0] for pair in pairs)
-    options = {"Instances": instances, "Percent": percent, "Steps": steps, "Wait": wait, "Grace": grace}
+    options = {
+        "Instances": instances,
+        "Percent": percent,
+        "Steps": steps,
+        "Wait": wait,
+        "Grace": grace,
+        "HealthOnly": health_only,
+    }
     body = {"Service": service, "Changes": changes} | {name: one for name, one in options.items() if one}
-    started = client_for(http_addr).post(_ROLLOUTS, body, headers=author(why)).table(*_FIELDS)
+    started = start_rollout(client_for(http_addr), body, why)
     if as_json:
         table.show_json(started)
     else:
         table.say(f"started rollout {started['ID']} on {', '.join(started['Instances'])}")
+
+
+def start_rollout(client: Client, body: dict[str, Any], why: str | None) -> dict[str, Any]:
+    response = client.post(_ROLLOUTS, body, accept=(200, 400), headers=author(why))
+    if response.status == 200:
+        return response.table(*_FIELDS)
+    if b'unknown field "HealthOnly"' in response.body:
+        raise CommandFailed(f"{client.address} is too old for --health-only. Upgrade all nodes first.")
+    raise client.failure(response)
 
 
 def _change(pair: str) -> dict[str, object]:
@@ -175,7 +201,9 @@ def _cell(value: object) -> object:
 
 def _rollout_in(response: CommandResponse, client: Client, rollout_id: str) -> dict[str, Any]:
     if response.status == 404:
-        raise client.not_found(f'no such rollout "{rollout_id}"', "raftreg kv rollout status lists them")
+        raise client.not_found(
+            f'no such rollout "{rollout_id}"', f"{rollout_command(client, 'status')} lists them"
+        )
     return response.table(*_FIELDS)
 
 
@@ -245,7 +273,7 @@ def wait_for_rollout(
         if clock.now() >= deadline:
             raise CommandFailed(
                 f"rollout {rollout_id} has not ended after {timeout_s:g}s. "
-                f"To end it, run `raftreg kv rollout abort {rollout_id}`."
+                f"To end it, run `{rollout_command(client, 'abort', rollout_id)}`."
             )
         threading.Event().wait(max(0.0, min(_POLL_S, deadline - clock.now())))
 

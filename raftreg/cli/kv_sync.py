@@ -1,7 +1,6 @@
 """`raftreg kv sync` makes the keys below a prefix equal to a directory of plain files."""
 
 import json
-import shlex
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -25,11 +24,12 @@ from raftreg.cli.kv_changes import (
     print_applied,
     read_keys,
     revert_obstacle,
+    rollout_command,
     stopped,
     target_options,
     validate_changes,
 )
-from raftreg.cli.kv_files import folder_prefix, is_folder_key, path_problem, read_directory
+from raftreg.cli.kv_files import empty_directories, folder_prefix, is_folder_key, path_problem, read_directory
 from raftreg.cli.kv_history import format_key_count
 from raftreg.cli.options import author, datacenter, http_address, output, why_option
 from raftreg.cli.output import say, show_bytes, show_json, warn
@@ -40,6 +40,8 @@ from raftreg.errors import ConfigError
 
 _ROLLOUTS: Final = "/v1/raftreg/kv/rollouts"
 _ROLLOUT_BODY_MAX: Final = 1_000_000  # bytes of changes in JSON (the limit of the body is 1 MiB)
+# The options that come from `kv rollout start`, each with its field in the request.
+_SCHEDULE_FIELDS: Final = {"steps": "Steps", "wait": "Wait", "grace": "Grace", "health_only": "HealthOnly"}
 
 
 @dataclass(slots=True)
@@ -47,12 +49,29 @@ class SyncPlan:
     """`changes` has the deletions last.
 
     `blocked` lists the keys that differ from their files while a session holds them. `spared` has the reason for each
-    key that has no file and still is not deleted.
+    key that has no file and still is not deleted. `unchanged` has the keys that match their files and are not held.
     """
 
     changes: list[PlannedChange] = field(default_factory=list)
     blocked: list[str] = field(default_factory=list)
     spared: dict[str, str] = field(default_factory=dict)
+    unchanged: dict[str, StoredKey] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class _SyncJob:
+    """The state that a sync has to reach: `files` by relative path below `prefix`, and with `delete` nothing else."""
+
+    client: Client
+    files: Mapping[str, bytes]
+    prefix: str
+    delete: bool
+
+    def plan(self, stored: Mapping[str, StoredKey] | None = None) -> SyncPlan:
+        """Compare the files with `stored`, or else with the current keys."""
+        if stored is None:
+            stored = read_keys(self.client, self.prefix)
+        return plan_sync(self.files, self.prefix, stored, delete=self.delete)
 
 
 def plan_sync(
@@ -68,6 +87,8 @@ def plan_sync(
             plan.blocked.append(key)
         elif before.value != files[name]:
             plan.changes.append(PlannedChange(key, files[name], before.flags, before))
+        elif not before.is_held:
+            plan.unchanged[key] = before
     for key in sorted(stored) if delete else ():
         name, before = key.removeprefix(prefix), stored[key]
         if not key.startswith(prefix) or name in files or is_folder_key(key, before.value):
@@ -85,7 +106,7 @@ def plan_sync(
 @click.option(
     "--delete", is_flag=True, help="Also delete the keys that have no file, unless they are locked."
 )
-@click.option("--yes", is_flag=True, help="Allow --delete with a directory that has no files.")
+@click.option("--yes", is_flag=True, help="Let --delete remove the keys of a directory that has no files.")
 @click.option("--dry-run", is_flag=True, help="Validate and print a diff, but change nothing.")
 @click.option("--rollout", "service", metavar="SERVICE", help="Stage the change on this service, in --steps.")
 @why_option
@@ -113,7 +134,8 @@ def sync(
       raftreg kv sync config/ app/ --delete --why "$(git rev-parse HEAD)"
       raftreg kv sync config/ app/ --rollout web --steps 10,50 --wait 5m
     """
-    prefix, schedule = folder_prefix(prefix), {name.title(): one for name, one in schedule.items() if one}
+    prefix = folder_prefix(prefix)
+    schedule = {_SCHEDULE_FIELDS[name]: value for name, value in schedule.items() if value}
     if delete and not prefix:
         raise ConfigError("--delete needs a PREFIX that is not empty")
     if (service is not None or schedule) and not (service and "Steps" in schedule):
@@ -123,17 +145,23 @@ def sync(
         raise CommandFailed(f'{directory} has no files. To delete all keys below "{prefix}", add --yes.')
     warn_about_keys([prefix])
     client = client_for(http_addr)
-    plan = plan_sync(files, prefix, read_keys(client, prefix), delete=delete)
-    changes, report = plan.changes, validate_changes(client, plan.changes, dry_run=dry_run)
+    job = _SyncJob(client, files, prefix, delete)
+    plan = job.plan()
+    changes = plan.changes
+    # A directory whose files cannot be read would look empty too.
+    if not yes and not problems:
+        problems += _empty_directory_problems(job, directory, changes)
+    report = validate_changes(client, changes, dry_run=dry_run)
     if report is None:
         raise CommandFailed(
             f"{client.address} cannot validate values before they are written; upgrade that node"
         )
     errors = report.errors | {key: f'a session holds the lock on "{key}"' for key in plan.blocked}
     problems += [f"{directory / key.removeprefix(prefix)}: {error}" for key, error in errors.items()]
-    diverging = _diverging_rollouts(client, prefix, files, changes, delete=delete)
+    diverging = _diverging_rollouts(job, changes)
     if service:
-        problems += _rollout_problems(changes, report) + ([] if dry_run else diverging)
+        problems += _rollout_problems(changes, report)
+        problems += _service_problems(client, service, changes) if dry_run else diverging
     fail_on(problems)
     for line in [*diverging, *(f'"{key}" is not deleted, because {why}' for key, why in plan.spared.items())]:
         warn(line)
@@ -149,13 +177,22 @@ def sync(
         else:
             say(f'nothing to change: "{prefix}" matches {directory}')
     elif service:
-        _stage(client, prefix, changes, {"Service": service, **schedule}, why, as_json)
+        _stage(job, changes, {"Service": service, **schedule}, why, as_json)
     else:
-        _apply(client, prefix, changes, obstacle, why, as_json)
+        _apply(job, plan, obstacle, why, as_json)
 
 
 # The options of the schedule are those of `kv rollout start`. They follow --rollout in the help.
-sync.params[6:6] = [one for one in kv_rollout.start.params if one.name in ("steps", "wait", "grace")]
+sync.params[6:6] = [one for one in kv_rollout.start.params if one.name in _SCHEDULE_FIELDS]
+
+
+def _empty_directory_problems(job: _SyncJob, directory: Path, changes: Sequence[PlannedChange]) -> list[str]:
+    deleted = [change.key.removeprefix(job.prefix) for change in changes if change.value is None]
+    return [
+        f"{directory / name} has no files. If it is a Git submodule, run `git submodule update --init`. "
+        f'To delete the keys below "{job.prefix}{name}/", add --yes.'
+        for name in empty_directories(directory, job.files, deleted)
+    ]
 
 
 def _summary(changes: Sequence[PlannedChange]) -> str:
@@ -182,17 +219,13 @@ def _print_dry_run(changes: Sequence[PlannedChange], obstacle: str) -> None:
         say(f"this is too large for one rollback: reverting it would take {len(batches(changes))} commands")
 
 
-def _apply(
-    client: Client,
-    prefix: str,
-    changes: Sequence[PlannedChange],
-    obstacle: str,
-    why: str | None,
-    as_json: bool,
-) -> None:
-    writer = BatchWriter(client, author(why))
+def _apply(job: _SyncJob, plan: SyncPlan, obstacle: str, why: str | None, as_json: bool) -> None:
+    changes = plan.changes
+    writer = BatchWriter(job.client, author(why), unchanged=plan.unchanged)
     reason = writer.apply(changes, lambda done: f"synced {done} of {len(changes)} keys")
-    commands = [] if obstacle else writer.revert_commands(prefix, target_options(client))
+    if not reason:
+        reason = writer.check_result(lambda: job.plan().changes)
+    commands = [] if obstacle else writer.revert_commands(job.prefix, target_options(job.client))
     if as_json:
         _print_json(writer.applied, Uncertain=[change.key for change in writer.uncertain], Revert=commands)
     else:
@@ -202,17 +235,16 @@ def _apply(
         raise stopped(writer, len(changes), reason)
 
 
-def _diverging_rollouts(
-    client: Client, prefix: str, files: Mapping[str, bytes], changes: Sequence[PlannedChange], *, delete: bool
-) -> list[str]:
+def _diverging_rollouts(job: _SyncJob, changes: Sequence[PlannedChange]) -> list[str]:
     """Describe the running rollouts of keys that already match the directory, as after a commit was reverted."""
-    response = client.call("GET", _ROLLOUTS, accept=(200, 403, 404, 409), warns=False)
-    changed, lines = {change.key for change in changes}, []
+    response = job.client.call("GET", _ROLLOUTS, accept=(200, 403, 404, 409), warns=False)
+    changed = {change.key for change in changes}
+    lines = []
     for rollout in response.rows() if response.status == 200 else ():
-        keys = [key for key in rollout["Keys"] if key.startswith(prefix)]
-        keys = [key for key in keys if delete or key.removeprefix(prefix) in files]
+        keys = [key for key in rollout["Keys"] if key.startswith(job.prefix)]
+        keys = [key for key in keys if job.delete or key.removeprefix(job.prefix) in job.files]
         if rollout["Status"] == "running" and keys and changed.isdisjoint(rollout["Keys"]):
-            abort = shlex.join(["raftreg", "kv", "rollout", "abort", rollout["ID"], *target_options(client)])
+            abort = rollout_command(job.client, "abort", rollout["ID"])
             lines.append(
                 f"a running rollout will make {format_keys(keys)} differ from the directory. To stop it, run `{abort}`."
             )
@@ -232,34 +264,46 @@ def _rollout_problems(changes: Sequence[PlannedChange], report: ValidationReport
     return problems
 
 
+def _service_problems(client: Client, service: str, changes: Sequence[PlannedChange]) -> list[str]:
+    """Check the service for a dry run. What may be different in the real run is only a warning."""
+    path = f"/v1/health/service/{service}"
+    response = client.call("GET", path, {"consistent": True}, accept=(200, 403), warns=False)
+    instances = response.rows() if response.status == 200 else []
+    if any(all(check["Status"] != "critical" for check in one["Checks"]) for one in instances):
+        return []
+    if response.status == 403 or client.hidden(response):
+        warn(f'the service "{service}" was not checked, because the token may not read it or its nodes')
+    elif instances or not changes:
+        warn(f'the service "{service}" has no healthy instance, which a rollout needs')
+    else:
+        return [f'the service "{service}" does not exist. Check the name after --rollout.']
+    return []
+
+
 def _stage(
-    client: Client,
-    prefix: str,
+    job: _SyncJob,
     changes: Sequence[PlannedChange],
     settings: Mapping[str, object],
     why: str | None,
     as_json: bool,
 ) -> None:
+    client = job.client
     body = {**settings, "Changes": [change.staged() for change in changes]}
-    rollout_id = client.post(_ROLLOUTS, body, headers=author(why)).table("ID")["ID"]
-    wait, abort = (
-        shlex.join(["raftreg", "kv", "rollout", verb, rollout_id, *target_options(client)])
-        for verb in ("wait", "abort")
-    )
+    rollout_id = kv_rollout.start_rollout(client, body, why)["ID"]
+    wait = rollout_command(client, "wait", rollout_id)
+    abort = rollout_command(client, "abort", rollout_id)
     # From now on, a write aborts the rollout. Its promotion would overwrite one that came just before the start.
     try:
-        stored = read_keys(client, prefix)
-        stale = [one.key for one in changes if _has_conflict(one, stored.get(one.key))]
-        if stale:
+        conflict = _rollout_conflict(job, changes)
+        if conflict:
             client.post(
                 f"{_ROLLOUTS}/{rollout_id}/abort", {}, headers=author("a key was changed during the sync")
             )
     except CommandFailed as failed:
         text = f"started rollout {rollout_id}, but cannot rule out that it overwrites a concurrent write"
         raise CommandFailed(f"{text}: {failed}. To end it, run `{abort}`.") from None
-    if stale:
-        text = f"another client changed or locked {format_keys(stale)} in the meantime"
-        raise CommandFailed(f"{text}, so rollout {rollout_id} was aborted")
+    if conflict:
+        raise CommandFailed(f"{conflict} in the meantime, so rollout {rollout_id} was aborted")
     if as_json:
         _print_json(changes, Revert=[abort], Rollout=rollout_id)
         return
@@ -268,6 +312,18 @@ def _stage(
     say(f"  {wait}")
     say("to revert it while it runs, run:")
     say(f"  {abort}")
+
+
+def _rollout_conflict(job: _SyncJob, changes: Sequence[PlannedChange]) -> str:
+    """Return what another client has done between the plan and the start of its rollout, or ""."""
+    # Rollouts are read first, so that one which is promoted between the two reads shows in the keys.
+    if _diverging_rollouts(job, changes):
+        return f'another client started a rollout below "{job.prefix}"'
+    stored = read_keys(job.client, job.prefix)
+    staged = {change.key for change in changes}
+    stale = [change.key for change in changes if _has_conflict(change, stored.get(change.key))]
+    stale += [change.key for change in job.plan(stored).changes if change.key not in staged]
+    return f"another client changed or locked {format_keys(stale)}" if stale else ""
 
 
 def _has_conflict(change: PlannedChange, now: StoredKey | None) -> bool:

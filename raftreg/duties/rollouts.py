@@ -1,6 +1,7 @@
 """The leader's duty for staged rollouts: aborts those with a failing instance, and advances those with evidence.
 
 A step passes when every chosen instance has fetched the new values, and all have then been healthy for the whole wait.
+A rollout with `health_only` needs no fetches.
 """
 
 import logging
@@ -96,7 +97,8 @@ class RolloutDuty:
             return None
         if rollout.next_percent() is not None:
             return RolloutAdvance(rollout.id, cas)
-        return RolloutEnd(rollout.id, True, ALL_STEPS_PASSED, cas)
+        reason = f"{ALL_STEPS_PASSED} on health alone" if rollout.health_only else ALL_STEPS_PASSED
+        return RolloutEnd(rollout.id, True, reason, cas)
 
     async def _write(self, rollout: Rollout, command: RolloutAdvance | RolloutEnd) -> None:
         try:

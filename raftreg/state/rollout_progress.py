@@ -49,11 +49,13 @@ def progress_of(state: StateTables, rollout: Rollout, name: str) -> TargetProgre
         records = [one for identity, found in by_identity.items() if identity[0] == service for one in found]
     health, problem = _health(catalog, records)
     missing = _missing_fetch(state, rollout, target)
+    if not problem and not rollout.health_only:
+        problem = missing
     changes = []
     for host, record_id in records:
         _, record, checks = host.instance(record_id)
         changes += [record.create_index, *[host.since.get(check.id, 0) for check in checks]]
-    return TargetProgress(target, health, not missing, problem or missing, tuple(changes))
+    return TargetProgress(target, health, not missing, problem, tuple(changes))
 
 
 def unfetched_keys(rollout: Rollout, target: RolloutTarget) -> list[str]:

@@ -53,3 +53,28 @@ def test_rollback_names_the_rollouts_that_it_aborts(cli, node):
         f"aborted rollout {rollout}"
         == cli.output("kv", "rollback", "bill/", "--to", str(index)).splitlines()[-1]
     )
+
+
+def test_a_poll_with_fetch_is_evidence(cli, node):
+    rollout = start(cli, node, "poll", "--steps", "50", "--wait", "10ms")
+    assert "--fetch needs --instance" in cli.run("kv", "get", "poll/a", "--fetch").stderr
+    assert "new\n" == cli.output("kv", "get", "poll/a", "--instance", "poll-1", "--fetch")
+    assert "promoted" in cli.output("kv", "rollout", "wait", rollout, "--timeout", "30s")
+
+
+def test_health_only_promotes_without_a_reader(cli, node, tmp_path):
+    options = ("--steps", "50", "--wait", "10ms", "--health-only")
+    rollout = start(cli, node, "plain", *options)
+    assert "on health alone" in cli.output("kv", "rollout", "wait", rollout, "--timeout", "30s")
+    (tmp_path / "a").write_text("synced")
+    synced = json.loads(
+        cli.output("kv", "sync", str(tmp_path), "plain/", "--rollout", "plain", *options, "--json")
+    )
+    assert json.loads(cli.output("kv", "rollout", "status", synced["Rollout"], "--json"))["HealthOnly"]
+
+
+def test_the_abort_command_after_a_timeout_names_the_same_cluster(cli, node):
+    rollout = start(cli, node, "far", "--steps", "50")
+    options = f"--http-addr {cli.address} --dc dc1"
+    result = cli.run("kv", "rollout", "wait", rollout, "--timeout", "1ms", *options.split())
+    assert f"`raftreg kv rollout abort {rollout} {options}`" in result.stderr

@@ -4,6 +4,7 @@ import base64
 import json
 import os
 import shlex
+import shutil
 import signal
 
 import pytest
@@ -349,6 +350,8 @@ def test_a_reader_can_dry_run_and_a_partial_writer_writes_nothing(tmp_path):
         fill(tmp_path, {f"k{number}": b"1" for number in range(130)} | {"z": b"1"})
         reader = 'key_prefix "app/" { policy = "read" }'
         assert 0 == run(reader, "--dry-run").exit_code
+        client.put("/v1/agent/service/register", {"Name": "web"})
+        assert '"web" was not checked' in run(reader, "--dry-run", "--rollout", "web", "--steps", "50").stderr
         assert "403" in run('key_prefix "other/" { policy = "write" }', "--dry-run").stderr
         result = run(reader + ' key_prefix "app/k" { policy = "write" }')
         assert (1, True) == (result.exit_code, 'the token may not write "app/z"' in result.stderr)
@@ -377,3 +380,82 @@ def test_an_older_node_is_detected_with_a_small_request(tmp_path):
         result = cli.run("kv", "import", "-", "--dry-run", given=exported({"a": bytes(200_000)}))
     assert (0, True) == (result.exit_code, "not validated in advance" in result.stderr)
     assert max(int(headers.get("Content-Length", 0)) for headers in old.seen) < 100
+
+
+def test_delete_needs_yes_for_an_empty_directory_with_keys(cli, tmp_path):
+    source = fill(
+        tmp_path, {"a": b"1", "lib/a": b"1", "lib/shared/db/x": b"1", "lib/shared/.git": b"", "gone/x": b"1"}
+    )
+    command = ("kv", "sync", source, "module/", "--delete")
+    cli.output(*command)
+    shutil.rmtree(tmp_path / "gone")
+    (tmp_path / "without-keys").mkdir()
+    assert "deleted module/gone/x" in cli.output(*command)
+    shutil.rmtree(tmp_path / "lib/shared/db")
+    assert "lib/shared has no files" in cli.failure(*command, "--dry-run")
+    assert "lib/shared has no files" in cli.failure(*command)
+    assert "deleted module/lib/shared/db/x" in cli.output(*command, "--yes")
+
+
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+def test_nothing_is_written_after_a_concurrent_change_of_a_matching_key(
+    cli, node, tmp_path, monkeypatch, method
+):
+    prefix = f"mixed-{method}/"
+    cli.output("kv", "sync", fill(tmp_path, {"host": b"0", "port": b"0"}), prefix)
+    before_write(monkeypatch, 1, lambda: request(node.port, method, f"/v1/kv/{prefix}port", b"1"))
+    message = cli.failure("kv", "sync", fill(tmp_path, {"host": b"1"}), prefix)
+    assert f'another client changed or locked "{prefix}port"' in message
+    assert b"0" == values(cli, prefix)["host"]
+
+
+@pytest.mark.parametrize("command", ["sync", "import"])
+def test_a_key_that_was_created_concurrently_fails_a_run_that_deletes(
+    cli, node, tmp_path, monkeypatch, command
+):
+    prefix = f"extra-{command}/"
+    before_write(monkeypatch, 1, lambda: request(node.port, "PUT", f"/v1/kv/{prefix}theirs", b"1"))
+    if command == "sync":
+        result = cli.run("kv", "sync", fill(tmp_path, {"mine": b"1"}), prefix, "--delete")
+    else:
+        result = cli.run("kv", "import", "-", "--prune", prefix, given=exported({f"{prefix}mine": b"1"}))
+    assert 1 == result.exit_code
+    assert f'another client changed "{prefix}theirs"' in result.stderr
+
+
+def test_the_second_of_two_simultaneous_rollouts_is_aborted(cli, node, tmp_path, monkeypatch):
+    cli.output("services", "register", "twice", "--address", "127.0.0.1", "--port", "4")
+    cli.output("kv", "rule", "set", "twice/")
+    cli.output("kv", "sync", fill(tmp_path, {"host": b"0", "port": b"0"}), "twice/")
+    original = kv_sync._stage
+
+    def stage(*arguments):
+        other = {"Service": "twice", "Steps": [50], "Changes": [{"Key": "twice/port", "Value": "1"}]}
+        request(node.port, "POST", "/v1/raftreg/kv/rollouts", json.dumps(other).encode())
+        original(*arguments)
+
+    monkeypatch.setattr(kv_sync, "_stage", stage)
+    source = fill(tmp_path, {"host": b"1"})
+    message = cli.failure("kv", "sync", source, "twice/", "--rollout", "twice", "--steps", "50")
+    assert "another client started a rollout" in message
+    assert "0\n" == cli.output("kv", "get", "twice/host", "--instance", "twice")
+
+
+def test_a_dry_run_checks_the_service_of_a_rollout(cli, node, tmp_path):
+    cli.output("kv", "rule", "set", "typo/")
+    command = (
+        "kv",
+        "sync",
+        fill(tmp_path, {"a": b"1"}),
+        "typo/",
+        "--rollout",
+        "wbe",
+        "--steps",
+        "50",
+        "--dry-run",
+    )
+    assert 'the service "wbe" does not exist' in cli.failure(*command)
+    request(node.port, "PUT", "/v1/agent/service/register", b'{"Name": "wbe", "Check": {"TTL": "1h"}}')
+    result = cli.run(*command)
+    assert 0 == result.exit_code
+    assert "has no healthy instance" in result.stderr

@@ -11,10 +11,20 @@ from raftreg.registry import rollout_fetches
 from raftreg.state.commands import AbsenceSet, CheckUpdate, Deregister, LevelRaise, Register
 from raftreg.state.features.kv_rollouts import KeyChange, Rollout, RolloutEnd, RolloutFetch, RolloutStart
 from raftreg.state.rollout_targets import TargetFetch
-from raftreg.versions import ROLLOUT_EVIDENCE
+from raftreg.versions import HEALTH_ONLY_ROLLOUTS, ROLLOUT_EVIDENCE
 from tests.asynchronous import async_test
 from tests.configuration.center import run
-from tests.configuration.test_rollouts import NEW, OLD, Leader, fetch, prepare, start, state_of, write
+from tests.configuration.test_rollouts import (
+    CHANGES,
+    NEW,
+    OLD,
+    Leader,
+    fetch,
+    prepare,
+    start,
+    state_of,
+    write,
+)
 from tests.state.restores import restore_commands
 
 run_at_level_8 = partial(run, level=ROLLOUT_EVIDENCE - 1)
@@ -66,6 +76,42 @@ async def test_the_wait_begins_when_every_key_was_fetched(center, *, monkeypatch
     await leader.after(1)
     found = await status(center, rollout)
     assert ("promoted", target | {"Health": None}) == (found["Status"], found["Targets"][0])
+
+
+@async_test(run)
+async def test_a_health_only_rollout_needs_health_but_no_fetches(center, *, monkeypatch):
+    await prepare(center)
+    leader = Leader(center, "a", monkeypatch)
+    failing = await start(center, Steps=[25], Wait="10s", HealthOnly=True)
+    await write(center, Deregister("c", "w2"))
+    await leader.after(10)
+    assert "aborted" == (await status(center, failing))["Status"]
+    rollout = await start(center, Steps=[25], Wait="10s", HealthOnly=True)
+    assert "fetches are not required" in (await status(center, rollout))["Waiting"]
+    await leader.after(10)
+    assert "all steps passed on health alone" == (await status(center, rollout))["Reason"]
+    assert NEW == await center.values()
+
+
+@async_test(partial(run, level=HEALTH_ONLY_ROLLOUTS - 1))
+async def test_a_health_only_rollout_needs_its_feature_level(center):
+    await prepare(center)
+    body = {"Service": "web", "Changes": CHANGES, "Steps": [50], "HealthOnly": True}
+    assert f"feature level {HEALTH_ONLY_ROLLOUTS}" in (await center.call("POST", "rollouts", body)).text
+    await start(center, Steps=[50], HealthOnly=False)
+
+
+@async_test(run)
+async def test_a_step_that_waits_long_for_a_fetch_names_the_options(center, *, monkeypatch):
+    await prepare(center)
+    rollout = await start(center, Steps=[25])
+    began_s = (center.state.times.of(rollout["ModifyIndex"]) or 0) / 1000
+    monkeypatch.setattr(center.contexts["c"].clock, "wall", lambda: began_s + 1)
+    assert "--health-only" not in (await status(center, rollout))["Waiting"]
+    monkeypatch.setattr(center.contexts["c"].clock, "wall", lambda: began_s + 60)
+    waiting = (await status(center, rollout))["Waiting"]
+    assert "--health-only" in waiting
+    assert "--fetch" in waiting
 
 
 @async_test(run)

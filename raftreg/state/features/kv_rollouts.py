@@ -4,7 +4,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from operator import attrgetter
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 from msgspec.structs import replace
 
@@ -24,8 +24,8 @@ from raftreg.state.rollout_targets import RolloutTarget, SharedIdCache, TargetFe
 from raftreg.state.sections import HeaderCounter, Rows, SnapshotSection, parse_records, record_section
 from raftreg.state.sizes import SizedDict
 from raftreg.state.tombstones import as_name
-from raftreg.structs import TableRow
-from raftreg.versions import KEY_RULES, ROLLOUT_EVIDENCE
+from raftreg.structs import LATER, TableRow
+from raftreg.versions import HEALTH_ONLY_ROLLOUTS, KEY_RULES, ROLLOUT_EVIDENCE
 
 ROLLOUTS: Final[Topic] = ("kv-rollouts", "")
 # Separate from ROLLOUTS, so that a fetch does not wake the other instances.
@@ -49,7 +49,10 @@ class KeyChange(TableRow, frozen=True):
 
 
 class Rollout(TableRow, frozen=True):
-    """A rollout. `instances` is sorted. `percent` is 0 if they were named. `changes` lose their values when it ends."""
+    """A rollout. `instances` is sorted. `percent` is 0 if they were named. `changes` lose their values when it ends.
+
+    With `health_only`, steps do not wait for fetches. It is never False, which older releases cannot read.
+    """
 
     id: str
     service: str
@@ -64,6 +67,10 @@ class Rollout(TableRow, frozen=True):
     author: Author = NOBODY
     create_index: int = 0
     modify_index: int = 0
+    health_only: Annotated[bool | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return [("a rollout with HealthOnly", HEALTH_ONLY_ROLLOUTS)] if self.health_only else []
 
     def includes(self, instance: str) -> bool:
         place = bisect_left(self.instances, instance)
@@ -90,6 +97,9 @@ class RolloutStart(Command, frozen=True):
     rollout: Rollout
     rules_index: int = 0
     author: Author = NOBODY
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return self.rollout.needed_levels()
 
 
 @command_type(44, level=KEY_RULES)
@@ -414,6 +424,13 @@ def _without_fetches(current: RolloutTable, restored: RolloutTable, command: Res
     return restored
 
 
+def _needed_levels(table: RolloutTable) -> Iterator[tuple[str, int]]:
+    if table.targets:
+        yield "rollouts", ROLLOUT_EVIDENCE
+    for rollout in table.rollouts.values():
+        yield from rollout.needed_levels()
+
+
 FEATURE: Final = Feature[RolloutTable](
     name="kv_rollouts",
     empty=RolloutTable,
@@ -436,7 +453,7 @@ FEATURE: Final = Feature[RolloutTable](
     ),
     after_command=RolloutTable.follow_purges,
     on_restore=_without_fetches,
-    needed_levels=lambda table: [("rollouts", ROLLOUT_EVIDENCE)] if table.targets else [],
+    needed_levels=_needed_levels,
     counters=(
         HeaderCounter(26, "changed", default=0, on_restore="raise if used"),
         HeaderCounter(27, "floor", default=0, on_restore="keep"),

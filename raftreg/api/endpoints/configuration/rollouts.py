@@ -49,6 +49,11 @@ from raftreg.state.ruled_writes import KVRollback
 from raftreg.state.tombstones import as_name
 from raftreg.versions import ROLLOUT_EVIDENCE, level_required_text
 
+_ADVICE_AFTER_S: Final = 10.0  # An instance that watches its keys has fetched them long before.
+_FETCH_ADVICE: Final = (
+    "If the program polls with `kv get --instance`, add `--fetch` there. "
+    "If it reads /v1/kv, it never gets staged values, so start the rollout again with `--health-only`."
+)
 _CHANGE: Final = Object("Change", {"Key": STRING, "Value": STRING, "Base64": BASE64, "Delete": BOOL})
 _AUTHOR: Final = Object("Author", {"Who": STRING, "Why": STRING})
 _ROLLOUT: Final = Object(
@@ -61,6 +66,7 @@ _ROLLOUT: Final = Object(
         "Steps": ListOf(INT, "[]int"),
         "Wait": DURATION,
         "Grace": DURATION,
+        "HealthOnly": BOOL,
         **_AUTHOR.fields,
     },
 )
@@ -93,7 +99,7 @@ async def get_rollouts(context: ApiContext, request: Request) -> Response:
         ):
             rows.append(
                 _rollout_json(rollout)
-                | {"Waiting": _waiting(state, rollout, await _progress(state, rollout))}
+                | {"Waiting": _waiting(context, state, rollout, await _progress(state, rollout))}
             )
     response = local_rows_response(rows, pretty=options.pretty)
     response.headers.update(index_headers(options, result))
@@ -110,7 +116,7 @@ async def get_rollout(context: ApiContext, request: Request) -> Response:
     if rollout is None:
         raise Refused(404, f'There is no rollout "{request.rest}"')
     progress = await _progress(state, rollout)
-    fields = _rollout_json(rollout) | {"Waiting": _waiting(state, rollout, progress)}
+    fields = _rollout_json(rollout) | {"Waiting": _waiting(context, state, rollout, progress)}
     if rollout.status == "running":
         fields["Changes"] = list(map(_change_json, rollout.changes))
         rows = (_target_json(rollout, one.target, one) for one in progress)
@@ -126,7 +132,7 @@ async def _progress(state: State, rollout: Rollout) -> list[TargetProgress]:
     return [progress_of(state, rollout, name) async for name in paced(names, TARGETS_AT_ONCE)]
 
 
-def _waiting(state: State, rollout: Rollout, progress: list[TargetProgress]) -> str:
+def _waiting(context: ApiContext, state: State, rollout: Rollout, progress: list[TargetProgress]) -> str:
     """Return what a running rollout waits for."""
     if rollout.status != "running":
         return ""
@@ -134,7 +140,18 @@ def _waiting(state: State, rollout: Rollout, progress: list[TargetProgress]) -> 
         return level_required_text("recording fetches", ROLLOUT_EVIDENCE, state.level)
     if not_ready := [one for one in progress if one.problem]:
         first = next((one for one in not_ready if one.health != "healthy"), not_ready[0])
-        return first.text + (f" ({len(not_ready)} of {len(progress)} are not ready)" if not_ready[1:] else "")
+        text = first.text
+        if len(not_ready) > 1:
+            text += f" ({len(not_ready)} of {len(progress)} are not ready)"
+        lacks_only_fetch = first.health == "healthy" and not first.target.fetched
+        step_began_s = (state.times.of(rollout.modify_index) or 0) / 1000
+        if rollout.steps and lacks_only_fetch and context.clock.wall() - step_began_s >= _ADVICE_AFTER_S:
+            text += f". {_FETCH_ADVICE}"
+        return text
+    if rollout.health_only:
+        return (
+            f"all instances must stay healthy for {format_duration(rollout.wait_s)}; fetches are not required"
+        )
     if not rollout.steps:
         return "all instances have the new values and are healthy; promote or abort the rollout"
     return f"all instances have the new values, and must stay healthy for {format_duration(rollout.wait_s)}"
@@ -252,8 +269,19 @@ def _parse_rollout(rollout_id: str, body: dict[str, Any]) -> Rollout:
     wait_s, grace_s = body.get("Wait", default.wait_s), body.get("Grace", default.grace_s)
     if min(wait_s, grace_s) < 0:
         raise Refused(400, "Wait and Grace must not be negative")
-    instances, percent = tuple(sorted(set(body.get("Instances", ())))), percents[0] if percents else 0
-    return Rollout(rollout_id, body["Service"], changes, instances, percent, tuple(steps), wait_s, grace_s)
+    if body.get("HealthOnly") and not steps:
+        raise Refused(400, "HealthOnly needs Steps")
+    return Rollout(
+        rollout_id,
+        body["Service"],
+        changes,
+        instances=tuple(sorted(set(body.get("Instances", ())))),
+        percent=percents[0] if percents else 0,
+        steps=tuple(steps),
+        wait_s=wait_s,
+        grace_s=grace_s,
+        health_only=body.get("HealthOnly") or None,
+    )
 
 
 def _parse_change(body: dict[str, Any]) -> KeyChange:
@@ -286,6 +314,7 @@ def _rollout_json(rollout: Rollout) -> dict[str, object]:
         "Why": rollout.author.why,
         "Wait": format_duration(rollout.wait_s),
         "Grace": format_duration(rollout.grace_s),
+        "HealthOnly": bool(rollout.health_only),
         "CreateIndex": rollout.create_index,
         "ModifyIndex": rollout.modify_index,
     }
