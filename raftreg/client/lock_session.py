@@ -97,7 +97,8 @@ class LockSession:
                 await asyncio.sleep(RETRY_S)
             else:
                 self._failing.discard(step)
-                if self.is_valid and not self._failing and self._on_loss is not None:
+                is_holding = self._on_loss is not None and not self._has_ended
+                if is_holding and not self._failing:
                     self._state.confirm()
 
     async def _expire(self) -> None:

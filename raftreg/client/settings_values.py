@@ -71,7 +71,8 @@ def pydantic_converter(hint: Any, *, is_strict: bool) -> Converter:
 
     config = pydantic.ConfigDict(arbitrary_types_allowed=True, strict=is_strict)
     # pydantic rejects a `config` for a type that has its own, but accepts it for a list of that type.
-    adapter: Any = pydantic.TypeAdapter(types.GenericAlias(list, hint), config=config)
+    list_type: Any = types.GenericAlias(list, hint)
+    adapter: Any = pydantic.TypeAdapter(list_type, config=config)
     members = [without_metadata(member) for member in union_members(without_metadata(hint))]
     is_binary = all(member in (bytes, pydantic.SecretBytes, types.NoneType) for member in members)
 
