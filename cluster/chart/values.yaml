@@ -3,6 +3,8 @@ replicas: 3
 
 # The image, built with cluster/Dockerfile and pushed to your registry.
 image: raftreg
+# Secrets with which the nodes, the backups and the sync pull the image, such as [{name: registry}].
+imagePullSecrets: []
 
 storage:
   # Volume size per node: at least 256 MiB plus four times the size of the state.
@@ -35,7 +37,7 @@ volumes: []
 volumeMounts: []
 
 # Secret that holds the nodes' CA under "ca.pem" (raftreg tls ca show). Backups and Prometheus need it if settings.http is off.
-# They expect the name server.DC.consul in the certificate.
+# The sync needs it to use HTTPS. All three expect the name server.DC.consul in the certificate.
 caSecret: ""
 
 monitoring:
@@ -67,6 +69,10 @@ sync:
   address: ""
   # Secret that holds the sync's token under "token". Defaults to tokenSecret.
   tokenSecret: ""
+  # More environment variables, volumes and mounts for the sync, such as for a client certificate.
+  env: []
+  volumes: []
+  volumeMounts: []
   resources:
     requests:
       cpu: 50m

@@ -98,9 +98,9 @@ def test_invalid_values_are_rejected(wrong):
 
 
 @needs("helm")
-def test_nodes_backups_and_the_sync_get_the_token():
+def test_nodes_and_backups_get_the_token():
     named = "- name: RAFTREG_HTTP_TOKEN\n valueFrom:\n secretKeyRef:\n name: closed\n key: token\n"
-    assert 3 == re.sub("\n +", "\n ", render(f"tokenSecret=closed,{EVERYTHING}")).replace(
+    assert 2 == re.sub("\n +", "\n ", render(f"tokenSecret=closed,{EVERYTHING}")).replace(
         "\n - ", "\n- "
     ).count(named)
     assert "TOKEN" not in render(EVERYTHING)
@@ -169,8 +169,15 @@ def test_values_set_node_settings(tmp_path):
     (backup,) = specs["CronJob"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
     assert "https://raftreg:8501" == backup["env"][0]["value"]
     (sync,) = specs["Deployment"]["template"]["spec"]["containers"]
-    values = [one.get("value") or one["valueFrom"]["secretKeyRef"]["name"] for one in sync["env"]]
-    assert ["https://raftreg:8501", "/etc/raftreg/ca.pem", "server.dc1.consul", "sync"] == values
+    values = [one["value"] for one in sync["env"]]
+    assert [
+        "https://raftreg:8501",
+        "/etc/raftreg/ca.pem",
+        "server.dc1.consul",
+        "/etc/raftreg-token/token",
+    ] == values
+    volumes = specs["Deployment"]["template"]["spec"]["volumes"]
+    assert ["ca", "sync"] == [one["secret"]["secretName"] for one in volumes]
     (endpoint,) = specs["PodMonitor"]["podMetricsEndpoints"]
     assert ("https", "metrics") == (endpoint["scheme"], endpoint["authorization"]["credentials"]["name"])
 
@@ -203,3 +210,36 @@ def test_values_of_an_older_release_render_the_same():
 def test_a_single_node_does_not_wait_for_others_to_stop():
     """The cluster can never do without it."""
     assert [False, True] == ["--to-stop" in render(f"replicas={count}") for count in (1, 3)]
+
+
+@needs("helm")
+@pytest.mark.parametrize(
+    ("values", "address"),
+    [
+        ("caSecret=ca", "https://raftreg:8501"),
+        ("caSecret=", "http://raftreg:8500"),
+        ("caSecret=ca,settings.tls-client-ca-file=/ca", "http://raftreg:8500"),
+        (
+            "caSecret=ca,settings.tls-client-ca-file=/ca,sync.env[0].name=RAFTREG_CLIENT_CERT",
+            "https://raftreg:8501",
+        ),
+    ],
+)
+def test_the_sync_uses_https_or_the_installation_says_why_not(values, address):
+    values = f"{EVERYTHING},settings.https=0.0.0.0:8501,{values}"
+    output = helm("install", "raftreg", CHART, "--dry-run=client", "--set", values)
+    assert f'"{address}"' in output
+    assert address.startswith("http:") == ("the sync uses plain HTTP" in output)
+
+
+@needs("helm", "kubernetes")
+def test_the_sync_gets_variables_volumes_and_pull_secrets():
+    values = "sync.env[0].name=A,sync.volumes[0].name=tls,sync.volumeMounts[0].name=tls,imagePullSecrets[0].name=pull"
+    specs = by_kind(render(f"{EVERYTHING},tokenSecret=root,{values}"))
+    pod = specs["Deployment"]["template"]["spec"]
+    assert {"name": "A"} in pod["containers"][0]["env"]
+    assert {"name": "tls"} in pod["containers"][0]["volumeMounts"]
+    assert {"name": "tls"} in pod["volumes"]
+    assert "root" == pod["volumes"][0]["secret"]["secretName"]
+    for spec in (specs["Deployment"], specs["StatefulSet"], specs["CronJob"]["jobTemplate"]["spec"]):
+        assert [{"name": "pull"}] == spec["template"]["spec"]["imagePullSecrets"]

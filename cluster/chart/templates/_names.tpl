@@ -90,3 +90,15 @@ server.{{ .Values.settings.dc | default "dc1" | toString | lower }}.consul
 app.kubernetes.io/name: raftreg-sync
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
+
+{{/* The sync uses HTTPS if the nodes serve it, and it has the certificates that this needs. */}}
+{{- define "raftreg.syncScheme" -}}
+{{- $ports := include "raftreg.ports" . | fromJson }}
+{{- $variables := list }}
+{{- range (.Values.sync).env }}
+{{- $variables = append $variables .name }}
+{{- end }}
+{{- $canVerify := or .Values.caSecret (has "RAFTREG_CACERT" $variables) }}
+{{- $isAccepted := or (not (get (.Values.settings | default dict) "tls-client-ca-file")) (has "RAFTREG_CLIENT_CERT" $variables) }}
+{{- if and $ports.https $canVerify $isAccepted }}https{{ else }}http{{ end }}
+{{- end }}

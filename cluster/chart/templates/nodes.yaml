@@ -26,6 +26,10 @@ spec:
       automountServiceAccountToken: false
       # Otherwise a Service named raftreg adds variables that look like settings.
       enableServiceLinks: false
+      {{- with .Values.imagePullSecrets }}
+      imagePullSecrets:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       securityContext:
         {{- include "raftreg.podSecurity" . | nindent 8 }}
       topologySpreadConstraints:

@@ -2,14 +2,16 @@
 {{- $sync := .Values.sync }}
 {{- $name := printf "%s-sync" .Release.Name }}
 {{- $ports := include "raftreg.ports" . | fromJson }}
+{{- $tokenSecret := $sync.tokenSecret | default .Values.tokenSecret }}
+{{- $scheme := include "raftreg.syncScheme" . }}
 {{- $address := $sync.address }}
 {{- if not $address }}
 {{- if not (include "raftreg.hasNodes" .) }}
 {{- fail "nodes.enabled is false: set sync.address to the nodes, such as 10.0.0.1:8500,10.0.0.2:8500,10.0.0.3:8500" }}
-{{- else if not (or $ports.http .Values.caSecret) }}
+{{- else if not (get $ports $scheme) }}
 {{- fail "settings.http is off: set caSecret, so that the sync can verify the nodes" }}
 {{- end }}
-{{- $address = printf "%s://%s:%s" $ports.api .Release.Name (get $ports $ports.api) }}
+{{- $address = printf "%s://%s:%s" $scheme .Release.Name (get $ports $scheme) }}
 {{- end }}
 apiVersion: v1
 kind: ServiceAccount
@@ -60,6 +62,10 @@ spec:
     spec:
       serviceAccountName: {{ $name }}
       enableServiceLinks: false
+      {{- with .Values.imagePullSecrets }}
+      imagePullSecrets:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       securityContext:
         {{- include "raftreg.podSecurity" . | nindent 8 }}
       topologySpreadConstraints:
@@ -82,12 +88,13 @@ spec:
             - name: RAFTREG_TLS_SERVER_NAME
               value: {{ include "raftreg.serverName" . }}
             {{- end }}
-            {{- with $sync.tokenSecret | default .Values.tokenSecret }}
-            - name: RAFTREG_HTTP_TOKEN
-              valueFrom:
-                secretKeyRef:
-                  name: {{ . }}
-                  key: token
+            {{- if $tokenSecret }}
+            # Unlike a variable, the file follows the Secret when the token is rotated.
+            - name: RAFTREG_HTTP_TOKEN_FILE
+              value: /etc/raftreg-token/token
+            {{- end }}
+            {{- with $sync.env }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
           {{- with $sync.resources }}
           resources:
@@ -95,14 +102,37 @@ spec:
           {{- end }}
           securityContext:
             {{- include "raftreg.containerSecurity" . | nindent 12 }}
-          {{- if .Values.caSecret }}
+          {{- if or .Values.caSecret $tokenSecret $sync.volumeMounts }}
           volumeMounts:
+            {{- if .Values.caSecret }}
             - name: ca
               mountPath: /etc/raftreg
               readOnly: true
+            {{- end }}
+            {{- if $tokenSecret }}
+            - name: raftreg-token
+              mountPath: /etc/raftreg-token
+              readOnly: true
+            {{- end }}
+            {{- with $sync.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          {{- end }}
+      {{- if or .Values.caSecret $tokenSecret $sync.volumes }}
       volumes:
+        {{- with .Values.caSecret }}
         - name: ca
           secret:
-            secretName: {{ .Values.caSecret }}
-          {{- end }}
+            secretName: {{ . }}
+        {{- end }}
+        {{- with $tokenSecret }}
+        - name: raftreg-token
+          secret:
+            secretName: {{ . }}
+            items: [{key: token, path: token}]
+        {{- end }}
+        {{- with $sync.volumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      {{- end }}
 {{- end }}
