@@ -2084,6 +2084,7 @@ components:
         Warning: {type: integer}
         Critical: {type: integer}
         Maintenance: {type: integer, description: "How many of the critical instances are in maintenance, if any."}
+        Unknown: {type: integer, description: "How many of the passing instances are pods whose Kubernetes sync has failed, if any."}
         Nodes: {type: array, items: {type: string}}
         Index: {type: integer, format: int64}
         Since: {type: [string, "null"], format: date-time, description: When the worst current status began.}
@@ -2139,13 +2140,16 @@ components:
         Node: {type: string}
         Address: {type: string}
         Port: {type: integer}
-        Verdict: {type: string, enum: [in, warning, out], description: Whether lookups return the instance.}
+        Verdict:
+          type: string
+          enum: [in, warning, unknown, out]
+          description: Lookups return the instance unless it is `out`. A pod is `unknown` while its Kubernetes sync fails.
         Weight: {type: integer}
         Since: {type: [string, "null"], format: date-time}
         Reasons:
           type: array
           items: {$ref: "#/components/schemas/Reason"}
-          description: The checks that are not passing.
+          description: The checks that are not passing. The causes `sync-failed` and `no-sidecar` have an empty `CheckID`.
         Protocol:
           type: string
           description: Such as `Eureka`. Absent for an instance registered through Consul's API.
@@ -2161,7 +2165,7 @@ components:
         Status: {type: string}
         Output: {type: string}
         Since: {type: [string, "null"], format: date-time}
-        Cause: {type: string, enum: [probe, heartbeat, missed-heartbeat, missed-lease, node-lost, maintenance, api]}
+        Cause: {type: string, enum: [probe, heartbeat, missed-heartbeat, missed-lease, node-lost, maintenance, api, sync-failed, no-sidecar]}
         ProbedBy: {type: [string, "null"]}
         Back: {type: string, description: What would make the check pass again.}
 

@@ -9,6 +9,7 @@ from raftreg.model import MEMBER_ABSENT, SERF_HEALTH, SERVER_SERVICE, SILENT_SIN
 from raftreg.state.catalog import Catalog, Host
 from raftreg.state.changes import fold
 from raftreg.state.features.kv_rollouts import Rollout
+from raftreg.state.kubernetes_syncs import has_failed_sync, has_stopped_sync
 from raftreg.state.outages import outage_of, registration_node
 from raftreg.state.rollout_targets import RolloutTarget, bits_of
 from raftreg.state.silence import mark_of
@@ -47,7 +48,7 @@ def progress_of(state: StateTables, rollout: Rollout, name: str) -> TargetProgre
         records = by_identity.get((service, target.place), [])
     else:
         records = [one for identity, found in by_identity.items() if identity[0] == service for one in found]
-    health, problem = _health(catalog, records)
+    health, problem = _health(state, records)
     missing = _missing_fetch(state, rollout, target)
     if not problem and not rollout.health_only:
         problem = missing
@@ -74,7 +75,8 @@ def _missing_fetch(state: StateTables, rollout: Rollout, target: RolloutTarget) 
     return f'has not fetched the key "{keys[0]}", or has rejected its value' if keys else ""
 
 
-def _health(catalog: Catalog, records: list[tuple[Host, str]]) -> tuple[Health, str]:
+def _health(state: StateTables, records: list[tuple[Host, str]]) -> tuple[Health, str]:
+    catalog = state.catalog
     unknown = ""
     for host, record_id in records:
         _, service, checks = host.instance(record_id)
@@ -87,6 +89,8 @@ def _health(catalog: Catalog, records: list[tuple[Host, str]]) -> tuple[Health, 
         # The last results may predate a failure of the machine that the instance shares with the node.
         if SERVER_SERVICE in host.services and outage_of(catalog, host.node.name) is not None:
             unknown = f"its raftreg node {host.node.name} is down"
+        if has_failed_sync(catalog, service) or has_stopped_sync(state, service):
+            unknown = "its Kubernetes sync is not working"
     if unknown:
         return "unknown", f"has unknown health ({unknown})"
     return ("healthy", "") if records else ("gone", "is gone")

@@ -8,6 +8,8 @@ export const RANK = { critical: 0, warning: 1, passing: 2 };
 /** The service and the check that every raftreg node registers for itself. */
 export const BUILT_IN_SERVICE = "consul";
 export const BUILT_IN_CHECK = "serfHealth";
+/** The service of the Kubernetes syncs. While one fails, the health of its pods is unknown. */
+export const SYNC_SERVICE = "raftreg-sync";
 /** This check exists while a member is absent. */
 export const MEMBER_CHECK = `_member_absent:${BUILT_IN_SERVICE}`;
 
@@ -45,7 +47,7 @@ export const dateTime = (t, time) => (time ? new Date(time).toLocaleString(t.loc
 export const hostPort = (host, port) => `${host.includes(":") ? `[${host}]` : host}:${port}`;
 
 // The colour and symbol of each service health and instance state.
-const TONES = { down: "critical", degraded: "warning", healthy: "passing", maintenance: "maintenance", critical: "critical", warning: "warning", passing: "passing" };
+const TONES = { down: "critical", degraded: "warning", unverified: "warning", healthy: "passing", maintenance: "maintenance", critical: "critical", warning: "warning", passing: "passing" };
 
 /** A status symbol, which differs by shape as well as colour. `label` is for screen readers. */
 export const mark = (status, label) =>

@@ -3,33 +3,37 @@
 import { worstStatus } from "./components.js";
 
 /** The health of a service, worst first. */
-export const HEALTHS = ["down", "degraded", "maintenance", "healthy"];
-/** The states of an instance, worst first. */
-export const STATES = ["critical", "warning", "maintenance", "passing"];
+export const HEALTHS = ["down", "degraded", "unverified", "maintenance", "healthy"];
+/** The states of an instance, worst first. "unverified" is a passing pod whose Kubernetes sync has failed. */
+export const STATES = ["critical", "warning", "unverified", "maintenance", "passing"];
 
 export const isMaintenance = (check) => check.Status === "critical" && /^_(service_maintenance:|node_maintenance$)/.test(check.CheckID);
 
 /** An instance in maintenance is expected to fail its other checks too. */
 export const stateOf = (checks) => (checks.some(isMaintenance) ? "maintenance" : worstStatus(checks));
 
-/** Count entries of /v1/health/service as /v1/raftreg/services does: `Critical` includes `Maintenance`. */
-export function summarize(instances) {
-  const states = instances.map((instance) => stateOf(instance.Checks));
-  const count = (...some) => states.filter((state) => some.includes(state)).length;
-  return { Passing: count("passing"), Warning: count("warning"), Critical: count("critical", "maintenance"), Maintenance: count("maintenance") };
+/** Count entries of /v1/health/service as /v1/raftreg/services does: `Critical` includes `Maintenance`, and `Passing` includes `Unknown`. */
+export function summarize(instances, state = (instance) => stateOf(instance.Checks)) {
+  const states = instances.map(state);
+  const count = (...some) => states.filter((one) => some.includes(one)).length;
+  return {
+    Passing: count("passing", "unverified"), Unknown: count("unverified"), Warning: count("warning"),
+    Critical: count("critical", "maintenance"), Maintenance: count("maintenance"),
+  };
 }
 
 /** The number of instances in each state. */
-export const countsOf = ({ Passing, Warning, Critical, Maintenance = 0 }) =>
-  ({ passing: Passing, maintenance: Maintenance, warning: Warning, critical: Critical - Maintenance });
+export const countsOf = ({ Passing, Warning, Critical, Maintenance = 0, Unknown = 0 }) =>
+  ({ passing: Passing - Unknown, unverified: Unknown, maintenance: Maintenance, warning: Warning, critical: Critical - Maintenance });
 
 export const instanceCount = (row) => row.Passing + row.Warning + row.Critical;
 export const availableCount = (row) => row.Passing + row.Warning;
 
 export function healthOf(row) {
-  const { critical, warning, maintenance } = countsOf(row);
+  const { critical, warning, unverified, maintenance } = countsOf(row);
   if (critical && !availableCount(row)) return "down";
-  return critical || warning ? "degraded" : maintenance ? "maintenance" : "healthy";
+  if (critical || warning) return "degraded";
+  return unverified ? "unverified" : maintenance ? "maintenance" : "healthy";
 }
 
 /** A sort key that puts the worst health first, then the smallest share of available instances. */

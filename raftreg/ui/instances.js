@@ -1,7 +1,7 @@
 // What the views of a service and of an instance share: loading instances, their health, and the actions on them.
 
 import * as api from "./api.js";
-import { BUILT_IN_CHECK, RANK, age, badge, button, checkItem, field, hostPort, worstStatus } from "./components.js";
+import { BUILT_IN_CHECK, RANK, SYNC_SERVICE, age, badge, button, checkItem, field, hostPort, worstStatus } from "./components.js";
 import { confirm, openForm } from "./dialogs.js";
 import { isMaintenance, stateOf } from "./health.js";
 import { html } from "./render.js";
@@ -77,6 +77,7 @@ export function instanceList(app, serviceName, onLoad) {
     isOwn: (change) => change.Service?.toLowerCase() === serviceName.toLowerCase(),
 
     isAffectedBy(changes) {
+      if (changes.some((change) => change.Service === SYNC_SERVICE)) return true;
       const nodes = new Set(list.all?.map((instance) => instance.Node.Node));
       for (const { RemovalWaitsFor } of explanations.values()) if (RemovalWaitsFor) nodes.add(RemovalWaitsFor);
       return changes.some((change) => (change.Service ? list.isOwn(change) : nodes.has(change.Node) || change.Key?.startsWith(api.FAULTS)));
@@ -88,9 +89,11 @@ export function instanceList(app, serviceName, onLoad) {
     passingWeight: (instance) => list.explanation(instance)?.NacosWeight ?? instance.Service.Weights?.Passing ?? 1,
     weight: (instance) => (worstStatus(instance.Checks) === "warning" ? (instance.Service.Weights?.Warning ?? 1) : list.passingWeight(instance)),
 
+    state: (instance) => (list.explanation(instance)?.Verdict === "unknown" ? "unverified" : stateOf(instance.Checks)),
+
     status(instance) {
       const since = list.explanation(instance)?.Since;
-      return [badge(t, stateOf(instance.Checks)), " ", html`<span class="muted">${since && t.since(age(t, since))}</span>`];
+      return [badge(t, list.state(instance)), " ", html`<span class="muted">${since && t.since(age(t, since))}</span>`];
     },
 
     /** The checks with their age, and what a failure means. A passing built-in check is omitted. */
@@ -104,9 +107,11 @@ export function instanceList(app, serviceName, onLoad) {
         })
         .sort((a, b) => rank(a) - rank(b));
       const status = worstStatus(checks);
-      return checks.length > 0 && [
+      const caveats = Reasons.filter((one) => !one.CheckID);
+      return checks.length + caveats.length > 0 && [
         html`<ul class="checks">${checks.map((check) => checkItem(t, check, stateOf([check])))}</ul>`,
         status !== "passing" && html`<p class="explanation">${t.verdicts[status]} ${t.causes[checks[0].Cause]}</p>`,
+        caveats.map(({ Cause }) => html`<p class="explanation">${t.causes[Cause]}</p>`),
         RemovalWaitsFor && html`<p class="explanation" data-removal-waits>${t.removalWaits(RemovalWaitsFor)}</p>`,
       ];
     },

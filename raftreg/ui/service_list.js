@@ -1,7 +1,7 @@
 // The summaries of all services, kept up to date by refetching only those that changed.
 
 import * as api from "./api.js";
-import { BUILT_IN_SERVICE } from "./components.js";
+import { BUILT_IN_SERVICE, SYNC_SERVICE } from "./components.js";
 import { summarize } from "./health.js";
 import { html } from "./render.js";
 import { runningRollouts } from "./rollouts.js";
@@ -67,7 +67,7 @@ export function serviceList(onUpdate) {
       const nodes = new Set(changes.filter((one) => ["node", "check"].includes(one.Kind) && !one.Service).map((one) => one.Node));
       for (const row of nodes.size ? rows.values() : []) if (row.Nodes.some((node) => nodes.has(node))) names.add(row.Name);
       copied = null;
-      if (names.size > CHANGED_MAX) return list.load();
+      if (names.size > CHANGED_MAX || names.has(SYNC_SERVICE)) return list.load();
       const all = [...names];
       for (let at = 0; at < all.length; at += BATCH) merge((await api.services(all.slice(at, at + BATCH))).value);
       if (changes.some((one) => one.Kind === "config" || one.Kind === "rollout")) await loadMarks();

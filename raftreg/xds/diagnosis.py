@@ -105,6 +105,17 @@ async def explain_call(discovery: Discovery, registry: Registry, source: str, se
     return {"Source": source, "MeshEnabled": registry.state.mesh_ca.record is not None, "Destinations": calls}
 
 
+async def reachable_if_strict(registry: Registry, service: str) -> set[tuple[str, str]] | None:
+    """Return the node and ID of each instance that sidecars call, or None unless the service has strict mutual TLS."""
+    entries = registry.whole.local(ConfigList("")).value
+    if registry.state.mesh_ca.record is None or not MeshInstances(entries).is_strict(service):
+        return None
+    _, services = await _mesh_view(registry, entries)
+    if service not in services:  # Its instances are sidecars themselves.
+        return None
+    return {(node.name, instance.id) for node, instance, _ in services[service]}
+
+
 def reaches_any(call: Mapping[str, Any]) -> bool:
     """Return whether a result of `explain_call` names an instance or another datacenter."""
     lists = "MutualTLS", "Unhealthy", "PlainText", "PlainTextDatacenters"

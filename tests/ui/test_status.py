@@ -6,6 +6,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from tests.dev_node import DevNode
+from tests.kubernetes.test_unknown_health import POD, SYNC
 from tests.ui.chromium import needs_chromium
 from tests.ui.registry_client import RegistryClient
 
@@ -156,3 +157,17 @@ def test_long_names_leave_room_for_a_cause_and_for_a_decision(page: Page, regist
     page.set_viewport_size(PHONE)
     page.goto("/ui/intentions")
     expect(page.locator("[data-intention] .badge")).to_be_in_viewport(ratio=0.9)
+
+
+def test_pods_have_unknown_health_while_their_sync_fails(page: Page, registry: RegistryClient):
+    registry.put("/v1/catalog/register", POD)
+    registry.put("/v1/agent/service/register", SYNC)
+    for view, badge in (("services", "[data-service=web] .badge"), ("service?name=web", "#instances .badge")):
+        registry.put("/v1/agent/check/pass/sync")
+        page.goto(f"/ui/{view}")
+        expect(page.locator(badge).first).to_have_class("badge passing")
+        registry.put("/v1/agent/check/fail/sync")
+        expect(page.locator(badge).first).to_have_text("unknown")
+    expect(page.get_by_text("The Kubernetes sync is not working")).to_be_visible()
+    page.goto("/ui/node?name=prod-shop")
+    expect(page.locator("[data-service=web] .badge")).to_have_text("unknown")

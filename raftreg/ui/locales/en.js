@@ -108,6 +108,7 @@ export default {
   clusterHasNoLeader: "The cluster has no leader",
   membersDown: (count) => `${plural(count, "member")} failed`,
   headlines: { critical: "Outage", warning: "Needs attention", maintenance: "Planned maintenance", passing: "All services are healthy" },
+  servicesUnverified: (count) => `${plural(count, "service")} of unknown health`,
   servicesAre: (count, health) => `${plural(count, "service")} ${health}`,
   servicesDrained: (count) => `${plural(count, "service")} with every instance in maintenance`,
   instancesInMaintenance: (count) => `${plural(count, "instance")} in maintenance`,
@@ -158,7 +159,7 @@ export default {
 
   // Services and nodes.
   service: "Service",
-  statuses: { critical: "critical", warning: "warning", passing: "passing", maintenance: "maintenance", down: "down", degraded: "degraded", healthy: "healthy" },
+  statuses: { critical: "critical", warning: "warning", passing: "passing", maintenance: "maintenance", down: "down", degraded: "degraded", unverified: "unknown", healthy: "healthy" },
   instance: "Instance",
   instances: "Instances",
   node: "Node",
@@ -185,6 +186,8 @@ export default {
   healthStrip: (critical, all) => `Critical in ${critical} of the last ${all} intervals of 10 seconds`,
   verdicts: { critical: "Excluded from lookups.", warning: "Included in lookups, except with ?passing." },
   causes: {
+    "sync-failed": "The Kubernetes sync is not working. Lookups still return this pod, although it may be gone.",
+    "no-sidecar": "The service has strict mutual TLS and this instance has no usable sidecar, so other sidecars send it no calls.",
     probe: "It recovers when the probe succeeds.",
     heartbeat: "The service reported this status itself, and must report passing.",
     "missed-heartbeat": "It missed a heartbeat, and recovers with the next one.",

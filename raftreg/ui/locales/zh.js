@@ -109,6 +109,7 @@ export default {
   clusterHasNoLeader: "集群没有领导者",
   membersDown: (count) => `${count} 个成员无法连接`,
   headlines: { critical: "服务中断", warning: "需要关注", maintenance: "计划内维护", passing: "所有服务均正常" },
+  servicesUnverified: (count) => `${number(count)} 个服务的健康状况未知`,
   servicesAre: (count, health) => `${number(count)} 个服务${health}`,
   servicesDrained: (count) => `${number(count)} 个服务的所有实例都在维护中`,
   instancesInMaintenance: (count) => `${number(count)} 个实例维护中`,
@@ -159,7 +160,7 @@ export default {
 
   // Services and nodes.
   service: "服务",
-  statuses: { critical: "故障", warning: "警告", passing: "正常", maintenance: "维护中", down: "不可用", degraded: "降级", healthy: "健康" },
+  statuses: { critical: "故障", warning: "警告", passing: "正常", maintenance: "维护中", down: "不可用", degraded: "降级", unverified: "未知", healthy: "健康" },
   instance: "实例",
   instances: "实例",
   node: "节点",
@@ -186,6 +187,8 @@ export default {
   healthStrip: (critical, all) => `最近 ${all} 个 10 秒区间中有 ${critical} 个出现故障`,
   verdicts: { critical: "查询不会返回此实例。", warning: "查询仍会返回此实例（使用 ?passing 时除外）。" },
   causes: {
+    "sync-failed": "Kubernetes 同步未正常工作。查询仍会返回此 Pod，但它可能已不存在。",
+    "no-sidecar": "此服务启用了严格的双向 TLS，而此实例没有可用的边车，因此其他边车不会调用它。",
     probe: "探测成功后即恢复。",
     heartbeat: "此状态由服务自己报告，报告通过后即恢复。",
     "missed-heartbeat": "心跳超时，收到下一次心跳后即恢复。",

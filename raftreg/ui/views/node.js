@@ -6,6 +6,8 @@ import { STATES, stateOf } from "../health.js";
 import { html, keyed } from "../render.js";
 import { table, tableHeader } from "../tables.js";
 
+const isPod = (service) => Boolean(service.Meta?.["kubernetes-service"]);
+
 export function node(app) {
   const { t, query } = app;
   const nodeName = query.get("name") ?? "";
@@ -24,14 +26,27 @@ export function node(app) {
       </tr>`);
   }
 
+  /** All pods of a node share one Kubernetes sync, so the verdict on one passing pod holds for all. */
+  async function hasFailedSync(instances, failing) {
+    const failingIds = new Set(failing.map((check) => check.ServiceID));
+    const pod = instances.find((service) => isPod(service) && !failingIds.has(service.ID));
+    const explained = pod && (await api.optional(api.explain(pod.Service)));
+    return explained?.Instances?.some((one) => one.Node === record.Node.Node && one.Verdict === "unknown");
+  }
+
   async function load() {
     const [listed, health] = await Promise.all([api.nodeServices(nodeName), api.nodeChecks(nodeName)]);
     record = listed.value?.Node ? listed.value : null;
     checks = health.value ?? [];
     const failing = checks.filter((one) => one.Status !== "passing");
+    const isUnverified = await hasFailedSync(record?.Services ?? [], failing);
+    const statusOf = (service) => {
+      const status = stateOf(failing.filter((one) => one.ServiceID === service.ID || !one.ServiceID));
+      return status === "passing" && isUnverified && isPod(service) ? "unverified" : status;
+    };
     services = (record?.Services ?? [])
       .filter((service) => service.Service !== BUILT_IN_SERVICE)
-      .map((service) => ({ service, status: stateOf(failing.filter((one) => one.ServiceID === service.ID || !one.ServiceID)) }))
+      .map((service) => ({ service, status: statusOf(service) }))
       .sort((a, b) => STATES.indexOf(a.status) - STATES.indexOf(b.status));
   }
 

@@ -46,6 +46,7 @@ export function overview(app) {
       count("down") > 0 && ["critical", t.servicesAre(count("down"), t.statuses.down)],
       down > 0 && ["warning", t.membersDown(down)],
       count("degraded") > 0 && ["warning", t.servicesAre(count("degraded"), t.statuses.degraded)],
+      count("unverified") > 0 && ["warning", t.servicesUnverified(count("unverified"))],
       drained > 0 && ["warning", t.servicesDrained(drained)],
       errors.length > 0 && ["warning", t.findingCount(errors.length)],
       rows && sum("maintenance") > 0 && ["maintenance", t.instancesInMaintenance(sum("maintenance"))],

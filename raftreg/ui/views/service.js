@@ -84,7 +84,7 @@ export function service(app) {
     },
     draw() {
       const { all } = instances;
-      const row = all?.length > 0 && summarize(all);
+      const row = all?.length > 0 && summarize(all, instances.state);
       return html`
         <div class="view">
           ${pageHeader(name(serviceName), row && [badge(t, healthOf(row)), html`<span class="muted">${t.available(availableCount(row), all.length)}</span>`])}

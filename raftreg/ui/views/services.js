@@ -49,6 +49,8 @@ export function services(app) {
     replace(viewUrl("services", filter));
   }
 
+  // Only installations with a Kubernetes sync ever need the tab for unknown health.
+  const hasTab = (health) => health !== "unverified" || counts[health] > 0 || filter.state === health;
   const tab = (state) => html`
     <a href=${viewUrl("services", { ...filter, state })} aria-current=${filter.state === state ? "true" : null} data-count=${state}>
       ${state && mark(state)}${state ? t.statuses[state] : t.all} <b>${t.number(state ? counts[state] : rows?.length)}</b>
@@ -73,7 +75,7 @@ export function services(app) {
       reasons.begin();
       return html`
         <div class="view">
-          ${pageHeader(t.services, html`<div class="tabs">${["", ...HEALTHS].map(tab)}</div>`, searchField(t.searchServices, filter.q, search))}
+          ${pageHeader(t.services, html`<div class="tabs">${["", ...HEALTHS.filter(hasTab)].map(tab)}</div>`, searchField(t.searchServices, filter.q, search))}
           ${infoNotice(filter.tag && [t.onlyTag(filter.tag), html`<a href=${viewUrl("services", { ...filter, tag: "" })}>${t.showAll}</a>`])}
           ${infoNotice(filter.state in RANK && [t.onlyStatus(t.statuses[filter.state]), html`<a href=${viewUrl("services", { ...filter, state: "" })}>${t.showAll}</a>`])}
           <div class="card">

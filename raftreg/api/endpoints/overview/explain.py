@@ -14,7 +14,7 @@ from raftreg.api.schema.event_stream import time_text
 from raftreg.formats.durations import format_duration
 from raftreg.http.large_json import Frame
 from raftreg.http.message import Request, Response
-from raftreg.model import FAULTS, MEMBER_ABSENT, SERF_HEALTH, Check
+from raftreg.model import FAULTS, MEMBER_ABSENT, SERF_HEALTH, SERVER_SERVICE, Check
 from raftreg.model.instances import (
     NODE_MAINTENANCE,
     SERVICE_MAINTENANCE,
@@ -24,11 +24,13 @@ from raftreg.model.instances import (
     state_of,
     weight,
 )
+from raftreg.runtime import SYNC_SERVICE
 from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog import Catalog
+from raftreg.state.kubernetes_syncs import has_failed_sync
 from raftreg.state.outages import TTL_EXPIRED, Outage, outages_of, registration_node
 from raftreg.state.queries import KVGet, ReasonsRow, ServiceReasons, ServiceTags
-from raftreg.xds.diagnosis import diagnose, explain_call, reaches_any
+from raftreg.xds.diagnosis import diagnose, explain_call, reachable_if_strict, reaches_any
 from raftreg.xds.fault_injection import faults_at
 
 Json = dict[str, object]
@@ -36,6 +38,22 @@ SIMILAR_MAX: Final = 5
 _ROWS_AT_ONCE: Final = 200  # instances per event loop iteration (1-2 ms)
 _AT_ONCE: Final = 100  # names compared per event loop iteration (a few ms)
 _VERDICTS: Final = {"passing": "in", "warning": "warning", "critical": "out"}
+# Reasons that do not come from a check. The status of each is also the verdict that it leads to.
+_NO_CHECK: Final[Json] = {"CheckID": "", "Since": None, "ProbedBy": None}
+_NO_SIDECAR: Final[Json] = _NO_CHECK | {
+    "Name": "Mutual TLS",
+    "Status": "warning",
+    "Cause": "no-sidecar",
+    "Output": "The service is strict and this instance has no usable sidecar, so other sidecars send it no calls.",
+    "Back": "give the instance a sidecar, or set the service's MutualTLSMode to permissive",
+}
+_SYNC_FAILED: Final[Json] = _NO_CHECK | {
+    "Name": "The pod's health",
+    "Status": "unknown",
+    "Cause": "sync-failed",
+    "Output": "The Kubernetes sync is not working. Lookups still return this pod, although it may be gone.",
+    "Back": f"start or repair the sync; `raftreg explain {SYNC_SERVICE}` shows why it fails",
+}
 
 
 async def get_explain(context: ApiContext, request: Request) -> Response:
@@ -69,8 +87,10 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
     fault = _fault(context, name)
     catalog, hold = context.registry.state.catalog, context.removal_hold
     outages = outages_of(catalog, (peer.name for peer in context.registry.consensus.status().peers))
+    reachable = await reachable_if_strict(context.registry, display_name)
     instances = [
-        _instance(row) | {"RemovalWaitsFor": _awaited_node(catalog, outages, row)}
+        _instance(row, _caveats(catalog, reachable, row))
+        | {"RemovalWaitsFor": _awaited_node(catalog, outages, row)}
         async for row in paced(rows, _ROWS_AT_ONCE)
     ]
     summary = await _summary(display_name, instances)
@@ -86,9 +106,15 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
         result,
         lambda: instances,
         frame=Frame(before=before, name="Instances"),
-        variant=(service_id, node, tuple(outages.values()), str(before)),
+        variant=(
+            service_id,
+            node,
+            tuple(outages.values()),
+            str(before),
+            tuple(len(_reasons_of(one)) for one in instances),
+        ),
     )
-    # Holds, outages and faults change without a change of the service's index, so the response is not cached.
+    # Holds, outages, faults and caveats change without a change of the service's index, so the response is not cached.
     response.repeat = None
     return response
 
@@ -127,6 +153,19 @@ def _awaited_node(catalog: Catalog, outages: dict[str, Outage], row: ReasonsRow)
     return outage.node if held and all(held) else None
 
 
+def _caveats(catalog: Catalog, reachable: set[tuple[str, str]] | None, row: ReasonsRow) -> list[Json]:
+    """Return why an instance that lookups return may still serve no calls, the worst reason first."""
+    node, service, checks, _, _ = row
+    if state_of(checks) == "critical" or service.name in (SERVER_SERVICE, SYNC_SERVICE):
+        return []
+    caveats = []
+    if has_failed_sync(catalog, service):
+        caveats.append(_SYNC_FAILED)
+    if reachable is not None and (node.name, service.id) not in reachable:
+        caveats.append(_NO_SIDECAR)
+    return caveats
+
+
 def _fault(context: ApiContext, name: str) -> Json | None:
     """Return the fault that is being injected for the service, or None."""
     entry = context.registry.whole.local(KVGet(FAULTS + name.lower())).value
@@ -156,6 +195,8 @@ async def _summary(name: str, instances: list[Json]) -> str:
     text = f"{name}: {verdicts['in']} of {len(instances)} instances in"
     if verdicts["warning"]:
         text += f", {verdicts['warning']} with a warning"
+    if verdicts["unknown"]:
+        text += f", {verdicts['unknown']} of unknown health"
     if not verdicts["out"]:
         return text
     causes: Counter[str] = Counter()
@@ -172,7 +213,7 @@ def _reasons_of(instance: Json) -> list[Json]:
     return reasons
 
 
-def _instance(row: ReasonsRow) -> Json:
+def _instance(row: ReasonsRow, caveats: list[Json]) -> Json:
     """Explain one instance. `Since` is when its first check failed or, if it is healthy, when the last one passed."""
     node, service, checks, created, times = row
     state, protocol, nacos_weight = state_of(checks), protocol_of(service), exact_weight(service)
@@ -188,10 +229,10 @@ def _instance(row: ReasonsRow) -> Json:
         "Node": node.name,
         "Address": service.address or node.address,
         "Port": service.port,
-        "Verdict": _VERDICTS[state],
+        "Verdict": caveats[0]["Status"] if caveats else _VERDICTS[state],
         "Weight": weight(service, checks),
-        "Since": time_text(since),
-        "Reasons": [_reason(check, time, protocol) for check, time in failing],
+        "Since": None if caveats else time_text(since),
+        "Reasons": [_reason(check, time, protocol) for check, time in failing] + caveats,
         **({"Protocol": protocol} if protocol else {}),
         **({} if nacos_weight is None else {"NacosWeight": nacos_weight}),
     }

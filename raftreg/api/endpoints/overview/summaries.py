@@ -20,7 +20,9 @@ from raftreg.http.large_json import LEFT_OUT
 from raftreg.http.message import Request, Response
 from raftreg.model import Check
 from raftreg.model.instances import NODE_MAINTENANCE, SERVICE_MAINTENANCE, Instance, state_of
+from raftreg.runtime import SYNC_SERVICE
 from raftreg.state import State
+from raftreg.state.kubernetes_syncs import has_failed_sync
 from raftreg.state.queries import CatalogChange, HeldLocks, ServiceOverview, Sessions, prepare
 from raftreg.versions import TIMES
 
@@ -171,7 +173,11 @@ async def get_services(context: ApiContext, request: Request) -> Response:
             else:
                 yield from _row(state, *row)
 
-    return rows_response(options, result, rows)
+    response = rows_response(options, result, rows, variant=state.catalog.service_index(SYNC_SERVICE))
+    if names:
+        # A Kubernetes sync fails without changing the indexes of its pods' services.
+        response.repeat = None
+    return response
 
 
 def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> Iterator[object]:
@@ -184,6 +190,8 @@ def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> 
         states[status] += 1
         if status == "critical" and any(map(_is_maintenance, checks)):
             states["maintenance"] += 1
+        if status == "passing" and has_failed_sync(state.catalog, service):
+            states["unknown"] += 1
         tags.update(service.tags or ())
         existing = nodes.get(node.name)
         if existing is None:
@@ -200,6 +208,7 @@ def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> 
         "Warning": states["warning"],
         "Critical": states["critical"],
         **({"Maintenance": states["maintenance"]} if states["maintenance"] else {}),
+        **({"Unknown": states["unknown"]} if states["unknown"] else {}),
         "Nodes": list(nodes),
         "Index": index,
         "Since": time_text(_worst_since(times)),
