@@ -54,7 +54,7 @@ SCRIPTS = {
     "removals": ("3 min", "Do instances stay registered when most of them miss their heartbeats?"),
     "node_loss": ("6 min", "Do 10,000 instances and their probes move evenly when a node is lost?"),
     "datacenters": ("4 min", "How fast is a link to another datacenter, and what does its copy cost?"),
-    "kubernetes": ("10 min", "What does the Kubernetes sync cost with 5,000 pods, and how fast is it?"),
+    "kubernetes": ("3 min", "What does the Kubernetes sync cost with 5,000 pods, and how fast is it?"),
     "clients": ("5 min", "Does the client library hide node failures from programs?"),
     "faults": ("60 min", "Is a write lost or a read stale under crashes, partitions and power cuts?"),
     "members": ("20 min", "Do membership changes under load disturb clients?"),

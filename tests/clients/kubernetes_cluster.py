@@ -58,6 +58,10 @@ class ControlPlane(ApiServer):
             return subprocess.Popen(command, stdout=log, stderr=log, cwd=self._folder)
 
     @property
+    def processes(self):
+        return self._processes
+
+    @property
     def api_process(self):
         return self._processes[1]
 
