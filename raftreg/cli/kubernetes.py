@@ -58,12 +58,12 @@ async def _sync(cluster: str, namespace: str | None, urls: list[str], *, dry_run
         stack.push_async_callback(requests.close)
         syncer = NamespaceSync(api, requests, SyncScope(cluster, api.namespace))
         if dry_run:
-            planned = await syncer.dry_run()
-            for line in list(planned.lines()) or ["No changes."]:
+            lines, problems = await syncer.dry_run()
+            for line in lines or ["No changes."]:
                 output.say(line)
-            for line in planned.skipped + planned.invalid + planned.errors:
-                output.warn(line)
-            if planned.errors:
+            for problem in problems:
+                output.warn(problem.text)
+            if any(problem.status == "critical" for problem in problems):
                 raise CommandFailed("The plan is incomplete.")
             return
         configure("info", as_json=False)

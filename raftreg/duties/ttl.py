@@ -4,6 +4,7 @@ from typing import Final
 
 from raftreg.duties.deadlines import AT_ONCE_MAX, Deadlines, Key
 from raftreg.model import Check
+from raftreg.runtime import SYNC_SERVICE
 from raftreg.state.changes import fold
 from raftreg.state.commands import CheckUpdate
 from raftreg.state.outages import TTL_EXPIRED
@@ -69,6 +70,9 @@ class TTLChecks:
             return CheckUpdate(check.node, check.id, check.status, output)
         if output == check.output:
             watched.output_due = None
+        elif check.service_name == SYNC_SERVICE:
+            # Operators read here why a Kubernetes sync fails, so an outdated output would mislead them.
+            return CheckUpdate(check.node, check.id, check.status, output, check.modify_index)
         elif watched.output_due is None:
             watched.output_due = now + OUTPUT_SYNC_S
         elif watched.output_due <= now:

@@ -2,25 +2,36 @@
 
 import asyncio
 import json
+import logging
+import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from raftreg.client.blocking_queries import responses
 from raftreg.client.errors import TooOld, Unavailable, Unknown
 from raftreg.client.events import changes
 from raftreg.client.failover import RegistryRequest, Reply, error_text
 from raftreg.client.locks import Lock
-from raftreg.client.transport import Requests, follow
-from raftreg.errors import RaftregError
+from raftreg.client.supervision import WatchState, describe_failure
+from raftreg.client.transport import Requests
+from raftreg.errors import RaftregError, Refused
 from raftreg.kubernetes import plan
 from raftreg.kubernetes.plan import InstanceWrite, Json, PodInstance, SideUnreachable, SyncError, SyncScope
 from raftreg.model.acl import ANONYMOUS
+from raftreg.model.instances import SERVICE_MAINTENANCE
+from raftreg.model.kubernetes import SERVICE_META
 from raftreg.runtime import SYNC_SERVICE
+
+log = logging.getLogger("raftreg.kubernetes")
 
 TIMEOUT_S: Final = 10.0
 _OPERATIONS_MAX: Final = 127  # in a transaction, besides the check of the lock
 _BYTES_MAX: Final = 128 * 1024
 _TTL: Final = "30s"  # outlasts a change of the writer
+_FILTERED_LIST_S: Final = (
+    5.0  # between lists while ACLs hide instances, since no event reports a new permission
+)
 _READ_PAUSE_S: Final = 0.1  # between the blocking queries for one service
 
 
@@ -29,13 +40,13 @@ async def _send(requests: Requests, request: RegistryRequest) -> Reply:
         return await requests.send(request, TIMEOUT_S)
     except (Unavailable, Unknown) as error:
         is_untrusted = error.tries and all("no TLS connection" in one.why for one in error.tries)
-        raise (SyncError if is_untrusted else SideUnreachable)(str(error)) from None
+        raise (SyncError if is_untrusted else SideUnreachable)(describe_failure(error)) from None
 
 
 async def _is_filtered(requests: Requests, reply: Reply) -> bool:
     """Return whether ACLs may have hidden results. Nodes do not reveal that to the anonymous token."""
-    if (is_marked := "X-Consul-Results-Filtered-By-ACLs" in reply.headers) or requests.has_token:
-        return is_marked
+    if reply.is_filtered or requests.has_token:
+        return reply.is_filtered
     own = await _send(requests, RegistryRequest("GET", "/v1/acl/token/self", accept=(200, 401)))
     if own.status == 401 or (token := own.json())["AccessorID"] != ANONYMOUS:
         return False
@@ -47,16 +58,18 @@ class CatalogNode:
     """The sync's node. It is listed once, updated by the sync's writes, and listed again after those of others."""
 
     def __init__(self, requests: Requests, scope: SyncScope) -> None:
-        self._requests, self._scope = requests, scope
+        self._requests = requests
+        self._scope = scope
         self._own_indexes: set[int] = set()
         self._seen_indexes: set[int] = set()
-        self._is_loaded = False
+        self._list_at = 0.0
         self.exists = False
         self.is_filtered = False
         self.error = ""
         # By the name of the Kubernetes Service, then by ID.
         self.instances: dict[str, dict[str, PodInstance]] = {}
         self.foreign_ids: set[str] = set()
+        self.edited_ids: set[str] = set()  # instances in maintenance, or with a changed weight
 
     async def refresh(self) -> None:
         """List the node if it may have changed. Raises SyncError if it is hidden or belongs to another program."""
@@ -65,19 +78,25 @@ class CatalogNode:
         # The changes of one command may arrive in two batches, so its index is retained.
         newest = max(seen, default=0)
         self._own_indexes = {index for index in self._own_indexes if index >= newest}
-        if is_changed or not self._is_loaded:
-            self._is_loaded = True
-            try:
-                await self._load()
-            except BaseException:
-                self.invalidate()
-                raise
+        now = self._requests.clock.now()
+        if not is_changed and now < self._list_at:
+            return
+        # Set before the list, so that an invalidation during it is not lost.
+        self._list_at = math.inf
+        try:
+            await self._load()
+        except BaseException:
+            self.invalidate()
+            raise
+        if self.is_filtered:
+            self._list_at = min(self._list_at, now + _FILTERED_LIST_S)
 
     def invalidate(self) -> None:
-        self._is_loaded = False
+        self._list_at = 0.0
 
     async def _load(self) -> None:
-        name, marks = self._scope.node, self._scope.meta.items()
+        name = self._scope.node
+        marks = self._scope.meta.items()
         services = await _send(self._requests, RegistryRequest("GET", f"/v1/catalog/node-services/{name}"))
         checks = await _send(self._requests, RegistryRequest("GET", f"/v1/health/node/{name}"))
         listing = services.json() or {}
@@ -88,13 +107,21 @@ class CatalogNode:
             raise SyncError(
                 f'The catalog node "{name}" was not created by this sync. Choose another --cluster.'
             )
-        self.exists, self.is_filtered = node is not None, await _is_filtered(self._requests, checks)
-        statuses = {check["CheckID"]: check["Status"] for check in checks.json()}
-        self.instances, self.foreign_ids = defaultdict(dict), set()
+        self.exists = node is not None
+        self.is_filtered = await _is_filtered(self._requests, checks)
+        check_rows = checks.json()
+        statuses = {check["CheckID"]: check["Status"] for check in check_rows}
+        self.instances = defaultdict(dict)
+        self.foreign_ids = set()
+        self.edited_ids = {
+            one["ServiceID"] for one in check_rows if one["CheckID"].startswith(SERVICE_MAINTENANCE)
+        }
         for row in listing.get("Services") or ():
+            if row["Weights"] != plan.DEFAULT_WEIGHTS:
+                self.edited_ids.add(row["ID"])
             meta = row["Meta"] or {}
-            if marks <= meta.items() and plan.SERVICE_META in meta:
-                self.instances[meta[plan.SERVICE_META]][row["ID"]] = plan.registered_instance(row, statuses)
+            if marks <= meta.items() and SERVICE_META in meta:
+                self.instances[meta[SERVICE_META]][row["ID"]] = plan.registered_instance(row, statuses)
             else:
                 self.foreign_ids.add(row["ID"])
 
@@ -124,28 +151,43 @@ class CatalogNode:
         await self._transact(lock, [{"Node": {"Verb": "cas", "Node": node}}])
         self.exists = True
 
-    async def write(self, lock: Lock, service: str, writes: Iterable[InstanceWrite]) -> None:
-        """Carry out the writes of one Service in order. Raises SyncError at the first rejected transaction."""
+    async def write(self, lock: Lock, service: str, writes: Iterable[InstanceWrite]) -> SyncError | None:
+        """Try all the writes of one Service, and return the last rejection, if any. Raises SideUnreachable."""
+        rejection = None
         for batch in _batches(writes):
-            await self._transact(lock, [operation for write in batch for operation in write.operations])
-            instances = self.instances.setdefault(service, {})
-            for write in batch:
-                if write.result is None:
-                    del instances[write.id]
-                else:
-                    instances[write.id] = write.result
-            if not instances:
-                del self.instances[service]
+            try:
+                await self._transact(lock, [operation for write in batch for operation in write.operations])
+            except SideUnreachable:
+                raise
+            except SyncError as error:
+                rejection = error
+            else:
+                self._store(service, batch)
+        return rejection
+
+    def _store(self, service: str, writes: Iterable[InstanceWrite]) -> None:
+        instances = self.instances.setdefault(service, {})
+        for write in writes:
+            if write.result is None:
+                del instances[write.id]
+                self.edited_ids.discard(write.id)
+            else:
+                instances[write.id] = write.result
+        if not instances:
+            del self.instances[service]
 
     async def _transact(self, lock: Lock, operations: list[Json]) -> None:
-        # A delayed transaction of a previous writer must not undo the work of its successor.
-        fence = {"KV": {"Verb": "check-index", "Key": lock.key, "Index": lock.token}}
+        # A delayed transaction of a previous writer must not undo the work of its successor. The key's index would
+        # not do as a fence, because a restore changes it while the lock is still held.
+        fence = {"KV": {"Verb": "check-session", "Key": lock.key, "Session": lock.session}}
         body = json.dumps([fence, *operations]).encode()
+        request = RegistryRequest("PUT", "/v1/txn", body=body, accept=(200, 409))
         try:
-            reply = await _send(
-                self._requests, RegistryRequest("PUT", "/v1/txn", body=body, accept=(200, 409))
-            )
-        except RaftregError:
+            reply = await _send(self._requests, request)
+        except Refused as error:
+            raise SyncError(describe_failure(error)) from None
+        except SideUnreachable:
+            # The transaction may have been applied.
             self.invalidate()
             raise
         if reply.status == 200:
@@ -154,7 +196,8 @@ class CatalogNode:
             raise SyncError(f"The token lacks {missing}.")
         else:
             self.invalidate()
-            raise SyncError(f"The registry rejected a transaction: {error_text(reply.body).splitlines()[0]}")
+            reason = error_text(reply.body).partition("\n")[0]
+            raise SyncError(f"The registry rejected a transaction: {reason}")
 
 
 def _batches(writes: Iterable[InstanceWrite]) -> Iterator[list[InstanceWrite]]:
@@ -172,43 +215,47 @@ def _batches(writes: Iterable[InstanceWrite]) -> Iterator[list[InstanceWrite]]:
 
 
 class ImportedService:
-    """The instances of a service on all nodes except the sync's. `rows` is None unless they are complete."""
+    """The instances of a service on all nodes except the sync's. `rows` may be used only without an `error`."""
 
     def __init__(self, requests: Requests, scope: SyncScope, name: str) -> None:
-        self._requests, self._name = requests, name
+        self._requests = requests
+        self._name = name
         parameters = {"filter": f'Node.Node != "{scope.node}"'}
         self._request = RegistryRequest("GET", f"/v1/health/service/{name}", parameters)
+        # The sync logs failures itself, together with its other problems.
+        self._state = WatchState(f"import of {name}", requests.clock, warn=log.debug, inform=log.debug)
         self.rows: list[Json] | None = None
-        self.error = ""
+        self.cluster_id = ""
+
+    @property
+    def error(self) -> Exception | str | None:
+        return self._state.failure
 
     async def load(self) -> None:
         await self._accept(await _send(self._requests, self._request))
 
     async def follow(self, changed: Callable[[], None]) -> None:
         """Keep the rows current. Never returns."""
-
-        def rejected(error: RaftregError) -> None:
-            self.rows, self.error = None, str(error)
-            changed()
-
-        async for reply in follow(self._requests, self._request, rejected):
+        self._state.on_failure = changed
+        async for reply in responses(self._requests, self._request, self._state):
             previous = self.rows, self.error
-            try:
-                await self._accept(reply)
-            except RaftregError as error:
-                rejected(error)
+            await self._accept(reply)
             if (self.rows, self.error) != previous:
                 changed()
             await asyncio.sleep(_READ_PAUSE_S)
 
     async def _accept(self, reply: Reply) -> None:
-        if await _is_filtered(self._requests, reply):
-            self.rows = None
-            self.error = (
-                f'ACLs hide instances. Use a token with service:read "{self._name}" and read on all nodes.'
-            )
+        try:
+            if await _is_filtered(self._requests, reply):
+                raise SyncError(
+                    f'ACLs hide instances. Use a token with service:read "{self._name}" and read on all nodes.'
+                )
+            self.rows = reply.json()
+        except RaftregError as error:
+            self._state.fail(error)
         else:
-            self.rows, self.error = reply.json(), ""
+            self.cluster_id = reply.cluster_id
+            self._state.confirm()
 
 
 async def report_health(requests: Requests, scope: SyncScope, status: str, output: str) -> None:
@@ -218,7 +265,9 @@ async def report_health(requests: Requests, scope: SyncScope, status: str, outpu
     path = f"/v1/agent/check/update/service:{instance_id}"
     if (await _send(requests, RegistryRequest("PUT", path, body=body, accept=(200, 404)))).status == 200:
         return
-    check = {"CheckID": f"service:{instance_id}", "Name": "Kubernetes sync", "TTL": _TTL, "Status": status}
+    # Older nodes store an output only when the status changes, so a failing check begins with another status.
+    initial = "warning" if status == "critical" else "passing"
+    check = {"CheckID": f"service:{instance_id}", "Name": "Kubernetes sync", "TTL": _TTL, "Status": initial}
     # With the same address, the registrations of all replicas are one instance.
     instance = {"Name": SYNC_SERVICE, "ID": instance_id, "Address": scope.node, "Meta": scope.meta}
     definition = json.dumps(instance | {"Check": check})

@@ -12,6 +12,7 @@ from raftreg.errors import RaftregError
 from raftreg.formats.addresses import canonical_host
 from raftreg.kubernetes.endpoints import ENDPOINTS_MAX, endpoint_problem, family_of
 from raftreg.model import SERVER_SERVICE
+from raftreg.model.kubernetes import CLUSTER_META, NAMESPACE_META, SERVICE_META, node_name
 from raftreg.runtime import SYNC_SERVICE
 
 Json = dict[str, Any]
@@ -20,7 +21,11 @@ Skip = Callable[[str, str], None]  # takes the name of a skipped instance and th
 REGISTER: Final = "raftreg/register"
 IMPORT: Final = "raftreg/import"
 SERVICE_LABEL: Final = "kubernetes.io/service-name"
-SERVICE_META: Final = "kubernetes-service"
+_POD_META: Final = "kubernetes-pod"
+_REGISTRY_ID: Final = (
+    "raftreg/registry"  # annotates a slice with the ID of the cluster that had its instances
+)
+DEFAULT_WEIGHTS: Final = {"Passing": 1, "Warning": 1}
 _MANAGED_BY: Final = "endpointslice.kubernetes.io/managed-by"
 _HEADLESS: Final = "service.kubernetes.io/headless"
 _ANNOTATIONS: Final = ("raftreg/name", "raftreg/port", "raftreg/tags", "raftreg/meta")
@@ -65,12 +70,12 @@ class SyncScope:
 
     @property
     def node(self) -> str:
-        return f"{self.cluster}-{self.namespace}"
+        return node_name(self.cluster, self.namespace)
 
     @property
     def meta(self) -> dict[str, str]:
         """The metadata that marks the sync's node and instances."""
-        return {"kubernetes-cluster": self.cluster, "kubernetes-namespace": self.namespace}
+        return {CLUSTER_META: self.cluster, NAMESPACE_META: self.namespace}
 
     @property
     def labels(self) -> dict[str, str]:
@@ -83,6 +88,10 @@ class SyncScope:
 
 def labels_of(resource: Json) -> dict[str, str]:
     return resource["metadata"].get("labels") or {}
+
+
+def _annotations_of(resource: Json) -> dict[str, str]:
+    return resource["metadata"].get("annotations") or {}
 
 
 # --- Annotations
@@ -99,7 +108,7 @@ class ServiceOptions(NamedTuple):
 
 def service_options(service: Json) -> ServiceOptions:
     """Parse the annotations of a Service. Raises InvalidAnnotation."""
-    given = service["metadata"].get("annotations") or {}
+    given = _annotations_of(service)
     for key in given:
         if key.startswith("raftreg/") and key not in _ANNOTATIONS:
             raise InvalidAnnotation(f"the annotation {key} is not one of {', '.join(_ANNOTATIONS)}")
@@ -152,11 +161,20 @@ class PodInstance(NamedTuple):
     service: Json
     status: str
 
+    @property
+    def addresses(self) -> dict[str, int]:
+        """The port at each address. A dual-stack pod has two."""
+        return {at["Address"]: at["Port"] for at in (self.service, *self.service["TaggedAddresses"].values())}
+
+
+Changes = dict[str, PodInstance | None]  # by ID; None is a removal
+
 
 class InstanceWrite(NamedTuple):
     """The operations for one instance. They must share a transaction, since an instance without a check is healthy."""
 
     id: str
+    name: str  # of the service in the registry, before the write if the instance exists
     result: PodInstance | None
     operations: list[Json]
 
@@ -181,13 +199,23 @@ def _endpoints(service: Json, options: ServiceOptions, slices: Iterable[Json]) -
         ports = {port.get("name", ""): port.get("port", 0) for port in one.get("ports") or ()}
         port = ports.get(options.port.get("name", ""), 0)
         for endpoint in one.get("endpoints") or ():
-            address, target = canonical_host(endpoint["addresses"][0]), endpoint.get("targetRef") or {}
-            pod = target.get("name", "") if target.get("kind") == "Pod" else ""
-            # Kubernetes defines a missing condition as ready.
-            is_failing = (endpoint.get("conditions") or {}).get("ready") is False
+            address = canonical_host(endpoint["addresses"][0])
+            target = endpoint.get("targetRef") or {}
             yield _Endpoint(
-                family_of(address) != primary, is_failing, address, port, pod, endpoint.get("zone", "")
+                is_secondary=family_of(address) != primary,
+                is_failing=not _is_ready(endpoint),
+                address=address,
+                port=port,
+                pod=target.get("name", "") if target.get("kind") == "Pod" else "",
+                zone=endpoint.get("zone", ""),
             )
+
+
+def _is_ready(endpoint: Json) -> bool:
+    """With publishNotReadyAddresses, `ready` is always true. Kubernetes defines a missing condition as healthy."""
+    conditions = endpoint.get("conditions") or {}
+    is_serving = conditions.get("ready") is not False and conditions.get("serving") is not False
+    return is_serving and not conditions.get("terminating")
 
 
 def pod_instances(
@@ -201,14 +229,14 @@ def pod_instances(
     """Return the instances for the endpoints of a Service, by ID. `current` are the registered ones."""
     name = service["metadata"]["name"]
     ports = {
-        at["Address"]: at["Port"]
+        (old.service["Meta"].get(_POD_META, ""), address): port
         for old in current.values()
-        for at in (old.service, *old.service["TaggedAddresses"].values())
+        for address, port in old.addresses.items()
     }
     by_pod: dict[str, list[_Endpoint]] = defaultdict(list)
     for one in _endpoints(service, options, slices):
         # After a port is renamed or added, the slices lack it until the controller has caught up.
-        port = one.port or ports.get(one.address, 0)
+        port = one.port or ports.get((one.pod, one.address), 0)
         if reason := endpoint_problem(one.address, port):
             skip(one.pod or one.address, reason)
         else:
@@ -220,53 +248,132 @@ def pod_instances(
             f"lan_{family_of(one.address).lower()}": {"Address": one.address, "Port": one.port}
             for one in sorted(endpoints, reverse=True)
         }
-        meta = {key: value for key, value in (("kubernetes-pod", best.pod), ("zone", best.zone)) if value}
+        meta = {key: value for key, value in ((_POD_META, best.pod), ("zone", best.zone)) if value}
+        instance_id = f"{pod}.{name}.{scope.namespace}.{scope.cluster}"
+        old = current.get(instance_id)
         fields: Json = {
-            "ID": f"{pod}.{name}.{scope.namespace}.{scope.cluster}",
+            "ID": instance_id,
             "Service": options.name,
             "Address": best.address,
             "Port": best.port,
             "TaggedAddresses": tagged if len(tagged) > 1 else {},
             "Tags": options.tags,
             "Meta": meta | options.meta | scope.meta | {SERVICE_META: name},
+            "Weights": DEFAULT_WEIGHTS if old is None else old.service["Weights"],
         }
-        instances[fields["ID"]] = PodInstance(fields, "critical" if best.is_failing else "passing")
+        instances[instance_id] = PodInstance(fields, "critical" if best.is_failing else "passing")
     return instances
 
 
 def registered_instance(row: Json, statuses: Mapping[str, str]) -> PodInstance:
     """Convert a service of the catalog for comparison with `pod_instances`. `statuses` are by check ID."""
-    fields = {name: row[name] for name in ("ID", "Service", "Address", "Port", "Tags", "Meta")}
+    fields = {name: row[name] for name in ("ID", "Service", "Address", "Port", "Tags", "Meta", "Weights")}
     fields["TaggedAddresses"] = row.get("TaggedAddresses") or {}
     return PodInstance(fields, statuses.get(f"service:{row['ID']}", ""))
 
 
-def instance_writes(
-    node: str, desired: Mapping[str, PodInstance], current: Mapping[str, PodInstance]
-) -> list[InstanceWrite]:
-    """Return the differences. Passing instances come first and removals last, so that callers always find one."""
+def options_of_instances(current: Mapping[str, PodInstance], slices: Iterable[Json]) -> ServiceOptions | None:
+    """Return the options with which the instances were registered, or None if there are no instances."""
+    if not current:
+        return None
+    fields = next(iter(current.values())).service
+    ports = (port for one in slices for port in one.get("ports") or () if port.get("port") == fields["Port"])
+    meta = {key: value for key, value in fields["Meta"].items() if _META_KEY.fullmatch(key) and key != "zone"}
+    return ServiceOptions(name=fields["Service"], port=next(ports, {}), tags=fields["Tags"], meta=meta)
+
+
+def instance_changes(desired: Mapping[str, PodInstance], current: Mapping[str, PodInstance]) -> Changes:
+    changes: Changes = {
+        instance_id: new for instance_id, new in desired.items() if new != current.get(instance_id)
+    }
+    return changes | dict.fromkeys(sorted(current.keys() - desired.keys()))
+
+
+def instance_writes(node: str, changes: Changes, current: Mapping[str, PodInstance]) -> list[InstanceWrite]:
+    """Return the writes for those changes that are not made yet."""
     writes = []
-    for instance_id, new in desired.items():
+    for instance_id, new in changes.items():
         old = current.get(instance_id)
-        if new == old:
-            continue
-        operations: list[Json] = []
-        if old is None or old.service != new.service:
-            operations.append({"Service": {"Verb": "set", "Node": node, "Service": new.service}})
-        if old is None or old.status != new.status:
-            output = (
-                f"Kubernetes reports the endpoint as {'ready' if new.status == 'passing' else 'not ready'}"
-            )
-            check = {"Node": node, "CheckID": f"service:{instance_id}", "ServiceID": instance_id}
-            check |= {"Name": "Kubernetes readiness", "Status": new.status, "Output": output}
-            operations.append({"Check": {"Verb": "set", "Check": check}})
-        writes.append(InstanceWrite(instance_id, new, operations))
-    writes.sort(key=lambda write: desired[write.id].status != "passing")
-    for instance_id in sorted(current.keys() - desired.keys()):
-        identity = {"ID": instance_id, "Service": current[instance_id].service["Service"]}
-        delete = {"Service": {"Verb": "delete", "Node": node, "Service": identity}}
-        writes.append(InstanceWrite(instance_id, None, [delete]))
+        if new is not None and new != old:
+            name = (old or new).service["Service"]
+            writes.append(InstanceWrite(instance_id, name, new, list(_set_operations(node, new, old))))
+        elif new is None and old is not None:
+            name = old.service["Service"]
+            delete = {"Verb": "delete", "Node": node, "Service": {"ID": instance_id, "Service": name}}
+            writes.append(InstanceWrite(instance_id, name, None, [{"Service": delete}]))
     return writes
+
+
+def _set_operations(node: str, new: PodInstance, old: PodInstance | None) -> Iterator[Json]:
+    if old is None or old.service != new.service:
+        yield {"Service": {"Verb": "set", "Node": node, "Service": new.service}}
+    if old is None or old.status != new.status:
+        check = {
+            "Node": node,
+            "CheckID": f"service:{new.service['ID']}",
+            "ServiceID": new.service["ID"],
+            "Name": "Kubernetes readiness",
+            "Status": new.status,
+            "Output": f"Kubernetes reports the endpoint as {'ready' if new.status == 'passing' else 'not ready'}",
+        }
+        yield {"Check": {"Verb": "set", "Check": check}}
+
+
+# --- The order of the writes
+#
+# Each phase selects from the changes, given the instances as the earlier phases left them. It has its own
+# transactions, so a write that needs space or another permission cannot hold back one that does not.
+
+Phase = Callable[[Changes, Mapping[str, PodInstance]], Changes]
+
+
+def successor(changes: Changes, current: Mapping[str, PodInstance]) -> Changes:
+    """One ready pod, if the withdrawals would otherwise leave callers without an instance for a moment."""
+    passing = {instance_id for instance_id, old in current.items() if old.status == "passing"}
+    if passing and passing <= withdrawals(changes, current).keys():
+        for instance_id, new in changes.items():
+            if new is not None and new.status == "passing":
+                return {instance_id: new}
+    return {}
+
+
+def withdrawals(changes: Changes, current: Mapping[str, PodInstance]) -> Changes:
+    """What takes traffic away: removals, and failing the pods that are not ready or have left their address."""
+    selected: Changes = {}
+    for instance_id, new in changes.items():
+        old = current.get(instance_id)
+        if new is None:
+            selected[instance_id] = None
+        # A missing check is left to `updates`, because adding one needs space.
+        elif old is not None and old.status and not _is_ready_at(new, old):
+            selected[instance_id] = old._replace(status="critical")
+    return selected
+
+
+def recoveries(changes: Changes, current: Mapping[str, PodInstance]) -> Changes:
+    """Only the status of the registered pods that are ready again."""
+    selected: Changes = {}
+    for instance_id, new in changes.items():
+        old = current.get(instance_id)
+        if new is not None and old is not None and old.status and _is_ready_at(new, old):
+            selected[instance_id] = old._replace(status="passing")
+    return selected
+
+
+def updates(changes: Changes, current: Mapping[str, PodInstance]) -> Changes:
+    return {instance_id: new for instance_id, new in changes.items() if new and instance_id in current}
+
+
+def additions(changes: Changes, current: Mapping[str, PodInstance]) -> Changes:
+    return {instance_id: new for instance_id, new in changes.items() if new and instance_id not in current}
+
+
+def _is_ready_at(pod: PodInstance, registered: PodInstance) -> bool:
+    """Return whether the pod is ready at its registered address. In a StatefulSet, a new pod has the old name."""
+    return pod.status == "passing" and registered.service["Address"] in pod.addresses
+
+
+PHASES: Final[tuple[Phase, ...]] = (successor, withdrawals, recoveries, updates, additions)
 
 
 # --- Instances into Kubernetes
@@ -279,6 +386,33 @@ class SliceWrite(NamedTuple):
     body: Json
 
 
+def options_of_slices(current: Mapping[str, Json]) -> ServiceOptions | None:
+    """Return the options with which the sync's slices were written, or None if no slice records them."""
+    for one in current.values():
+        name = _annotations_of(one).get("raftreg/name", "")
+        if _SERVICE_NAME.fullmatch(name) and one.get("ports"):
+            return ServiceOptions(name=name, port=one["ports"][0], tags=[], meta={})
+    return None
+
+
+def is_from_other_registry(current: Mapping[str, Json], registry_id: str) -> bool:
+    """Return whether the slices were imported from another cluster. Older nodes send no ID, which proves nothing."""
+    recorded = {_annotations_of(one).get(_REGISTRY_ID, registry_id) for one in current.values()}
+    return bool(registry_id and recorded) and registry_id not in recorded
+
+
+def import_problem(service: Json, options: ServiceOptions, *, has_instances: bool) -> str:
+    """Return why no call to the Service reaches an imported instance, or ""."""
+    if service["spec"].get("type") == "ExternalName":
+        return "a Service of the type ExternalName ignores endpoints"
+    if service["spec"].get("internalTrafficPolicy") == "Local":
+        return "internalTrafficPolicy Local ignores endpoints outside the caller's node"
+    # With both labels, this is the normal end of a move to pods.
+    if not has_instances and labels_of(service).get(REGISTER) != "true":
+        return f'the registry has no instance of "{options.name}"'
+    return ""
+
+
 def imported_slices(
     scope: SyncScope,
     service: Json,
@@ -286,20 +420,26 @@ def imported_slices(
     instances: Iterable[Json],
     current: Mapping[str, Json],
     skip: Skip,
+    registry_id: str = "",
 ) -> dict[str, Json]:
     """Return the slices for rows of /v1/health/service, by name. `current` are the existing ones."""
     groups: dict[tuple[str, int], dict[str, bool]] = defaultdict(dict)
+    families = service["spec"].get("ipFamilies") or ("IPv4", "IPv6")
     for row in instances:
         address = canonical_host(row["Service"]["Address"] or row["Node"]["Address"])
         port = row["Service"]["Port"]
         if reason := endpoint_problem(address, port):
             skip(row["Service"]["ID"], reason)
             continue
+        if family_of(address) not in families:
+            skip(row["Service"]["ID"], f"the Service's ipFamilies lack {family_of(address)}")
+            continue
         ready = groups[family_of(address), port]
         ready[address] = ready.get(address) or all(check["Status"] == "passing" for check in row["Checks"])
     name = service["metadata"]["name"]
     labels = scope.labels | {SERVICE_LABEL: name}
     labels |= {_HEADLESS: ""} if service["spec"].get("clusterIP") == "None" else {}
+    annotations = {"raftreg/name": options.name} | ({_REGISTRY_ID: registry_id} if registry_id else {})
     owner = {"apiVersion": "v1", "kind": "Service", "name": name, "uid": service["metadata"]["uid"]}
     named_port = {"name": ""} | {
         k: v for k, v in options.port.items() if k in ("name", "protocol", "appProtocol")
@@ -315,6 +455,7 @@ def imported_slices(
                 "metadata": {
                     "name": title,
                     "labels": labels,
+                    "annotations": annotations,
                     "ownerReferences": [owner | {"controller": True}],
                 },
                 "addressType": family,
@@ -351,7 +492,23 @@ def slice_writes(desired: Mapping[str, Json], current: Mapping[str, Json]) -> li
         if (old := current.get(name)) is None:
             writes.append(SliceWrite("create", new))
             continue
-        metadata = old["metadata"] | new["metadata"] | {"labels": labels_of(old) | labels_of(new)}
+        metadata = old["metadata"] | new["metadata"]
+        metadata["labels"] = labels_of(old) | labels_of(new)
+        metadata["annotations"] = _annotations_of(old) | _annotations_of(new)
         if metadata != old["metadata"] or any(old.get(key) != new[key] for key in ("ports", "endpoints")):
             writes.append(SliceWrite("update", new | {"metadata": metadata}))
     return writes + [SliceWrite("delete", current[name]) for name in sorted(current.keys() - desired.keys())]
+
+
+def slice_withdrawal(write: SliceWrite, old: Json | None) -> SliceWrite | None:
+    """Return the write without the addresses that it adds, or None if it takes no traffic away."""
+    if old is None:
+        return None
+    if write.verb == "delete":
+        return write
+    was_ready = {one["addresses"][0]: _is_ready(one) for one in old.get("endpoints") or ()}
+    remaining = [one for one in write.body["endpoints"] if one["addresses"][0] in was_ready]
+    still_ready = {one["addresses"][0] for one in remaining if _is_ready(one)}
+    if all(address in still_ready for address, ready in was_ready.items() if ready):
+        return None
+    return SliceWrite("update", write.body | {"endpoints": remaining})

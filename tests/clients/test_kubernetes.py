@@ -17,42 +17,11 @@ from tests.clients.kubernetes_cluster import ZONE, ControlPlane, Namespace
 from tests.dev_node import DevNode
 from tests.docs.pages import blocks
 from tests.e2e.cluster import Cluster, request, wait_until
+from tests.kubernetes.catalog_client import Catalog
 
 pytestmark = needs("helm", "etcd", "kubernetes")
 ROOT_TOKEN = "11111111-2222-3333-4444-555555555555"
 _numbers = itertools.count()
-
-
-class Catalog:
-    """A node's HTTP API."""
-
-    def __init__(self, port, **headers):
-        self.port, self.address, self._headers = port, f"127.0.0.1:{port}", headers
-
-    def call(self, method, path, body=None):
-        content = None if body is None else json.dumps(body).encode()
-        reply = request(self.port, method, f"/v1/{path}", content, **self._headers)
-        assert 200 == reply.status, reply.text
-        return reply.json() if reply.body else None
-
-    def machine(self, service, address, status="passing", port=5000, node="vm"):
-        instance = {"ID": f"{service}-{address}", "Service": service, "Address": address, "Port": port}
-        check = {"CheckID": instance["ID"], "Name": "up", "ServiceID": instance["ID"], "Status": status}
-        body = {"Node": node, "Address": "192.0.2.1", "Service": instance, "Check": check}
-        self.call("PUT", "catalog/register", body | {"SkipNodeUpdate": True})
-
-    def rows(self, service):
-        return self.call("GET", f"health/service/{service}")
-
-    def statuses(self, service):
-        return {row["Service"]["Address"]: row["Checks"][-1]["Status"] for row in self.rows(service)}
-
-    def health(self):
-        """The status and output of each sync's check."""
-        return [(one["Status"], one["Output"]) for one in self.call("GET", "health/checks/raftreg-sync")]
-
-    def has_health(self, status, text=""):
-        return [True] == [found == status and text in output for found, output in self.health()]
 
 
 def becomes(expected, probe):
@@ -97,9 +66,9 @@ def catalog(node):
     return Catalog(node.port)
 
 
-def start_both_ways(shop, catalog, **environ):
+def start_both_ways(shop, catalog, families="SingleStack", **environ):
     """Start a sync for the service `user`, which has one pod and one machine, and wait for both sides."""
-    shop.service("user", "register", "import")
+    shop.service("user", "register", "import", ipFamilyPolicy=families)
     shop.pod("user", "user-1", "10.1.0.1")
     catalog.machine("user", "192.0.2.9")
     sync = shop.sync(catalog.address, **environ)
@@ -118,7 +87,7 @@ def dns_response(node, service):
 
 
 def test_pods_and_machines_form_one_service_on_both_sides(shop, node, catalog):
-    start_both_ways(shop, catalog)
+    start_both_ways(shop, catalog, "RequireDualStack")
     service = shop.call("GET", "services/user")
     (pod,) = [row for row in catalog.rows("user") if row["Node"]["Node"] == f"prod-{shop.name}"]
     assert 5000 == pod["Service"]["Port"]
@@ -233,14 +202,12 @@ def test_bad_input_is_logged_once_and_affects_nothing_else(shop, catalog):
     shop.delete_pod("user-1")
     catalog.machine("db", "192.0.2.21")
     becomes({"192.0.2.9": True, "192.0.2.21": True}, shop.imported)
-    assert "10.1.0.1" in catalog.statuses("user")
-    shop.change("user", annotations=None)
     becomes({"192.0.2.9": "passing"}, lambda: catalog.statuses("user"))
     for text in (
         "db.example is a host name",
         "cannot reach 127.0.0.1",
         "has no port",
-        "Service user is left",
+        "Service user keeps its last valid annotations",
     ):
         assert 1 == sync.log.read_text().count(text)
 
@@ -274,6 +241,20 @@ def test_a_wrong_configuration_ends_the_start_with_one_line(shop, catalog, tmp_p
     catalog.machine("user", "192.0.2.9", node=f"prod-{shop.name}")
     assert "was not created by this sync" in error()
     assert {"192.0.2.9": "passing"} == catalog.statuses("user")
+
+
+def test_the_kubeconfig_can_impersonate_and_name_the_server(shop, catalog):
+    def dry_run(user, server_name):
+        path = shop.plane.kubeconfig("impersonating", "token", shop.name)
+        config = json.loads(path.read_text())
+        config["users"][0]["user"]["as"] = user
+        config["clusters"][0]["cluster"]["tls-server-name"] = server_name
+        path.write_text(json.dumps(config))
+        _, (line,) = ended(shop.sync(catalog.address, "--dry-run", KUBECONFIG=str(path)))
+        return line
+
+    assert 'User "nobody" cannot list' in dry_run("nobody", "kubernetes.default")
+    assert "not valid for 'other.example'" in dry_run("nobody", "other.example")
 
 
 def wrong_ca(folder):

@@ -81,10 +81,60 @@ def test_one_changed_pod_is_one_operation():
     assert ["critical"] == [operation["Check"]["Check"]["Status"] for operation in write.operations]
 
 
-def test_ready_pods_are_added_before_others_fail_or_leave():
-    before, after = pods({"10.1.0.1": True, "10.1.0.2": True}), pods({"10.1.0.2": False, "10.1.0.3": None})
-    writes = plan.instance_writes("n", after, before)
-    assert ["passing", "critical", None] == [write.result and write.result.status for write in writes]
+def phases(before, after):
+    """Return the address and new status of each write, by phase."""
+    changes = plan.instance_changes(after, before)
+    current = dict(before)
+    written = {}
+    for phase in plan.PHASES:
+        for write in plan.instance_writes("n", phase(changes, current), current):
+            old = current.pop(write.id, None)
+            if write.result:
+                current[write.id] = write.result
+            address = (write.result or old).service["Address"]
+            written.setdefault(phase.__name__, {})[address] = write.result and write.result.status
+    assert after == current
+    return list(written.items())
+
+
+def test_what_takes_traffic_away_is_written_first_and_separately():
+    before = pods({"10.1.0.1": True, "10.1.0.2": True, "10.1.0.3": True, "10.1.0.4": False})
+    after = pods({"10.1.0.1": True, "10.1.0.2": False, "10.1.0.4": True, "10.1.0.5": None})
+    assert [
+        ("withdrawals", {"10.1.0.2": "critical", "10.1.0.3": None}),
+        ("recoveries", {"10.1.0.4": "passing"}),
+        ("additions", {"10.1.0.5": "passing"}),
+    ] == phases(before, after)
+
+
+def test_the_last_passing_pod_leaves_after_its_successor_has_come():
+    expected = [("successor", {"10.1.0.2": "passing"}), ("withdrawals", {"10.1.0.1": None})]
+    assert expected == phases(pods({"10.1.0.1": True}), pods({"10.1.0.2": True}))
+
+
+def named_pod(name, address, *, port=5000, conditions=None, current=None):
+    endpoint = {"addresses": [address], "conditions": conditions, "targetRef": {"kind": "Pod", "name": name}}
+    one = {"metadata": {}, "ports": [{"name": "http", "port": port}], "endpoints": [endpoint]}
+    options = plan.service_options(service())
+    return plan.pod_instances(SCOPE, service(), options, [one], current or {}, lambda *_: None)
+
+
+def test_a_pod_with_a_new_address_first_fails_at_the_old_one():
+    other = named_pod("db-1", "10.1.0.9")
+    expected = [("withdrawals", {"10.1.0.1": "critical"}), ("updates", {"10.1.0.2": "passing"})]
+    assert expected == phases(other | named_pod("db-0", "10.1.0.1"), other | named_pod("db-0", "10.1.0.2"))
+
+
+@pytest.mark.parametrize("conditions", [{"serving": False}, {"serving": True, "terminating": True}])
+def test_publishing_unready_addresses_does_not_make_pods_pass(conditions):
+    (pod,) = named_pod("a", "10.1.0.1", conditions={"ready": True} | conditions).values()
+    assert "critical" == pod.status
+
+
+def test_only_the_same_pod_keeps_a_port_that_its_slice_lacks():
+    current = named_pod("old", "10.1.0.1")
+    assert current == named_pod("old", "10.1.0.1", port=None, current=current)
+    assert {} == named_pod("new", "10.1.0.1", port=None, current=current)
 
 
 @pytest.mark.parametrize("tags", ["", "x" * 4000], ids=["small", "large"])
@@ -109,7 +159,10 @@ def test_endpoints_stay_in_their_slice_and_surplus_slices_are_deleted_last():
 
 
 def test_only_addresses_that_kubernetes_accepts_are_imported_once_each():
-    invalid, skipped = ["fd00::1%eth0", "::ffff:127.0.0.1", "169.254.0.1", "010.0.0.1", "db"], []
+    invalid, skipped = (
+        ["2001:db8::1", "fd00::1%eth0", "::ffff:127.0.0.1", "169.254.0.1", "010.0.0.1", "db"],
+        [],
+    )
     (one,) = slices([*invalid, "10.0.0.1", "::ffff:10.0.0.1"], {}, skipped).values()
     assert (invalid, [["10.0.0.1"]]) == (skipped, [endpoint["addresses"] for endpoint in one["endpoints"]])
 

@@ -1,0 +1,149 @@
+"""The sync goes on, or says why it cannot, when something changes around it."""
+
+import itertools
+from functools import partial
+
+import pytest
+
+from raftreg.kubernetes import pod_sync
+from tests.asynchronous import until
+from tests.dev_node import DevNode
+from tests.e2e.cluster import request
+from tests.kubernetes.catalog_client import Catalog
+from tests.kubernetes.running import running_sync
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+A, B, C = "10.1.0.1", "10.1.0.2", "10.1.0.3"
+MACHINE = "192.0.2.9"
+
+
+@pytest.fixture
+def catalog():
+    with DevNode(**{"max-state-bytes": "1MiB"}) as node:
+        yield Catalog(node.port)
+
+
+@pytest.fixture
+def sync(kubernetes, catalog, tmp_path):
+    """Starts a sync. The Service web has the ready pods A and B."""
+    kubernetes.service("web", "register")
+    kubernetes.pods("web", {A: True, B: True})
+    return partial(running_sync, kubernetes.kubeconfig(tmp_path), catalog.address)
+
+
+async def test_the_sync_goes_on_after_a_restore(kubernetes, catalog, sync):
+    async with sync():
+        await until(lambda: catalog.has_health("passing"))
+        backup = request(catalog.port, "GET", "/v1/snapshot").body
+        kubernetes.pods("web", {C: True})
+        await until(lambda: catalog.statuses("web") == {C: "passing"})
+        assert 200 == request(catalog.port, "PUT", "/v1/snapshot", backup).status
+        await until(lambda: catalog.statuses("web") == {C: "passing"})
+
+
+async def test_a_full_quota_holds_back_only_new_pods_and_is_logged_once(kubernetes, catalog, sync, caplog):
+    async with sync():
+        await until(lambda: catalog.has_health("passing"))
+        numbers = itertools.count()
+        for size in (100_000, 5000, 100):
+            while request(catalog.port, "PUT", f"/v1/kv/fill/{next(numbers)}", b"x" * size).status == 200:
+                pass
+        kubernetes.pods("web", {A: False, B: True, C: True})
+        await until(lambda: catalog.has_health("critical", "507"))
+        assert {A: "critical", B: "passing"} == catalog.statuses("web")
+        # The removal makes room for only one of the two new pods.
+        kubernetes.pods("web", {A: True, C: True, "10.1.0.4": True})
+        await until(lambda: catalog.statuses("web") == {A: "passing"})
+        catalog.call("DELETE", "kv/fill/?recurse")
+        await until(lambda: catalog.has_health("passing"))
+        assert 3 == len(catalog.rows("web"))
+    assert 1 == caplog.text.count("Cannot register")
+
+
+async def test_a_typo_leaves_the_last_valid_annotations_in_force_even_after_a_restart(
+    kubernetes, catalog, sync
+):
+    kubernetes.service(
+        "web", "register", "import", annotations={"raftreg/name": "shop", "raftreg/tags": "v2"}
+    )
+    catalog.machine("shop", MACHINE)
+    async with sync():
+        await until(lambda: catalog.has_health("passing"))
+        kubernetes.service("web", "register", "import", annotations={"raftreg/nmae": "shop"})
+        await until(lambda: catalog.has_health("warning", "raftreg/nmae"))
+    async with sync():
+        kubernetes.pods("web", {A: False, C: True})
+        catalog.machine("shop", MACHINE, "critical")
+        await until(lambda: catalog.statuses("shop") == {A: "critical", C: "passing", MACHINE: "critical"})
+        await until(lambda: kubernetes.imported("web") == {MACHINE: False})
+    assert 2 == len(catalog.rows("shop?tag=v2"))
+
+
+async def test_maintenance_and_weights_survive_a_move_between_slices(kubernetes, catalog, sync, monkeypatch):
+    def pod_id(address):
+        return f"pod-{address}.web.shop.prod"
+
+    kubernetes.pods("web", {C: True}, "other")
+    async with sync():
+        await until(lambda: catalog.has_health("passing"))
+        catalog.call(
+            "PUT", "raftreg/weight", {"Node": "prod-shop", "Service": "web", "ID": pod_id(A), "Weight": 7}
+        )
+        catalog.call("PUT", f"agent/service/maintenance/{pod_id(B)}?enable=true")
+        # Once the sync has repaired this, it has also seen the edits.
+        catalog.call("PUT", "catalog/deregister", {"Node": "prod-shop", "ServiceID": pod_id(C)})
+        await until(lambda: C in catalog.statuses("web"))
+        kubernetes.delete("endpointslices", "web-a")
+        await until(lambda: catalog.statuses("web?passing") == {C: "passing"})
+        kubernetes.service("web", "register", annotations={"raftreg/tags": "v2"})
+        kubernetes.pods("web", {A: True, B: True}, "other")
+        await until(lambda: catalog.statuses("web?tag=v2") == {A: "passing", B: "passing"})
+        (row,) = catalog.rows("web?passing")
+        assert 7 == row["Service"]["Weights"]["Passing"]
+
+        monkeypatch.setattr(pod_sync, "_RETAIN_S", 0)
+        kubernetes.delete("endpointslices", "web-other")
+        await until(lambda: not catalog.rows("web"))
+
+
+async def test_the_check_always_has_the_current_reason_why_an_import_cannot_work(kubernetes, catalog, sync):
+    kubernetes.service("db", "import")
+    async with sync():
+        await until(lambda: catalog.has_health("warning", 'no instance of "db"'))
+        catalog.machine("db", "2001:db8::7")
+        await until(lambda: catalog.has_health("warning", "ipFamilies lack IPv6"))
+        assert {} == kubernetes.imported("db")
+        kubernetes.service("db", "import", type="ExternalName")
+        await until(lambda: catalog.has_health("warning", "ExternalName"))
+        kubernetes.service("db", "import", internalTrafficPolicy="Local")
+        await until(lambda: catalog.has_health("warning", "internalTrafficPolicy"))
+        kubernetes.service("db", "import", ipFamilies=["IPv6"])
+        await until(lambda: catalog.has_health("passing"))
+
+
+async def test_a_forbidden_address_does_not_keep_a_failed_instance_ready(kubernetes, catalog, sync):
+    kubernetes.service("db", "import")
+    kubernetes.intercept = lambda request: "192.0.2.66" in str(request.body) and request.reject(403)
+    catalog.machine("db", MACHINE)
+    async with sync():
+        await until(lambda: kubernetes.imported("db"))
+        catalog.machine("db", "192.0.2.66")
+        catalog.machine("db", MACHINE, "critical")
+        await until(lambda: kubernetes.imported("db") == {MACHINE: False})
+        await until(lambda: catalog.has_health("critical", "403"))
+        assert catalog.has_health("critical", "Cannot import the Service db")
+
+
+async def test_an_empty_new_cluster_removes_no_imported_endpoint(kubernetes, catalog, sync, tmp_path):
+    kubernetes.service("db", "import")
+    with DevNode() as previous:
+        Catalog(previous.port).machine("db", MACHINE)
+        async with running_sync(kubernetes.kubeconfig(tmp_path), previous.address):
+            await until(lambda: kubernetes.imported("db"))
+    async with sync():
+        await until(lambda: catalog.has_health("warning", "the registry was replaced"))
+        assert {MACHINE: True} == kubernetes.imported("db")
+        catalog.machine("db", MACHINE)
+        await until(lambda: catalog.has_health("passing"))
+        catalog.call("PUT", "catalog/deregister", {"Node": "vm"})
+        await until(lambda: not kubernetes.imported("db"))
