@@ -41,6 +41,7 @@ class ThrowAwayCluster:
         ports = free_ports(2 * size, rng)
         by_name = {f"n{number + 1}": (ports[size + number], ports[number]) for number in range(size)}
         self._nodes = local_nodes(self._folder, by_name, *as_flags(**settings))
+        self._names_by_raft_address = {f"127.0.0.1:{raft}": name for name, (_, raft) in by_name.items()}
         self._running: set[str] = set()
 
     @property
@@ -132,8 +133,9 @@ class ThrowAwayCluster:
 
     def _find_leader(self) -> str | None:
         """Return the running node that a majority reports as leader, or None."""
-        responses = (self._get(name, "/v1/raftreg/status") for name in self._running)
-        seen = [json.loads(response)["Leader"] for response in responses if response]
+        # This route needs no token, even if the cluster denies by default.
+        responses = (self._get(name, "/v1/status/leader") for name in self._running)
+        seen = [self._names_by_raft_address.get(json.loads(response)) for response in responses if response]
         return next((one for one in self._running if seen.count(one) > len(self._nodes) // 2), None)
 
     def _get(self, name: str, path: str) -> bytes | None:
