@@ -56,6 +56,7 @@ SCRIPTS = {
     "datacenters": ("4 min", "How fast is a link to another datacenter, and what does its copy cost?"),
     "kubernetes": ("3 min", "What does the Kubernetes sync cost with 5,000 pods, and how fast is it?"),
     "clients": ("5 min", "Does the client library hide node failures from programs?"),
+    "transports": ("30 s", "What does calling a service by name add to a request?"),
     "faults": ("60 min", "Is a write lost or a read stale under crashes, partitions and power cuts?"),
     "members": ("20 min", "Do membership changes under load disturb clients?"),
     "crashes": ("3 min", "Does storage recover from a power cut at every disk operation?"),

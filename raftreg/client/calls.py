@@ -67,7 +67,7 @@ def mutual_tls_context(identity: MeshIdentity, service: str) -> ssl.SSLContext:
     return identity.client_context(service)
 
 
-class RecordedCall:
+class InstanceCall:
     """A context manager whose body is one call to an instance. An exception counts as a failure."""
 
     def __init__(self, instance: ServiceInstance, calls: Calls) -> None:
@@ -97,7 +97,7 @@ class Use:
 
     async def __aenter__(self) -> ServiceInstance:
         instance = await self._choose(())
-        self._call = RecordedCall(instance, self._lookups.calls(self._service))
+        self._call = InstanceCall(instance, self._lookups.calls(self._service))
         return self._call.__enter__()
 
     async def __aexit__(

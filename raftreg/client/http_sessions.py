@@ -19,7 +19,7 @@ from raftreg.client.errors import NoInstance
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.load_balancing import least_latency, random, round_robin, weighted
 from raftreg.client.records import ServiceInstance
-from raftreg.client.retries import SAFE_METHODS, AttemptFailure, Attempts
+from raftreg.client.retries import SAFE_METHODS, AttemptFailure, HttpAttempts
 
 _PLACEHOLDER_HOST: Final = "instance"  # a service's name need not be a valid host name
 _SMALL_BODY_MAX: Final = 1 << 20
@@ -57,7 +57,7 @@ class _BalancingMiddleware:
         is_repeatable = request.method in SAFE_METHODS and isinstance(
             request.body, bytes | aiohttp.BytesPayload
         )
-        attempts = Attempts(_classify, is_repeatable=is_repeatable)
+        attempts = HttpAttempts(_classify, is_repeatable=is_repeatable)
         while True:
             instance = attempts.begin(await self._choose(attempts.tried))
             try:

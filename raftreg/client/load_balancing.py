@@ -17,6 +17,7 @@ from raftreg.clock import Clock
 _FAILURES_MAX: Final = 5  # consecutive failures that eject an instance
 _EJECTION_S: Final = 30.0  # first ejection time; doubles on each repeat
 _EJECTION_MAX_S: Final = 600.0
+_RECENT_FAILURE_S: Final = 5.0
 
 _LATENCY_DECAY_S: Final = 5.0  # a call that was 1,000 times slower than usual is forgotten after 35 s
 _LATENCY_MIN_S: Final = 1e-6  # so that calls in progress count before any latency is measured
@@ -179,6 +180,10 @@ class Calls:
     def is_ejected(self, instance: ServiceInstance) -> bool:
         stats = self._stats.get(_place(instance))
         return stats is not None and self.clock.now() < stats.ejected_at + stats.ejection_s
+
+    def keeps_failing(self, instance: ServiceInstance) -> bool:
+        """Whether the instance is ejected and has just failed. One that was ejected earlier may have recovered."""
+        return self.is_ejected(instance) and self.clock.now() - self._failed_at(instance) < _RECENT_FAILURE_S
 
     def usable(self, instances: Sequence[ServiceInstance]) -> Sequence[ServiceInstance]:
         """Return the instances that are not ejected. At most half are left out: those that failed last."""

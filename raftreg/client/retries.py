@@ -29,7 +29,7 @@ class AttemptFailure(Enum):
     LOCAL = auto()
 
 
-class Attempts:
+class HttpAttempts:
     """The attempts of one HTTP request. It records their outcomes and decides on retries, but does no I/O.
 
     Each `begin` must be followed by `finish`, by `retry_after_error`, or by a `retry_after_status` that returns True.
@@ -85,11 +85,11 @@ class Attempts:
             return bool(untried)
         # When a large service is down, each request must not wait for every instance.
         has_time = self._calls.clock.now() - self._first_began < _SEARCH_S
-        return has_time and not all(map(self._calls.is_ejected, untried))
+        return has_time and not all(map(self._calls.keeps_failing, untried))
 
     def _may_send_again(self) -> bool:
         if not self._is_repeatable or len(self.tried) >= _ATTEMPTS_MAX:
             return False
-        if all(map(self._calls.is_ejected, self._eligible)):
+        if all(map(self._calls.keeps_failing, self._eligible)):
             return False  # The whole service is failing, and retries would only add to its load.
         return self._calls.retry_budget.withdraw()

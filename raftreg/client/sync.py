@@ -7,7 +7,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
-from raftreg.client.calls import Balancer, RecordedCall
+from raftreg.client.calls import Balancer, InstanceCall
 from raftreg.client.client import AsyncClient
 from raftreg.client.failover import Stats
 from raftreg.client.identity import MeshIdentity
@@ -261,5 +261,5 @@ class Client(Blocking):
     ) -> Iterator[ServiceInstance]:
         """Pick an instance for one call, and record the outcome. See `AsyncClient.using`."""
         chosen = self._choose(Balancer(service, tag, by, prefer or {}), ())
-        with RecordedCall(chosen.instance, chosen.calls) as instance:
+        with InstanceCall(chosen.instance, chosen.calls) as instance:
             yield instance

@@ -31,7 +31,7 @@ def _origin(service, identity):
 
 def _httpx(stack, addresses, service, identity, options):
     registry = stack.enter_context(Client(addresses))
-    transport = plugins.httpx.Transport(registry, service, identity=identity, **options)
+    transport = plugins.httpx.ServiceTransport(registry, service, identity=identity, **options)
     http = httpx.Client(transport=transport, base_url=_origin(service, identity), follow_redirects=True)
     stack.enter_context(http)
 
@@ -49,7 +49,7 @@ def _httpx(stack, addresses, service, identity, options):
 
 def _async_httpx(stack, addresses, service, identity, options):
     run, registry = _async_client(stack, addresses)
-    transport = plugins.httpx.AsyncTransport(registry, service, identity=identity, **options)
+    transport = plugins.httpx.AsyncServiceTransport(registry, service, identity=identity, **options)
     http = httpx.AsyncClient(transport=transport, base_url=_origin(service, identity), follow_redirects=True)
     stack.callback(lambda: run(http.aclose()))
 
@@ -71,7 +71,7 @@ def _async_httpx(stack, addresses, service, identity, options):
 def _requests(stack, addresses, service, identity, options):
     registry = stack.enter_context(Client(addresses))
     http = stack.enter_context(requests.Session())
-    adapter = plugins.requests.Adapter(registry, service, identity=identity, **options)
+    adapter = plugins.requests.ServiceAdapter(registry, service, identity=identity, **options)
     http.mount("http://", adapter)
     http.mount("https://", adapter)
     origin = _origin(service, identity)

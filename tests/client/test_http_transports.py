@@ -5,9 +5,13 @@ import gc
 import itertools
 import pickle
 import socket
+import ssl
+import subprocess
+import sys
 import weakref
 from collections import Counter
 from contextlib import ExitStack
+from functools import partial
 
 import aiohttp
 import httpx
@@ -22,6 +26,7 @@ from tests.dev_node import DevNode
 from tests.e2e.cluster import request as request_node
 from tests.mesh.harness import CONFIGURATION
 from tests.mesh.test_identity import MeshServer, set_intentions
+from tests.web_server import WebServer
 
 each_library = pytest.mark.parametrize("library", LIBRARIES)
 _numbers = itertools.count()
@@ -160,7 +165,6 @@ def test_an_outage_does_not_multiply_the_load(service, library):
     assert service.requests[unavailable] <= 30 + 3 * 5, "retries end once each instance has failed five times"
 
 
-@pytest.mark.slow
 @each_library
 def test_timeouts_reach_the_caller_and_eject_the_instance(service, library):
     service.add(hangs, echoes)
@@ -229,7 +233,6 @@ def mesh():
         yield registry
 
 
-@pytest.mark.slow
 @each_library
 def test_mutual_tls_skips_an_address_that_belongs_to_another_service(service, library, mesh):
     with MeshServer(mesh.identity("other")) as other, MeshServer(mesh.identity(service.name)) as server:
@@ -243,6 +246,47 @@ def test_mutual_tls_skips_an_address_that_belongs_to_another_service(service, li
         assert [] == other.connections
 
 
+def test_ordinary_tls_verifies_the_name_of_the_service(service, node, tmp_path):
+    certificate = str(tmp_path / "certificate.pem")
+    key = tmp_path / "key.pem"
+    command = (
+        f"openssl req -x509 -newkey ed25519 -nodes -subj /CN=test -addext subjectAltName=DNS:{service.name}"
+    )
+    subprocess.run([*command.split(), "-keyout", key, "-out", certificate], check=True, capture_output=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, key)
+    server = WebServer()
+    server.socket = context.wrap_socket(server.socket, server_side=True)
+    names = service.name, f"{service.name}-other"
+    for name in names:
+        node.register(name, server.port)
+    with server, Client(node.address) as registry, requests.Session() as session:
+        session.mount("https://", plugins.requests.ServiceAdapter(registry, *names))
+        transport = plugins.httpx.ServiceTransport(
+            registry, *names, verify=ssl.create_default_context(cafile=certificate)
+        )
+        with httpx.Client(transport=transport) as client:
+            for get in (client.get, partial(session.get, verify=certificate)):
+                assert 200 == get(f"https://{names[0]}/").status_code
+                with pytest.raises((httpx.ConnectError, requests.ConnectionError), match="mismatch"):
+                    get(f"https://{names[1]}/")
+
+
+def test_the_synchronous_session_works_after_a_fork(service, node):
+    program = """
+import os, sys
+from raftreg.client import Client
+http = Client(sys.argv[1]).http(sys.argv[2])
+http.get("/")
+if os.fork():
+    os.wait()
+print(http.get("/").status)
+"""
+    service.add(echoes)
+    command = [sys.executable, "-c", program, node.address, service.name]
+    assert "200\n200\n" == subprocess.check_output(command, text=True, timeout=60)
+
+
 def test_two_services_at_one_address_share_no_connection(service, node):
     async def peer(request):
         return web.Response(text=str(request.transport.get_extra_info("peername")))
@@ -252,8 +296,8 @@ def test_two_services_at_one_address_share_no_connection(service, node):
     for name in names:
         node.register(name, port)
     with Client(node.address) as registry, requests.Session() as session:
-        session.mount("http://", plugins.requests.Adapter(registry, *names))
-        with httpx.Client(transport=plugins.httpx.Transport(registry, *names)) as client:
+        session.mount("http://", plugins.requests.ServiceAdapter(registry, *names))
+        with httpx.Client(transport=plugins.httpx.ServiceTransport(registry, *names)) as client:
             for http in (session, client):
                 assert 2 == len({http.get(f"http://{name}/").text for name in names * 3})
         assert 2 == len({registry.http(name).get("/").text for name in names * 3})
@@ -268,15 +312,15 @@ def test_digest_authentication_and_responses_use_the_name_of_the_service(service
     service.add(challenges)
     url = f"http://{service.name}/"
     with Client(node.address) as registry, requests.Session() as session:
-        session.mount("http://", plugins.requests.Adapter(registry, service.name))
-        with httpx.Client(transport=plugins.httpx.Transport(registry, service.name)) as client:
+        session.mount("http://", plugins.requests.ServiceAdapter(registry, service.name))
+        with httpx.Client(transport=plugins.httpx.ServiceTransport(registry, service.name)) as client:
             for http, digest in ((session, requests.auth.HTTPDigestAuth), (client, httpx.DigestAuth)):
                 response = http.get(url, auth=digest("user", "password"))
                 assert (200, url, service.name) == (response.status_code, response.url, response.text)
                 assert service.name == pickle.loads(pickle.dumps(http.get(url))).text
 
 
-@pytest.mark.parametrize("create", [plugins.httpx.Transport, plugins.requests.Adapter])
+@pytest.mark.parametrize("create", [plugins.httpx.ServiceTransport, plugins.requests.ServiceAdapter])
 def test_a_bad_argument_is_named(node, create):
     with Client(node.address) as registry:
         for services in ([], [["a", "b"]], ["http://a"], [""]):
@@ -330,7 +374,6 @@ async def test_a_picker_for_each_call_leaks_neither_sessions_nor_connections(ser
     assert held.closed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["using", "http", "httpx"])
 async def test_calls_that_a_timeout_cancels_eject_the_instance(service, node, way):
     async def call():
@@ -346,7 +389,7 @@ async def test_calls_that_a_timeout_cancels_eject_the_instance(service, node, wa
     service.add(hangs, echoes)
     async with AsyncClient(node.address) as registry:
         _, healthy = await registry.lookup(service.name)
-        transport = plugins.httpx.AsyncTransport(registry, service.name, by=first)
+        transport = plugins.httpx.AsyncServiceTransport(registry, service.name, by=first)
         async with httpx.AsyncClient(transport=transport) as http:
             await asyncio.gather(*(call() for _ in range(5)), return_exceptions=True)
         assert healthy == await registry.pick(service.name, by=first)

@@ -6,7 +6,9 @@ from random import Random
 import pytest
 
 from raftreg.client import ServiceInstance, consistent_hash, least_latency, random, round_robin, weighted
+from raftreg.client.calls import ChosenInstance
 from raftreg.client.load_balancing import Calls
+from raftreg.client.retries import AttemptFailure, HttpAttempts
 from tests.fake_clock import FakeClock
 
 pytestmark = pytest.mark.quick
@@ -81,3 +83,65 @@ def test_at_most_half_of_the_instances_are_ejected(calls):
         fail(calls, one, 9)
     assert 2 == len(calls.usable(ONES))
     assert ONES[:1] == list(calls.usable(ONES[:1]))
+
+
+def test_round_robin_reaches_all_instances_of_alternating_tags(calls):
+    picks = Counter(round_robin(tagged, calls).port for _ in range(10) for tagged in (ONES[:2], ONES[2:]))
+    assert {1: 5, 2: 5, 3: 5, 4: 5} == picks
+
+
+def test_a_burst_of_failures_causes_one_ejection(calls):
+    straggler, *burst = [calls.begin(ONES[0]) for _ in range(13)]
+    calls.clock.time += 1
+    for began in burst:
+        calls.end(ONES[0], began, succeeded=False)
+    calls.end(ONES[0], straggler, succeeded=True)
+    assert calls.is_ejected(ONES[0])
+    calls.clock.time += 31
+    assert not calls.is_ejected(ONES[0])
+
+
+@pytest.mark.parametrize(("cancelled_after_s", "is_ejected"), [(1, False), (3, True)])
+def test_a_cancelled_call_is_a_failure_only_if_it_was_overdue(calls, cancelled_after_s, is_ejected):
+    began = calls.begin(ONES[1])
+    calls.clock.time += 2
+    calls.end(ONES[1], began, succeeded=True)
+    for _ in range(5):
+        began = calls.begin(ONES[0])
+        calls.clock.time += cancelled_after_s
+        calls.cancel(ONES[0], began)
+    assert is_ejected == calls.is_ejected(ONES[0])
+
+
+def test_least_latency_avoids_an_instance_that_has_never_responded(calls):
+    hanging_calls = 0
+    for _ in range(200):
+        instance = least_latency(ONES[:2], calls)
+        began = calls.begin(instance)
+        calls.clock.time += 0.01
+        if instance is ONES[0]:
+            hanging_calls += 1
+        else:
+            calls.end(instance, began, succeeded=True)
+    assert 1 == hanging_calls
+
+
+def test_retries_are_limited_to_a_fifth_of_the_requests_and_a_reserve(calls):
+    def is_retried():
+        attempts = HttpAttempts(lambda error: AttemptFailure.SENT, is_repeatable=True)
+        attempts.begin(ChosenInstance(ONES[0], ONES, calls))
+        return attempts.retry_after_error(ConnectionResetError())
+
+    assert sum(is_retried() for _ in range(1000)) == pytest.approx(1000 / 5 + 100, abs=1)
+    calls.clock.time += 60
+    assert all(is_retried() for _ in range(100)), "the reserve has refilled"
+
+
+@pytest.mark.parametrize(("pause_s", "is_retried"), [(1, False), (10, True)])
+def test_retries_stop_only_while_all_instances_keep_failing(calls, pause_s, is_retried):
+    for one in ONES:
+        fail(calls, one, 5)
+    calls.clock.time += pause_s
+    attempts = HttpAttempts(lambda error: AttemptFailure.SENT, is_repeatable=True)
+    attempts.begin(ChosenInstance(ONES[0], ONES, calls))
+    assert is_retried == attempts.retry_after_status(503)

@@ -1,4 +1,4 @@
-"""httpx integration: with `httpx.Client(transport=Transport(registry, "orders"))`, `http://orders/7` is balanced.
+"""Transports for httpx that send `http://orders/7` to a healthy instance of the service `orders`.
 
 httpx sees only the URL with the service's name, so redirects, cookies and authentication work as for any host.
 """
@@ -17,16 +17,16 @@ from raftreg.client.client import AsyncClient
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.records import ServiceInstance
-from raftreg.client.retries import SAFE_METHODS, AttemptFailure, Attempts
+from raftreg.client.retries import SAFE_METHODS, AttemptFailure, HttpAttempts
 from raftreg.client.sync import Client
 from raftreg.errors import RaftregError
 
-__all__ = ["AsyncTransport", "Transport"]
+__all__ = ["AsyncServiceTransport", "ServiceTransport"]
 
 _Pool = TypeVar("_Pool")
 
 
-class Transport(httpx.BaseTransport):
+class ServiceTransport(httpx.BaseTransport):
     """Sends requests for `services` to their healthy instances, and all others unchanged.
 
     With `identity`, `https://` URLs of the services use mutual TLS. `options` are those of `httpx.HTTPTransport`.
@@ -43,7 +43,9 @@ class Transport(httpx.BaseTransport):
         **options: Any,
     ) -> None:
         if not isinstance(registry, Client):
-            raise TypeError("registry must be a raftreg Client. For an AsyncClient, use AsyncTransport.")
+            raise TypeError(
+                "registry must be a raftreg Client. For an AsyncClient, use AsyncServiceTransport."
+            )
         self._registry = registry
         self._pools = _Pools(
             httpx.HTTPTransport, balancers_by_host(services, tag, by, prefer), identity, options
@@ -60,7 +62,7 @@ class Transport(httpx.BaseTransport):
             pool.close()
 
     def _send(
-        self, request: httpx.Request, pool: httpx.HTTPTransport, balancer: Balancer, attempts: Attempts
+        self, request: httpx.Request, pool: httpx.HTTPTransport, balancer: Balancer, attempts: HttpAttempts
     ) -> httpx.Response:
         while True:
             try:
@@ -68,7 +70,7 @@ class Transport(httpx.BaseTransport):
             except RaftregError as error:
                 raise httpx.ConnectError(str(error), request=request) from error
             try:
-                response = pool.handle_request(_addressed_to(instance, request))
+                response = pool.handle_request(_InstanceRequest(request, instance))
             except BaseException as error:
                 if attempts.retry_after_error(error):
                     continue
@@ -79,8 +81,8 @@ class Transport(httpx.BaseTransport):
             response.close()
 
 
-class AsyncTransport(httpx.AsyncBaseTransport):
-    """The same as `Transport`, for `httpx.AsyncClient`."""
+class AsyncServiceTransport(httpx.AsyncBaseTransport):
+    """The same as `ServiceTransport`, for `httpx.AsyncClient`."""
 
     def __init__(
         self,
@@ -93,7 +95,7 @@ class AsyncTransport(httpx.AsyncBaseTransport):
         **options: Any,
     ) -> None:
         if not isinstance(registry, AsyncClient):
-            raise TypeError("registry must be a raftreg AsyncClient. For a Client, use Transport.")
+            raise TypeError("registry must be a raftreg AsyncClient. For a Client, use ServiceTransport.")
         self._registry = registry
         self._pools = _Pools(
             httpx.AsyncHTTPTransport, balancers_by_host(services, tag, by, prefer), identity, options
@@ -110,7 +112,11 @@ class AsyncTransport(httpx.AsyncBaseTransport):
             await pool.aclose()
 
     async def _send(
-        self, request: httpx.Request, pool: httpx.AsyncHTTPTransport, balancer: Balancer, attempts: Attempts
+        self,
+        request: httpx.Request,
+        pool: httpx.AsyncHTTPTransport,
+        balancer: Balancer,
+        attempts: HttpAttempts,
     ) -> httpx.Response:
         while True:
             try:
@@ -118,7 +124,7 @@ class AsyncTransport(httpx.AsyncBaseTransport):
             except RaftregError as error:
                 raise httpx.ConnectError(str(error), request=request) from error
             try:
-                response = await pool.handle_async_request(_addressed_to(instance, request))
+                response = await pool.handle_async_request(_InstanceRequest(request, instance))
             except BaseException as error:
                 if attempts.retry_after_error(error):
                     continue
@@ -170,9 +176,9 @@ class _Pools(Generic[_Pool]):
         return [self._default, *self._proxies.values(), *(pool for pool, _ in self._services.values())]
 
 
-def _attempts(request: httpx.Request) -> Attempts:
+def _attempts(request: httpx.Request) -> HttpAttempts:
     is_repeatable = request.method in SAFE_METHODS and isinstance(request.stream, httpx.ByteStream)
-    return Attempts(_classify, is_repeatable=is_repeatable)
+    return HttpAttempts(_classify, is_repeatable=is_repeatable)
 
 
 def _classify(error: Exception) -> AttemptFailure:
@@ -194,28 +200,28 @@ class _InstanceUrl(httpx.URL):
 
     @property
     def raw_host(self) -> bytes:
-        return self._instance.address.encode("idna")
+        address = self._instance.address
+        return address.encode("ascii" if address.isascii() else "idna")
 
     @property
     def port(self) -> int:
         return self._instance.port
 
 
-def _addressed_to(instance: ServiceInstance, request: httpx.Request) -> httpx.Request:
-    """Return a copy for an instance. The Host header and the name that TLS verifies remain the service's."""
-    extensions = {"sni_hostname": request.url.host, **request.extensions}
-    copy = httpx.Request(
-        request.method, request.url, headers=request.headers, stream=request.stream, extensions=extensions
-    )
-    copy.url = _InstanceUrl(request.url, instance)
-    return copy
+class _InstanceRequest(httpx.Request):
+    """A copy of a request for one instance. The Host header and the name that TLS verifies remain the service's."""
+
+    def __init__(self, request: httpx.Request, instance: ServiceInstance) -> None:
+        vars(self).update(vars(request))
+        self.url = _InstanceUrl(request.url, instance)
+        self.extensions = {"sni_hostname": request.url.host, **request.extensions}
 
 
 @dataclass(slots=True)
 class _OpenAttempt:
     """An attempt whose response body has not arrived yet."""
 
-    attempts: Attempts
+    attempts: HttpAttempts
     resend: Callable[[], Any]  # returns the next response, or an awaitable of it
 
 

@@ -1,4 +1,4 @@
-"""requests integration: after `session.mount("http://", Adapter(registry, "orders"))`, `http://orders/7` is balanced.
+"""An adapter for requests that sends `http://orders/7` to a healthy instance of the service `orders`.
 
 requests sees only the URL with the service's name, so redirects, cookies and authentication work as for any host.
 """
@@ -16,18 +16,18 @@ from raftreg.client.calls import Balancer, balancers_by_host, mutual_tls_context
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.records import ServiceInstance
-from raftreg.client.retries import SAFE_METHODS, AttemptFailure, Attempts
+from raftreg.client.retries import SAFE_METHODS, AttemptFailure, HttpAttempts
 from raftreg.client.sync import Client
 from raftreg.errors import RaftregError
 
-__all__ = ["Adapter"]
+__all__ = ["ServiceAdapter"]
 
 # With the default of 10, round robin over 11 instances would never reuse a connection.
 _POOLED_INSTANCES: Final = 100
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 
 
-class Adapter(HTTPAdapter):
+class ServiceAdapter(HTTPAdapter):
     """Sends requests for `services` to their healthy instances, and all others unchanged.
 
     With `identity`, `https://` URLs of the services use mutual TLS. `options` are those of `HTTPAdapter`, but
@@ -69,7 +69,7 @@ class Adapter(HTTPAdapter):
         if pool is None or url.port not in (None, _DEFAULT_PORTS.get(url.scheme)):
             return super().send(request, stream, timeout, verify, cert, proxies)
         is_repeatable = request.method in SAFE_METHODS and isinstance(request.body, bytes | str | None)
-        attempts = Attempts(_classify, is_repeatable=is_repeatable)
+        attempts = HttpAttempts(_classify, is_repeatable=is_repeatable)
         while True:
             try:
                 instance = attempts.begin(self._registry._choose(pool.balancer, attempts.tried))
@@ -127,7 +127,7 @@ class _ServicePool(HTTPAdapter):
     def cert_verify(self, conn: Any, url: str, verify: Any, cert: Any) -> None:
         """With an identity, neither `verify` nor REQUESTS_CA_BUNDLE changes who is trusted."""
         if self._tls is None:
-            super().cert_verify(conn, url, verify, cert)
+            super().cert_verify(conn, url, verify, cert)  # type: ignore[no-untyped-call]
 
 
 def _classify(error: Exception) -> AttemptFailure:
