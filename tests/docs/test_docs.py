@@ -9,6 +9,7 @@ import pytest
 from tests.docs.pages import PAGES, ROOT, Reader, blocks
 
 RUN = [page for page in PAGES if any(block.language in ("sh", "python", "console") for block in blocks(page))]
+RUN.remove("docs/zh/tutorial.md")  # test_tutorial.py checks that it has the code of the English page
 _LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)")
 
 

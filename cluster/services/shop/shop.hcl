@@ -1,0 +1,3 @@
+key_prefix "shop/settings/" { policy = "read" }
+key_prefix "shop/jobs/"     { policy = "write" }
+session_prefix ""           { policy = "write" }
