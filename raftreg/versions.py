@@ -52,6 +52,8 @@ MESH = 10  # the certificate authority and intentions
 # Instances that run on a member's machine are marked when it is absent, and never move.
 LOCAL_INSTANCES = 11
 HEALTH_ONLY_ROLLOUTS = 11  # rollouts whose steps do not wait for fetches
+AUDIT_MODE = 11  # the field `Mode` of `service-intentions` entries, which may then have no sources
+SIDECAR_DECLARATIONS = 11  # the removal of a sidecar records in its instance that it has declared one
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9

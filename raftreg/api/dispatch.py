@@ -14,6 +14,7 @@ from raftreg.api.admission import Pacer, admit, is_expensive
 from raftreg.api.context import ApiContext, Handler
 from raftreg.api.endpoints.agent.records import is_registered
 from raftreg.api.endpoints.unsupported import not_found
+from raftreg.api.endpoints.xds_rest import delay_rejection
 from raftreg.api.errors import FAILED_READ_HEADERS, explain, failure_response, unexpected_response
 from raftreg.api.forwarding import destination, forward, may_be_forwarded
 from raftreg.api.lookups import is_remote_lookup, look_up
@@ -112,6 +113,7 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
         if route.failed_reads_carry_index and response.status in (403, 500) and request.method == "GET":
             response.headers.update(FAILED_READ_HEADERS)
         explain(context, request, response)
+        await delay_rejection(request, response)
         return refused(request, response)
 
     return handle
@@ -172,6 +174,7 @@ def create_admission(
         except RaftregError as error:
             response = _failure(route, error)
             explain(context, request, response)
+            await delay_rejection(request, response)
             return response
         return None
 

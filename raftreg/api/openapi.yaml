@@ -1631,6 +1631,34 @@ paths:
         "409": {description: "The mesh is not enabled, or another request changed the CA.", content: {text/plain: {}}}
         default: {$ref: "#/components/responses/Error"}
 
+  /v1/raftreg/mesh/mode/{name}:
+    put:
+      operationId: setIntentionMode
+      tags: [Security]
+      summary: Enforce the intentions of a service, or only log what they deny
+      security: [{token: ["intention:write"]}]
+      parameters:
+        - {name: name, in: path, required: true, description: The destination., schema: {type: string}, example: web}
+        - $ref: "#/components/parameters/dc"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [Mode]
+              properties:
+                Mode: {type: string, enum: [audit, enforce]}
+            example: {Mode: audit}
+      responses:
+        "200":
+          description: Success
+          content:
+            application/json:
+              schema: {type: boolean}
+              example: true
+        default: {$ref: "#/components/responses/Error"}
+
 components:
   securitySchemes:
     token: {type: http, scheme: bearer, description: An ACL token's secret. The header `X-Consul-Token` works too.}
@@ -1970,6 +1998,14 @@ components:
           type: array
           items: {$ref: "#/components/schemas/XDSRejection"}
           description: Updates that xDS clients rejected (NACKs).
+        NotEnforcing:
+          type: array
+          items: {type: string}
+          description: The services in audit mode. Omitted if there are none.
+        PlainText:
+          type: array
+          items: {$ref: "#/components/schemas/XDSSkipped"}
+          description: Strict services whose calls may use plain text. Omitted if there are none.
 
     XDSSkipped:
       type: object

@@ -12,7 +12,9 @@ import click
 
 from raftreg.cli import output
 from raftreg.cli.environment import client_for, find_place, find_token
+from raftreg.cli.intention import not_enforcing_text
 from raftreg.cli.options import CommandGroup, always_json, http_address, tls_files
+from raftreg.cli.sidecar_ports import is_in_use
 from raftreg.cli.transport import Client, CommandFailed, Unreachable
 from raftreg.client.environment import parse_node
 from raftreg.config.dns import DOMAIN
@@ -25,6 +27,7 @@ from raftreg.xds.bootstrap import ClientTlsFiles, SidecarIdentity
 from raftreg.xds.envoy import Json, is_ip
 from raftreg.xds.mutual_tls import LEAF, ROOTS
 
+_ADMIN: Final = Address("127.0.0.1", 9901)
 _SYSTEM_CAS: Final = "/etc/ssl/certs/ca-certificates.crt"
 
 
@@ -76,10 +79,9 @@ def _xds_address(text: str) -> Address:
 )
 @click.option(
     "--admin",
-    default="127.0.0.1:9901",
     metavar="IP:PORT",
     callback=listen_address,
-    help="Address of Envoy's admin interface.  [127.0.0.1:9901]",
+    help="Address of Envoy's admin interface.  [127.0.0.1:9901, or a free port if that is in use]",
 )
 @click.option(
     "--xds",
@@ -111,7 +113,7 @@ def _xds_address(text: str) -> Address:
 @http_address
 def bootstrap(
     listen: Address,
-    admin: Address,
+    admin: Address | None,
     xds: list[Address],
     grpc_client: bool,
     http_addr: str | None,
@@ -140,7 +142,7 @@ def bootstrap(
         document = bootstraps.grpc_client(
             socket.gethostname(),
             xds,
-            trust=_tls_files(xds),
+            trust=node_tls_files(xds),
             token=find_token()(),
             service=service or "",
             certificates=directory,
@@ -151,7 +153,9 @@ def bootstrap(
         return
     identity = SidecarIdentity(service, inbound, app or 0) if service else None
     nodes = xds or member_addresses(client_for(http_addr))
-    output.show_json(sidecar_bootstrap(listen, admin, nodes, identity, by_grpc=bool(xds)))
+    output.show_json(
+        sidecar_bootstrap(listen, admin or _default_admin(listen), nodes, identity, by_grpc=bool(xds))
+    )
     # Envoy logs the errors of a gRPC stream, but not the body of a REST response.
     if service and not xds:
         try:
@@ -162,35 +166,49 @@ def bootstrap(
 
 def sidecar_bootstrap(
     listen: Address,
-    admin: Address,
+    admin: Address | Path,
     nodes: Sequence[Address],
     identity: SidecarIdentity | None,
     *,
     by_grpc: bool,
+    secrets: Path | None = None,
 ) -> Json:
     """Return a sidecar's bootstrap with the token and the TLS files of the current command."""
     if identity is not None and identity.inbound is not None:
         if identity.inbound.port == 0:
             raise ConfigError("--inbound: callers cannot connect to port 0")
-        ports = [listen.port, admin.port, identity.inbound.port, identity.app_port]
-        if (
-            identity.app_port in ports[:2]
-            or identity.inbound.port in ports[:2]
-            or (
-                identity.inbound.port == identity.app_port
-                and identity.inbound.host in ("127.0.0.1", "0.0.0.0", "::")
-            )
-        ):
+        ports = {listen.port, admin.port} if isinstance(admin, Address) else {listen.port}
+        covers_loopback = identity.inbound.host in ("127.0.0.1", "0.0.0.0", "::")
+        takes_app_port = covers_loopback and identity.inbound.port == identity.app_port
+        if takes_app_port or ports & {identity.app_port, identity.inbound.port}:
             raise ConfigError("Envoy's listeners and the program need different ports")
     if identity is not None and not listen.is_loopback:
         click.echo(
             f"warning: anyone who reaches {listen} can call as {identity.service}: use --listen {listen.port}",
             err=True,
         )
-    name, trust = f"{socket.gethostname()}-{listen}", _tls_files(list(nodes))
     return bootstraps.sidecar(
-        name, listen, admin, nodes, trust=trust, token=_token(), by_grpc=by_grpc, identity=identity
+        f"{socket.gethostname()}-{listen}",
+        listen,
+        admin,
+        nodes,
+        trust=node_tls_files(nodes),
+        token=_token(),
+        by_grpc=by_grpc,
+        identity=identity,
+        secrets=secrets,
     )
+
+
+def _default_admin(listen: Address) -> Address:
+    """Return the usual address of the admin interface, or port 0 if another sidecar on this host has that."""
+    # If `listen` is in use too, this bootstrap is for the next start of the sidecar that is running.
+    if not is_in_use(_ADMIN) or is_in_use(listen):
+        return _ADMIN
+    click.echo(
+        f"warning: {_ADMIN} is in use, so Envoy chooses its admin port; set one with --admin", err=True
+    )
+    return Address(_ADMIN.host, 0)
 
 
 def check_service_name(service: str) -> None:
@@ -243,7 +261,9 @@ def _grpc_warnings(nodes: list[Address]) -> Iterator[str]:
 
 
 def xds_lines(diagnosis: Mapping[str, Any]) -> Iterator[str]:
-    """Yield a line for each item that xDS skips, and for each update that a client has rejected."""
+    """Yield a line for each gap in mutual TLS, each item that xDS skips, and each update that a client rejected."""
+    yield from map(not_enforcing_text, diagnosis.get("NotEnforcing", ()))
+    yield from (one["Problem"] for one in diagnosis.get("PlainText", ()))
     yield from (one["Problem"] for one in diagnosis.get("Skipped", ()))
     for one in diagnosis.get("Rejected", ()):
         yield f"client {one['Client']!r} rejected the {one['Type']}: {one['Message']!r}"
@@ -271,7 +291,7 @@ def _token() -> dict[str, object] | None:
     return {"environment_variable": variable} if variable else None
 
 
-def _tls_files(nodes: list[Address]) -> ClientTlsFiles | None:
+def node_tls_files(nodes: Sequence[Address]) -> ClientTlsFiles | None:
     """Return Envoy's TLS settings for these nodes, or None for plain HTTP."""
     encrypted = [isinstance(node, HttpsAddress) for node in nodes]
     if not any(encrypted):

@@ -1,100 +1,75 @@
-"""The Envoy that `raftreg run --mesh` starts beside a program."""
+"""The Envoy that `raftreg run --mesh` starts beside a program: its process and its admin interface."""
 
 import http.client
 import json
 import os
 import socket
 import threading
-from collections.abc import Mapping
-from contextlib import ExitStack, closing
+from collections.abc import Iterable, Mapping
+from contextlib import closing, suppress
+from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
-from raftreg.cli import output
 from raftreg.cli.process_group import ProcessGroup
-from raftreg.clock import SystemClock
-from raftreg.formats.addresses import LOOPBACK, Address
 
-_OPTIONS: Final = ("--disable-hot-restart", "--concurrency", "2", "--log-level", "warn")
-_PROMPT_LOG: Final = ("--file-flush-interval-msec", "200")  # Otherwise a denial is logged up to 10 s later.
-# Envoy would log each failed poll without its reason, 70 times per second while the nodes are down.
-_QUIET_POLLS: Final = ("--component-log-level", "config:error")
-_RESTART_S: Final = 3.0
-_START_S: Final = 10.0
-_POLL_S: Final = 0.05
+_OPTIONS: Final = (
+    "--disable-hot-restart",
+    *("--concurrency", "2"),
+    *("--log-level", "warn"),
+    # Otherwise a denial is logged up to 10 s later.
+    *("--file-flush-interval-msec", "200"),
+    # Envoy would log each failed request for updates. The supervisor reports an outage once, with its cause.
+    *("--component-log-level", "config:error,main:error"),
+)
 _ADMIN_TIMEOUT_S: Final = 2.0
-# What each of Envoy's statistics must have reached. Its own /ready also passes once it gives up waiting for these.
-_EVIDENCE: Final = {
-    "sds.leaf.update_success": (1, "has no certificate"),
-    "sds.roots.update_success": (1, "has no root certificates"),
-    "listener_manager.total_listeners_active": (2, "does not listen"),
-    "http.inbound.rds.inbound.update_success": (1, "has no intentions"),
-    "listener_manager.workers_started": (1, "is starting"),
-}
-_EXPIRY: Final = "ssl.certificate.leaf.expiration_unix_time_seconds"  # follows the name of a listener
-
-
-def unused_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for one in sockets:
-            one.bind((LOOPBACK, 0))
-        return [one.getsockname()[1] for one in sockets]
 
 
 class EnvoyProcess:
-    """A sidecar that accepts the program's requests at `listen`, and its callers at the port `inbound`."""
+    """All methods but `stop` and `has_exited` raise OSError if Envoy cannot be started, or does not respond."""
 
-    def __init__(
-        self, program: str, bootstrap: Mapping[str, object], listen: Address, inbound: int, admin: Address
-    ) -> None:
-        self.listen, self.inbound, self._admin = listen, inbound, admin
-        text = json.dumps(bootstrap)
-        quiet = () if '"ads_config"' in text else _QUIET_POLLS
-        self._command = (program, "--config-yaml", text, *_OPTIONS, *_PROMPT_LOG, *quiet)
-        self._lock, self._clock = threading.Lock(), SystemClock()
-        self._group: ProcessGroup | None = None
-        self._started_at = 0.0
-
-    def start(self) -> None:
-        """Raises OSError if Envoy cannot be started."""
-        self._started_at = self._clock.now()
+    def __init__(self, program: str, bootstrap: Mapping[str, object], admin: Path) -> None:
+        """`admin` is the Unix socket of the admin interface in `bootstrap`."""
+        self._command = (program, "--config-yaml", json.dumps(bootstrap), *_OPTIONS)
+        self._admin = admin
+        self._lock = threading.Lock()
+        self._is_stopped = False
         self._group = ProcessGroup(self._command, os.environ)
 
-    def wait_until_ready(self) -> None:
-        """Wait until the program's first requests can succeed, but not through an outage of the nodes."""
-        deadline = self._clock.now() + _START_S
-        while problem := self.problem():
-            if self._clock.now() > deadline:
-                output.warn(f"starting the program, although its sidecar is not ready: {problem}")
-                return
-            threading.Event().wait(_POLL_S)
+    def restart(self) -> None:
+        """Start Envoy again after it has exited, unless another thread has called `stop`."""
+        with self._lock:
+            if not self._is_stopped:
+                self._group = ProcessGroup(self._command, os.environ)
 
     def stop(self) -> None:
         with self._lock:
-            group, self._group = self._group, None
-        if group is not None:
-            group.terminate()
+            self._is_stopped = True
+        self._group.terminate()
 
-    def problem(self) -> str:
-        """Return why Envoy cannot serve callers, or "". Restarts it if it has exited."""
-        try:
-            self._restart_if_exited()
-            with closing(http.client.HTTPConnection(*self._admin, timeout=_ADMIN_TIMEOUT_S)) as connection:
-                connection.request("GET", f"/stats?filter=^({'|'.join(_EVIDENCE)}|listener.*{_EXPIRY})$")
-                lines = connection.getresponse().read().decode(errors="replace").splitlines()
-        except (OSError, http.client.HTTPException) as error:
-            return f"Envoy does not respond: {error}"
-        values = {
-            name: int(value) for name, _, value in (line.partition(": ") for line in lines) if value.isdigit()
-        }
-        if any(name.endswith(_EXPIRY) and value < self._clock.wall() for name, value in values.items()):
-            return "Envoy's certificate has expired"
-        return next(
-            (f"Envoy {text}" for name, (least, text) in _EVIDENCE.items() if values.get(name, 0) < least), ""
-        )
+    def has_exited(self) -> bool:
+        # A zombie still accepts signals. The main thread may have reaped it already.
+        with suppress(ChildProcessError):
+            os.waitpid(self._group.pid, os.WNOHANG)
+        return not self._group.send(0)
 
-    def _restart_if_exited(self) -> None:
-        with self._lock:
-            if self._group and not self._group.send(0) and self._clock.now() > self._started_at + _RESTART_S:
-                output.warn("Envoy has exited, and is started again")
-                self.start()
+    def statistics(self, patterns: Iterable[str]) -> dict[str, int]:
+        """Return the counters and gauges whose whole name matches one of the regular expressions."""
+        lines = self._get("/stats?filter=" + quote(f"^({'|'.join(patterns)})$"))
+        pairs = (line.partition(": ") for line in lines)
+        return {name: int(value) for name, _, value in pairs if value.isdigit()}
+
+    def listeners(self) -> set[str]:
+        """Return the names of the active listeners."""
+        return {line.partition("::")[0] for line in self._get("/listeners")}
+
+    def _get(self, path: str) -> list[str]:
+        with closing(http.client.HTTPConnection("localhost")) as connection:
+            connection.sock = socket.socket(socket.AF_UNIX)
+            connection.sock.settimeout(_ADMIN_TIMEOUT_S)
+            connection.sock.connect(str(self._admin))
+            try:
+                connection.request("GET", path)
+                return connection.getresponse().read().decode(errors="replace").splitlines()
+            except http.client.HTTPException as error:
+                raise ConnectionError(f"invalid response: {error!r}") from error

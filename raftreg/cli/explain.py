@@ -8,6 +8,7 @@ from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
 from raftreg.cli.envoy import xds_lines
 from raftreg.cli.fault import describe_fault
+from raftreg.cli.intention import not_enforcing_text
 from raftreg.cli.options import http_address, output
 from raftreg.formats.addresses import Address
 
@@ -81,6 +82,8 @@ def _print_call(call: dict[str, Any]) -> None:
             else "because no intention matches"
         )
         table.say(f"{call['Source']} => {one['Service']}: {verdict} {reason}")
+        if not one.get("Enforcing", True):
+            table.say(f"  {not_enforcing_text(one['Service'])}")
         table.say(f"  mutual TLS: {', '.join(one['MutualTLS']) or 'none'}")
         if one["Unhealthy"]:
             table.say(
@@ -92,7 +95,9 @@ def _print_call(call: dict[str, Any]) -> None:
         elif one["Strict"]:
             table.say("  plain text: none (strict)")
         else:
-            table.say("  plain text: only from proxyless gRPC clients, until the service is strict")
+            table.say(
+                "  plain text: only from proxyless gRPC clients to native instances, until the service is strict"
+            )
 
 
 def _print_rejected(found: dict[str, Any]) -> None:

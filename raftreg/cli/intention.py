@@ -9,9 +9,14 @@ from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
 from raftreg.cli.options import CommandGroup, consistency, http_address, output
 from raftreg.errors import ConfigError, Refused
-from raftreg.mesh.names import check_name
+from raftreg.mesh.names import WILDCARD, check_name
 
 _PATH: Final = "/v1/connect/intentions"
+_MODE_HEADER: Final = "x-raftreg-intention-mode"  # present in audit mode
+
+
+def not_enforcing_text(service: str) -> str:
+    return f"{service} is not enforcing: in audit mode, Envoy allows and logs the calls that intentions deny."
 
 
 def _valid_name(context: click.Context, parameter: click.Parameter, name: str) -> str:
@@ -48,8 +53,12 @@ def _store(action: str, source: str, destination: str, description: str | None, 
     if description is None:
         current = client.call("GET", f"{_PATH}/exact", names, accept=(200, 404))
         description = current.table("Description")["Description"] if current.status == 200 else ""
-    client.put(f"{_PATH}/exact", {"Action": action, "Description": description}, names)
+    response = client.put(f"{_PATH}/exact", {"Action": action, "Description": description}, names)
     table.say(f"{action} {source} => {destination}")
+    if action == "deny" and _MODE_HEADER in response.headers:
+        table.warn(
+            f"{not_enforcing_text(destination)} To deny them, run `raftreg intention enforce {destination}`."
+        )
 
 
 @intention.command()
@@ -82,6 +91,33 @@ def delete(source: str, destination: str, http_addr: str | None) -> None:
     table.say(f"deleted {source} => {destination}")
 
 
+@intention.command()
+@click.argument("destination", callback=_valid_name)
+@http_address
+def audit(destination: str, http_addr: str | None) -> None:
+    """Allow and log the calls to DESTINATION that intentions deny.
+
+    Only Envoy sidecars can log such calls. All other servers and proxies still deny them.
+    """
+    _set_mode(destination, "audit", http_addr)
+    table.say(not_enforcing_text(destination))
+
+
+@intention.command()
+@click.argument("destination", callback=_valid_name)
+@http_address
+def enforce(destination: str, http_addr: str | None) -> None:
+    """End the audit mode of DESTINATION."""
+    _set_mode(destination, "enforce", http_addr)
+    table.say(f"{destination} is enforcing its intentions.")
+
+
+def _set_mode(destination: str, mode: str, address: str | None) -> None:
+    if destination == WILDCARD:
+        raise ConfigError("The destination '*' has no mode. Name one service.")
+    client_for(address).put(f"/v1/raftreg/mesh/mode/{destination}", {"Mode": mode})
+
+
 @intention.command(name="list")
 @consistency
 @output
@@ -110,8 +146,11 @@ def check(source: str, destination: str, as_json: bool, http_addr: str | None, *
     )
     is_allowed = response.table("Allowed")["Allowed"]
     reason = response.headers.get("x-raftreg-reason", "The token may not read the deciding intention")
+    is_enforcing = _MODE_HEADER not in response.headers
     if as_json:
-        table.show_json({"Allowed": is_allowed, "Reason": reason})
+        table.show_json({"Allowed": is_allowed, "Reason": reason, "Enforcing": is_enforcing})
     else:
         table.say(f"{'Allowed' if is_allowed else 'Denied'}. {reason}.")
+        if not is_enforcing:
+            table.say(not_enforcing_text(destination))
     click.get_current_context().exit(0 if is_allowed else 1)

@@ -316,7 +316,7 @@ class Registration:
         )
 
     def _lacks_sidecar(self) -> bool:
-        """Return whether the sidecar was deregistered, after which callers would use plain text."""
+        """Return whether the sidecar was deregistered, after which the instance gets no calls."""
         if not self.instance.sidecar_port:
             return False
         path = f"/v1/agent/service/{self.instance.id}{SIDECAR_ENDING}"
@@ -462,7 +462,7 @@ _DNS_TIMEOUT_S: Final = 1.0  # DNS resolution timeout
     envvar="SERVICE_PORT",
     type=click.IntRange(1, 65535),
     metavar="PORT",
-    help="Port on which COMMAND listens.  [SERVICE_PORT]",
+    help="Port on which COMMAND listens. With --mesh, omit it for a job that only calls others.  [SERVICE_PORT]",
 )
 @click.option(
     "--id",
@@ -542,6 +542,9 @@ def run(
       raftreg run --service web --port 8080 -- python app.py
       raftreg run --service web --port 8080 --check http:/health --meta version=7 -- ./web
     """
+    if mesh and name and port is None and inbound is None and check == TCP:
+        with running_sidecar(client_for(http_addr, _TIMEOUTS), SidecarOptions(name, listen, xds)) as sidecar:
+            sys.exit(_run(command, os.environ | sidecar.environment(), None, drain))
     if not name or port is None:
         missing = "--port PORT, or set SERVICE_PORT" if name else "--service NAME, or set SERVICE_NAME"
         raise ConfigError(f"a service needs a name and a port: give {missing}")
@@ -574,14 +577,21 @@ def run(
         sys.exit(_run(command, environ | sidecar.environment(), keeper, drain))
 
 
-def _run(command: tuple[str, ...], environ: dict[str, str], keeper: InstanceReporter, drain_s: float) -> int:
+def _run(
+    command: tuple[str, ...], environ: dict[str, str], keeper: InstanceReporter | None, drain_s: float
+) -> int:
+    """Run COMMAND, and return its exit code. A job has no `keeper`, because it is not registered."""
     try:
-        process = ServiceProcess(command, environ, partial(keeper.leave, drain_s), keeper.keep)
+        if keeper is None:
+            process = ServiceProcess(command, environ, before_stop=lambda: None, beside=lambda: None)
+        else:
+            process = ServiceProcess(command, environ, partial(keeper.leave, drain_s), keeper.keep)
     except OSError as error:
         say(f"{command[0]} cannot be run: {error.strerror}")
         return NO_PROGRAM if isinstance(error, FileNotFoundError) else NOT_RUNNABLE
     code = process.wait()
-    keeper.leave()
+    if keeper is not None:
+        keeper.leave()
     process.end_descendants()
     return code
 

@@ -13,7 +13,7 @@ from raftreg.client.supervision import ClusterReplaced, ClusterTracker, WatchSta
 from raftreg.client.transport import Requests
 from raftreg.client.watch import Watches
 from raftreg.errors import Denied, Refused
-from raftreg.mesh.names import WILDCARD, check_name, dns_name, parse_spiffe_id
+from raftreg.mesh.names import WILDCARD, check_name, dns_name, is_allowed, parse_spiffe_id
 
 _INTENTIONS: Final = "intention list"
 _SETTINGS: Final = ("check_hostname", "minimum_version", "maximum_version")
@@ -155,7 +155,7 @@ class MeshIdentity:
         """Return whether the intentions allow the peer to call this service. An outage keeps the last intentions."""
         self._before_use()
         name, rules = self.peer_name(connection), self._rules
-        return name is not None and rules.get(name.lower(), rules.get(WILDCARD, False))
+        return name is not None and is_allowed(rules, name)
 
     def _context(self, protocol: int, server_name: str | None) -> ssl.SSLContext:
         """Return a new context, because callers and HTTP libraries change its settings."""

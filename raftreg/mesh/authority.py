@@ -26,6 +26,8 @@ _ROOT_TTL_S: Final = 3653 * DAY_S
 _ROTATE_BEFORE_S: Final = 365 * DAY_S
 # A node whose clock is ahead, or that has not applied a rotation yet, may still start a period with the old root.
 _RETIRE_MARGIN_S: Final = 5
+_FIRST_SERIAL: Final = 1  # The first root is unique by its trust domain.
+_SERIAL_BYTES: Final = 6  # `SerialNumber` is a JSON number, of which many parsers keep only 53 bits.
 _POLL_S: Final = 2.0
 
 
@@ -74,8 +76,8 @@ def _check_rotation(ca: MeshCa, now_s: int) -> None:
 
     active = ca.roots[0]
     age_s = now_s - active.created_s
-    # The first root has the serial number 1. A root from the future was created with a wrong clock.
-    if describe_root(active.pem).serial > 1 and abs(age_s) < ROTATION_GAP_S:
+    # A root from the future was created with a wrong clock.
+    if describe_root(active.pem).serial != _FIRST_SERIAL and abs(age_s) < ROTATION_GAP_S:
         raise Refused(
             409,
             "The root was rotated less than five minutes ago, and a service that misses two rotations "
@@ -90,11 +92,12 @@ def _check_rotation(ca: MeshCa, now_s: int) -> None:
 
 
 def _with_new_root(ca: MeshCa, change: CaChange, clock: Clock) -> MeshCa:
-    from raftreg.mesh.certificates import describe_root, new_key, root_certificate, signer
+    from raftreg.mesh.certificates import new_key, root_certificate, signer
     from raftreg.tls.derived_ca import SEED_BYTES
 
     key_pem, now_s = change.key_pem or new_key(clock.token(SEED_BYTES)), ca.changed_s
-    serial = describe_root(ca.roots[0].pem).serial + 1 if ca.roots else 1
+    # A counter would repeat after a restore, and the root's name with it (RFC 5280, section 4.1.2.2).
+    serial = _FIRST_SERIAL + 1 + int.from_bytes(clock.token(_SERIAL_BYTES)) if ca.roots else _FIRST_SERIAL
     arguments = (key_pem, ca.trust_domain, serial, (now_s - BACKDATE_S, now_s + _ROOT_TTL_S))
     cross_signed = ""
     if ca.roots and change.cross_sign:

@@ -8,10 +8,10 @@ import hashlib
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from raftreg.mesh.names import WILDCARD
+from raftreg.mesh.names import WILDCARD, owner_of
 from raftreg.model import ConfigEntry
 from raftreg.state.changes import fold
-from raftreg.state.features.config_entries import INTENTIONS, ConfigEntries, sources_of
+from raftreg.state.features.config_entries import AUDIT, INTENTIONS, MODE, ConfigEntries, sources_of
 from raftreg.structs import FrozenStruct
 
 
@@ -79,6 +79,22 @@ def _entries(table: ConfigEntries, destination: str) -> Iterator[ConfigEntry]:
 
 def deciding_rule(table: ConfigEntries, source: str, destination: str) -> IntentionRule | None:
     """Return the rule that decides a call. Without one, the call is denied. `table` is `State.config`."""
+    rule = _first_match(table, source, destination)
+    if rule is not None and rule.source == WILDCARD and rule.allows and owner_of(source) != fold(source):
+        # A denied service must not get in under the name of its sidecar.
+        owners_rule = _first_match(table, owner_of(source), destination)
+        if owners_rule is not None and not owners_rule.allows:
+            return owners_rule
+    return rule
+
+
+def is_enforcing(table: ConfigEntries, destination: str) -> bool:
+    """Return False in audit mode, in which Envoy allows and logs the calls that the intentions deny."""
+    entry = table.get(INTENTIONS, destination)
+    return entry is None or entry.body.get(MODE) != AUDIT
+
+
+def _first_match(table: ConfigEntries, source: str, destination: str) -> IntentionRule | None:
     names = fold(source), WILDCARD
     for entry in _entries(table, destination):
         for fields in sources_of(entry):

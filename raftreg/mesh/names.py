@@ -1,9 +1,11 @@
 """Service names in the mesh, and their SPIFFE IDs."""
 
 import re
+from collections.abc import Mapping
 from typing import Final
 
 from raftreg.errors import Refused
+from raftreg.model import SIDECAR_ENDING
 from raftreg.structs import FrozenStruct
 
 WILDCARD: Final = "*"
@@ -35,6 +37,18 @@ def check_name(name: str, field: str = "service name", *, allow_wildcard: bool =
     allowed = f"1 to {SERVICE_NAME_MAX} letters, digits, '-', '_' and '.'"
     wildcard = ", or '*' alone" if allow_wildcard else ""
     raise Refused(400, f"Invalid {field} {name[: SERVICE_NAME_MAX + 1]!a}. Use {allowed}{wildcard}.")
+
+
+def owner_of(name: str) -> str:
+    """Return `web` for `web-sidecar-proxy`, whose certificate the service identity `web` can get too."""
+    return name.lower().removesuffix(SIDECAR_ENDING)
+
+
+def is_allowed(verdicts: Mapping[str, bool], caller: str) -> bool:
+    """Decide a call. `verdicts` has the destination's effective intentions, by source in lower case."""
+    if caller.lower() in verdicts:
+        return verdicts[caller.lower()]
+    return verdicts.get(WILDCARD, False) and verdicts.get(owner_of(caller), True)
 
 
 def dns_name(service: str) -> str:

@@ -25,6 +25,9 @@ FAULTS = "raftreg/faults/"  # key prefix for fault injection, followed by the lo
 OWN_HOST = "OwnHost"
 # Key in a sidecar's `Service.extra`: ID and address of its parent service, with which it is deregistered.
 SIDECAR_OF = "SidecarOf"
+# Key in `Service.extra`: whether the instance has declared a sidecar. Without the key, as in the records of release
+# 0.3.0, it has declared one if a sidecar names it in SIDECAR_OF.
+HAS_SIDECAR = "HasSidecar"
 # Key in `Service.extra`: the protocol by which the instance was registered, such as "Eureka". Absent for Consul's API.
 # The protocol stores its own fields under its name.
 PROTOCOL = "Protocol"

@@ -504,6 +504,30 @@ def _link_warnings(reports: Reports) -> Iterator[Finding]:
             )
 
 
+def _not_enforcing(reports: Reports) -> Iterator[Finding]:
+    names = (
+        one for _, facts in _facts_by_node(reports) for one in facts.get("XDS", {}).get("NotEnforcing", ())
+    )
+    for name in dict.fromkeys(names):
+        yield Finding(
+            "mesh-not-enforcing",
+            "warning",
+            "",
+            f"service {name} is in audit mode, and is not enforcing its intentions",
+            "its Envoy sidecars allow every service, and only log the calls that they would deny",
+            f"allow the callers that it needs, then run `raftreg intention enforce {name}`",
+        )
+
+
+def _plain_text(reports: Reports) -> Iterator[Finding]:
+    found = (one for _, facts in _facts_by_node(reports) for one in facts.get("XDS", {}).get("PlainText", ()))
+    for what in dict.fromkeys(f"service {one['Service']}: {one['Problem']}" for one in found):
+        why = "calls in plain text are not encrypted, and no intention applies to them"
+        yield Finding(
+            "mesh-plain-text", "warning", "", what, why, "make each service that gets the calls strict"
+        )
+
+
 def _open_mesh(reports: Reports) -> Iterator[Finding]:
     if any(facts.get("MeshOpen") for _, facts in _facts_by_node(reports)):
         yield Finding(
@@ -532,6 +556,8 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "timing": _tight_timing,
     "no-cluster-key": _no_cluster_key,
     "mesh-open": _open_mesh,
+    "mesh-not-enforcing": _not_enforcing,
+    "mesh-plain-text": _plain_text,
     "even-voters": _even_voters,
     "flapping": _flapping,
     "kubernetes-sync": _failing_syncs,

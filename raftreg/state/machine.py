@@ -49,10 +49,18 @@ from raftreg.state.restore import RESERVE, PendingRestore, check_current, staged
 from raftreg.state.results import RESULTS_MAX
 from raftreg.state.scale_down import SilenceAccept, accept_silence
 from raftreg.state.sections import LAYOUT
+from raftreg.state.sidecars import retain_declaration, stored_sidecar
 from raftreg.state.tables import Core, Limits, StateTables, bound_tombstones, empty
 from raftreg.state.tombstones import TOMBSTONES_MAX
 from raftreg.structs import FrozenStruct
-from raftreg.versions import HOSTS, INSTANCES, MEMBER_GRACE, REMOVAL_HOLDS, level_required_text
+from raftreg.versions import (
+    HOSTS,
+    INSTANCES,
+    MEMBER_GRACE,
+    REMOVAL_HOLDS,
+    SIDECAR_DECLARATIONS,
+    level_required_text,
+)
 
 REFUSAL_MAX = 2048  # characters of an error message, which quotes the request and is stored with the results
 FORGOTTEN = (
@@ -162,7 +170,22 @@ class State(StateTables):
         )
 
     def _deregister(self, changes: Changes, command: Deregister) -> bool:
-        return registration.deregister(self.catalog, changes, command, with_sidecars=self.level >= INSTANCES)
+        sidecar = stored_sidecar(self.catalog, command.node, command.service_id or "")
+        result = registration.deregister(
+            self.catalog, changes, command, with_sidecars=self.level >= INSTANCES
+        )
+        if sidecar is not None and self.level >= SIDECAR_DECLARATIONS:
+            retain_declaration(self.catalog, changes, sidecar)
+        return result
+
+    def _transact(self, changes: Changes, command: Transaction) -> bytes:
+        services = (step.service for step in command.operations if step.service is not None)
+        sidecars = [stored_sidecar(self.catalog, service.node, service.id) for service in services]
+        result = transactions.transact(self.core, changes, command)
+        if self.level >= SIDECAR_DECLARATIONS:
+            for sidecar in filter(None, sidecars):
+                retain_declaration(self.catalog, changes, sidecar)
+        return result
 
     def _update_check(self, changes: Changes, command: CheckUpdate) -> bool:
         marks, hides_marks = self.level >= REMOVAL_HOLDS, self.level >= MEMBER_GRACE
@@ -326,7 +349,7 @@ _CORE_COMMANDS: Final[dict[type, Callable[[State, Changes, Any], object]]] = {
     SessionsKeep: lambda state, changes, command: locks.keep(state.core, changes),
     SessionExpire: lambda state, changes, command: locks.expire(state.core, changes, command),
     LockDelaysEnd: lambda state, changes, command: locks.end_delays(state.core, changes, command),
-    Transaction: lambda state, changes, command: transactions.transact(state.core, changes, command),
+    Transaction: State._transact,
     Register: State._register,
     Deregister: State._deregister,
     CheckUpdate: State._update_check,

@@ -237,6 +237,7 @@ export async function clearFault(service) {
 const exactIntention = (rule) => `/v1/connect/intentions/exact${query({ source: rule.SourceName, destination: rule.DestinationName })}`;
 
 export const intentions = () => request("/v1/connect/intentions");
+export const auditedDestinations = () => request(`/v1/config/service-intentions${query({ filter: 'Mode == "audit"' })}`);
 export const createIntention = (values) => post("/v1/connect/intentions", values);
 export const saveIntention = (rule, values) => put(exactIntention(rule), values);
 export const deleteIntention = (rule) => del(exactIntention(rule));

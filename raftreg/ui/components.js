@@ -78,6 +78,9 @@ export const button = (id, text, onclick, { kind = null, disabled = false } = {}
   html`<button type="button" name=${id} class=${kind} disabled=${disabled} .onclick=${onclick}>${text}</button>`;
 
 export const errorNotice = (content) => Boolean(content) && html`<p class="notice critical" role="alert">${content}</p>`;
+
+export const auditNotice = (t, service) => html`
+  <p class="notice warning" role="status" data-audit=${service}>${t.notEnforcing(service)} <code>raftreg intention enforce ${service}</code></p>`;
 /** The text of an ApiError, with the server's hint and the permission that the token lacks. */
 export const errorText = (t, { message, hint, missingPermission }) =>
   [message, hint, missingPermission && t.missingPermission(missingPermission)].filter(Boolean).join(" · ");

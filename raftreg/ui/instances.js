@@ -60,6 +60,7 @@ export function instanceList(app, serviceName, onLoad) {
     /** Null until loaded. */
     all: null,
     fault: null,
+    isEnforcing: true,
     /** Names of other services, if this one has no instances. */
     similar: [],
 
@@ -71,6 +72,7 @@ export function instanceList(app, serviceName, onLoad) {
       const { value, text } = explained.value;
       explanations = new Map((value?.Instances ?? []).map((one) => [`${one.Node}\0${one.ID}`, one]));
       list.fault = value?.Fault ?? null;
+      list.isEnforcing = !value?.XDS?.NotEnforcing;
       list.similar = text ? JSON.parse(text).Similar : [];
     },
 

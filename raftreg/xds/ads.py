@@ -164,6 +164,7 @@ class Subscriptions(MutableStruct):
     warming_until: float = math.inf
     listeners: ListenerWarming = field(default_factory=ListenerWarming)
     inbound: Address | None = None
+    service: str = ""  # of a sidecar with `inbound`
 
     @property
     def due(self) -> float:
@@ -220,7 +221,8 @@ class Subscriptions(MutableStruct):
             subscription.seen is whole and (kind != "listeners" or self.due == math.inf)
         ):
             return None
-        resource_request = ResourceRequest(kind, self.names(kind), self.listen, self.inbound)
+        service = self.service if kind == "listeners" else ""
+        resource_request = ResourceRequest(kind, self.names(kind), self.listen, self.inbound, service)
         is_unsubscribed = not resource_request.names and (subscription.has_named or kind == "endpoints")
         found = NOTHING if is_unsubscribed else (yield from resources.selecting(resource_request))
         if kind == "listeners":
@@ -495,6 +497,7 @@ class AdsServer:
         tasks = [asyncio.create_task(client.read(stream))]
         if client.identity is not None:
             subscriptions.inbound = client.identity.inbound
+            subscriptions.service = client.identity.service if subscriptions.inbound else ""
             tasks.append(asyncio.create_task(client.watch_mesh(find)))
         for task in tasks:
             task.add_done_callback(lambda _: changed.set())

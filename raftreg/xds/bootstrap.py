@@ -1,6 +1,6 @@
 """Bootstrap configurations for Envoy sidecars and proxyless gRPC clients."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from ipaddress import ip_address
 from pathlib import PurePath
 from typing import Final
@@ -10,7 +10,12 @@ from raftreg.structs import FrozenStruct
 from raftreg.xds import envoy, mutual_tls
 from raftreg.xds.envoy import Json, address_json, typed
 
-_TOKEN: Final = "token"  # name of the secret
+# The names of the secrets with which Envoy connects to the nodes.
+TOKEN: Final = "token"
+NODE_CA: Final = "node-ca"
+CLIENT_CERTIFICATE: Final = "client-certificate"
+# Envoy's default would let a sidecar miss updates for up to 30 s after an outage.
+_RECONNECTS: Final = {"retry_back_off": {"base_interval": "0.5s", "max_interval": "3s"}}
 PROBE_INTERVAL: Final = "2s"  # interval of Envoy's health checks and keepalive pings to the nodes
 # Envoy's default of 100 is too small for a regex that matches a UUID.
 _RUNTIME: Final = {"re2.max_program_size.error_level": envoy.PROGRAM_SIZE_MAX}
@@ -37,18 +42,20 @@ class ClientTlsFiles(FrozenStruct, frozen=True):
 def sidecar(
     name: str,
     listen: Address,
-    admin: Address,
+    admin: Address | PurePath,
     nodes: Collection[Address],
     *,
     trust: ClientTlsFiles | None = None,
     token: Json | None = None,
     by_grpc: bool = False,
     identity: SidecarIdentity | None = None,
+    secrets: PurePath | None = None,
 ) -> Json:
     """Return the bootstrap configuration of an Envoy sidecar that routes to the registry's services.
 
     `name` is the xDS node id. `nodes` are the HTTP API addresses, or the xDS addresses with `by_grpc`. `trust` enables
     TLS. `token` is where Envoy reads the ACL token: {"filename": NAME} or {"environment_variable": NAME}.
+    With `secrets`, Envoy follows each `secret_file` in that directory instead of reading the original files once.
     """
     source = envoy.SOURCES["ads" if by_grpc else "rest"]
     dynamic: Json = {"cds_config": source, "lds_config": source}
@@ -57,45 +64,57 @@ def sidecar(
             "api_type": "GRPC",
             "transport_api_version": "V3",
             "set_node_on_first_message_only": True,
-            "grpc_services": [{"envoy_grpc": {"cluster_name": envoy.REGISTRY}}],
+            "grpc_services": [{"envoy_grpc": {"cluster_name": envoy.REGISTRY, "retry_policy": _RECONNECTS}}],
         }
-    filters = [_TOKEN_FILTER] if token else []
+    static: Json = {}
+    filters = []
+    if token and secrets is not None and "filename" in token:
+        filters.append(_token_filter(_followed_secret(secrets, TOKEN)))
+    elif token:
+        filters.append(_token_filter({"name": TOKEN}))
+        static["secrets"] = [{"name": TOKEN, "generic_secret": {"secret": token}}]
     if identity is not None and not by_grpc:
         filters.append(_NOT_FORWARDED_FILTER)
-    clusters = [_registry(nodes, trust, filters, by_grpc=by_grpc)]
+    tls = None if trust is None else _tls(trust, secrets)
+    clusters = [_registry(nodes, tls, filters, by_grpc=by_grpc)]
     metadata = {"listen": str(listen)}
     if identity is not None:
         metadata["service"] = identity.service
         if identity.inbound is not None:
             metadata["inbound"] = str(identity.inbound)
             clusters += mutual_tls.program_clusters(identity.app_port)
-    static: Json = {"clusters": clusters}
-    if token:
-        static["secrets"] = [{"name": _TOKEN, "generic_secret": {"secret": token}}]
+    static["clusters"] = clusters
+    admin_address = {"pipe": {"path": str(admin)}} if isinstance(admin, PurePath) else address_json(admin)
     return {
         "node": {"id": name, "cluster": "raftreg", "metadata": metadata},
-        "admin": {"address": address_json(admin)},
+        "admin": {"address": admin_address},
         "layered_runtime": {"layers": [{"name": "raftreg", "static_layer": _RUNTIME}]},
         "dynamic_resources": dynamic,
         "static_resources": static,
     }
 
 
-_TOKEN_FILTER: Final[Json] = {
-    "name": "envoy.filters.http.credential_injector",
-    "typed_config": typed(
-        "filters.http.credential_injector.v3.CredentialInjector",
-        overwrite=True,
-        credential={
-            "name": "envoy.http.injected_credentials.generic",
-            "typed_config": typed(
-                "http.injected_credentials.generic.v3.Generic",
-                credential={"name": _TOKEN},
-                header="X-Consul-Token",
-            ),
-        },
-    ),
-}
+def secret_file(directory: PurePath, name: str) -> PurePath:
+    return directory / f"{name}.json"
+
+
+def _followed_secret(directory: PurePath, name: str) -> Json:
+    source = {"resource_api_version": "V3", "path_config_source": {"path": str(secret_file(directory, name))}}
+    return {"name": name, "sds_config": source}
+
+
+def _token_filter(secret: Json) -> Json:
+    header = typed("http.injected_credentials.generic.v3.Generic", credential=secret, header="X-Consul-Token")
+    return {
+        "name": "envoy.filters.http.credential_injector",
+        "typed_config": typed(
+            "filters.http.credential_injector.v3.CredentialInjector",
+            overwrite=True,
+            credential={"name": "envoy.http.injected_credentials.generic", "typed_config": header},
+        ),
+    }
+
+
 # Envoy adds this header to its own requests. A node would take it for a plain-text proxy, and send no private key.
 _NOT_FORWARDED_FILTER: Final[Json] = envoy.header_filter(request_mutations=[{"remove": "x-forwarded-for"}])
 _CODEC_FILTER: Final[Json] = {
@@ -105,7 +124,7 @@ _CODEC_FILTER: Final[Json] = {
 
 
 def _registry(
-    nodes: Collection[Address], trust: ClientTlsFiles | None, filters: Sequence[Json], *, by_grpc: bool
+    nodes: Collection[Address], tls: Json | None, filters: Sequence[Json], *, by_grpc: bool
 ) -> Json:
     """Return the Envoy cluster of the registry's nodes. Envoy avoids nodes that are not ready."""
     cluster: Json = {
@@ -134,21 +153,26 @@ def _registry(
                 "http_health_check": {"path": "/readyz"},
             }
         ]
-    if trust is not None:
+    if tls is not None:
         cluster["transport_socket"] = {
             "name": "envoy.transport_sockets.tls",
-            "typed_config": typed(
-                "transport_sockets.tls.v3.UpstreamTlsContext", common_tls_context=_tls(trust)
-            ),
+            "typed_config": typed("transport_sockets.tls.v3.UpstreamTlsContext", common_tls_context=tls),
         }
     return cluster
 
 
-def _tls(trust: ClientTlsFiles) -> Mapping[str, object]:
+def _tls(trust: ClientTlsFiles, secrets: PurePath | None) -> Json:
     names = [
         {"san_type": "IP_ADDRESS" if envoy.is_ip(name) else "DNS", "matcher": {"exact": name}}
         for name in trust.names
     ]
+    if secrets is not None:
+        validation = {
+            "default_validation_context": {"match_typed_subject_alt_names": names},
+            "validation_context_sds_secret_config": _followed_secret(secrets, NODE_CA),
+        }
+        certificates = [_followed_secret(secrets, CLIENT_CERTIFICATE)] if trust.certificate else []
+        return {"combined_validation_context": validation, "tls_certificate_sds_secret_configs": certificates}
     checked = {"trusted_ca": {"filename": trust.ca_file}, "match_typed_subject_alt_names": names}
     if trust.certificate is None:
         return {"validation_context": checked}

@@ -1,11 +1,11 @@
 """Reports configuration that xDS skips or clients reject, for `doctor`, `explain` and the metrics."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final
 
-from raftreg.mesh.intentions import deciding_rule
+from raftreg.mesh.intentions import deciding_rule, is_enforcing
 from raftreg.mesh.names import check_name
 from raftreg.model import ConfigEntry
 from raftreg.model.acl_rules import INTENTION
@@ -13,22 +13,23 @@ from raftreg.model.instances import Instance, is_passing
 from raftreg.registry import ReadOptions, Registry
 from raftreg.runtime.metrics import Metrics
 from raftreg.state.catalog import ServiceRow
-from raftreg.state.features.config_entries import ConfigList
+from raftreg.state.features.config_entries import INTENTIONS, ConfigList
 from raftreg.state.queries import ServiceOverview, TrafficChange, prepare
 from raftreg.xds import clusters, steps
 from raftreg.xds.cache import Discovery
-from raftreg.xds.envoy import NAME_MAX, WILDCARD, Json, cluster_name, is_routable
+from raftreg.xds.envoy import NAME_MAX, WILDCARD, Json, cluster_name, is_routable, places_of
 from raftreg.xds.mesh_instances import MeshInstances, TlsService
 from raftreg.xds.rejections import Rejection
 from raftreg.xds.resources import rules_of, services_of
-from raftreg.xds.routing import Problem, Services, Target
+from raftreg.xds.routing import Problem, Rules, Services, Target
+from raftreg.xds.validation import STRICT_WILDCARD
 
 _LISTED_MAX: Final = 20
 _REDACTED_TEXT: Final = "the client's message needs operator:read"
 
 
 async def diagnose(discovery: Discovery, registry: Registry, service: str = "") -> Json:
-    """Return the skipped configuration and NACKs for one service or all, filtered by the token's ACLs."""
+    """Return the skipped configuration, NACKs and gaps in mutual TLS for one service or all, filtered by ACLs."""
     if not service:
         for _ in prepare(registry.whole.state):
             await asyncio.sleep(0)
@@ -37,13 +38,21 @@ async def diagnose(discovery: Discovery, registry: Registry, service: str = "") 
     problems = dict.fromkeys(
         (*await steps.run(_find_problems(rows, entries, service)), *_client_problems(discovery, registry))
     )
+    plain_text: list[Problem] = []
     if registry.state.mesh_ca.record is not None:
-        problems |= dict.fromkeys((await _mesh_view(registry, entries))[0].problems)
-    skipped = (
-        {"Service": one.service[:NAME_MAX], "Problem": visible_text(one, registry)}
-        for one in problems
-        if service.lower() in ("", one.service.lower()) and registry.may("service", "read", one.service)
-    )
+        mesh, services = await _mesh_view(registry, entries)
+        problems |= dict.fromkeys(mesh.problems)
+        plain_text = await steps.run(_gaps_in_strict_mode(entries, mesh, services))
+
+    def is_listed(name: str) -> bool:
+        return service.lower() in ("", name.lower()) and registry.may("service", "read", name)
+
+    def listed(found: Iterable[Problem]) -> list[Json]:
+        visible = islice((one for one in found if is_listed(one.service)), _LISTED_MAX)
+        return [
+            {"Service": one.service[:NAME_MAX], "Problem": visible_text(one, registry)} for one in visible
+        ]
+
     # A client's message may quote any resource.
     is_operator = registry.may("operator", "read")
     rejected = (
@@ -51,7 +60,42 @@ async def diagnose(discovery: Discovery, registry: Registry, service: str = "") 
         for one in discovery.rejections.current()
         if not service or _concerns(one, service.lower())
     )
-    return {"Skipped": list(islice(skipped, _LISTED_MAX)), "Rejected": list(islice(rejected, _LISTED_MAX))}
+    result: Json = {"Skipped": listed(problems), "Rejected": list(islice(rejected, _LISTED_MAX))}
+    destinations = (entry.name for entry in entries if entry.kind == INTENTIONS)
+    audited = [
+        name for name in destinations if not is_enforcing(registry.state.config, name) and is_listed(name)
+    ]
+    if audited:
+        result["NotEnforcing"] = audited
+    if gaps := listed(plain_text):
+        result["PlainText"] = gaps
+    return result
+
+
+def _gaps_in_strict_mode(
+    entries: Sequence[ConfigEntry], mesh: MeshInstances, services: Services
+) -> steps.Steps[list[Problem]]:
+    """Find the calls that may use plain text, although an entry says `strict`."""
+    found: dict[Problem, None] = {}
+    for entry in entries:
+        if entry.name == WILDCARD and entry.body.get("MutualTLSMode") == "strict":
+            found[Problem(WILDCARD, STRICT_WILDCARD)] = None
+    rules = rules_of(entries, services)
+    for name in sorted(filter(mesh.is_strict, rules.routed)):
+        for target in (yield from _targets_of(rules, name)):
+            for other in (members.service for members in rules.candidates(target, services)):
+                if not mesh.is_strict(other):
+                    text = f"it is strict, but fails over or routes to {other}, which allows plain text"
+                    found[Problem(name, text, (other,))] = None
+            yield
+    return list(found)
+
+
+def _targets_of(rules: Rules, service: str) -> steps.Steps[list[Target]]:
+    """Return where the routes of a service lead, before any failover."""
+    actions = yield from rules.compile(service)
+    used = {name for action in actions for name, _ in action.clusters}
+    return [target for target in rules.targets if str(target) in used] or [Target(service)]
 
 
 async def _mesh_view(registry: Registry, entries: Sequence[ConfigEntry]) -> tuple[MeshInstances, Services]:
@@ -70,7 +114,6 @@ async def explain_call(discovery: Discovery, registry: Registry, source: str, se
     entries = (await registry.read(ConfigList(""), ReadOptions("stale"))).value
     mesh, services = await _mesh_view(registry, entries)
     rules = rules_of(entries, services, discovery.choose, registry.datacenter if discovery.has_links else "")
-    used = {name for action in await steps.run(rules.compile(service)) for name, _ in action.clusters}
     reached: dict[str, dict[tuple[str, str], Instance]] = {}
     datacenters: dict[str, list[str]] = {}
 
@@ -78,26 +121,27 @@ async def explain_call(discovery: Discovery, registry: Registry, source: str, se
         datacenters.setdefault(name, []).append(datacenter)
         return ()
 
-    for target in [one for one in rules.targets if str(one) in used] or [Target(service)]:
-        for members in rules.candidates(target, services, mesh.without_strict(remote)):
+    for target in await steps.run(_targets_of(rules, service)):
+        for members in rules.candidates(target, services, mesh.only_plain(remote)):
             instances = await steps.run(rules.instances([members]))
-            reached.setdefault(members.service, {}).update(
-                {(one[0].name, one[1].id): one for one in instances}
-            )
+            found = reached.setdefault(members.service, {})
+            for instance in instances:
+                node, record, checks = instance
+                # An instance with several sidecars gets traffic while one of them is healthy.
+                if is_passing(checks) or (node.name, record.id) not in found:
+                    found[node.name, record.id] = instance
     calls = []
     for name, found in reached.items():
         registry.require(INTENTION, "read", name)
         rule = deciding_rule(registry.state.config, source, name)
-        secure = [one for one in found.values() if isinstance(one[1], TlsService)]
         calls.append(
             {
                 "Service": name,
                 "Allowed": rule is not None and rule.allows,
                 "Rule": None if rule is None else {"Source": rule.source, "Destination": rule.destination},
                 "Strict": mesh.is_strict(name),
-                "MutualTLS": [one[1].id for one in secure if is_passing(one[2])],
-                "Unhealthy": [one[1].id for one in secure if not is_passing(one[2])],
-                "PlainText": [one[1].id for one in found.values() if not isinstance(one[1], TlsService)],
+                "Enforcing": is_enforcing(registry.state.config, name),
+                **await steps.run(_ids_by_transport(found.values())),
                 "PlainTextDatacenters": sorted(set(datacenters.get(name, ()))),
             }
         )
@@ -114,6 +158,18 @@ async def reachable_if_strict(registry: Registry, service: str) -> set[tuple[str
     if service not in services:  # Its instances are sidecars themselves.
         return None
     return {(node.name, instance.id) for node, instance, _ in services[service]}
+
+
+def _ids_by_transport(instances: Iterable[Instance]) -> steps.Steps[dict[str, list[str]]]:
+    ids: dict[str, list[str]] = {"MutualTLS": [], "Unhealthy": [], "PlainText": []}
+    for instance in instances:
+        _, service, _ = instance
+        if not places_of([instance]):
+            ids["Unhealthy"].append(service.id)
+        else:
+            ids["MutualTLS" if isinstance(service, TlsService) else "PlainText"].append(service.id)
+        yield
+    return ids
 
 
 def reaches_any(call: Mapping[str, Any]) -> bool:

@@ -59,23 +59,36 @@ NAME_MAX: Final = 512  # characters of a service name; DNS allows half as many
 _IP_MAX: Final = 45  # characters
 _PORTS: Final = range(1, 65_536)
 MANAGER: Final = "filters.network.http_connection_manager.v3.HttpConnectionManager"
+HTTP1_OPTIONS: Final[Json] = {
+    # nginx uses HTTP/1.0 for its upstreams, and a request in that version may lack a Host header.
+    "accept_http_10": True,
+    "default_host_for_http_10": "localhost",
+    # Apache HttpClient offers an upgrade to TLS (RFC 2817), to which Envoy would respond with 403.
+    "ignore_http_11_upgrade": [{"prefix": "TLS/", "ignore_case": True}],
+}
 _FAULT: Final = "envoy.filters.http.fault"
 _HTTP_FAULT: Final = "filters.http.fault.v3.HTTPFault"
 
 # The config source of dependent resources: REST polling or the ADS stream. "grpc" is the ADS stream of a proxyless gRPC
 # client, which supports only a subset of Envoy's API.
 Source = Literal["rest", "ads", "grpc"]
-SOURCES: Final[Mapping[Source, Json]] = {
-    "rest": {
+
+
+def rest_source(request_timeout: str) -> Json:
+    return {
         "resource_api_version": "V3",
         "api_config_source": {
             "api_type": "REST",
             "transport_api_version": "V3",
             "cluster_names": [REGISTRY],
             "refresh_delay": _REFRESH_DELAY,
-            "request_timeout": REQUEST_TIMEOUT,
+            "request_timeout": request_timeout,
         },
-    },
+    }
+
+
+SOURCES: Final[Mapping[Source, Json]] = {
+    "rest": rest_source(REQUEST_TIMEOUT),
     "ads": {"resource_api_version": "V3", "ads": {}},
     "grpc": {"resource_api_version": "V3", "ads": {}},
 }
@@ -347,6 +360,7 @@ def listener(address: Address, source: Source, filters: Sequence[Json] = ()) -> 
         stat_prefix=ROUTES,
         rds={"route_config_name": ROUTES, "config_source": SOURCES[source]},
         http_filters=(*filters, *_FILTERS),
+        http_protocol_options=HTTP1_OPTIONS,
         upgrade_configs=[{"upgrade_type": "websocket"}],
         stream_idle_timeout="0s",  # The default ends a request after five minutes without data.
     )

@@ -10,12 +10,13 @@ from typing import Final
 from raftreg.errors import NoLeader, Refused
 from raftreg.formats.addresses import Address
 from raftreg.mesh.authority import roots_pem
-from raftreg.mesh.intentions import effective_rules
+from raftreg.mesh.intentions import effective_rules, is_enforcing
 from raftreg.mesh.leaves import PLAIN_TEXT, Leaf, authorized_leaf
-from raftreg.mesh.names import WILDCARD, check_name
+from raftreg.mesh.names import WILDCARD, check_name, is_allowed
+from raftreg.model import SIDECAR_ENDING
 from raftreg.registry import ReadOptions, Registry
 from raftreg.state import QueryResult, State, Topic
-from raftreg.state.features.config_entries import CONFIG
+from raftreg.state.features.config_entries import CONFIG, ConfigEntries
 from raftreg.state.features.mesh_ca import MESH_CA, MeshCa
 from raftreg.structs import FrozenStruct
 from raftreg.xds import mutual_tls, steps
@@ -63,18 +64,8 @@ class ClientIdentity:
         ca, state = self.authorize(registry), registry.state
         index = MeshChange().run(state).index
         if self._rules is None or self._rules[0] != index:
-            rules = effective_rules(state.config, self.service)
-            allows_others = any(rule.source == WILDCARD and rule.allows for rule in rules)
-            sources = (
-                rule.source for rule in rules if rule.source != WILDCARD and rule.allows != allows_others
-            )
-            defaults = (
-                state.config.get("service-defaults", self.service),
-                state.config.get("proxy-defaults", "global"),
-            )
-            speaks_http2 = rules_of(list(filter(None, defaults)), ()).options(self.service).speaks_http2
             prefix = mutual_tls.id_prefix(ca.trust_domain, registry.datacenter)
-            self._rules = index, InboundRules(prefix, tuple(sources), allows_others, speaks_http2)
+            self._rules = index, _inbound_rules(state.config, self.service, prefix)
         return _encode_routes(self._rules[1], form)
 
     async def secrets(
@@ -108,6 +99,21 @@ class ClientIdentity:
             return math.inf
         left_s = self._leaf.next_change_s - registry.clock.wall()
         return left_s if left_s > 0 else _RETRY_S
+
+
+def _inbound_rules(config: ConfigEntries, service: str, prefix: str) -> InboundRules:
+    verdicts = {rule.source.lower(): rule.allows for rule in effective_rules(config, service)}
+    allows_others = verdicts.get(WILDCARD, False)
+    named = [source for source in verdicts if source != WILDCARD]
+    callers = dict.fromkeys((*named, *(source + SIDECAR_ENDING for source in named)))
+    defaults = config.get("service-defaults", service), config.get("proxy-defaults", "global")
+    return InboundRules(
+        prefix=prefix,
+        sources=tuple(caller for caller in callers if is_allowed(verdicts, caller) != allows_others),
+        allows_others=allows_others,
+        speaks_http2=rules_of(list(filter(None, defaults)), ()).options(service).speaks_http2,
+        is_enforcing=is_enforcing(config, service),
+    )
 
 
 async def wait_for_mesh_change(registry: Registry, index: int, wait_s: float) -> int:

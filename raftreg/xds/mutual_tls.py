@@ -28,9 +28,11 @@ _FORGED_HEADERS: Final = tuple(
 )
 # Without a limit, a peer without a certificate could hold connections for ever.
 _HANDSHAKE_TIMEOUT: Final = "10s"
-_DENIAL_LOG: Final = (
-    "[%START_TIME%] denied a request from %DOWNSTREAM_PEER_URI_SAN% (%DOWNSTREAM_REMOTE_ADDRESS%)\n"
-)
+_CALLER: Final = "%DOWNSTREAM_PEER_URI_SAN% (%DOWNSTREAM_REMOTE_ADDRESS%)"
+# A poll that is held by a frozen node delays a new intention until it times out. Health checks do not bound that
+# delay, because Envoy polls unhealthy nodes too while most are unhealthy, as during an election.
+_RULE_SOURCES: Final = {**SOURCES, "rest": envoy.rest_source("4s")}
+_WITHOUT_ALPN: Final = "inbound without ALPN"  # name of a filter chain
 
 
 class InboundRules(NamedTuple):
@@ -40,6 +42,7 @@ class InboundRules(NamedTuple):
     sources: tuple[str, ...]
     allows_others: bool
     speaks_http2: bool
+    is_enforcing: bool = True
 
 
 def id_prefix(trust_domain: str, datacenter: str) -> str:
@@ -51,7 +54,9 @@ def _exact(service_id: str) -> Json:
     return {"exact": service_id, "ignore_case": True}
 
 
-def _tls_socket(context: str, source: Source, peers: Sequence[Json], **fields: object) -> Json:
+def _tls_socket(
+    context: str, source: Source, peers: Sequence[Json], alpn: Sequence[str] = (), **fields: object
+) -> Json:
     """Return a transport socket that presents the leaf, and accepts the peers whose ID matches one of `peers`."""
     common: Json
     if source == "grpc":
@@ -61,14 +66,16 @@ def _tls_socket(context: str, source: Source, peers: Sequence[Json], **fields: o
     else:
         names = [{"san_type": "URI", "matcher": peer} for peer in peers]
         common = {
+            # As a client, Envoy would stop at TLS 1.2, which sends both certificates unencrypted.
+            "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
             "tls_certificate_sds_secret_configs": [{"name": LEAF, "sds_config": SOURCES[source]}],
             "combined_validation_context": {
                 "default_validation_context": {"match_typed_subject_alt_names": names},
                 "validation_context_sds_secret_config": {"name": ROOTS, "sds_config": SOURCES[source]},
             },
         }
-        if context == "Downstream":
-            common["alpn_protocols"] = ["h2", "http/1.1"]
+        if alpn:
+            common["alpn_protocols"] = list(alpn)
     config = typed(f"transport_sockets.tls.v3.{context}TlsContext", common_tls_context=common, **fields)
     return {"name": "envoy.transport_sockets.tls", "typed_config": config}
 
@@ -112,57 +119,105 @@ def outbound_listener(address: Address, source: Source) -> Json:
     return envoy.listener(address, source, [headers]) | {"enable_reuse_port": False}
 
 
-def inbound_listener(name: str, address: Address, source: Source, trust_domain: str) -> Json:
+def inbound_listener(
+    name: str, address: Address, source: Source, trust_domain: str, *, speaks_http2: bool
+) -> Json:
     """Return the listener for callers. It denies all requests, unless its routes have other rules."""
+    listener: Json = {
+        "name": name,
+        "address": envoy.address_json(address),
+        "traffic_direction": "INBOUND",
+        "enable_reuse_port": False,
+    }
+    if source == "grpc":
+        # gRPC servers cannot match names in the handshake. The rules contain the trust domain too.
+        socket = _tls_socket("Downstream", source, [], require_client_certificate=True)
+        chain = {"name": INBOUND, "filters": [_inbound_manager(source)], "transport_socket": socket}
+        return listener | {"filter_chains": [chain]}
+    usual = _inbound_chain(INBOUND, source, trust_domain, alpn=("h2", "http/1.1"))
+    if speaks_http2:
+        return listener | {"filter_chains": [usual]}
+    inspector = typed("filters.listener.tls_inspector.v3.TlsInspector")
+    return listener | {
+        "listener_filters": [{"name": "envoy.filters.listener.tls_inspector", "typed_config": inspector}],
+        "listener_filters_timeout": _HANDSHAKE_TIMEOUT,
+        "filter_chains": [usual, _inbound_chain(_WITHOUT_ALPN, source, trust_domain, alpn=())],
+        "filter_chain_matcher": _chain_matcher(),
+    }
+
+
+def _chain_matcher() -> Json:
+    """Select the chain without ALPN for `consul connect proxy`, so that Envoy detects the protocol from the data.
+
+    That proxy offers only h2, whatever its program sends. gRPC clients offer the same and insist on it, but they
+    also send a server name.
+    """
+
+    def matches(kind: str, value: Json) -> Json:
+        source = {"name": kind, "typed_config": typed(f"matching.common_inputs.network.v3.{kind}")}
+        return {"single_predicate": {"input": source, "value_match": value}}
+
+    def select(chain: str) -> Json:
+        value = {"@type": "type.googleapis.com/google.protobuf.StringValue", "value": chain}
+        return {"action": {"name": chain, "typed_config": value}}
+
+    offers_only_h2 = matches("ApplicationProtocolInput", {"exact": "'h2'"})
+    has_server_name = matches("ServerNameInput", {"safe_regex": {"google_re2": {}, "regex": ".+"}})
+    predicate = {"and_matcher": {"predicate": [offers_only_h2, {"not_matcher": has_server_name}]}}
+    return {
+        "matcher_list": {"matchers": [{"predicate": predicate, "on_match": select(_WITHOUT_ALPN)}]},
+        "on_no_match": select(INBOUND),
+    }
+
+
+def _inbound_chain(name: str, source: Source, trust_domain: str, alpn: Sequence[str]) -> Json:
+    # A resumed session would skip the check of the caller's certificate.
+    socket = _tls_socket(
+        "Downstream",
+        source,
+        [{"prefix": f"spiffe://{trust_domain}/"}],
+        alpn=alpn,
+        require_client_certificate=True,
+        disable_stateless_session_resumption=True,
+        disable_stateful_session_resumption=True,
+    )
+    return {
+        "name": name,
+        "filters": [_inbound_manager(source)],
+        "transport_socket": socket,
+        "transport_socket_connect_timeout": _HANDSHAKE_TIMEOUT,
+    }
+
+
+def _inbound_manager(source: Source) -> Json:
     deny_all = typed("filters.http.rbac.v3.RBAC", rules={"action": "ALLOW"})
     manager = typed(
         envoy.MANAGER,
         stat_prefix=INBOUND,
-        rds={"route_config_name": INBOUND, "config_source": SOURCES[source]},
+        rds={"route_config_name": INBOUND, "config_source": _RULE_SOURCES[source]},
         http_filters=[{"name": _RBAC, "typed_config": deny_all}, envoy.ROUTER],
     )
-    chain: Json = {"name": INBOUND}
-    if source == "grpc":
-        # gRPC servers cannot match names in the handshake. The rules contain the trust domain too.
-        socket = _tls_socket("Downstream", source, [], require_client_certificate=True)
-    else:
-        chain["transport_socket_connect_timeout"] = _HANDSHAKE_TIMEOUT
+    if source != "grpc":
         manager |= {
+            "http_protocol_options": envoy.HTTP1_OPTIONS,
             "upgrade_configs": [{"upgrade_type": "websocket"}],
             # WebSockets to a service whose protocol is HTTP/2 arrive as CONNECT requests (RFC 8441).
             "http2_protocol_options": {"allow_connect": True},
             "stream_idle_timeout": "0s",
             "forward_client_cert_details": "SANITIZE_SET",
             "set_current_client_cert_details": {"uri": True},
-            "access_log": [_denial_log()],
+            "access_log": [
+                _denial_log("enforced_engine_result", f"denied a request from {_CALLER}"),
+                _denial_log("shadow_engine_result", f"audit mode: would deny a request from {_CALLER}"),
+            ],
             "local_reply_config": {"mappers": [_UNDELIVERED_REPLY]},
         }
-        # A resumed session would skip the check of the caller's certificate.
-        socket = _tls_socket(
-            "Downstream",
-            source,
-            [{"prefix": f"spiffe://{trust_domain}/"}],
-            require_client_certificate=True,
-            disable_stateless_session_resumption=True,
-            disable_stateful_session_resumption=True,
-        )
-    network = {"name": "envoy.filters.network.http_connection_manager", "typed_config": manager}
-    return {
-        "name": name,
-        "address": envoy.address_json(address),
-        "traffic_direction": "INBOUND",
-        "enable_reuse_port": False,
-        "filter_chains": [chain | {"filters": [network], "transport_socket": socket}],
-    }
+    return {"name": "envoy.filters.network.http_connection_manager", "typed_config": manager}
 
 
-def _denial_log() -> Json:
-    result = {
-        "filter": _RBAC,
-        "path": [{"key": "enforced_engine_result"}],
-        "value": {"string_match": {"exact": "denied"}},
-    }
-    text = {"text_format_source": {"inline_string": _DENIAL_LOG}}
+def _denial_log(result_key: str, message: str) -> Json:
+    result = {"filter": _RBAC, "path": [{"key": result_key}], "value": {"string_match": {"exact": "denied"}}}
+    text = {"text_format_source": {"inline_string": f"[%START_TIME%] {message}\n"}}
     return {
         "name": "envoy.access_loggers.stderr",
         "filter": {"metadata_filter": {"matcher": result, "match_if_key_not_found": False}},
@@ -170,23 +225,28 @@ def _denial_log() -> Json:
     }
 
 
+def _allow_only(principals: Sequence[Json]) -> Json:
+    policy = {"permissions": [{"any": True}], "principals": principals}
+    return {"action": "ALLOW", "policies": {"intentions": policy} if principals else {}}
+
+
 def inbound_routes(rules: InboundRules, source: Source) -> Json:
     """Return the route configuration of the inbound listener. Changes to it close no connection."""
+    anyone: Json = {"authenticated": {"principal_name": {"prefix": rules.prefix}}}
     names: list[Json] = [
         {"authenticated": {"principal_name": _exact(rules.prefix + name)}} for name in rules.sources
     ]
-    principals: Sequence[Json] = names
+    allowed: Sequence[Json] = names
     if rules.allows_others:
-        anyone: Json = {"authenticated": {"principal_name": {"prefix": rules.prefix}}}
-        principals = [
+        allowed = [
             {"and_ids": {"ids": [anyone, {"not_id": {"or_ids": {"ids": names}}}]}} if names else anyone
         ]
-    policies = (
-        {"intentions": {"permissions": [{"any": True}], "principals": principals}} if principals else {}
-    )
-    override = typed(
-        "filters.http.rbac.v3.RBACPerRoute", rbac={"rules": {"action": "ALLOW", "policies": policies}}
-    )
+    # gRPC ignores shadow rules, and a server that cannot log a call must not let it through.
+    if rules.is_enforcing or source == "grpc":
+        rbac = {"rules": _allow_only(allowed)}
+    else:
+        rbac = {"rules": _allow_only([anyone]), "shadow_rules": _allow_only(allowed)}
+    override = typed("filters.http.rbac.v3.RBACPerRoute", rbac=rbac)
     routes = [{"match": {"prefix": "/"}, "non_forwarding_action": {}}]
     host = {
         "name": INBOUND,

@@ -18,9 +18,11 @@ from envoy.extensions.filters.http.fault.v3 import fault_pb2 as fault_pb2
 from envoy.extensions.filters.http.header_mutation.v3 import header_mutation_pb2 as header_mutation_pb2
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as rbac_pb2
 from envoy.extensions.filters.http.router.v3 import router_pb2 as router_pb2
+from envoy.extensions.filters.listener.tls_inspector.v3 import tls_inspector_pb2 as tls_inspector_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import (
     http_connection_manager_pb2 as http_connection_manager_pb2,
 )
+from envoy.extensions.matching.common_inputs.network.v3 import network_inputs_pb2 as network_inputs_pb2
 from envoy.extensions.retry.host.previous_hosts.v3 import previous_hosts_pb2 as previous_hosts_pb2
 from envoy.extensions.transport_sockets.tls.v3 import secret_pb2 as secret_pb2
 from envoy.extensions.transport_sockets.tls.v3 import tls_pb2 as tls_pb2

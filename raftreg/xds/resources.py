@@ -127,12 +127,13 @@ class Traffic(FrozenStruct, frozen=True):
 
 
 class ResourceRequest(NamedTuple):
-    """A request for resources of one type: those in `names`, or all. The addresses are the sidecar's."""
+    """A request for resources of one type: those in `names`, or all. The other fields describe the sidecar."""
 
     kind: Kind
     names: tuple[str, ...] = ()
     listen: Address = LISTEN
     inbound: Address | None = None
+    service: str = ""  # only in requests for listeners, so that all services share the other types
 
 
 def parse_listen(text: str) -> Address:
@@ -206,6 +207,10 @@ class Resources:
         self.draining: dict[Target, tuple[Rules, float]] = {}  # deleted subsets: their rules and expiry time
         self.cluster_added_at = 0.0  # when a cluster was last added
         self._encoding, self._trust_domain = traffic.form, traffic.trust_domain
+        # These entries set the protocols, on which the inbound listeners depend.
+        self._defaults = [
+            one for one in traffic.entries if traffic.trust_domain and one.kind.endswith("-defaults")
+        ]
         # Weak, so that a selection lives only while a client refers to it.
         self._selections: WeakValueDictionary[ResourceRequest, Selection] = WeakValueDictionary()
         self._previous_selections: WeakValueDictionary[ResourceRequest, Selection] = self._selections
@@ -214,7 +219,8 @@ class Resources:
         """Reuse the previous resources' objects and cached responses for each unchanged resource type."""
         same = {kind for kind, found in self.encoded.items() if found == former.encoded[kind]}
         self.encoded |= {kind: former.encoded[kind] for kind in same}
-        if self.hosts is former.hosts or self.hosts == former.hosts:
+        # A comparison of tuples skips the elements that are the same object.
+        if (self.hosts, self._defaults) == (former.hosts, former._defaults):
             same.add("listeners")
             self.hosts = former.hosts
         self.serial = former.serial + (len(same) < len(envoy.TYPE_URLS))
@@ -308,15 +314,16 @@ class Resources:
             sidecar = build(resource_request.listen, self._encoding.source)
             found[envoy.ROUTES] = self._encoding.resource("listeners", sidecar)
             if resource_request.inbound is not None:
-                found[INBOUND] = self._inbound(INBOUND, resource_request.inbound)
+                found[INBOUND] = self._inbound(INBOUND, resource_request.inbound, resource_request.service)
         return found
 
-    def _inbound(self, name: str, address: Address) -> bytes:
-        """Encode a listener for callers. It is the same for all services, because the rules are in its routes."""
-        form = self._encoding
-        return form.resource(
-            "listeners", mutual_tls.inbound_listener(name, address, form.source, self._trust_domain)
+    def _inbound(self, name: str, address: Address, service: str = "") -> bytes:
+        """Encode a listener for callers. It holds nothing private, because the rules are in its routes."""
+        speaks_http2 = self.routing is not None and self.routing.rules.options(service).speaks_http2
+        listener = mutual_tls.inbound_listener(
+            name, address, self._encoding.source, self._trust_domain, speaks_http2=speaks_http2
         )
+        return self._encoding.resource("listeners", listener)
 
     def host(self, target: str) -> ServiceRoutes | None:
         """Return the service for a gRPC client's xds:///TARGET."""
@@ -403,7 +410,7 @@ def _make_clusters(
     traffic: Traffic, rules: Rules, made: Resources, before: Resources, mesh: MeshInstances | None
 ) -> Steps[None]:
     """Add a cluster for each service and subset, and for every other destination of a route."""
-    remote = traffic.remote if mesh is None else mesh.without_strict(traffic.remote)
+    remote = traffic.remote if mesh is None else mesh.only_plain(traffic.remote)
     todo = rules.targets | dict.fromkeys(made.draining)
     names: Iterable[str] = made.services
     if made.routing is before.routing and made.draining == before.draining:

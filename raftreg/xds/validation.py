@@ -13,6 +13,9 @@ from raftreg.formats.lazy_regex import lazy_pattern
 from raftreg.formats.regex import Pattern, PatternError
 
 Body = Mapping[str, Any]
+STRICT_WILDCARD: Final = (
+    'a service-defaults entry named "*" makes no service strict; set MutualTLSMode in proxy-defaults instead'
+)
 ROUTES_MAX: Final = 1000  # per router
 MATCHERS_MAX: Final = 32  # per route: headers, query parameters and methods, each
 SPLITS_MAX: Final = 256  # destinations of a splitter, including those of nested splitters

@@ -71,6 +71,7 @@ ROWS = {
     "GET /v1/connect/ca/configuration": Row("", ('operator = "write"\n',)),
     "PUT /v1/connect/ca/configuration": Row("", ('operator = "write"\n',), {"Config": {"LeafCertTTL": "1h"}}),
     "POST /v1/raftreg/mesh/rotate": Row("", ('operator = "write"\n',)),
+    "PUT /v1/raftreg/mesh/mode/{name...}": Row("web", (INTENTIONS,), {"Mode": "audit"}),
     "GET /v1/agent/connect/ca/leaf/{name...}": Row("web", (WRITES_WEB,)),
     "GET /v1/connect/intentions": Row("", (WEB,)),
     "POST /v1/connect/intentions": Row("", (INTENTIONS,), INTENTION | {"SourceName": "new"}),

@@ -105,6 +105,8 @@ def test_the_stated_permissions_are_those_that_the_access_tests_verify(name):
         assert [] == operation["security"]
         return
     rules = () if name in ANY_TOKEN else (ROWS.get(row_name) or by_guard(row_name)).rules
+    # The permission for intentions is a field of a service's rule.
+    rules = [re.sub(r"service .* intentions", "intention", rule) for rule in rules]
     expected = {":".join(re.match(r'(\w+).*= "(\w+)"', rule).groups()) for rule in rules}
     assert [expected] == [set(one["token"]) for one in operation["security"]]
 
@@ -222,6 +224,7 @@ def check_keys(caller):
 def check_changes(caller):
     caller.put("/v1/connect/ca/configuration", {"Provider": "consul"})
     caller.check("rotateMeshRoot")
+    caller.check("setIntentionMode")
     caller.put("/v1/connect/intentions/exact?source=api&destination=web", {"Action": "allow"})
     caller.put("/v1/event/fire/deploy")
     query = json.dumps({"Name": "nearest", "Service": {"Service": "web"}}).encode()

@@ -90,6 +90,8 @@ FAULTS = {
     "overloaded": ("warning", planted(Shed={"Requests": 7, "SecondsAgo": 30.0})),
     "mesh-open": ("warning", planted(MeshOpen=True)),
     "busy": ("warning", planted(LateSeconds=0.2)),
+    "mesh-not-enforcing": ("warning", planted(XDS={"NotEnforcing": ["web"]})),
+    "mesh-plain-text": ("warning", planted(XDS={"PlainText": [{"Service": "web", "Problem": "fails over"}]})),
     "xds-skipped": ("warning", planted(XDS={"Skipped": [{"Service": "web", "Problem": "bad port"}]})),
     "datacenter-link": ("warning", planted(Datacenters=[{"Name": "dc2", "State": "up", "Warnings": ["x"]}])),
     "datacenter-down": (

@@ -58,3 +58,18 @@ def test_the_audit_log_records_denied_calls_as_denied_and_allowed_ones_as_reads(
     events = [json.loads(line) for line in audit.read_text().splitlines() if "/authorize" in line]
     calls = [(event["path"].partition("/authorize/")[2], event["decision"]) for event in events]
     assert calls == [("web/db", "deny"), ("api/db", "deny")]
+
+
+def test_commands_show_that_a_service_is_not_enforcing(tmp_path):
+    audit = tmp_path / "audit.log"
+    commands = ("intention check web db", "intention deny web db", "explain db", "doctor")
+    with DevNode(**{"audit-file": str(audit)}) as node:
+        cli = Runner(node.address)
+        cli.run("mesh", "enable")
+        cli.run("services", "register", "db", "--port", "80")
+        for mode in ("audit", "enforce"):
+            cli.output("intention", mode, "db")
+            for command in commands:
+                assert (mode == "audit") == ("not enforcing" in cli.run(*command.split()).output), command
+        assert 2 == cli.run("intention", "audit", "*").exit_code
+        wait_until("the change is audited", lambda: "/mesh/mode/db/audit" in audit.read_text())

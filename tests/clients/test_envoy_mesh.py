@@ -223,6 +223,83 @@ def test_envoy_calls_consul_connect_proxy(mesh, web):
             assert {(200, str(app.port))} == set(web.many("legacy"))
 
 
+@needs("consul")
+def test_consul_connect_proxy_calls_envoy_with_http1(mesh, db):
+    (port,) = free_ports(1)
+    environ = {
+        "CONSUL_HTTP_ADDR": mesh.http,
+        "CONSUL_HTTP_TOKEN": mesh.token("web"),
+        "CHECKPOINT_DISABLE": "1",
+    }
+
+    def call():
+        with suppress(OSError):
+            return request(port, "GET", "/").text
+
+    command = [CONSUL, "connect", "proxy", "-service", "web", "-upstream", f"db:{port}"]
+    with running(command, mesh.folder / "upstream.log", environ):
+        assert f"{db[0].port} {mesh.id_of('web')}" == wait_until("a call", call, 60)
+
+
+def test_a_grpc_client_gets_h2_if_it_sends_a_server_name_or_the_service_speaks_grpc(mesh, db):
+    context = _context(mesh, "web")
+    context.set_alpn_protocols(["h2"])
+
+    def negotiated(server_name):
+        connection = socket.create_connection(("127.0.0.1", db[1].inbound), 30)
+        with context.wrap_socket(connection, server_hostname=server_name) as secured:
+            return secured.selected_alpn_protocol()
+
+    assert "h2" == negotiated("db")
+    assert negotiated(None) is None
+    mesh.configure("defaults", "db", Protocol="grpc")
+    wait_until("the listener for gRPC", lambda: negotiated(None) == "h2")
+    mesh.configure("defaults", "db", Protocol="http")
+    wait_until("the listener for HTTP", lambda: negotiated(None) is None)
+
+
+@pytest.mark.parametrize(
+    "head",
+    [b"GET / HTTP/1.0\r\nHost: db", b"GET / HTTP/1.1\r\nHost: db\r\nConnection: Upgrade\r\nUpgrade: TLS/1.2"],
+    ids=["http-1.0", "tls-upgrade"],
+)
+def test_both_listeners_accept_ordinary_clients(mesh, web, db, head):
+    outbound = socket.create_connection(("127.0.0.1", web.listen), 30)
+    inbound = _context(mesh, "web").wrap_socket(socket.create_connection(("127.0.0.1", db[1].inbound), 30))
+    for connection in (outbound, inbound):
+        with connection, connection.makefile("rb") as lines:
+            connection.sendall(head + b"\r\n\r\n")
+            assert b" 200 " in lines.readline()
+
+
+def test_sidecars_use_tls_1_3(web, db):
+    assert web.stat("cluster.db.ssl.versions.TLSv1.3") > 0
+    assert 0 == web.stat("cluster.db.ssl.versions.TLSv1.2")
+
+
+def test_a_denied_service_cannot_call_under_the_name_of_its_sidecar(mesh, db):
+    def status(caller):
+        with _connect(db[1], _context(mesh, caller)) as connection:
+            return _call(connection)[0]
+
+    mesh.intentions("db", {"tool": "deny", "*": "allow"})
+    wait_until("the wildcard", lambda: status("other-sidecar-proxy") == 200)
+    assert 403 == status("Tool-Sidecar-Proxy")
+
+
+def test_audit_mode_allows_and_logs_what_would_be_denied(mesh, web, db):
+    _, sidecar = db
+    with _connect(sidecar, _context(mesh, "forgotten")) as connection:
+        mesh.put("/v1/raftreg/mesh/mode/db", {"Mode": "audit"})
+        wait_until("audit mode", lambda: _call(connection)[0] == 200)
+        assert 200 == web.get("db")[0]
+        line = f"would deny a request from {mesh.id_of('forgotten')} "
+        wait_until("the log line", lambda: line in sidecar.log.read_text())
+        mesh.put("/v1/raftreg/mesh/mode/db", {"Mode": "enforce"})
+        wait_until("the denial", lambda: _call(connection)[0] == 403)
+    assert f"would deny a request from {mesh.id_of('web')} " not in sidecar.log.read_text()
+
+
 @needs("traefik")
 def test_traefik_calls_envoy(mesh, db, tmp_path):
     mesh.intentions("db", {"traefik": "allow"})

@@ -7,7 +7,7 @@ import shutil
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
-from raftreg.mesh.authority import DAY_S, ROOTS_MAX, RootDuty
+from raftreg.mesh.authority import DAY_S, ROOTS_MAX, CaChange, RootDuty, changed_ca
 from raftreg.mesh.names import DISABLED
 from raftreg.state import State
 from raftreg.state.commands import LevelRaise
@@ -189,3 +189,13 @@ async def test_a_snapshot_keeps_the_ca(node):
     loaded = State()
     loaded.load(node.registry.state.dump())
     assert loaded.mesh_ca.record == node.registry.state.mesh_ca.record
+
+
+@async_test(run)
+async def test_a_rotation_after_a_restore_repeats_no_name_and_no_serial_number(node):
+    clock = await enable(node)
+    backup = node.registry.state.mesh_ca.record
+    rotations = [changed_ca(backup, CaChange(rotate=True), clock, backup.changed_s) for _ in range(2)]
+    lost, new = (certificate(ca.roots[0].pem) for ca in rotations)
+    assert lost.serial_number != new.serial_number
+    assert lost.subject != new.subject

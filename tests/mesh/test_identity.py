@@ -75,6 +75,7 @@ def test_calls_follow_the_intentions(node):
         wait_until(
             "the new rules", lambda: [server.call(context) for context in contexts] == [403, 403, "api"]
         )
+        assert 403 == server.call(registry.identity("web-sidecar-proxy").client_context("db"))
         set_intentions(node, "db", ALL="deny")
         wait_until("the wildcard", lambda: [server.call(context) for context in contexts] == [403] * 3)
 

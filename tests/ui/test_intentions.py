@@ -43,3 +43,14 @@ def test_intentions_are_created_edited_and_deleted(page, registry):
     page.click("button[lang^=zh]")
     page.click("nav a[href^='/ui/intentions']")
     expect(page.locator("[data-intention='* → db']")).to_contain_text("拒绝")
+
+
+def test_a_service_in_audit_mode_is_marked(page, registry):
+    registry.put("/v1/connect/ca/configuration", {"Provider": "consul"})
+    registry.put("/v1/agent/service/register", {"Name": "ledger", "Port": 80})
+    for path in ("/ui/intentions", "/ui/service?name=ledger"):
+        registry.put("/v1/raftreg/mesh/mode/ledger", {"Mode": "audit"})
+        page.goto(path)
+        expect(page.locator("[data-audit=ledger]")).to_contain_text("ledger is not enforcing")
+        registry.put("/v1/raftreg/mesh/mode/ledger", {"Mode": "enforce"})
+        expect(page.locator("[data-audit]")).to_have_count(0)

@@ -35,6 +35,11 @@ def port():
     return Address("127.0.0.1", *free_ports(1))
 
 
+@pytest.fixture(autouse=True)
+def _prompt_rejections(monkeypatch):
+    monkeypatch.setattr("raftreg.api.endpoints.xds_rest.REJECTION_DELAY_S", 0.0)
+
+
 async def poll(node, kind, *names, metadata=WEB, token="", version=""):
     body = {"node": {"metadata": metadata}, "resource_names": names, "version_info": version}
     headers = {"X-Consul-Token": token, "x-envoy-expected-rq-timeout-ms": "15000"}
@@ -262,3 +267,25 @@ async def test_a_new_instance_is_never_in_the_catalog_without_its_sidecar(node):
     (sidecar,) = (await node.call("GET", "/v1/catalog/connect/db")).json
     assert sidecar["CreateIndex"] < instance["CreateIndex"]
     assert {21000: True} == await uses_tls(node)
+
+
+@pytest.mark.parametrize("token", ["", "unknown"])
+@async_test(run)
+async def test_the_rejection_of_a_long_poll_is_held(node, *, monkeypatch, token):
+    await furnish(node)
+    monkeypatch.setattr("raftreg.api.endpoints.xds_rest.REJECTION_DELAY_S", 3600.0)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(poll(node, "clusters", token=token), 0.1)
+    single = await node.call(
+        "POST", "/v3/discovery:clusters", {"node": {"metadata": WEB}}, {"X-Consul-Token": token}
+    )
+    assert 403 == single.status
+
+
+@async_test(run)
+async def test_a_poll_for_intentions_gives_up_on_a_frozen_node_within_seconds(node):
+    await enable(node)
+    _, inbound = (await poll(node, "listeners")).json["resources"]
+    for chain in inbound["filter_chains"]:
+        source = chain["filters"][0]["typed_config"]["rds"]["config_source"]
+        assert "4s" == source["api_config_source"]["request_timeout"]

@@ -13,7 +13,7 @@ import msgspec
 from raftreg.api.context import ApiContext, Handler
 from raftreg.errors import NoLeader, Refused
 from raftreg.formats.addresses import Address
-from raftreg.http.message import Request, Response
+from raftreg.http.message import DISCOVERY, Request, Response
 from raftreg.mesh.api.ca import is_private_request
 from raftreg.registry import ReadOptions
 from raftreg.state.queries import TrafficChange
@@ -29,6 +29,7 @@ _TIMEOUT_HEADER: Final = "x-envoy-expected-rq-timeout-ms"  # Envoy's request tim
 _MARGIN: Final = 0.1  # respond this fraction of the timeout early
 _MARGIN_S_MAX: Final = 1.0
 _WAIT_S_MAX: Final = 600.0
+REJECTION_DELAY_S: Final = 2.0  # below the shortest timeout of a poll
 
 
 class _Node(MutableStruct):
@@ -68,9 +69,9 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
     metadata = (discovery_request.node and discovery_request.node.metadata) or {}
     identity = parse_identity(metadata, is_private=kind == "secrets" and is_private_request(request))
     names = tuple(dict.fromkeys(discovery_request.resource_names or ()))
-    resource_request = ResourceRequest(
-        kind, names, _listen_address(metadata), identity.inbound if identity else None
-    )
+    resource_request = ResourceRequest(kind, names, _listen_address(metadata))
+    if kind == "listeners" and identity is not None:
+        resource_request = resource_request._replace(inbound=identity.inbound, service=identity.service)
     registry, loop = context.registry, asyncio.get_running_loop()
     deadline = loop.time() + wait_s
     await registry.check_complete()
@@ -106,6 +107,16 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
         if left_s <= 0 or registry.stopping:
             return Response(304)
         await context.discovery.wait(registry, resource_request, version, left_s, trust_domain)
+
+
+async def delay_rejection(request: Request, response: Response) -> None:
+    """Hold the rejection of a long poll. Over REST, Envoy has no backoff, and would poll again at once.
+
+    Errors of this node alone are not held, so that Envoy moves on to the next one.
+    """
+    is_poll = request.path.startswith(DISCOVERY) and _TIMEOUT_HEADER in request.headers
+    if is_poll and response.status in (401, 403, 409):
+        await asyncio.sleep(REJECTION_DELAY_S)
 
 
 def _note_rejection(context: ApiContext, body: _DiscoveryRequest, requested: ResourceRequest) -> None:

@@ -7,6 +7,7 @@ from raftreg.api.filter.subsets import filter_error
 from raftreg.errors import Refused
 from raftreg.xds import headers, validation
 from raftreg.xds.envoy import HASH_POLICIES, POLICIES
+from raftreg.xds.validation import STRICT_WILDCARD
 
 Body = dict[str, Any]
 _PROTOCOLS: Final = ("tcp", "http", "http2", "grpc")
@@ -35,6 +36,8 @@ def normalized(kind: str, name: str, body: Body) -> tuple[str, Body]:
     if kind == "service-defaults":
         if not name:
             raise Refused(500, "serviceName is required")
+        if name == "*" and body.get("MutualTLSMode") == "strict":
+            raise Refused(400, f"Bad request: {STRICT_WILDCARD}")
         return name, body | {"Protocol": body["Protocol"].lower()}
     if kind in ("service-router", "service-splitter", "service-resolver") and not name:
         raise Refused(500, "Name is required")

@@ -13,7 +13,7 @@ from raftreg.formats.json_text import DecodeError, json_bytes
 from raftreg.mesh.intentions import IntentionRule, precedence_of
 from raftreg.mesh.names import WILDCARD, check_name
 from raftreg.state.changes import fold
-from raftreg.state.features.config_entries import SOURCES_MAX
+from raftreg.state.features.config_entries import AUDIT, ENFORCE, MODE, SOURCES_MAX
 
 Json = dict[str, Any]
 DESCRIPTION_MAX: Final = 512  # characters
@@ -41,7 +41,9 @@ _SOURCE: Final = Fields(
         **dict.fromkeys(("LegacyCreateTime", "LegacyUpdateTime"), _TEXT),
     }
 )
-ENTRY: Final = Fields({"Sources": ListShape(_SOURCE), "JWT": ListShape(_ANY_MAP), "Meta": MapShape(_TEXT)})
+ENTRY: Final = Fields(
+    {"Sources": ListShape(_SOURCE), "JWT": ListShape(_ANY_MAP), "Meta": MapShape(_TEXT), MODE: _TEXT}
+)
 
 _TEXT_FIELDS: Final = (
     *("ID", "Description", "SourceName", "DestinationName", "SourceType", "Action", "DefaultAddr"),
@@ -111,12 +113,24 @@ def _stored_source(destination: str, given: Mapping[str, Any], path: str = "") -
     return source | {field: given[field] for field in ("Description", "LegacyMeta") if given.get(field)}
 
 
+def stored_mode(destination: str, mode: object) -> Json:
+    """Validate a mode, and return the fields that an entry has in it."""
+    if mode == ENFORCE:
+        return {}
+    if mode != AUDIT:
+        raise Refused(400, f'Invalid {MODE}. Use "{AUDIT}" or "{ENFORCE}".')
+    if destination == WILDCARD:
+        raise Refused(400, f"The destination '*' has no {MODE}. Set the mode of each service.")
+    return {MODE: AUDIT}
+
+
 def normalized_entry(name: str, body: Json) -> tuple[str, Json]:
     """Return the name and body of an entry as they are stored. As in Consul, IDs and times are dropped."""
     _check_name(name, "Name")
     reject_unsupported(body | {"JWT": any(body.get("JWT", ()))})
     given = body.get("Sources", ())
-    if not given:
+    mode = stored_mode(name, body.get(MODE) or ENFORCE)
+    if not given and not mode:
         raise _invalid("At least one source is required")
     if len(given) > SOURCES_MAX:
         raise _invalid(f"Sources has {len(given)} elements, the limit is {SOURCES_MAX}")
@@ -126,7 +140,7 @@ def normalized_entry(name: str, body: Json) -> tuple[str, Json]:
         if sources.setdefault(fold(source["Name"]), source) is not source:
             raise _invalid(f'Sources[{number}] defines "{source["Name"]}" more than once')
     ordered = sorted(sources.values(), key=lambda source: -source["Precedence"])
-    return name, {"Sources": ordered, **({"Meta": body["Meta"]} if "Meta" in body else {})}
+    return name, {"Sources": ordered, **mode, **({"Meta": body["Meta"]} if "Meta" in body else {})}
 
 
 def decode_record(body: bytes) -> Json:

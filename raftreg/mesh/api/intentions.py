@@ -11,7 +11,7 @@ from raftreg.api.endpoints import catalog
 from raftreg.api.registry_calls import read, write
 from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options
 from raftreg.api.responses import FOUND, index_headers, json_response, rows_response
-from raftreg.api.schema.decode import STRING, Object, decode
+from raftreg.api.schema.decode import STRING, Object, decode, decode_body
 from raftreg.api.schema.event_stream import time_text
 from raftreg.errors import Denied, Refused
 from raftreg.formats.json_text import DecodeError
@@ -24,9 +24,17 @@ from raftreg.mesh.api.intention_schema import (
     reject_unsupported,
     rule_json,
     source_of,
+    stored_mode,
 )
 from raftreg.mesh.authority import enabled
-from raftreg.mesh.intentions import IntentionRule, deciding_rule, id_prefix, intention_id, rules_of
+from raftreg.mesh.intentions import (
+    IntentionRule,
+    deciding_rule,
+    id_prefix,
+    intention_id,
+    is_enforcing,
+    rules_of,
+)
 from raftreg.mesh.names import WILDCARD, check_name, parse_spiffe_id
 from raftreg.model import ConfigEntry
 from raftreg.model.acl_rules import INTENTION
@@ -34,13 +42,23 @@ from raftreg.registry import ReadResult
 from raftreg.runtime.event_loop import paced
 from raftreg.state.changes import fold
 from raftreg.state.features.config_entries import (
+    AUDIT,
+    INTENTIONS,
+    MODE,
+    ConfigDelete,
+    ConfigGet,
+    ConfigSet,
     IntentionDelete,
     IntentionEntries,
     IntentionSet,
     find_source,
+    sources_of,
 )
 
 REASON: Final = "X-Raftreg-Reason"
+MODE_HEADER: Final = "X-Raftreg-Intention-Mode"  # sent only while the destination is not enforcing
+_MODE_BODY: Final = Object("IntentionMode", {MODE: STRING})
+_MODE_ATTEMPTS: Final = 10
 _NO_MATCH: Final = "No intention matches, so the call is denied"
 _NAMES_MAX: Final = 16  # of one request to `match`
 _ID_LENGTH: Final = 36
@@ -167,7 +185,36 @@ async def get_check(context: ApiContext, request: Request) -> Response:
     response.headers.update(index_headers(options, result))
     if registry.has_permission(INTENTION, "read", destination):
         response.headers[REASON] = _reason(rule)
+    return _with_mode(context, destination, response)
+
+
+def _with_mode(context: ApiContext, destination: str, response: Response) -> Response:
+    if not is_enforcing(context.registry.state.config, destination):
+        response.headers[MODE_HEADER] = AUDIT
     return response
+
+
+async def put_mode(context: ApiContext, request: Request) -> Response:
+    """PUT /v1/raftreg/mesh/mode/NAME: set the mode of a destination, and keep its intentions with their IDs."""
+    registry = context.registry
+    check_datacenter(context, request.query.get("dc"))
+    destination = check_name(request.rest)
+    registry.require(INTENTION, "write", destination)
+    mode = decode_body(request.body, _MODE_BODY).get(MODE)
+    fields = stored_mode(destination, mode)
+    request.subject = str(mode)
+    for _ in range(_MODE_ATTEMPTS):
+        stored = (await registry.whole.read(ConfigGet(INTENTIONS, destination))).value
+        entry = stored or ConfigEntry(INTENTIONS, destination, {"Sources": []})
+        body = {name: value for name, value in entry.body.items() if name != MODE} | fields
+        command: ConfigSet | ConfigDelete
+        if fields or sources_of(entry):
+            command = ConfigSet(ConfigEntry(INTENTIONS, entry.name, body), cas=entry.modify_index)
+        else:
+            command = ConfigDelete(INTENTIONS, entry.name, cas=entry.modify_index)
+        if body == entry.body or (await registry.write(command)).value:
+            return json_response(True)
+    raise Refused(409, f"Other requests keep changing the intentions of {destination}. Try again.")
 
 
 def _rule_response(options: RequestOptions, result: ReadResult[Any], rule: IntentionRule | None) -> Response:
@@ -265,7 +312,7 @@ async def put_exact(context: ApiContext, request: Request) -> Response:
     source, destination = _parse_pair(request)
     record = decode_record(request.body) | {"SourceName": source, "DestinationName": destination}
     await _store(context, request, IntentionSet(destination, source_of(record)))
-    return json_response(True)
+    return _with_mode(context, destination, json_response(True))
 
 
 async def _delete(context: ApiContext, request: Request, command: IntentionDelete) -> Response:

@@ -40,6 +40,7 @@ PATHS: Final[dict[str, dict[str, Any]]] = {
             f"{_INTENTIONS}/{{id...}}": when_enabled(
                 GET=intentions.get_by_id, PUT=intentions.put_by_id, DELETE=intentions.delete_by_id
             ),
+            "/v1/raftreg/mesh/mode/{name...}": when_enabled(PUT=intentions.put_mode),
             "/v1/agent/connect/authorize": when_enabled(POST=intentions.post_authorize),
         }.items()
     },

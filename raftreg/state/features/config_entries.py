@@ -19,10 +19,13 @@ from raftreg.state.query_base import FeatureQuery, QueryResult
 from raftreg.state.sections import HeaderCounter, record_section
 from raftreg.state.sizes import SizedDict, replacement_growth
 from raftreg.structs import LATER
-from raftreg.versions import INSTANCES, MESH
+from raftreg.versions import AUDIT_MODE, INSTANCES, MESH
 
 CONFIG: Final[Topic] = ("config", "")
 INTENTIONS: Final = "service-intentions"
+MODE: Final = "Mode"  # a field of such an entry, which is stored only with the value AUDIT
+AUDIT: Final = "audit"
+ENFORCE: Final = "enforce"
 SOURCES_MAX: Final = 1000
 Source = Mapping[str, Any]  # an element of the `Sources` of such an entry
 
@@ -36,6 +39,10 @@ class ConfigSet(Command, frozen=True):
 
     def check_depth(self) -> None:
         free(self.entry.body, DEPTH_MAX)
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        has_mode = self.entry.kind == INTENTIONS and MODE in self.entry.body
+        return [("the audit mode of intentions", AUDIT_MODE)] if has_mode else ()
 
 
 @command_type(9)
@@ -71,7 +78,10 @@ class IntentionSet(Command, frozen=True):
 
 @command_type(56, level=MESH)
 class IntentionDelete(Command, frozen=True):
-    """Remove one source, and the entry with its last one. Result: whether it existed, with `legacy_id` if given."""
+    """Remove one source. Result: whether it existed, with `legacy_id` if given.
+
+    The entry is removed with its last source, unless it has a mode.
+    """
 
     destination: str
     source: str
@@ -161,7 +171,7 @@ class ConfigEntries:
         old = find_source(entry, command.source)
         if entry is None or old is None or command.legacy_id not in ("", old.get("LegacyID")):
             return False
-        if len(sources_of(entry)) == 1:
+        if len(sources_of(entry)) == 1 and MODE not in entry.body:
             return self.delete(changes, ConfigDelete(INTENTIONS, entry.name))
         self._swap_source(changes, entry, [old], [])
         return True
@@ -231,6 +241,10 @@ def _growth(table: ConfigEntries, command: ConfigSet) -> int:
     return replacement_growth(command.entry, table.get(command.entry.kind, command.entry.name))
 
 
+def _needed_levels(table: ConfigEntries) -> Iterable[tuple[str, int]]:
+    return {needed for entry in table.rows(INTENTIONS) for needed in ConfigSet(entry).needed_levels()}
+
+
 FEATURE: Final = Feature[ConfigEntries](
     name="config",
     empty=ConfigEntries,
@@ -241,6 +255,7 @@ FEATURE: Final = Feature[ConfigEntries](
         IntentionDelete: CommandHandler(ConfigEntries.delete_intention, growth=None),
     },
     topic=CONFIG,
+    needed_levels=_needed_levels,
     queries=(ConfigGet, ConfigList, IntentionEntries),
     sections=(record_section(11, ConfigEntry, "entries", ConfigEntries.restore),),
     counters=(HeaderCounter(11, "changed"),),

@@ -333,6 +333,7 @@ export default {
   intentionColumns: ["Source", "Destination", "Decision", "Precedence", "Description", "Actions"],
   intentionActions: { allow: "allow", deny: "deny" },
   intentionOrder: "The matching intention with the highest precedence decides a call. Without one, the call is denied.",
+  notEnforcing: (service) => `${service} is not enforcing its intentions. In audit mode, Envoy allows and logs the calls that they deny. To enforce them:`,
   newIntention: "New intention",
   nameOrWildcard: "A service name, or * for all",
   noIntentions: "There are no intentions, so all calls over mutual TLS are denied. To allow one:",

@@ -334,6 +334,7 @@ export default {
   intentionColumns: ["来源服务", "目标服务", "策略", "优先级", "描述", "操作"],
   intentionActions: { allow: "允许", deny: "拒绝" },
   intentionOrder: "调用由匹配且优先级最高的意图决定。没有匹配的意图时，调用会被拒绝。",
+  notEnforcing: (service) => `${service} 未强制执行访问意图。在审计模式下，Envoy 会放行并记录本应拒绝的调用。要强制执行：`,
   newIntention: "新建意图",
   nameOrWildcard: "服务名称，* 表示所有服务",
   noIntentions: "目前没有意图，所有双向 TLS 调用都会被拒绝。允许一个调用：",

@@ -1,7 +1,7 @@
 // Intentions: which service may call which.
 
 import * as api from "../api.js";
-import { badge, button, empty, emptyList, field, infoNotice, name, pageHeader, searchField } from "../components.js";
+import { auditNotice, badge, button, empty, emptyList, field, infoNotice, name, pageHeader, searchField } from "../components.js";
 import { confirm, openForm } from "../dialogs.js";
 import { html, keyed } from "../render.js";
 import { table, tableHeader } from "../tables.js";
@@ -16,6 +16,7 @@ const labelOf = (rule) => `${rule.SourceName} → ${rule.DestinationName}`;
 export function intentions(app) {
   const { t, auth, query, refresh } = app;
   let rules = null;
+  let audited = [];
   let disabledAt = null;
   let text = query.get("q") ?? "";
   let limit = PAGE_SIZE;
@@ -23,6 +24,7 @@ export function intentions(app) {
   async function load() {
     try {
       rules = (await api.intentions()).value;
+      audited = (await api.auditedDestinations()).value;
       disabledAt = null;
     } catch (error) {
       if (!error.message.startsWith(MESH_DISABLED)) throw error;
@@ -75,7 +77,8 @@ export function intentions(app) {
 
   return {
     title: t.intentions,
-    filters: [["kind", "intention"]],
+    // The mode is part of a configuration entry.
+    filters: [["kind", "intention"], ["kind", "config"]],
     load,
     change: load,
     tick: () => disabledAt && Date.now() - disabledAt > POLL_MS && ((disabledAt = Date.now()), load()),
@@ -83,6 +86,7 @@ export function intentions(app) {
       <div class="view">
         ${pageHeader(t.intentions, null, rules && toolbar())}
         ${infoNotice(rules?.length && t.intentionOrder)}
+        ${audited.map((entry) => auditNotice(t, entry.Name))}
         <div class="card">${content()}</div>
       </div>`,
   };

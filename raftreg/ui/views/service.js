@@ -1,7 +1,7 @@
 // One service: its instances with their health, its traffic configuration, rollouts and recent activity.
 
 import { activityFeed, timeline } from "../activity_feed.js";
-import { badge, button, card, emptyList, instanceLink, link, metadata, name, pageHeader, viewUrl, worstStatus } from "../components.js";
+import { auditNotice, badge, button, card, emptyList, instanceLink, link, metadata, name, pageHeader, viewUrl, worstStatus } from "../components.js";
 import { STATES, availableCount, healthOf, stateOf, summarize } from "../health.js";
 import { addressOf, healthStrip, instanceList, keyOf } from "../instances.js";
 import { html, keyed } from "../render.js";
@@ -88,6 +88,7 @@ export function service(app) {
       return html`
         <div class="view">
           ${pageHeader(name(serviceName), row && [badge(t, healthOf(row)), html`<span class="muted">${t.available(availableCount(row), all.length)}</span>`])}
+          ${!instances.isEnforcing && auditNotice(t, serviceName)}
           ${rollouts.map((rollout) => rolloutBanner(app, rollout, load))}
           ${all && html`<div class="card">${all.length ? instanceTable(all) : noInstances()}</div>`}
           ${all && feed.events && html`<div class="columns even">${traffic.draw(instances.fault)}

@@ -25,7 +25,12 @@ from raftreg.api.endpoints.agent.remote_registrations import (
     hint_at_replaced,
     hint_at_unknown_host,
 )
-from raftreg.api.endpoints.agent.sidecars import register_sidecar, take_sidecar
+from raftreg.api.endpoints.agent.sidecars import (
+    register_sidecar,
+    take_sidecar,
+    with_declaration,
+    withdraw_sidecars,
+)
 from raftreg.api.endpoints.catalog import filtered_item, row_filter
 from raftreg.api.filter import selectors
 from raftreg.api.request_options import WAIT_S_DEFAULT, WAIT_S_MAX, RequestOptions, parse_options
@@ -37,7 +42,7 @@ from raftreg.errors import Refused
 from raftreg.formats.durations import parse_duration
 from raftreg.http.large_json import OBJECT
 from raftreg.http.message import Request, Response
-from raftreg.model import Service
+from raftreg.model import HAS_SIDECAR, Service
 from raftreg.model.instances import UNKNOWN_HOST, fold_address, service_source
 from raftreg.registry import ReadOptions
 from raftreg.state.commands import Register
@@ -115,6 +120,8 @@ async def register(context: ApiContext, request: Request) -> Response:
     service, definitions = service_of(body, context.node_name, foreign_instance(context, "", body))
     service, checks = from_host(context, request, service, service_checks(service, definitions))
     refuse_unprobed(context, request, checks)
+    if sidecar is not None:
+        service = with_declaration(service, has_sidecar=True)
     command = Register(
         node_name=context.node_name,
         service=service,
@@ -125,8 +132,9 @@ async def register(context: ApiContext, request: Request) -> Response:
     )
     place = fold_address(service.address or context.advertise_address)
     before = dict(services_called(context.registry.state.catalog, service.id))
-    if sidecar is not None and place not in before and context.registry.state.mesh_ca.record is not None:
-        # Callers would use plain text until the sidecar exists. It is registered again below, for its alias check.
+    had_sidecar = place in before and (before[place].extra or {}).get(HAS_SIDECAR)
+    if sidecar is not None and not had_sidecar and context.registry.state.mesh_ca.record is not None:
+        # Callers must never see the instance without its sidecar, which is registered again below for its alias check.
         await register_sidecar(context, service, sidecar, partial(from_host, context, request))
     await agent.register(HttpCaller(context, request), command)
     if service.address and service_source(service) == UNKNOWN_HOST:
@@ -139,6 +147,8 @@ async def register(context: ApiContext, request: Request) -> Response:
         await reset_check_timers(context, place, checks)
     if sidecar is not None:
         await register_sidecar(context, service, sidecar, partial(from_host, context, request))
+    else:
+        await withdraw_sidecars(context, command, replaced)
     response = empty_response()
     if place in before:
         response.headers["X-Raftreg-Replaced"] = "true"

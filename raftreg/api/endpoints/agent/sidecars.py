@@ -4,7 +4,7 @@ As in Consul, omitted fields default to the parent service's. The default port i
 other proxy at the same address uses.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Any, Final, cast
 
@@ -20,10 +20,13 @@ from raftreg.errors import Refused
 from raftreg.formats.addresses import Address
 from raftreg.formats.json_text import DecodeError
 from raftreg.http.message import Request
-from raftreg.model import SIDECAR_ENDING, SIDECAR_OF, Check, Service
-from raftreg.state.commands import Register
+from raftreg.model import HAS_SIDECAR, SIDECAR_ENDING, SIDECAR_OF, Check, Service
+from raftreg.state.catalog import destinations
+from raftreg.state.changes import fold
+from raftreg.state.commands import Deregister, Register
 from raftreg.state.queries import MeshedAt
-from raftreg.versions import INSTANCES, level_required_text
+from raftreg.state.sidecars import sidecars_of
+from raftreg.versions import HOSTS, INSTANCES, level_required_text
 
 PORT_MIN: Final = 21000
 _FIELD: Final = "SidecarService"
@@ -42,8 +45,9 @@ def take_sidecar(context: ApiContext, request: Request, body: Body) -> Body | No
     if _FIELD not in connect:
         return None
     body["Connect"] = {name: value for name, value in connect.items() if name != _FIELD}
-    if context.registry.state.level < INSTANCES:
-        raise Refused(409, level_required_text(f"Connect.{_FIELD}", INSTANCES, context.registry.state.level))
+    level = context.registry.state.level
+    if level < INSTANCES:
+        raise Refused(409, level_required_text(f"Connect.{_FIELD}", INSTANCES, level))
     try:
         given = decode_parsed(connect[_FIELD], SERVICE_DEFINITION)
     except DecodeError as error:
@@ -99,6 +103,36 @@ async def register_sidecar(context: ApiContext, parent: Service, sidecar: Body, 
         taken, port = port, _port(context, sidecar, mark)
         if port == taken:
             return
+
+
+def with_declaration(service: Service, *, has_sidecar: bool) -> Service:
+    return replace(service, extra={**(service.extra or {}), HAS_SIDECAR: has_sidecar})
+
+
+async def withdraw_sidecars(context: ApiContext, command: Register, replaced: Iterable[Service]) -> None:
+    """After a registration without a sidecar, remove those of the instance and of the instances that it replaced."""
+    service = command.service
+    assert service is not None
+    registry = context.registry
+    state = registry.state
+    leftovers = [
+        sidecar
+        for instance in (service, *replaced)
+        for sidecar in sidecars_of(state.catalog, service.id, instance)
+        if fold(instance.name) in destinations(sidecar)
+    ]
+    if not leftovers:
+        return
+    # This comes first, because an instance that merely loses its sidecar's record gets no more traffic.
+    withdrawal = replace(command, service=with_declaration(service, has_sidecar=False))
+    await registry.write(scope_aliases(context, withdrawal))
+    for sidecar in leftovers:
+        # Another host may have got the ID meanwhile.
+        expected = sidecar.modify_index if state.level >= HOSTS else None
+        # As in a deregistration, the permission for an instance covers the removal of its sidecar.
+        await registry.whole.write(
+            Deregister(sidecar.node, service_id=sidecar.id, expected_modify_index=expected)
+        )
 
 
 def _default_checks(parent: Service, sidecar: Service) -> list[Body]:

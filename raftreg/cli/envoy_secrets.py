@@ -1,0 +1,83 @@
+"""Passes a rotated token and renewed TLS files on to a running Envoy.
+
+Envoy reads the files in its bootstrap only once. It does follow a file with SDS resources, if that is replaced by a
+rename, so the credentials are copied into such files.
+"""
+
+import fcntl
+import json
+import os
+import tempfile
+from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from raftreg.cli.transport import CommandFailed, TokenSource
+from raftreg.errors import ConfigError
+from raftreg.xds.bootstrap import CLIENT_CERTIFICATE, NODE_CA, TOKEN, ClientTlsFiles, secret_file
+from raftreg.xds.envoy import ALL_TYPE_URLS, Json
+
+_PARENT_BYTES_MAX: Final = 60  # The whole path of a Unix socket may have about 100 bytes.
+
+
+@contextmanager
+def private_directory() -> Iterator[Path]:
+    """Create a temporary directory that only this user can enter, for Envoy's secrets and its admin socket."""
+    for parent in (os.environ.get("TMPDIR", ""), "/tmp", "/dev/shm"):
+        if len(os.fsencode(parent)) <= _PARENT_BYTES_MAX and os.access(parent, os.W_OK):
+            break
+    else:
+        raise ConfigError("--mesh needs a writable temporary directory. Set TMPDIR to one with a short path.")
+    with tempfile.TemporaryDirectory(prefix="raftreg-envoy-", dir=parent) as directory:
+        descriptor = os.open(directory, os.O_RDONLY)
+        try:
+            # systemd-tmpfiles deletes old files, unless their directory is locked. Not all file systems have locks.
+            with suppress(OSError):
+                fcntl.flock(descriptor, fcntl.LOCK_SH)
+            yield Path(directory).absolute()
+        finally:
+            os.close(descriptor)
+
+
+class EnvoySecrets:
+    def __init__(self, directory: Path, token: TokenSource | None, tls: ClientTlsFiles | None) -> None:
+        """`token` is None unless the token comes from a file."""
+        self._directory = directory
+        self._token = token
+        self._tls = tls
+        self._written: dict[str, Json] = {}
+
+    def refresh(self) -> None:
+        """Write the secrets that have changed. Raises CommandFailed, after which Envoy keeps the previous ones."""
+        try:
+            if self._token is not None:
+                self._write(TOKEN, {"generic_secret": {"secret": {"inline_string": self._token()}}})
+            if self._tls is not None:
+                self._write(NODE_CA, {"validation_context": {"trusted_ca": _content(self._tls.ca_file)}})
+                if self._tls.certificate is not None:
+                    pair = {
+                        "certificate_chain": _content(self._tls.certificate),
+                        "private_key": _content(self._tls.key or self._tls.certificate),
+                    }
+                    self._write(CLIENT_CERTIFICATE, {"tls_certificate": pair})
+        except OSError as error:
+            raise CommandFailed(f"the credentials cannot be passed to Envoy: {error}") from None
+
+    def _write(self, name: str, fields: Json) -> None:
+        if self._written.get(name) == fields:
+            return
+        resource = {"@type": ALL_TYPE_URLS["secrets"], "name": name, **fields}
+        temporary = self._directory / "next"
+        temporary.write_text(json.dumps({"resources": [resource]}))
+        temporary.replace(secret_file(self._directory, name))
+        self._written[name] = fields
+
+
+def _content(file: str) -> Json:
+    content = Path(file).expanduser().read_bytes()
+    # Without a CA, Envoy would not verify the nodes.
+    if not content:
+        raise OSError(f"{file} is empty")
+    return {"inline_bytes": b64encode(content).decode()}
