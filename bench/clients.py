@@ -135,7 +135,8 @@ def _under_faults(cluster: ThrowAwayCluster, seconds: float, fault: Callable[[st
             for thread in threads:
                 thread.join()
         calls.check()
-        counted = int(registry.kv.get("count").text)
+        counter = registry.kv.get("count")
+        counted = 0 if counter is None else int(counter.text)
     assert calls.additions == counted, f"{calls.additions} additions returned, and the counter is {counted}"
     return f"{count} faults: {calls.summary()}; the counter is right"
 

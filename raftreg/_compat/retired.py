@@ -1,6 +1,6 @@
 """Definitions that only programs written for release 0.1.0 use, and adapters for its signatures."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from functools import reduce
 from operator import or_
 from typing import Any, TypeVar
@@ -19,11 +19,15 @@ from raftreg.api.responses import FOUND
 from raftreg.api.schema import encode, snapshot_archive
 from raftreg.api.schema.encode import Json
 from raftreg.cli.environment import client_for
+from raftreg.client.blocking_queries import responses
 from raftreg.client.environment import DEFAULT_PORT, THIS_MACHINE
+from raftreg.client.errors import Unavailable
+from raftreg.client.failover import RegistryRequest, Reply
+from raftreg.client.transport import Requests
 from raftreg.clock import Clock
 from raftreg.dns.server import DnsService
 from raftreg.dns.zone import reverse_digits
-from raftreg.errors import Refused
+from raftreg.errors import RaftregError, Refused
 from raftreg.formats.addresses import Address
 from raftreg.http.message import Request, Response
 from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, KVEntry, Node, Service, Session
@@ -263,3 +267,19 @@ def unknown_response() -> Response:
 
 def is_filter(text: str) -> bool:
     return filter_error(text) is None
+
+
+async def follow(
+    requests: Requests, asked: RegistryRequest, refused: Callable[[RaftregError], None]
+) -> AsyncIterator[Reply]:
+    """Yield the current response, then each new one. `refused` is called with each rejection."""
+    state = requests.watches.new_state(f"watch of {asked.path}")
+
+    def on_failure() -> None:
+        if isinstance(state.failure, RaftregError) and not isinstance(state.failure, Unavailable):
+            refused(state.failure)
+
+    state.on_failure = on_failure
+    async for reply in responses(requests, asked, state):
+        state.confirm()
+        yield reply

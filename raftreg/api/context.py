@@ -149,6 +149,7 @@ class ApiContext(FrozenStruct, Generic[View], frozen=True):
     level_hold: LevelHold | None = None
     removal_holds: RemovalHolds | None = None  # follows reloads, and overrides `hold_removals_above`
     exports: ExportScheduler = field(default_factory=ExportScheduler)
+    cluster_id: Callable[[], str] = str  # returns "" until the node belongs to a cluster
 
     @property
     def removal_hold(self: "ApiContext") -> RemovalHold | None:
@@ -172,21 +173,6 @@ class ApiContext(FrozenStruct, Generic[View], frozen=True):
     def endings(self) -> tuple[str, ...]:
         """Warnings about expiring certificates."""
         return () if self.certificate is None else self.certificate.warnings()
-
-
-def cluster_id_source(context: ApiContext) -> Callable[[], str]:
-    """Return a cheap function for the cluster's ID, which is empty until the node belongs to a cluster."""
-    cluster_id = ""
-
-    def current() -> str:
-        nonlocal cluster_id
-        if not cluster_id:
-            status = context.registry.consensus.status()
-            # An in-memory node leads a cluster without an ID. Its own ID is new at each start, as its data is.
-            cluster_id = status.cluster_id or (context.node_id if status.role == "leader" else "")
-        return cluster_id
-
-    return current
 
 
 # For catalog and health lookups, which also run on the copies of other datacenters.

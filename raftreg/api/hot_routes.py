@@ -11,7 +11,7 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from raftreg.access import AclResolver
-from raftreg.api.context import ApiContext, cluster_id_source
+from raftreg.api.context import ApiContext
 from raftreg.api.endpoints import catalog, kv
 from raftreg.api.request_options import parse_options
 from raftreg.api.responses import json_bytes, written_fields
@@ -55,7 +55,7 @@ class HotRoutes:
         self._context, self._registry, self._audit = context, context.registry, audit
         self._access, self._freshness = cast("AclResolver", context.access), context.registry.freshness
         self._counter, self._now = cache(partial(metrics.request_counter, is_timed=True)), context.clock.now
-        self._cluster_id = cluster_id_source(context)
+        self._cluster_id = context.cluster_id
         self._is_own_host = owned_hosts(context.allowed_hosts)
         self._origin_error = create_origin_check(context.allowed_hosts, context.certificate)
 

@@ -10,7 +10,7 @@ from raftreg.client.blocking_queries import FollowedRows, Row, responses
 from raftreg.client.disk_cache import DiskCache
 from raftreg.client.errors import Unavailable
 from raftreg.client.failover import Reply
-from raftreg.client.subscriptions import Subscription
+from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.transport import Requests
 from raftreg.client.watch import Wakeup
 from raftreg.errors import RaftregError
@@ -43,7 +43,7 @@ class CachedWatch:
         self._latest: Reply | None = None
         self._updating = asyncio.Lock()
         self._wakeup = Wakeup()
-        self._subscriptions: set[Subscription] = set()
+        self._subscriptions: set[ChangeSubscription] = set()
         self._iterators = 0
         self.state = requests.watches.new_state(subject)
         self.state.on_failure = self._wakeup.notify
@@ -61,7 +61,7 @@ class CachedWatch:
         return bool(self._subscriptions or self._iterators)
 
     async def follow(self) -> None:
-        """Keep the data current. Pass this to `Watches.start`."""
+        """Keep the data current. Pass this to `WatchSupervisor.start`."""
         # After a fork, the previous lock may be held by a task that never continues.
         self._updating = asyncio.Lock()
         latest = self._latest
@@ -125,9 +125,11 @@ class CachedWatch:
 
     def subscribe(
         self, read: Callable[[], T], is_same: Callable[[T, T], bool], callback: Callable[[T], object]
-    ) -> Subscription:
+    ) -> ChangeSubscription:
         """Call back with `read()` now and after each change. Any thread may call this."""
-        subscription = Subscription(self.state.subject, read, is_same, callback, self._subscriptions.discard)
+        subscription = ChangeSubscription(
+            self.state.subject, read, is_same, callback, self._subscriptions.discard
+        )
         self._subscriptions.add(subscription)
         subscription._notify()
         return subscription

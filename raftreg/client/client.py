@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import os
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -24,7 +23,7 @@ from raftreg.client.calls import Balancer, ChosenInstance, Use
 from raftreg.client.config import FollowedSettings
 from raftreg.client.discovery import Lookups
 from raftreg.client.disk_cache import DiskCache
-from raftreg.client.environment import ReloadingTls, node_urls, token_source
+from raftreg.client.environment import node_urls, tls_source, token_source
 from raftreg.client.events import RegistryChange, changes
 from raftreg.client.failover import Stats
 from raftreg.client.http_sessions import ServiceSessions
@@ -35,7 +34,7 @@ from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.locks import Lock, check_lock_arguments
 from raftreg.client.records import Instances, ServiceInstance
 from raftreg.client.registration import InstanceSpec, RegisteredProgram, WorkerGroup
-from raftreg.client.subscriptions import Subscription
+from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.supervision import Health
 from raftreg.client.transport import Requests
 from raftreg.clock import SystemClock
@@ -57,16 +56,21 @@ class AsyncClient:
         timeout: float = 5.0,
         cache_dir: str | Path | None = None,
         token: str | None = None,
+        ca_file: str | Path | None = None,
+        client_cert: str | Path | None = None,
+        client_key: str | Path | None = None,
     ) -> None:
         """`addresses` lists nodes, as a comma-separated string or an iterable.
 
         It defaults to RAFTREG_HTTP_ADDR, then CONSUL_HTTP_ADDR, then 127.0.0.1:8500. Requests fail after `timeout`
         seconds. `cache_dir` caches results on disk, so that a program can start while no node is reachable. `token`
-        defaults to the same environment variables as in the CLI.
+        and the PEM files for HTTPS default to the same environment variables as in the CLI.
         """
         clock = SystemClock()
         self._timeout_s = timeout
-        self._requests = Requests(node_urls(addresses), clock, token_source(token), ReloadingTls(os.environ))
+        urls = node_urls(addresses)
+        tls = tls_source(urls, ca_file, client_cert, client_key)
+        self._requests = Requests(urls, clock, token_source(token), tls)
         self._disk_cache = DiskCache(cache_dir, clock)
         self._lookups = Lookups(self._requests, self._disk_cache, timeout)
         self._config_watches: list[FollowedSettings[Any]] = []
@@ -141,7 +145,7 @@ class AsyncClient:
         *,
         tag: str | None = None,
         dc: str | None = None,
-    ) -> Subscription:
+    ) -> ChangeSubscription:
         """Call a function with the result of `lookup` now and after each change, in a thread of its own."""
         return await self._lookups.of(dc).subscribe(service, tag, callback)
 

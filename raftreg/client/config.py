@@ -12,7 +12,7 @@ from raftreg.client.cached_watch import CachedWatch
 from raftreg.client.disk_cache import DiskCache
 from raftreg.client.failover import RegistryRequest
 from raftreg.client.kv import KEYS, entry_of
-from raftreg.client.subscriptions import Subscription
+from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.transport import Requests
 from raftreg.client.valid_settings import ValidSettings
 from raftreg.client.watch import run_blocking
@@ -73,7 +73,7 @@ class FollowedSettings(Generic[T]):
         self._watches.before_use()
         return self._watch.values(lambda: self._settings.value, operator.is_)
 
-    def on_change(self, callback: Callable[[T], object]) -> Subscription:
+    def on_change(self, callback: Callable[[T], object]) -> ChangeSubscription:
         """Call a function with `value` now and after each change, in a thread of its own."""
         self._watches.before_use()
         return self._watch.subscribe(lambda: self._settings.value, operator.is_, callback)

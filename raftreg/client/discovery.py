@@ -15,7 +15,7 @@ from raftreg.client.failover import RegistryRequest, Try
 from raftreg.client.load_balancing import Calls, Picker, choose_instance
 from raftreg.client.loop_thread import on_loop
 from raftreg.client.records import Instances, ServiceInstance, instances_from_rows
-from raftreg.client.subscriptions import Subscription
+from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.transport import Requests
 from raftreg.errors import Denied
 
@@ -149,7 +149,7 @@ class Lookups:
 
     async def subscribe(
         self, name: str, tag: str | None, callback: Callable[[Instances], object]
-    ) -> Subscription:
+    ) -> ChangeSubscription:
         """Implement `AsyncClient.on_change`."""
         watched = await self._load(name)
         return watched.watch.subscribe(partial(watched.result, tag), _are_same, callback)
@@ -176,6 +176,7 @@ class Lookups:
 
     async def _follow_until_idle(self, watched: _WatchedService) -> None:
         loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
 
         def check_idle() -> None:
             nonlocal timer

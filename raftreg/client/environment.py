@@ -88,7 +88,10 @@ class ReloadingTls:
 
 
 def tls_source(
-    ca_file: str | Path | None, client_cert: str | Path | None, client_key: str | Path | None
+    urls: Iterable[str],
+    ca_file: str | Path | None,
+    client_cert: str | Path | None,
+    client_key: str | Path | None,
 ) -> ReloadingTls:
     """Return the TLS settings for a client's arguments. Raises ConfigError if a given file is unusable."""
     # A certificate must not be paired with another one's key from the environment.
@@ -97,6 +100,10 @@ def tls_source(
     given = {variable: str(Path(file).expanduser().absolute()) for variable, file in files.items() if file}
     source = ReloadingTls(os.environ, given)
     if given:
+        if not any(url.startswith("https:") for url in urls):
+            raise ConfigError(
+                "`ca_file`, `client_cert` and `client_key` need addresses that begin with https://."
+            )
         source()
     return source
 

@@ -19,7 +19,7 @@ from raftreg.client.identity import MeshIdentity
 from raftreg.client.leaders import Leadership
 from raftreg.client.load_balancing import consistent_hash, least_latency, random, round_robin, weighted
 from raftreg.client.records import Entry, HistoryEntry, Instances, RolledBack, ServiceInstance
-from raftreg.client.subscriptions import Subscription
+from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.supervision import Health, WatchHealth
 from raftreg.client.sync import Client
 from raftreg.client.transactions import Delete, Expect, Get, Put, TxnResult
@@ -28,6 +28,7 @@ from raftreg.errors import Denied, RaftregError, Refused
 __all__ = [
     "AsyncClient",
     "Busy",
+    "ChangeSubscription",
     "Client",
     "ClientError",
     "Conflict",
@@ -52,7 +53,6 @@ __all__ = [
     "ServiceInstance",
     "StaleRollback",
     "Stats",
-    "Subscription",
     "TooOld",
     "Try",
     "TxnResult",

@@ -368,8 +368,6 @@ class Sender(ABC, Generic[A]):
         if reply.status == 403:
             missing = reply.headers.get("X-Raftreg-Missing", "")
             raise Denied(missing, text=f"{summary}; the token lacks {missing}" if missing else summary)
-        if "ACL not found" in text:  # As in Consul, some routes return 500 for an unknown token.
-            raise Denied("", status=reply.status, text=summary)
         raise Refused(reply.status, summary)
 
 

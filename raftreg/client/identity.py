@@ -11,7 +11,7 @@ from raftreg.client.blocking_queries import responses
 from raftreg.client.failover import RegistryRequest, Reply
 from raftreg.client.supervision import ClusterReplaced, ClusterTracker, WatchState
 from raftreg.client.transport import Requests
-from raftreg.client.watch import Watches
+from raftreg.client.watch import WatchSupervisor
 from raftreg.errors import Denied, Refused
 from raftreg.mesh.names import WILDCARD, check_name, dns_name, is_allowed, parse_spiffe_id
 
@@ -113,7 +113,7 @@ class MeshIdentity:
         self.service = check_name(service)
         self._leaf_pem = self._roots_pem = self._trust_domain = ""
         self._rules: dict[str, bool] = {}  # by source, in lower case
-        self._watches: Watches | None = None
+        self._watches: WatchSupervisor | None = None
         self._states: list[WatchState] = []
         self._cluster = ClusterTracker()  # of the intentions
         self._are_rules_lost = False

@@ -10,7 +10,11 @@ from typing import Any, Self
 log = logging.getLogger("raftreg.client")
 
 
-class Subscription:
+def _is_synchronous_function(value: object) -> bool:
+    return callable(value) and not inspect.iscoroutinefunction(value)
+
+
+class ChangeSubscription:
     """A callback that runs in a thread of its own. If it is slow, it skips to the latest value."""
 
     def __init__(
@@ -19,9 +23,9 @@ class Subscription:
         read: Callable[[], object],
         is_same: Callable[[Any, Any], bool],
         callback: Callable[[Any], object],
-        on_close: Callable[["Subscription"], object],
+        on_close: Callable[["ChangeSubscription"], object],
     ) -> None:
-        if not callable(callback) or inspect.iscoroutinefunction(callback):
+        if not _is_synchronous_function(callback):
             raise TypeError(
                 "`callback` must be a synchronous function. In asynchronous code, iterate over `watch`."
             )

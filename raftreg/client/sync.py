@@ -153,12 +153,18 @@ class Client(Blocking):
         timeout: float = 5.0,
         cache_dir: str | Path | None = None,
         token: str | None = None,
+        ca_file: str | Path | None = None,
+        client_cert: str | Path | None = None,
+        client_key: str | Path | None = None,
     ) -> None:
         self._arguments: dict[str, Any] = {
             "addresses": addresses if isinstance(addresses, str | None) else tuple(addresses),
             "timeout": timeout,
             "cache_dir": cache_dir,
             "token": token,
+            "ca_file": ca_file,
+            "client_cert": client_cert,
+            "client_key": client_key,
         }
         self._client = AsyncClient(**self._arguments)
         self._loop_thread: LoopThread | None = None

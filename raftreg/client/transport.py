@@ -1,4 +1,4 @@
-"""The library's aiohttp transport, and watches by blocking queries. Failover is in `raftreg.client.failover`."""
+"""The library's aiohttp transport. Failover is in `raftreg.client.failover`."""
 
 import asyncio
 import ipaddress
@@ -24,9 +24,8 @@ from raftreg.client.failover import (
     find_failure,
     resolve_all,
 )
-from raftreg.client.watch import Watches, run_blocking
+from raftreg.client.watch import WatchSupervisor, run_blocking
 from raftreg.clock import Clock
-from raftreg.errors import RaftregError
 from raftreg.formats.addresses import Address, request_target
 from raftreg.runtime.redaction import redact
 from raftreg.tls.client import rejects_client, why_refused
@@ -59,7 +58,7 @@ class Requests(Sender[ProgramAttempt]):
         self._resolved_at: dict[Address, float] = {}
         self._background: set[asyncio.Task[None]] = set()
         self.urls = tuple(urls)
-        self.watches = Watches(clock)
+        self.watches = WatchSupervisor(clock)
 
     def restart(self) -> None:
         """Continue on the running event loop, after a fork or the end of another loop. All watches keep their data."""
@@ -268,43 +267,3 @@ def _reason(error: Exception) -> str:
             "refused the connection" if refused else f"cannot be reached: {error.os_error.strerror or error}"
         )
     return "does not accept the connection in time"
-
-
-# --- Watches, which survive failovers and even a replaced cluster
-
-_NEW_CLUSTER_S: Final = 10.0  # grace period for services to re-register in a cluster that lost its data
-_REJECT_RETRY_S: Final = 2.0  # before retrying a rejected read
-_POLL_MIN_S: Final = 1.0  # a stopping node returns unchanged results immediately; do not spin
-
-
-async def follow(
-    requests: Requests, asked: RegistryRequest, refused: Callable[[RaftregError], None]
-) -> AsyncIterator[Reply]:
-    """Yield the current response, then each new one. An unchanged response is repeated about every 10 s.
-
-    The reads are linearizable, so a node that has just started cannot return an empty list. If a read is rejected,
-    `refused` is called with the error and the read is retried.
-    """
-    clock = requests.clock
-    index = accepted = 0
-    regressed_at: float | None = None
-    while True:
-        began = clock.now()
-        wait_s = WAIT_S if regressed_at is None else max(0.1, regressed_at + _NEW_CLUSTER_S - began)
-        try:
-            reply = await requests.watch(asked, index, wait_s)
-        except RaftregError as refusal:
-            refused(refusal)
-            await asyncio.sleep(_REJECT_RETRY_S * clock.uniform(0.5, 1.0))
-            continue
-        is_same, index = reply.index == index, reply.index
-        # The index of all datacenters is a sum, which decreases when a link fails.
-        if index < accepted and asked.parameters.get("dc") != "*":
-            # Other indexes never decrease, so this is a different cluster.
-            regressed_at = clock.now() if regressed_at is None else regressed_at
-            if clock.now() - regressed_at < _NEW_CLUSTER_S:
-                continue
-        regressed_at, accepted = None, index
-        yield reply
-        if is_same and clock.now() - began < _POLL_MIN_S:
-            await asyncio.sleep(clock.uniform(0.1, 0.5))

@@ -18,7 +18,7 @@ T = TypeVar("T")
 _RETRY_S: Final = 2.0
 
 
-class Watches:
+class WatchSupervisor:
     """All watches of one client."""
 
     def __init__(self, clock: Clock) -> None:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from raftreg import __version__
 from raftreg.access import AclResolver
 from raftreg.access.redaction import is_token_secret
-from raftreg.api.context import ApiContext, cluster_id_source
+from raftreg.api.context import ApiContext
 from raftreg.api.dispatch import body_limit
 from raftreg.api.endpoints.datacenters import add_link_metrics
 from raftreg.api.errors import error_response
@@ -134,7 +134,7 @@ class Frontends:
         calls = listener_calls(context, metrics, config.limits, self._audit, self._tracer, protocols)
         listener = _make_listener(config, calls, access, https, protocols, self._budgets)
         listener.may_stream, listener.proxies = partial(may_stream, config.dc), context.proxies
-        listener.cluster_id = cluster_id_source(context)
+        listener.cluster_id = context.cluster_id
         doors.push_async_callback(listener.stop, DRAIN_S)
         doors.push_async_callback(_drain, registry, datacenters)
         await parts.start(prober.start, prober.stop)
@@ -261,6 +261,21 @@ def _make_listener(
     )
 
 
+def _cluster_id_source(access: AclResolver, node_id: str) -> Callable[[], str]:
+    """Return a cheap function for the cluster's ID, which is empty until the node belongs to a cluster."""
+    cluster_id = ""
+
+    def current() -> str:
+        nonlocal cluster_id
+        if not cluster_id:
+            status = access.registry.consensus.status()
+            # An in-memory node leads a cluster without an ID. Its own ID is new at each start, as its data is.
+            cluster_id = status.cluster_id or (node_id if status.role == "leader" else "")
+        return cluster_id
+
+    return current
+
+
 def _make_context(
     config: Config,
     access: AclResolver,
@@ -276,6 +291,7 @@ def _make_context(
         clock=clock,
         node_name=config.node,
         node_id=node_id,
+        cluster_id=_cluster_id_source(access, node_id),
         datacenter=config.dc,
         advertise_address=config.advertise,
         version=__version__,

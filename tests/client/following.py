@@ -45,7 +45,7 @@ def fill(node, token=""):
 
 
 def eventually(condition):
-    wait_until("the condition", condition, 60)
+    wait_until("the condition", lambda: bool(condition()), 60)
 
 
 class Consumer(threading.Thread):

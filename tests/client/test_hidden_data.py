@@ -72,7 +72,8 @@ def test_deletion_is_seen_beside_a_hidden_key(secured):
         secured.allow(EVERYTHING + 'key "pool/name" { policy = "deny" }')
         secured.call("DELETE", "kv/pool/size")
         eventually(lambda: program.settings.value == Pool(0, "7"))
-        eventually(lambda: program.deleted_keys() == ["pool/size"])
+        eventually(program.deleted_keys)
+        assert ["pool/size"] == program.deleted_keys()
 
 
 def test_first_read_does_not_take_hidden_for_empty(secured, caplog):

@@ -60,7 +60,8 @@ def test_slow_and_failing_callbacks_affect_nothing_else(node, caplog):
             registry.kv.put("called/size", str(size))
             eventually(lambda size=size: size in failed_sizes)
         may_continue.set()
-        eventually(lambda: slow_sizes == [0, 2])
+        eventually(lambda: 2 in slow_sizes)
+        assert [0, 2] == slow_sizes
         eventually(lambda: len(logged(caplog, "ERROR", "callback")) == 3)
 
 

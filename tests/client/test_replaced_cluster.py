@@ -76,11 +76,15 @@ def test_restored_backup_is_an_ordinary_change(caplog):
 def test_identity_keeps_its_intentions_and_takes_the_new_certificate():
     intention = "connect/intentions/exact?source=web&destination=db"
     with DevNode() as old:
+        call(old, "PUT", "connect/ca/configuration", {})
         call(old, "PUT", intention, {"Action": "allow"})
         registry = Client(old.address)
         identity = registry.identity("db")
         old_leaf = identity._leaf_pem
     with DevNode(http=old.address) as new, registry:
+        eventually(lambda: all(watch.error for watch in registry.health().watches))
+        assert identity._roots_pem, "a cluster without a mesh does not take the roots away"
+        call(new, "PUT", "connect/ca/configuration", {})
         eventually(lambda: any("replaced" in str(watch.error) for watch in registry.health().watches))
         eventually(lambda: identity._leaf_pem != old_leaf)
         assert {"web": True} == identity._rules

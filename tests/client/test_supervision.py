@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from raftreg.client import AsyncClient, Client
-from raftreg.client.watch import Watches
+from raftreg.client.watch import WatchSupervisor
 from raftreg.clock import SystemClock
 from tests.asynchronous import until
 from tests.client.following import Consumer, Follower, Pool, eventually, fill, logged, register
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("short_waits")]
 
 
 async def test_watch_restarts_after_any_exception(caplog):
-    watches = Watches(SystemClock())
+    watches = WatchSupervisor(SystemClock())
     state = watches.new_state("watch of a\nb")
     failures = [AssertionError("again"), AssertionError("first")]
 
@@ -32,7 +32,7 @@ async def test_watch_restarts_after_any_exception(caplog):
 
 
 def test_old_data_is_unhealthy_even_without_a_failure():
-    state = Watches(SystemClock()).new_state("watch")
+    state = WatchSupervisor(SystemClock()).new_state("watch")
     state.confirm(age_s=31)
     assert not state.health().ok
 

@@ -1,0 +1,60 @@
+"""The client takes certificates as arguments, and reads its credential files again when they change."""
+
+import ssl
+
+import pytest
+
+from raftreg.client import AsyncClient, Client, Unavailable
+from raftreg.client.environment import ReloadingTls, token_source
+from raftreg.errors import ConfigError
+from tests.certificates import Authority
+from tests.client.nodes import answering, nodes
+
+
+@pytest.mark.slow
+async def test_renewed_ca_and_client_certificate_are_used(tmp_path):
+    old_ca = Authority(tmp_path)
+    own = old_ca.issue("client")
+    new_ca = Authority(tmp_path, "new")
+    served = new_ca.issue("server")
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=new_ca.files.certificate)
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.load_cert_chain(served.certificate, served.key)
+    files = {"ca_file": old_ca.files.certificate, "client_cert": own.certificate, "client_key": own.key}
+    async with (
+        nodes(answering(404), tls=context) as found,
+        AsyncClient(found.urls, timeout=2, **files) as registry,
+    ):
+        with pytest.raises(Unavailable, match="not trusted"):
+            await registry.kv.get("a")
+        new_ca.issue("client")
+        new_ca.files.certificate.replace(old_ca.files.certificate)
+        assert await registry.kv.get("a") is None
+
+
+def test_broken_renewal_keeps_the_previous_certificates_and_warns_once(tmp_path):
+    file = Authority(tmp_path).files.certificate
+    warnings = []
+    current = ReloadingTls({"RAFTREG_CACERT": str(file)}, warn=warnings.append)
+    first = current()
+    file.write_text("half a file")
+    assert [first] * 3 == [current() for _ in range(3)]
+    assert 1 == len(warnings)
+
+
+@pytest.mark.parametrize("argument", ["ca_file", "client_cert", "client_key"])
+def test_missing_file_is_rejected_at_the_call(tmp_path, argument):
+    with pytest.raises(ConfigError, match="absent does not exist"):
+        Client("https://127.0.0.1:1", **{argument: tmp_path / "absent"})
+
+
+def test_certificates_for_plain_http_are_rejected(tmp_path):
+    with pytest.raises(ConfigError, match="https://"):
+        Client("127.0.0.1:1", ca_file=Authority(tmp_path).files.certificate)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_token_file_may_have_a_byte_order_mark(tmp_path, encoding):
+    file = tmp_path / "token"
+    file.write_text("secret\r\n", encoding=encoding)
+    assert "secret" == token_source(None, {}, str(file))()
