@@ -35,7 +35,10 @@ class ClusterClock:
     def __init__(self, local: Clock, consensus: Consensus, log_time_s: Callable[[], float]) -> None:
         """`log_time_s` returns the time of the last applied log entry."""
         self.local = local
-        self.now, self.uniform, self.token, self.uuid = local.now, local.uniform, local.token, local.uuid
+        self.now = local.now
+        self.uniform = local.uniform
+        self.token = local.token
+        self.uuid = local.uuid
         self._log_time_s = log_time_s
         # An origin is a wall clock minus the monotonic clock.
         self._origin = 0.0
@@ -76,7 +79,8 @@ class ClusterClock:
 
     def _estimate(self, own: float) -> float:
         """Return the earliest known clock that is not behind the time in the Raft log."""
-        now, floor = self.now(), self._log_time_s()
+        now = self.now()
+        floor = self._log_time_s()
         clocks = (own, *(origin + now for origin in self._peers))
         return min((time for time in clocks if time >= floor - DISAGREEMENT_S), default=floor)
 
@@ -89,13 +93,15 @@ class ClusterClock:
         # Releases that do not report their time cannot be waited for. Among them a node has only its own clock.
         if not origins or (2 * len(origins) <= clocks.voters and not clocks.has_older):
             if self.is_alone:
-                self._origin, self.is_alone = own, False
+                self._origin = own
+                self.is_alone = False
             return
         low, high = origins[(len(origins) - 1) // 2], origins[len(origins) // 2]
         previous = own if self.is_alone or not self.is_confirmed else self._origin
         self.is_alone = origins == [own] and not clocks.origins
         if high - low <= DISAGREEMENT_S:
-            self._origin, self.is_confirmed = min(max(previous, low), high), True
+            self._origin = min(max(previous, low), high)
+            self.is_confirmed = True
         else:
             self._origin = previous
         self._report(own - self._origin, high - low)

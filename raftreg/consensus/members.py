@@ -114,7 +114,9 @@ class Members(FrozenStruct, frozen=True):
 
         Raises Refused with the reason for an operator.
         """
-        member, old, kind = change.member, change.old, change.kind
+        member = change.member
+        old = change.old
+        kind = change.kind
         if kind == "promote":
             return self._promoted(member)
         if change.standby and kind == "remove":
@@ -127,7 +129,8 @@ class Members(FrozenStruct, frozen=True):
             raise Refused(_CONFLICT, f"{old_id or 'nobody'} is not a member, so it cannot be removed")
         if self.voters == {old_id}:
             raise Refused(_CONFLICT, f"{old_id} is the last voter: add another node and promote it first")
-        gone, added = frozenset({old_id}), frozenset({new_id} - {""})
+        gone = frozenset({old_id})
+        added = frozenset({new_id} - {""})
         return replace(
             self,
             voters=self.voters - gone,

@@ -52,7 +52,10 @@ class RaftNode:
         on_fatal: Callable[[BaseException], None],
         environment: Environment | None = None,
     ) -> None:
-        self.settings, self.machine, self.clock, self.on_fatal = settings, machine, clock, on_fatal
+        self.settings = settings
+        self.machine = machine
+        self.clock = clock
+        self.on_fatal = on_fatal
         # `cluster_keys.replace` rotates the keys at runtime.
         self.cluster_keys = ClusterKeys([settings.cluster_key or b"", *settings.other_cluster_keys])
         self._environment = environment or real_environment()
@@ -192,7 +195,8 @@ class RaftNode:
 
     def _send_member(self, member: str, message: list[Any]) -> bool:
         """Send a Raft message, but only if this process has been admitted as a member with that peer."""
-        peers, transport = self._peers, self._transport
+        peers = self._peers
+        transport = self._transport
         if peers is None or transport is None:
             return False
         return peers.act_together(member) and transport.send(member, message)
@@ -215,7 +219,8 @@ class RaftNode:
 
     def _disable_plaintext(self) -> None:
         """With a cluster key, permanently reject plaintext peers once all members support TLS."""
-        keys, level = self.cluster_keys, self.machine.level()
+        keys = self.cluster_keys
+        level = self.machine.level()
         if keys.accepted and keys.allows_plaintext and not self._stopping and level >= ENCRYPTION:
             assert self._data_dir is not None
             keys.allows_plaintext = False

@@ -169,7 +169,8 @@ class LockedDataDir:
 
         `machine` must be as `load` left it. Returns the new member set and the path of the old contents.
         """
-        disk, prepared = self._disk, self.path / PREPARED
+        disk = self._disk
+        prepared = self.path / PREPARED
         if prepared.exists():
             shutil.rmtree(prepared)  # left by an earlier attempt that never committed
         disk.make_directory(prepared)
@@ -198,7 +199,8 @@ class LockedDataDir:
 def _open_raft(path: Path, identity: Identity, machine: StateMachine, clock: Clock) -> tuple[Wal, Raft]:
     """Recover a read-only `Raft` that has no connections."""
     disk = _ReadOnlyDisk()
-    cluster_id, genesis = str(identity.cluster_id), identity.genesis or b""
+    cluster_id = str(identity.cluster_id)
+    genesis = identity.genesis or b""
     store = SnapshotStore(path, cluster_id, disk)
     callbacks = Callbacks(clock=clock, send=lambda member, message: False)
 
@@ -217,8 +219,10 @@ def _nothing() -> None:
 
 def _first_snapshot(survivor: Survivor, members: Members, state: Iterable[bytes], level: int) -> Snapshot:
     """Snapshot the state with a new configuration entry, in a term higher than any seen."""
-    term, last = survivor.term + 1, survivor.last_index
-    previous, newest = (NO_OP, last + 1, term), (members.encode(), last + 2, term)
+    term = survivor.term + 1
+    last = survivor.last_index
+    previous = (NO_OP, last + 1, term)
+    newest = (members.encode(), last + 2, term)
     return Snapshot(newest, previous, MembersEntry(term, last + 2, members), state, level)
 
 

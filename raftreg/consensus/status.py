@@ -65,7 +65,8 @@ def status_of(
 
     `too_old` is the message of a peer that rejected this node's release.
     """
-    raft, now = cluster_peers.runner.raft, clock.now()
+    raft = cluster_peers.runner.raft
+    now = clock.now()
     leader = known_leader(raft, settings, now)
     return Status(
         id=raft.member.id,
@@ -96,7 +97,9 @@ def status_of(
 def _peers(
     cluster_peers: "ClusterPeers", transport: "Transport", address_book: AddressBook, now: float
 ) -> tuple[PeerStatus, ...]:
-    raft, members, found = cluster_peers.runner.raft, cluster_peers.shown, []
+    raft = cluster_peers.runner.raft
+    members = cluster_peers.shown
+    found = []
     own = (versions.LEVEL_MIN, versions.LEVEL_MAX)
     for member in sorted(members.all):
         me = member == raft.member.id

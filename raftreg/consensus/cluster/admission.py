@@ -67,9 +67,13 @@ class Admission:
         self.member_id = member_id
         self.acts = False
         self.was_admitted = False  # by any peer, since the start
-        self._members, self._send = members, send
-        self._count_start, self._on_admitted, self._call_later = count_start, up, later
-        self._is_new, self._others = is_new, others
+        self._members = members
+        self._send = send
+        self._count_start = count_start
+        self._on_admitted = up
+        self._call_later = later
+        self._is_new = is_new
+        self._others = others
         self._connected: dict[str, Hello] = {}  # connected peers; each side has admitted the other
         self._synced_peers: set[str] = set()  # peers that have sent their newest configuration
         self._active_peers: set[str] = set()  # peers that are active

@@ -100,9 +100,12 @@ class ClusterPeers:
         outside: PeerActions,
         clocks: PeerClocks | None = None,
     ) -> None:
-        self.runner, self._clocks = runner, clocks
-        self._settings, self._data_dir = settings, data_dir
-        self._address_book, self._callbacks = book, outside
+        self.runner = runner
+        self._clocks = clocks
+        self._settings = settings
+        self._data_dir = data_dir
+        self._address_book = book
+        self._callbacks = outside
         self._own_id = data_dir.identity.member_id
         self._connected_peers: dict[str, tuple[Hello, float]] = {}  # connected peers, and since when
         self._processes: dict[str, str] = {}  # member -> nonce of its last active process
@@ -147,7 +150,8 @@ class ClusterPeers:
     def known(self) -> frozenset[str]:
         """The IDs in all configurations that are or may become active, and this node's own ID."""
         raft = self.runner.raft
-        in_use, committed = raft.member.members, raft.member.committed_members.members
+        in_use = raft.member.members
+        committed = raft.member.committed_members.members
         return self.newest.members.all | in_use.all | committed.all | {self._own_id}
 
     @property
@@ -165,12 +169,14 @@ class ClusterPeers:
     @property
     def shown(self) -> Members:
         """The members shown to operators: the active configuration, or on a non-member the newest known one."""
-        own, newest = self.runner.raft.member.members, self.newest.members
+        own = self.runner.raft.member.members
+        newest = self.newest.members
         return own if self._own_id in newest.all & own.all else newest
 
     def strangers(self) -> tuple[PendingNodeStatus, ...]:
         """Return the pending nodes (connected, but not members), sorted by name."""
-        members, now = self.shown.all, self._callbacks.now()
+        members = self.shown.all
+        now = self._callbacks.now()
         return tuple(
             PendingNodeStatus(
                 member,
@@ -216,7 +222,8 @@ class ClusterPeers:
 
         A copy taken while the previous process ran has the expected start count, so only this check detects it.
         """
-        raft, end = self.runner.raft, hello.advertise.get(LOG_END, "")
+        raft = self.runner.raft
+        end = hello.advertise.get(LOG_END, "")
         is_same_process = self._processes.get(hello.member_id) == hello.nonce
         if not raft.member.leading or not end.isdecimal() or is_same_process:
             return None
@@ -360,7 +367,8 @@ class ClusterPeers:
     # -- logging --
     def _log_membership(self) -> None:
         """Log this node's membership status whenever it changes."""
-        newest, name = self.newest.members, self._settings.name
+        newest = self.newest.members
+        name = self._settings.name
         if self._own_id in newest.all:
             standing = "is a voter" if self._own_id in newest.voters else "is a learner"
         elif self.removed:

@@ -277,7 +277,8 @@ def _decode_meta(path: Path, disk: Disk) -> Identity:
             **others,
         }:
             # Older releases do not write these.
-            recovered, encrypted = others.get("recovered") is True, others.get("encrypted") is True
+            recovered = others.get("recovered") is True
+            encrypted = others.get("encrypted") is True
             return Identity(
                 name, incarnation, starts, cluster_id, genesis, log_begun, outdated, recovered, encrypted
             )

@@ -24,7 +24,8 @@ class PeerClocks:
 
     def __init__(self, clock: Clock, send: Callable[[str, list[Any]], bool]) -> None:
         self.on_change: Callable[[VoterClocks], None] = lambda clocks: None
-        self._clock, self._send = clock, send
+        self._clock = clock
+        self._send = send
         self._clock_offsets: dict[str, float | None] = {}  # of connected peers; None until the first response
         self._legacy_peers: set[str] = set()  # connected peers whose release does not report its time
         self._own_id = ""
@@ -33,7 +34,8 @@ class PeerClocks:
     def set_voters(self, me: str, voters: Collection[str]) -> None:
         """Follow the configuration. Only the clocks of voters count."""
         if voters != self._voters:
-            self._own_id, self._voters = me, voters
+            self._own_id = me
+            self._voters = voters
             self._publish()
 
     def met(self, hello: Hello) -> None:

@@ -38,11 +38,15 @@ class Peers:
         clocks: PeerClocks | None = None,
     ) -> None:
         """`adopt` is called with the genesis, and with whether this node created it."""
-        self.settings, self.data_dir = settings, data_dir
+        self.settings = settings
+        self.data_dir = data_dir
         self.cluster_peers: ClusterPeers | None = None
         self.book = AddressBook(settings.peers, data_dir.peer_book.addresses)
-        self._callbacks, self._adopt, self._clocks = outside, adopt, clocks
-        self._run_or_exit, self._on_fatal = guarded, on_fatal
+        self._callbacks = outside
+        self._adopt = adopt
+        self._clocks = clocks
+        self._run_or_exit = guarded
+        self._on_fatal = on_fatal
         self._bootstrap = Bootstrap(settings.name, data_dir.identity.member_id, settings.peers)
         self.waiting = JoinStatus(self._bootstrap, outside.now)
         self._refused_by: set[str] = set()
@@ -183,7 +187,8 @@ class Peers:
         if self.cluster_peers is None:
             # Only peers that were to make a cluster with this node count. Others may still have one to join.
             return self._bootstrap.named and any(same_name(name, peer) for peer in self.settings.peers)
-        voters, identity = self.cluster_peers.newest.members.voters, self.data_dir.identity
+        voters = self.cluster_peers.newest.members.voters
+        identity = self.data_dir.identity
         is_recovered_alone = identity.recovered and voters == {identity.member_id}
         if self.cluster_peers.admission.was_admitted or is_recovered_alone:
             return False

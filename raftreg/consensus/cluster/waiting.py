@@ -15,7 +15,8 @@ class JoinStatus:
     """Remembers recent rejections between this node and others, by address."""
 
     def __init__(self, bootstrap: Bootstrap, now: Callable[[], float]) -> None:
-        self._bootstrap, self._now = bootstrap, now
+        self._bootstrap = bootstrap
+        self._now = now
         self._refusals: dict[str, tuple[str, float]] = {}  # address -> text, when
 
     def refused(self, hello: Hello, text: str) -> None:

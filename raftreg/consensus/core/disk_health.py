@@ -65,7 +65,9 @@ class DiskComparison:
     """Compares the leader's disk with those of its followers. It samples on ticks, so that writes cost nothing more."""
 
     def __init__(self, member: Member, progress: Progress, disk: DiskHealth) -> None:
-        self._member, self._progress, self._disk = member, progress, disk
+        self._member = member
+        self._progress = progress
+        self._disk = disk
         self.transfers = 0  # consecutive transfers for a slow disk that led to this member's leadership
         # The end of the log at each tick while it is not durable here, with a time before that entry was appended.
         self._samples: deque[tuple[int, float]] = deque()
@@ -82,8 +84,10 @@ class DiskComparison:
 
     def sample(self) -> None:
         """Measure how long the voters take to acknowledge entries. Call it on each of the leader's ticks."""
-        member, samples = self._member, self._samples
-        log, now = member.log, member.now()
+        member = self._member
+        samples = self._samples
+        log = member.log
+        now = member.now()
         while samples and samples[0][0] <= log.durable:
             samples.popleft()
         if log.last > (samples[-1][0] if samples else log.durable):
@@ -123,7 +127,8 @@ class DiskComparison:
         """Return the voters with a clearly faster disk, fastest first, or none if they are not a quorum."""
         if not self._disk.hangs:
             return []
-        members, limit_s = self._member.members, self._disk.waited_s - self.tolerated_s
+        members = self._member.members
+        limit_s = self._disk.waited_s - self.tolerated_s
         latencies = {voter: self.latency_s(voter) for voter in sorted(members.voters - {self._member.id})}
         faster = [
             voter for voter, took_s in latencies.items() if took_s + min(took_s, _MARGIN_MAX_S) < limit_s

@@ -51,7 +51,10 @@ class Election:
     """Decides when to campaign, grants pre-votes, and transfers leadership."""
 
     def __init__(self, member: Member, progress: Progress, disk: DiskHealth, newer: NewerFormats) -> None:
-        self.member, self.progress, self.disk, self.newer = member, progress, disk, newer
+        self.member = member
+        self.progress = progress
+        self.disk = disk
+        self.newer = newer
         self.disks = DiskComparison(member, progress, disk)
         self.transfer: LeadershipTransfer | None = None
         self.cannot_lead = False  # the disk is full, so this member could not persist its own vote
@@ -70,7 +73,8 @@ class Election:
         self._reset_timer()
 
     def _reset_timer(self, seconds: float | None = None) -> None:
-        timing, clock = self.member.timing, self.member.callbacks.clock
+        timing = self.member.timing
+        clock = self.member.callbacks.clock
         if seconds is None:
             seconds = clock.uniform(timing.election_min_s, timing.election_max_s)
         self._timeout_s = seconds
@@ -139,7 +143,9 @@ class Election:
         member.want_tick()
 
     def won(self) -> None:
-        self.transfer, self.granted, self._has_seen_no_leader = None, None, False
+        self.transfer = None
+        self.granted = None
+        self._has_seen_no_leader = False
         term, transfers = self._disk_transfers
         self.disks.begin_term(transfers if self.member.term == term + 1 else 0)
         self.leader_contact = self.member.now()
@@ -201,7 +207,8 @@ class Election:
         self._request_prevotes()
 
     def _request_prevotes(self) -> None:
-        member, log = self.member, self.member.log
+        member = self.member
+        log = self.member.log
         self.round += 1
         self.granted = {member.id}
         ask = [m.REQUEST_PREVOTE, self.round, member.term + 1, log.last, log.term_at(log.last)]
@@ -220,7 +227,8 @@ class Election:
 
         Learners do too: they may have missed their promotion.
         """
-        member, log = self.member, self.member.log
+        member = self.member
+        log = self.member.log
         _, round_, term, last_index, last_term = message
         member.notice_outsider(peer)
         if term <= member.term:
@@ -246,7 +254,8 @@ class Election:
 
     def on_timeout_now(self, peer: str, message: Message) -> None:
         """Handle TimeoutNow: campaign immediately, overriding the voters' leader stickiness."""
-        member, term = self.member, message[1]
+        member = self.member
+        term = message[1]
         chosen = term == member.term and member.leader == peer and not member.leading
         may_lead = not self.cannot_lead and not self.newer.text
         if chosen and member.id in member.members.voters and may_lead:
@@ -256,7 +265,9 @@ class Election:
 
     def _take_over(self) -> bool:
         """Campaign if the leader of this term sent TimeoutNow, even if other messages followed it."""
-        member, term, self._timeout_now = self.member, self._timeout_now, None
+        member = self.member
+        term = self._timeout_now
+        self._timeout_now = None
         if term != member.term:
             return False
         member.overrides_leader = True
@@ -313,7 +324,9 @@ class Election:
         return "; ".join(obstacle for obstacle in obstacles if obstacle) or "there is no other voter"
 
     def _watch_transfer(self) -> None:
-        transfer, member, progress = self.transfer, self.member, self.progress
+        transfer = self.transfer
+        member = self.member
+        progress = self.progress
         if transfer is None:
             return
         transferee = transfer.transferee

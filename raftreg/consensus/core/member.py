@@ -23,10 +23,15 @@ class Member(SyncObjCore):
     def __init__(
         self, member_id: str, log: RaftLog, callbacks: Callbacks, timing: Timing, snapshot_entries: int
     ) -> None:
-        self.id, self.log, self.callbacks, self.timing = member_id, log, callbacks, timing
+        self.id = member_id
+        self.log = log
+        self.callbacks = callbacks
+        self.timing = timing
         self.snapshot_entries = snapshot_entries
-        self.send, self.now = callbacks.send, callbacks.clock.now
-        self.want_tick, self.want_sync = callbacks.want_tick, callbacks.want_sync
+        self.send = callbacks.send
+        self.now = callbacks.clock.now
+        self.want_tick = callbacks.want_tick
+        self.want_sync = callbacks.want_sync
         self.want_advance = callbacks.want_advance or callbacks.want_tick
         self.members: Members = log.latest.members
         self.overrides_leader = False

@@ -43,7 +43,10 @@ class MemberChanges:
         machine: StateMachine,
         append: Callable[[Members, Committed], int],
     ) -> None:
-        self.member, self.progress, self.election, self.machine = member, progress, election, machine
+        self.member = member
+        self.progress = progress
+        self.election = election
+        self.machine = machine
         self.append = append
 
     def begin(self, change: MemberChange, committed: Committed) -> int:
@@ -92,7 +95,8 @@ class MemberChanges:
 
         A disconnected node is checked when it connects.
         """
-        level, supported = self.machine.level(), self.member.callbacks.levels_of(joining)
+        level = self.machine.level()
+        supported = self.member.callbacks.levels_of(joining)
         why = None if supported is None else versions.level_mismatch_text(name_of(joining), supported, level)
         if why is not None:
             raise Refused(_CONFLICT, why)
@@ -110,7 +114,8 @@ class MemberChanges:
     def _check_caught_up(self, learner: str) -> None:
         progress = self.progress
         if not progress.caught_up(learner):
-            acked, last = progress.acked_index(learner), self.member.log.last
+            acked = progress.acked_index(learner)
+            last = self.member.log.last
             detail = f"it acknowledged entry {acked} of {last}" if acked else "it acknowledged nothing yet"
             where = "" if progress.is_connected(learner) else ", and it is not connected: start it first"
             raise Refused(_CONFLICT, f"{learner} has not caught up: {detail}{where}; try again when it has")

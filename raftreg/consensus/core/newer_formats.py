@@ -57,7 +57,8 @@ class NewerFormats:
 
         As after a snapshot, two entries are enough for a follower to accept any AppendEntries.
         """
-        member, log = self.member, self.member.log
+        member = self.member
+        log = self.member.log
         if member.leading:
             return
         if len(log) > member.snapshot_entries or log.size_bytes > RETAINED_BYTES:

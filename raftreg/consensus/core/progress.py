@@ -20,7 +20,8 @@ from raftreg.consensus.members import Members
 from raftreg.consensus.storage.raft_log import SLICE_BYTES, SLICE_ENTRIES, Entry
 from raftreg.structs import MutableStruct
 
-WINDOW_ENTRIES, WINDOW_BYTES = SLICE_ENTRIES, SLICE_BYTES
+WINDOW_ENTRIES = SLICE_ENTRIES
+WINDOW_BYTES = SLICE_BYTES
 STALLED_S = 1.0  # resend after this long, because a member with a slow disk may drop entries
 MICRO = 1_000_000  # stamps are send times in microseconds
 
@@ -174,18 +175,22 @@ class Progress:
     # -- catch-up --
     def advance_round(self, member: str, following: int) -> None:
         """Update the catch-up round after a member acknowledged all entries below `following`."""
-        last, now, follower = self.member.log.last, self.member.now(), self.of(member)
+        last = self.member.log.last
+        now = self.member.now()
+        follower = self.of(member)
         round_ = follower.round
         if round_ is None:
             round_ = follower.round = CatchUpRound(last, now)
         elif following > round_.target:
             round_.target, round_.began, round_.took = last, now, now - round_.began
         if following > last:
-            round_.began, round_.took = now, 0.0
+            round_.began = now
+            round_.took = 0.0
 
     def caught_up(self, member: str) -> bool:
         """Return whether a member responded recently and keeps up with the leader."""
-        follower, timeout_s = self.followers.get(member), self.member.timing.election_max_s
+        follower = self.followers.get(member)
+        timeout_s = self.member.timing.election_max_s
         round_ = follower.round if follower else None
         if round_ is None or round_.took >= timeout_s or not self.heard_within(member, timeout_s):
             return False
@@ -244,7 +249,8 @@ class Progress:
     def open_window(self, member: str) -> None:
         """End flow control for a learner that became a voter."""
         follower = self.of(member)
-        window, follower.window = follower.window, None
+        window = follower.window
+        follower.window = None
         if window is not None:
             self._send_held(member, window)
 

@@ -34,7 +34,9 @@ _log = logging.getLogger(__name__)
 PENDING_BYTES = 64 << 20
 APPLIED_S = 0.002  # time for applying entries per event loop iteration; the last entry may exceed it
 # A member that lags by this many entries, as after a start, serves few clients and may apply more per iteration.
-BEHIND, BEHIND_S, BEHIND_SLICES = 64, 0.004, 4
+BEHIND = 64
+BEHIND_S = 0.004
+BEHIND_SLICES = 4
 SHORT_BYTES = 512  # size of an entry with one typical write
 _PAST_DUE_S = 0.001  # pysyncobj sends a heartbeat only after its deadline has passed
 
@@ -63,7 +65,8 @@ class Raft:
         `lost` describes damage at the beginning of the log, which `records` omits. It is raised if those entries are
         needed.
         """
-        self.machine, self.callbacks = machine, callbacks
+        self.machine = machine
+        self.callbacks = callbacks
         self.pending: dict[int, tuple[int, int, Committed]] = {}  # index -> (term, bytes, callback)
         self.pending_bytes = 0
         self.is_called: Callable[[], bool] = bool  # whether a peer is waiting for an RPC response
@@ -138,7 +141,8 @@ class Raft:
 
     def _append(self, entry: bytes, size: int, committed: Committed) -> int:
         member = self.member
-        index, term = member.log.last + 1, member.term
+        index = member.log.last + 1
+        term = member.term
         member.log.add(entry, index, term)
         self.pending[index] = (term, size, committed)
         self.pending_bytes += size
@@ -147,7 +151,9 @@ class Raft:
 
     def _give_up_pending(self) -> None:
         """Report an unknown outcome for all pending proposals: the next leader may or may not commit them."""
-        waiting, self.pending, self.pending_bytes = self.pending, {}, 0
+        waiting = self.pending
+        self.pending = {}
+        self.pending_bytes = 0
         for _, _, committed in waiting.values():
             committed(None, False)
 
@@ -200,7 +206,8 @@ class Raft:
 
     def _apply(self, command: bytes) -> None:
         """Apply one committed entry. An exception in the state machine stops the process; no entry is skipped."""
-        log, index = self.member.log, self.member.applied_index + 1
+        log = self.member.log
+        index = self.member.applied_index + 1
         result: object = None
         if command[:2] == APP:
             try:
@@ -240,7 +247,8 @@ class Raft:
     def _use_members(self) -> None:
         """Activate the latest configuration in the log, and pass its voters and learners to pysyncobj."""
         member = self.member
-        members, me = member.log.latest.members, member.id
+        members = member.log.latest.members
+        me = member.id
         before = member.known_members()
         member.members = members
         if member.leading and me not in members.voters:
@@ -330,7 +338,8 @@ class Raft:
 
         With `is_due`, pysyncobj ticks even if no entry has moved.
         """
-        member, replication = self.member, self.replication
+        member = self.member
+        replication = self.replication
         if member.alone:
             member.count_own_disk(member.log.durable)
             is_due |= member.leading
@@ -358,7 +367,8 @@ class Raft:
         member = self.member
         if not member.leading:
             return self.election.deadline
-        now, heartbeat_s = member.now(), member.timing.heartbeat_s
+        now = member.now()
+        heartbeat_s = member.timing.heartbeat_s
         due = self.replication.append_due + _PAST_DUE_S
         return due if due > now + _PAST_DUE_S else now + heartbeat_s / 2
 
@@ -378,12 +388,14 @@ class Raft:
     @property
     def at_rest(self) -> bool:
         """Whether the member is idle: all entries are durable, applied and sent, and no read is pending."""
-        member, commit = self.member, self.member.commit_index
+        member = self.member
+        commit = self.member.commit_index
         if not self.is_steady or (member.applied_index != commit and not self.newer.stopped):
             return False
         if not member.leading:
             return True  # Received entries are already being written, and are acknowledged when durable.
-        last, wal = member.log.last, member.log.wal
+        last = member.log.last
+        wal = member.log.wal
         if wal.seq != wal.synced or not member.broadcast_last == last == commit == member.commit_sent:
             return False
         return self.read_index.at_rest and not self.transfer.active and not self.progress.congested

@@ -24,7 +24,9 @@ class ReadIndex:
     """Tracks the leader's lease and the reads that wait for confirmation by a majority."""
 
     def __init__(self, member: Member, progress: Progress, election: Election) -> None:
-        self.member, self.progress, self.election = member, progress, election
+        self.member = member
+        self.progress = progress
+        self.election = election
         self.last_stamp = 0
         # (stamp that a majority must reach, read index, callback)
         self._waiting: deque[tuple[int, int, ReadIndexCallback]] = deque()

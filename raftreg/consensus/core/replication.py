@@ -38,8 +38,12 @@ class Replication:
         transfer: SnapshotTransfer,
         disk: DiskHealth,
     ) -> None:
-        self.member, self.progress, self.election = member, progress, election
-        self.read_index, self.transfer, self.disk = read_index, transfer, disk
+        self.member = member
+        self.progress = progress
+        self.election = election
+        self.read_index = read_index
+        self.transfer = transfer
+        self.disk = disk
         self.votes: set[tuple[int, str]] = set()
         self.may_commit = False  # An ack beyond the commit index arrived since pysyncobj's last tick.
         self.appended_at = 0.0  # when the last AppendEntries was sent
@@ -52,7 +56,8 @@ class Replication:
     # -- connections --
     def peer_up(self, peer: str) -> None:
         follower = self.progress.of(peer)
-        follower.connected, follower.congested = True, False
+        follower.connected = True
+        follower.congested = False
         self.member.show_connected(peer)
         self.progress.begin_connection(peer)
         self.member.resume_at_match(peer)
@@ -75,7 +80,8 @@ class Replication:
     # -- outgoing messages --
     def send(self, peer: str, message: dict[str, Any]) -> bool:
         """Translate one of pysyncobj's messages to the wire protocol, and send it."""
-        member, kind = self.member, message["type"]
+        member = self.member
+        kind = message["type"]
         if kind in ("request_vote", "response_vote"):
             self.election.voted()
         if peer == member.shadow:
@@ -96,7 +102,8 @@ class Replication:
         raise Fatal(f"pysyncobj sent a message of unhandled kind {kind}")
 
     def _send_append(self, peer: str, message: dict[str, Any]) -> bool:
-        member, progress = self.member, self.progress
+        member = self.member
+        progress = self.progress
         if "serialized" in message:
             return True  # The snapshotter started a transfer when pysyncobj requested the data.
         if self.transfer.serves(peer):
@@ -118,7 +125,9 @@ class Replication:
         return sent
 
     def _send_ack(self, peer: str, message: dict[str, Any]) -> bool:
-        following, success, reset = message["next_node_idx"], message["success"], message["reset"]
+        following = message["next_node_idx"]
+        success = message["success"]
+        reset = message["reset"]
         if success and self._ack_cap is not None:
             following = min(following, self._ack_cap)
         if reset and self._retry_at is not None:
@@ -170,7 +179,8 @@ class Replication:
 
     def on_vote_granted(self, peer: str, message: Message) -> None:
         """Count a vote for this member, once per term and voter."""
-        term, vote = message[1], (message[1], peer)
+        term = message[1]
+        vote = (message[1], peer)
         if term != self.member.term or vote in self.votes or peer not in self.member.members.voters:
             return
         self.votes = {ballot for ballot in self.votes if ballot[0] == term} | {vote}
@@ -179,7 +189,8 @@ class Replication:
     # -- acks, on the leader --
     def on_ack(self, peer: str, message: Message) -> None:
         """Handle a follower's acknowledgement or rejection of an AppendEntries."""
-        member, progress = self.member, self.progress
+        member = self.member
+        progress = self.progress
         _, term, following, reset, success, stamp = message
         if peer not in member.members.all:
             return
@@ -210,7 +221,9 @@ class Replication:
 
     def count_acks(self, only: str | None = None) -> None:
         """Pass acks to pysyncobj, capped at the leader's own durable index."""
-        limit, current, everyone = self.member.log.durable + 1, self.member.term, self.member.members.all
+        limit = self.member.log.durable + 1
+        current = self.member.term
+        everyone = self.member.members.all
         for peer, follower in self.progress.followers.items():
             term, following = follower.acked
             if term != current or peer not in everyone:
@@ -224,13 +237,16 @@ class Replication:
     # -- AppendEntries, on a follower --
     def on_append(self, peer: str, message: Message) -> None:
         """Handle entries or a heartbeat from the leader."""
-        member, log = self.member, self.member.log
+        member = self.member
+        log = self.member.log
         _, stamp, term, commit, prev_index, prev_term, body = message
         if term < member.term:
             member.send(peer, [m.NEWER_TERM, member.term])
             return
         self.disk.look()
-        self._request_stamp, self._ack_cap, self._retry_at = stamp, None, None
+        self._request_stamp = stamp
+        self._ack_cap = None
+        self._retry_at = None
         self.election.heard_append(had_entries=bool(body))
         append = {
             "type": "append_entries",
@@ -255,7 +271,8 @@ class Replication:
 
     def _trim_entries(self, append: dict[str, Any], entries: list[Entry], commit: int) -> None:
         """Drop known entries from an AppendEntries, so that no matching suffix is truncated."""
-        log, committed = self.member.log, self.member.commit_index
+        log = self.member.log
+        committed = self.member.commit_index
         prev = append["prevLogIdx"]
         acked_index = 0
         while acked_index < len(entries) and log.term_at(entries[acked_index][1]) == entries[acked_index][2]:
@@ -282,7 +299,8 @@ class Replication:
 
     def on_commit(self, peer: str, message: Message) -> None:
         """Advance the commit index, as far as this log is known to match the leader's."""
-        member, log = self.member, self.member.log
+        member = self.member
+        log = self.member.log
         _, term, commit = message
         if term != member.term or member.leading:
             return

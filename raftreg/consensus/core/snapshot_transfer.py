@@ -70,8 +70,13 @@ class SnapshotTransfer:
         snapshotter: Snapshotter,
         install: Install,
     ) -> None:
-        self.member, self.progress, self.election, self.newer = member, progress, election, newer
-        self.snapshotter, self.store, self.install = snapshotter, snapshotter.store, install
+        self.member = member
+        self.progress = progress
+        self.election = election
+        self.newer = newer
+        self.snapshotter = snapshotter
+        self.store = snapshotter.store
+        self.install = install
         self.receiving: IncomingSnapshot | None = None
         self._is_verifying = False
         snapshotter.send_snapshot = self.begin
@@ -144,7 +149,9 @@ class SnapshotTransfer:
     def forget(self, peer: str) -> None:
         """End the transfer to a member."""
         follower = self.progress.of(peer)
-        sending, follower.snapshot, follower.snapshot_retry_at = follower.snapshot, None, None
+        sending = follower.snapshot
+        follower.snapshot = None
+        follower.snapshot_retry_at = None
         if sending is not None:
             self.store.disk.close(sending.handle)
 
@@ -160,7 +167,8 @@ class SnapshotTransfer:
 
     def tick(self) -> None:
         """Rewind stalled transfers to the last acknowledged offset, and retry failed ones."""
-        now, followers = self.member.now(), self.progress.followers
+        now = self.member.now()
+        followers = self.progress.followers
         for peer, follower in followers.items():
             if follower.snapshot_retry_at is not None and now >= follower.snapshot_retry_at:
                 self.forget(peer)
@@ -177,7 +185,8 @@ class SnapshotTransfer:
     def on_chunk_ack(self, peer: str, message: Message) -> None:
         """Handle a member's report of how many bytes it has."""
         _, term, index, index_term, have = message
-        member, sending = self.member, self.progress.of(peer).snapshot
+        member = self.member
+        sending = self.progress.of(peer).snapshot
         if term != member.term or not member.leading:
             return
         if peer in member.members.all:
@@ -194,7 +203,8 @@ class SnapshotTransfer:
             sending.progress_at = member.now()
         sending.acked = have
         if not sending.probed or sending.sent < have:
-            sending.probed, sending.sent = True, have
+            sending.probed = True
+            sending.sent = have
         self._pump(peer, sending)
 
     def _verify_newest(self) -> None:
@@ -290,7 +300,8 @@ class SnapshotTransfer:
                 self.member.callbacks.rest()
 
     def _on_adopted(self, outcome: object) -> None:
-        member, receiving = self.member, self.receiving
+        member = self.member
+        receiving = self.receiving
         self._discard()
         if isinstance(outcome, NewerFormat):
             if receiving is not None:

@@ -20,12 +20,14 @@ RETRY_S = 5.0
 # Log size that triggers a snapshot regardless of the entry count, because the log is held in memory.
 LOG_BYTES = 256 << 20
 # While a member catches up, the log may exceed its entry and byte limits by these factors.
-LONGEST_LOG, LARGEST_LOG = 8, 2
+LONGEST_LOG = 8
+LARGEST_LOG = 2
 # A member that is behind on applying takes a snapshot only after this multiple of the usual entry count.
 LAGGING = 2
 # Copying the state uses most of the time budget of an event loop iteration. So a snapshot waits, for at most POSTPONED
 # ticks, for one that spent at most LITTLE_S applying entries.
-POSTPONED, LITTLE_S = 8, 0.001
+POSTPONED = 8
+LITTLE_S = 0.001
 
 
 @lru_cache(maxsize=16)
@@ -44,12 +46,16 @@ class Snapshotter:
     def __init__(
         self, member: Member, progress: Progress, machine: StateMachine, store: SnapshotStore
     ) -> None:
-        self.member, self.progress, self.machine, self.store = member, progress, machine, store
+        self.member = member
+        self.progress = progress
+        self.machine = machine
+        self.store = store
         self.send_snapshot: Callable[[str], None] = lambda peer: None  # set by `snapshot_transfer`
         self.log_bytes: int | None = None  # a lower limit than LOG_BYTES, for a node with little memory
         self.durable_index = 0  # of the newest snapshot that is on disk
         # The state machine's effort counter and the state's size at that snapshot.
-        self._applied_count, self._size_bytes = self.machine.effort(), 0
+        self._applied_count = self.machine.effort()
+        self._size_bytes = 0
         # Newest and previous entry of the snapshot being loaded.
         self.loading: tuple[Entry, Entry] | None = None
         self.failure = ""  # why the last snapshot was not written
@@ -70,7 +76,8 @@ class Snapshotter:
 
     def stands_for(self, size_bytes: int) -> None:
         """Record that the state machine was loaded from a snapshot of this size."""
-        self._applied_count, self._size_bytes = self.machine.effort(), size_bytes
+        self._applied_count = self.machine.effort()
+        self._size_bytes = size_bytes
 
     @property
     def has_ended(self) -> bool:
@@ -99,7 +106,8 @@ class Snapshotter:
         amplification, the command count triggers a snapshot only if the log has grown to half the size of the state.
         Snapshots are deferred while the log is being replayed, and staggered so that members are not all busy at once.
         """
-        member, many = self.member, self.member.snapshot_entries
+        member = self.member
+        many = self.member.snapshot_entries
         applied = member.applied_index - self.durable_index
         if applied <= 0 or self.under_way:
             return False
@@ -133,7 +141,8 @@ class Snapshotter:
         if self._running is not None or (self._must_wait() and not failed):
             return SERIALIZER_STATE.SERIALIZING, self._running
         if self._finished is not None:
-            finished, self._finished = self._finished, None
+            finished = self._finished
+            self._finished = None
             return finished
         if self.member.now() < self._retry_at:
             return SERIALIZER_STATE.SERIALIZING, None
@@ -155,10 +164,13 @@ class Snapshotter:
         The thread pauses after each chunk, so that it does not keep the GIL from the event loop or the CPU from other
         processes.
         """
-        newest, previous = data[1], data[2]
-        state, level = self.machine.freeze(), self.machine.level()
+        newest = data[1]
+        previous = data[2]
+        state = self.machine.freeze()
+        level = self.machine.level()
         placed = self.member.log.members_at(newest[1])
-        self._running, self._postponed_ticks = id_, 0
+        self._running = id_
+        self._postponed_ticks = 0
         effort = self.machine.effort()
 
         def chunks() -> Iterator[bytes]:
@@ -181,7 +193,8 @@ class Snapshotter:
             self.serialize((None, newest, previous, None), previous[1])
 
     def _on_written(self, outcome: object) -> None:
-        running, self._running = self._running, None
+        running = self._running
+        self._running = None
         self.failure = ""
         if isinstance(outcome, (OSError, StartRefused)):
             _log.error("snapshot not written, retrying in %.0f s: %s", RETRY_S, outcome)

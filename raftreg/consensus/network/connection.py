@@ -232,7 +232,10 @@ class Connection(asyncio.Protocol):
         self._out_bytes += len(frame)
 
     def flush(self) -> None:
-        out, size, self._out, self._out_bytes = self._out, self._out_bytes, [], 0
+        out = self._out
+        size = self._out_bytes
+        self._out = []
+        self._out_bytes = 0
         for data in (b"".join(out),) if size < LARGE_BYTES else short_joined(out):
             self._write_now(data)
 
@@ -396,7 +399,8 @@ class Connection(asyncio.Protocol):
 
     def _deliver(self, messages: list[list[Any]]) -> list[list[Any]]:
         """Deliver messages within the time budget and return the rest. A lagging member receives many at once."""
-        deliver, now = self._owner.connection_message, self._owner.now
+        deliver = self._owner.connection_message
+        now = self._owner.now
         ends = now() + _DELIVERY_S if len(messages) > _SMALL_BATCH else inf
         for count, message in enumerate(messages):
             if not self.live:

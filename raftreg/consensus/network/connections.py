@@ -343,7 +343,9 @@ class Connections:
     def flush(self) -> None:
         """Write all queued frames. Connections with large writes are flushed one per event loop iteration."""
         if self._unflushed:
-            connections, self._unflushed, self._last_large_frame = self._unflushed, [], None
+            connections = self._unflushed
+            self._unflushed = []
+            self._last_large_frame = None
             for connection in connections:
                 if connection.queued_bytes < LARGE_BYTES:
                     connection.flush()

@@ -101,7 +101,8 @@ class Dialer:
 
     async def _attempt(self) -> bool:
         """Connect and run the handshake. Each attempt resolves the address again, in the loop's executor."""
-        loop, target = asyncio.get_running_loop(), self.target
+        loop = asyncio.get_running_loop()
+        target = self.target
         connection: Connection | None = None
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):

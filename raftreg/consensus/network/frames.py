@@ -42,7 +42,8 @@ def frame_chunks(message: Sequence[Any]) -> list[bytes]:
     if _is_large(message):
         first, *others = pack_chunks(message)
     else:
-        first, others = msgpack.packb(message), []
+        first = msgpack.packb(message)
+        others = []
         if len(first) <= _SHORT_BYTES:
             return [_LENGTH.pack(len(first)) + first]
     size = len(first) + sum(map(len, others))
@@ -123,7 +124,9 @@ class FrameDecoder:
         if self._large_buffer is not None:
             if self._filled < len(self._large_buffer):
                 return []
-            large, self._large_buffer, self._filled = self._large_buffer, None, 0
+            large = self._large_buffer
+            self._large_buffer = None
+            self._filled = 0
             with large, memoryview(large) as body:
                 messages.append(decode_body(body))
         rest = self._unparsed

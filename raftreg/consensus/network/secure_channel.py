@@ -23,7 +23,8 @@ class SecureChannel:
 
     def __init__(self, context: ssl.SSLContext, *, accepts: bool) -> None:
         self.open = False
-        self._from_peer, self._to_peer = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._from_peer = ssl.MemoryBIO()
+        self._to_peer = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._from_peer, self._to_peer, server_side=accepts)
 
     def receive(self, data: bytes) -> bytes:

@@ -21,7 +21,9 @@ class Admin:
     def __init__(
         self, loop: asyncio.AbstractEventLoop, raft: Raft, on_fatal: Callable[[BaseException], None]
     ) -> None:
-        self.loop, self.raft, self.on_fatal = loop, raft, on_fatal
+        self.loop = loop
+        self.raft = raft
+        self.on_fatal = on_fatal
         self._timeout_s = raft.member.timing.election_max_s * 2
         self._progress_event = asyncio.Event()
         self._closed = False
@@ -75,7 +77,8 @@ class Admin:
 
     # -- leadership --
     async def transfer_leadership(self, to: str | None) -> str:
-        raft, election = self.raft, self.raft.election
+        raft = self.raft
+        election = self.raft.election
         if not raft.member.leading:
             raise NotLeader("this node is not the leader")
         if to == raft.member.id:

@@ -20,7 +20,9 @@ class LogCompaction:
     """The steps raise Refused (500) with the reason if they fail. Run one at a time."""
 
     def __init__(self, raft: Raft, wal: Wal) -> None:
-        self._member, self._snapshotter, self._wal = raft.member, raft.snapshotter, wal
+        self._member = raft.member
+        self._snapshotter = raft.snapshotter
+        self._wal = wal
 
     async def drop_fallback(self) -> int:
         """Delete the older snapshot and the segments that only it needs. This takes no free space and no quorum.
@@ -45,10 +47,12 @@ class LogCompaction:
         `append` commits an entry without effect. Two are needed, because a snapshot includes its last two entries and
         the log keeps them too.
         """
-        member, wal = self._member, self._wal
+        member = self._member
+        wal = self._wal
         seq = wal.seq
         await _wait_durable(lambda: wal.synced >= seq)
-        last_segment, index = wal.end_segment(), member.log.last + 2
+        last_segment = wal.end_segment()
+        index = member.log.last + 2
         while member.applied_index < index:
             await append()
         await _wait_durable(lambda: member.log.durable >= index)

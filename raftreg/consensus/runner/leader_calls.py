@@ -88,7 +88,8 @@ class LeaderCalls:
         raft = self.raft
         if raft.member.leading:
             return await self._handle(name_of(raft.member.id), data)
-        leader, number = self._leader(), self._next()
+        leader = self._leader()
+        number = self._next()
         if not raft.member.send(leader, [m.CALL, number, data]):
             raise NoLeader("not connected to the leader")
         future: asyncio.Future[bytes] = self.loop.create_future()

@@ -102,8 +102,12 @@ class RaftRunner:
         members = Members.decode(genesis)
         if members is None:
             raise Fatal("the genesis entry is not a member set")
-        self.settings, self.callbacks, self.loop = settings, callbacks, loop
-        self._has_room, self._run_or_exit, self._on_fatal = has_room, guarded, on_fatal
+        self.settings = settings
+        self.callbacks = callbacks
+        self.loop = loop
+        self._has_room = has_room
+        self._run_or_exit = guarded
+        self._on_fatal = on_fatal
         self.applied = AppliedWaiters()
         self.disk_full, self._write_error = False, ""  # `_write_error`: why writes fail, for error messages
         self._ticking = self._wants_tick = self._closed = False
@@ -115,7 +119,8 @@ class RaftRunner:
         self._unknown_types: set[tuple[str, str]] = set()  # (member, message type) pairs already logged
         self._jobs = DiskJobs(loop, environment.writer("raftreg-snapshot"), guarded)
         self.wal, self.raft = self._recover(members, member_id, genesis, machine, environment)
-        wal, log = self.wal, self.raft.member.log
+        wal = self.wal
+        log = self.raft.member.log
         self.calls = LeaderCalls(loop, self.raft)
         self.operations = Admin(loop, self.raft, on_fatal)
         self.compaction = LogCompaction(self.raft, wal)
@@ -138,8 +143,11 @@ class RaftRunner:
         environment: Environment,
     ) -> tuple[Wal, Raft]:
         """Recover the WAL and the Raft state from disk."""
-        settings, given, later = self.settings, self.callbacks, self._call_soon
-        directory, cluster_id = settings.data_dir, members.cluster_id
+        settings = self.settings
+        given = self.callbacks
+        later = self._call_soon
+        directory = settings.data_dir
+        cluster_id = members.cluster_id
         writer = environment.writer("raftreg-wal")
         store = SnapshotStore(directory, cluster_id, environment.disk)
 
@@ -157,7 +165,8 @@ class RaftRunner:
                 want_sync=wal.kick,
                 want_advance=self._schedule_step,
             )
-            timing, entries = settings.timing, settings.snapshot_entries
+            timing = settings.timing
+            entries = settings.snapshot_entries
             raft = Raft(member_id, genesis, wal, records, store, machine, callbacks, timing, entries, lost)
             raft.snapshotter.log_bytes = settings.log_bytes
             return raft
@@ -219,7 +228,8 @@ class RaftRunner:
                 return
             self._timer.cancel()
         # Track the due time here: for a time in the past, uvloop returns a handle without `when()`.
-        self._timer, self._timer_due_s = loop.call_at(when, self._timer_fired), when
+        self._timer = loop.call_at(when, self._timer_fired)
+        self._timer_due_s = when
 
     def _timer_fired(self) -> None:
         self._timer = None
@@ -242,7 +252,8 @@ class RaftRunner:
     def _disk_filled(self, error: OSError | None) -> None:
         """Handle a full disk, or its recovery. A leader that cannot persist entries transfers leadership."""
         self.disk_full = self.raft.election.cannot_lead = error is not None
-        name, place = self.settings.name, self.settings.data_dir
+        name = self.settings.name
+        place = self.settings.data_dir
         if error is None:
             _log.warning("the log can be written again: %s resumes", name)
             self.want_tick()
@@ -289,7 +300,8 @@ class RaftRunner:
         if len(entry) >= LARGE_BYTES:  # The copy took milliseconds, and so will the append: yield in between.
             await asyncio.sleep(0)
         future: asyncio.Future[tuple[int, object]] = self.loop.create_future()
-        index, began = self.raft.member.log.last + 1, self.loop.time()
+        index = self.raft.member.log.last + 1
+        began = self.loop.time()
 
         def committed(result: object, is_certain: bool) -> None:
             if is_certain:

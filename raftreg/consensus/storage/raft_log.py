@@ -32,7 +32,10 @@ APPLIED_BYTES = 32 << 10
 
 Entry = tuple[bytes, int, int]  # data, index, term: pysyncobj's order
 
-_ADD, _TRUNCATE, _CLEAR, _META = 0, 1, 2, 3
+_ADD = 0
+_TRUNCATE = 1
+_CLEAR = 2
+_META = 3
 _FREE_BATCH = 64  # entries freed per event loop iteration; each may be 512 KiB
 _REPLAY_KEEP = 1024  # entries that recovery keeps in memory although a snapshot covers them
 _REPLAY_KEEP_BYTES = 8 << 20  # the same in bytes
@@ -103,7 +106,8 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
 
     # -- recovery --
     def _replay(self, records: Iterable[bytes], covered: int) -> None:
-        entries, unpruned = self.entries, 0
+        entries = self.entries
+        unpruned = 0
         for record in records:
             fields = msgpack.unpackb(record)
             kind = fields[0]
@@ -287,7 +291,8 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
         """Record term and vote. A vote leaves the node only when this record is durable (see `replication`)."""
         if (term, votedForNodeId) != (self._term, self._vote):
-            self._term, self._vote = term, votedForNodeId
+            self._term = term
+            self._vote = votedForNodeId
             self.wal.append(msgpack.packb((_META, term, votedForNodeId)))
 
     def getCurrentTerm(self) -> int:  # pysyncobj's name

@@ -130,13 +130,16 @@ def batch_chunks(
     sizes = list(map(len, records))
     lengths = struct.pack(f"<{len(records)}I", *sizes)
     if max(sizes, default=0) < LARGE_BYTES:
-        first, others = b"".join((lengths, *cast("Sequence[bytes]", records))), []
+        first = b"".join((lengths, *cast("Sequence[bytes]", records)))
+        others = []
     else:
         parts = (record.pieces if type(record) is LargeRecord else (record,) for record in records)
         first, *others = short_joined(chain((lengths,), *cast("Iterable[Sequence[bytes]]", parts)))
-    size, checksum = len(first), crc32c(first)
+    size = len(first)
+    checksum = crc32c(first)
     for chunk in others:
-        size, checksum = size + len(chunk), crc32c(chunk, checksum)
+        size = size + len(chunk)
+        checksum = crc32c(chunk, checksum)
     fields = _BATCH.pack(BATCH_MAGIC, size, batch, top, len(records), checksum, 0)[:_CHECKSUM_OFFSET]
     return [fields + _LENGTH.pack(crc32c(_OFFSET.pack(offset) + fields, seed)) + first, *others]
 
@@ -157,8 +160,11 @@ class SegmentReader:
 
     def batches(self) -> Iterator[list[bytes]]:
         """Yield the records of each batch, up to the first batch that does not validate."""
-        data, seed, size = self._data, self._seed, len(self._data)
-        unpack, pack_offset = _BATCH.unpack_from, _OFFSET.pack
+        data = self._data
+        seed = self._seed
+        size = len(self._data)
+        unpack = _BATCH.unpack_from
+        pack_offset = _OFFSET.pack
         header = BATCH_HEADER_BYTES
         offset = self.end
         while size - offset >= header:

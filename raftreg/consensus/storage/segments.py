@@ -217,7 +217,8 @@ class Segments:
         """Start a new segment. Return False, and reuse the newest one, if that is still empty."""
         if not self._batches:
             return False
-        old, old_end = self._handle, self._end
+        old = self._handle
+        old_end = self._end
         self._create(self._number + 1, first_entry_index)
         if old is not None:
             with suppress(OSError):  # This only releases preallocated space.

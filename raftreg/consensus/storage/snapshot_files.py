@@ -41,7 +41,8 @@ _CHUNK_HEADER = struct.Struct("<II")
 _CHUNK_BYTES = 1 << 18  # Copying a chunk holds the GIL, which blocks the event loop.
 _HEAD_BYTES_MAX = 16 << 20  # two log entries and a configuration
 # Format versions. The second adds the feature level and is written if that is not 1.
-_BASE_FORMAT, _LEVEL_FORMAT = 1, 2
+_BASE_FORMAT = 1
+_LEVEL_FORMAT = 2
 _PREFIX = "snapshot-"
 _DAMAGED_PREFIX = "damaged-snapshot-"
 RETAINED_COUNT = 2
@@ -98,13 +99,15 @@ def encode(cluster_id: str, snapshot: Snapshot) -> Iterator[bytes]:
 
 def _coalesce(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Coalesce into chunks of at least _CHUNK_BYTES, except for the last."""
-    waiting, size = [], 0
+    waiting = []
+    size = 0
     for chunk in chunks:
         waiting.append(chunk)
         size += len(chunk)
         if size >= _CHUNK_BYTES:
             yield b"".join(waiting)
-            waiting, size = [], 0
+            waiting = []
+            size = 0
     if size:
         yield b"".join(waiting)
 

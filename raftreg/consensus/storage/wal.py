@@ -123,8 +123,10 @@ class Wal:
         count toward `seq`, and may be newer than the records that follow them.
         """
         self._loop = loop
-        self._on_synced, self._preamble = on_synced, preamble
-        self._on_failure, self._on_full = on_failure, on_full
+        self._on_synced = on_synced
+        self._preamble = preamble
+        self._on_failure = on_failure
+        self._on_full = on_full
         self._writer.start(loop)
 
     def append(self, record: bytes | LargeRecord, entry_index: int | None = None) -> int:
@@ -193,7 +195,9 @@ class Wal:
             if new_size > BATCH_BYTES and records:
                 break
             records.append(record)
-            size, first, top = new_size, first or index, max(top, index)
+            size = new_size
+            first = first or index
+            top = max(top, index)
         del self._buffer[: len(records)]
         begins_segment = self._ends_segment or self._segments.is_full(size + BATCH_HEADER_BYTES)
         self._ends_segment = False
