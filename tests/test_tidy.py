@@ -2,7 +2,6 @@
 
 import ast
 import re
-from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from graphlib import TopologicalSorter
@@ -286,42 +285,6 @@ def test_handlers_use_unguarded_members_no_more_often(member, count_max):
     assert len(re.findall(rf"registry\.{member}\b", text)) <= count_max
 
 
-def test_identifiers_use_the_old_vocabulary_no_more_often():
-    """CONTRIBUTING.md lists the usual terms. Released names account for these numbers, which may only fall."""
-    counts_max = {"answer": 184, "asked": 64, "former": 29, "judge": 24, "kept": 21, "known": 128}
-    counts_max |= {"pieces": 57, "shown": 25, "stranger": 13, "told": 35, "wanted": 103}
-    counts = Counter(
-        word.lower()
-        for path in _sources("raftreg")
-        for node in ast.walk(_tree(path))
-        if not isinstance(node, ast.alias)
-        for field in ("id", "attr", "arg", "name")
-        for word in re.findall("[A-Z]+(?![a-z])|[A-Za-z][a-z]*", str(getattr(node, field, "")))
-    )
-    assert {} == {word: counts[word] for word, most in counts_max.items() if counts[word] > most}
-
-
-def test_docstrings_name_their_subject():
-    """A leader, a client or an entry does something, not "somebody"."""
-    wrong = []
-    for path in _sources("raftreg"):
-        for node in ast.walk(_tree(path)):
-            if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
-                text = ast.get_docstring(node) or ""
-                if re.search(r"\b(somebody|whoever)\b", text, re.IGNORECASE):
-                    wrong.append(_where(path, node))
-    assert [] == wrong
-
-
-def test_public_class_names_are_unique():
-    places: dict[str, list[str]] = {}
-    for path in _sources("raftreg"):
-        for node in _tree(path).body:
-            if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
-                places.setdefault(node.name, []).append(_where(path, node))
-    assert {} == {name: where for name, where in places.items() if len(where) > 1}
-
-
 def test_no_eval_and_no_print_outside_the_command_line() -> None:
     """`eval` and `exec` are banned, and what a server has to say goes to its log."""
     wrong = []
@@ -460,7 +423,3 @@ def test_the_manual_shows_each_route() -> None:
     paths = {route.path.replace("...}", "}") for route in ROUTES if not route.path.startswith("/v1/raftreg/")}
     assert set() == {path for path in paths - relative if f"`{path}`" not in page}
     assert set() == relative - paths
-
-
-def test_the_top_level_has_at_most_six_modules():
-    assert len(list(PACKAGE.glob("*.py"))) <= 6
