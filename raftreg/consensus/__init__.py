@@ -11,8 +11,11 @@ What is not
     * Meaning: this package never looks into the bytes.
 
 One data flow: propose -> log -> peers -> quorum -> StateMachine.apply -> the proposer's future.
-Spec: Ongaro, "Consensus: Bridging Theory and Practice" (2014), chapters 3 to 6, with pre-vote (9.6), read index and
-lease (6.4), leadership transfer (3.10), one-at-a-time membership (4.1 to 4.4).
+
+Comments cite two sources. "The paper" is Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm"
+(extended version). "The thesis" is Ongaro, "Consensus: Bridging Theory and Practice" (2014). This package follows its
+chapters 3 to 6, with pre-vote (9.6), ReadIndex and leases (6.4), leadership transfer (3.10), and membership changes of
+one node at a time (4.1 to 4.4).
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -169,6 +172,11 @@ class Consensus(Protocol):
 
     async def read_index(self, *, confirm: bool = False) -> int:
         """Return a ReadIndex: once the local state has applied it, a local read is linearizable. Works on any node.
+
+        A deposed leader cannot return an outdated index. The leader returns its commit index only after it has
+        committed an entry of its own term, and only if no newer leader can exist: either a majority has responded in
+        its term to a message sent after the read arrived (thesis, section 6.4), or it has a lease, during which a
+        majority votes for no other candidate (section 6.4.1). `core/read_index.py` implements both.
 
         With `confirm`, the leader sends a round of heartbeats even while its lease is valid. Raises NoLeader if no
         leader responds within the election timeout; callers retry, with their own deadline.

@@ -1,8 +1,7 @@
 """The messages between nodes after the handshake.
 
 On the wire, a message is a msgpack list: one letter for its kind, then the fields of its class in order. So fields are
-never reordered. "The paper" is Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (extended
-version), and "the thesis" is Ongaro, "Consensus: Bridging Theory and Practice".
+never reordered.
 
 Three fields mean the same wherever they appear:
 
@@ -49,6 +48,11 @@ MEMBERS = "M"
 JOIN = "J"
 REQUEST_TIME = "K"
 TIME = "k"
+
+
+def kind_of(message: Sequence[Any]) -> str:
+    kind: str = message[0]
+    return kind
 
 
 class RaftMessage(Struct, gc=False):

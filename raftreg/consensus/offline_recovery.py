@@ -25,7 +25,7 @@ from raftreg.consensus.runner.open_log import recover
 from raftreg.consensus.storage.atomic_files import explained
 from raftreg.consensus.storage.directory_swap import PREPARED, PREVIOUS_PREFIX, begin, finish
 from raftreg.consensus.storage.disk import Disk, RealDisk
-from raftreg.consensus.storage.raft_log import MembersEntry, RaftLog
+from raftreg.consensus.storage.raft_log import LogEntry, MembersEntry, RaftLog
 from raftreg.consensus.storage.segment_format import LargeRecord
 from raftreg.consensus.storage.segments import Segments
 from raftreg.consensus.storage.snapshot_files import Snapshot, SnapshotStore
@@ -223,7 +223,9 @@ def _first_snapshot(survivor: Survivor, members: Members, state: Iterable[bytes]
     last = survivor.last_index
     previous = (NO_OP, last + 1, term)
     newest = (members.encode(), last + 2, term)
-    return Snapshot(newest, previous, MembersEntry(term, last + 2, members), state, level)
+    return Snapshot(
+        LogEntry(*newest), LogEntry(*previous), MembersEntry(term, last + 2, members), state, level
+    )
 
 
 class _Records:
@@ -247,7 +249,7 @@ def _write_log(directory: Path, cluster_id: str, member_id: str, snapshot: Snaps
     journal = RaftLog(records, [], snapshot.members_entry.members.encode(), None)
     journal.clear()
     journal.base = snapshot.members_entry
-    journal.setCurrentTerm(snapshot.newest[2], None)
+    journal.setCurrentTerm(snapshot.newest.term, None)
     for entry in (snapshot.previous, snapshot.newest):
         journal.add(*entry)
     segments = Segments(directory, cluster_id, member_id, _SEGMENT_BYTES, disk)

@@ -11,7 +11,8 @@ time that the next leader tolerates and the period for which it does so. Timeout
 from bisect import bisect_right
 from collections import deque
 from math import inf
-from operator import itemgetter
+from operator import attrgetter
+from typing import NamedTuple
 
 from raftreg.consensus.core.member import Member
 from raftreg.consensus.core.progress import Progress
@@ -36,14 +37,18 @@ class DiskHealth:
         wal = self._member.log.wal
         return wal.synced < wal.seq
 
-    def moved(self) -> None:
+    def record_sync(self) -> None:
         """Record that an fsync completed."""
         self._progress_at = self._member.now()
 
-    def look(self) -> None:
+    def reset_if_idle(self) -> None:
         """Reset the timer if no record is pending. Call before appending to the log."""
         if not self._is_sync_pending:
-            self.moved()
+            self.record_sync()
+
+    # Their released names.
+    moved = record_sync
+    look = reset_if_idle
 
     @property
     def waited_s(self) -> float:
@@ -61,6 +66,13 @@ class DiskHealth:
         return self._is_sync_pending and self.waited_s > self._member.timing.heartbeat_s
 
 
+class _Sample(NamedTuple):
+    """The end of the leader's log at one tick."""
+
+    last_index: int
+    appended_after: float  # the previous tick, so that a latency is never underestimated
+
+
 class DiskComparison:
     """Compares the leader's disk with those of its followers. It samples on ticks, so that writes cost nothing more."""
 
@@ -69,9 +81,8 @@ class DiskComparison:
         self._progress = progress
         self._disk = disk
         self.transfers = 0  # consecutive transfers for a slow disk that led to this member's leadership
-        # The end of the log at each tick while it is not durable here, with a time before that entry was appended.
-        self._samples: deque[tuple[int, float]] = deque()
-        # By voter: its newest acknowledged sample, and the latency.
+        self._samples: deque[_Sample] = deque()  # only those that are not durable here, oldest first
+        # By voter: the index of its newest acknowledged sample, and the latency.
         self._acks: dict[str, tuple[int, float]] = {}
         self._led_since = self._hung_at = self._sampled_at = member.now()
 
@@ -88,23 +99,32 @@ class DiskComparison:
         samples = self._samples
         log = member.log
         now = member.now()
-        while samples and samples[0][0] <= log.durable:
+        while samples and samples[0].last_index <= log.durable:
             samples.popleft()
-        if log.last > (samples[-1][0] if samples else log.durable):
-            samples.append((log.last, self._sampled_at))
+        if log.last > (samples[-1].last_index if samples else log.durable):
+            samples.append(_Sample(log.last, self._sampled_at))
         self._sampled_at = now
         if self._disk.hangs:
             self._hung_at = now
         elif now - self._hung_at > BACKOFF_RESET_S:
             self.transfers = 0
-        for voter in member.members.voters if samples else ():
-            if acked := self._count_acked(voter):
-                index, appended_at = samples[acked - 1]
-                if voter not in self._acks or self._acks[voter][0] < index:
-                    self._acks[voter] = index, now - appended_at
+        if samples:
+            for voter in member.members.voters:
+                self._record_ack(voter, now)
+
+    def _record_ack(self, voter: str, now: float) -> None:
+        """Record a voter's latency, if it has acknowledged another sample since the last tick."""
+        count = self._count_acked(voter)
+        if not count:
+            return
+        sample = self._samples[count - 1]
+        previous_index, _ = self._acks.get(voter, (0, inf))
+        if sample.last_index > previous_index:
+            self._acks[voter] = (sample.last_index, now - sample.appended_after)
 
     def _count_acked(self, voter: str) -> int:
-        return bisect_right(self._samples, self._progress.acked_index(voter), key=itemgetter(0))
+        """Return how many of the samples a voter has acknowledged."""
+        return bisect_right(self._samples, self._progress.acked_index(voter), key=attrgetter("last_index"))
 
     def latency_s(self, voter: str) -> float:
         """Return an upper bound for a voter's fsync time. It is infinite unless the voter is ahead of this disk."""
@@ -112,14 +132,14 @@ class DiskComparison:
         if index <= self._member.log.durable or not self._progress.is_connected(voter):
             return inf
         acked = self._count_acked(voter)
-        if acked < len(self._samples):
-            return max(latency_s, self._member.now() - self._samples[acked][1])
+        if acked < len(self._samples):  # Its current fsync may already have taken longer.
+            return max(latency_s, self._member.now() - self._samples[acked].appended_after)
         return latency_s
 
     @property
     def tolerated_s(self) -> float:
         """How much longer than a follower's this leader's fsync may take."""
-        factor = 1 << self.transfers
+        factor: int = 2**self.transfers
         backs_off = self._member.now() - self._led_since < BACKOFF_S * factor / 2
         return HANGS_S * factor if backs_off else HANGS_S
 
@@ -133,4 +153,4 @@ class DiskComparison:
         faster = [
             voter for voter, took_s in latencies.items() if took_s + min(took_s, _MARGIN_MAX_S) < limit_s
         ]
-        return sorted(faster, key=latencies.__getitem__) if members.majority(faster) else []
+        return sorted(faster, key=lambda voter: latencies[voter]) if members.majority(faster) else []

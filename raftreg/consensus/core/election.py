@@ -30,7 +30,9 @@ from raftreg.consensus.core.progress import Progress
 from raftreg.structs import MutableStruct
 
 _JITTER_S = (0.001, 0.015)  # jitter, so that voters that lose the leader together do not split the vote
+# A pre-vote may fail only because a voter is still sticky. So the first retries come soon, each later than the last.
 _RETRIES_QUICK = 4
+_QUICK_RETRY_S = (0.02, 0.05)
 # The allowed delay of the leader's next message, as a fraction of the minimum election timeout.
 _LATENESS_RATIO = 0.7
 # Fraction of the timeout during which a voter rejects pre-votes. Below 1, because it may have heard from the leader
@@ -59,20 +61,22 @@ class Election:
         self.transfer: LeadershipTransfer | None = None
         self.cannot_lead = False  # the disk is full, so this member could not persist its own vote
         self.leader_contact = member.now()  # a restart forgets the leader's lease, so assume a new one
-        self.leader_lost = True
+        self.leader_lost = True  # The leader's connection closed, or its next message is overdue.
         self._has_seen_no_leader = True  # no leader was heard since the start
-        self.round = 0
-        self.granted: set[str] | None = None
+        self.round = 0  # counts this member's pre-votes
+        self.granted: set[str] | None = None  # the supporters in the current pre-vote, if there is one
         self._timeout_now: int | None = None  # the term in which the leader told this member to take over
-        self._disk_transfers = (0, 0)  # the term of the last TimeoutNow, and its count (see `disk_health`)
-        self._tries = 0
+        self._last_timeout_now = m.TimeoutNow(term=0)  # for its count of transfers (see `disk_health`)
+        self._tries = 0  # quick retries since the last message from a leader
         self._vote_seq = 0  # WAL sequence number of a vote that is not durable yet; 0 if none
-        self._timeout_s = self.deadline = 0.0
+        self._timeout_s = 0.0  # the length of the current election timeout
+        self.deadline = 0.0  # when it expires
         # How long the leader may be silent after its last message.
         self._leader_timeout_s = member.timing.election_min_s
         self._reset_timer()
 
     def _reset_timer(self, seconds: float | None = None) -> None:
+        """Restart the election timeout. By default it is random, to avoid split votes (paper, section 5.2)."""
         timing = self.member.timing
         clock = self.member.callbacks.clock
         if seconds is None:
@@ -98,10 +102,12 @@ class Election:
     def heard_leader(self) -> None:
         """Reset the election timeout after a message from the current leader, and cancel any pre-vote."""
         self.leader_contact = self.member.now()
-        self.leader_lost = self._has_seen_no_leader = False
+        self.leader_lost = False
+        self._has_seen_no_leader = False
         self.granted = None
         self.member.cancel_election()
-        self._tries = self._vote_seq = 0
+        self._tries = 0
+        self._vote_seq = 0
         self._reset_timer(self._leader_timeout_s)
 
     def held_up(self, late_s: float) -> None:
@@ -115,7 +121,10 @@ class Election:
             self.deadline = member.now() + member.timing.heartbeat_s + spread_s
 
     def sticky(self) -> bool:
-        """Return whether this member heard from a leader too recently to vote for another candidate."""
+        """Return whether this member heard from a leader too recently to vote for another candidate.
+
+        This lasts at least `lease_s`, on which the leader's reads rely (thesis, sections 4.2.3 and 6.4.1).
+        """
         timing = self.member.timing
         sticky_s = timing.lease_s if self.leader_lost else _LEADER_STICKINESS * self._leader_timeout_s
         return self.member.now() - self.leader_contact < sticky_s
@@ -124,8 +133,8 @@ class Election:
         """Campaign early if a majority is now connected and no leader was heard since the start."""
         member = self.member
         if self._has_seen_no_leader:
-            here = filter(self.progress.is_connected, member.members.voters)
-            if member.members.majority((member.id, *here)):
+            connected = filter(self.progress.is_connected, member.members.voters)
+            if member.members.majority((member.id, *connected)):
                 self._campaign_soon()
 
     def peer_down(self, peer: str) -> None:
@@ -143,11 +152,12 @@ class Election:
         member.want_tick()
 
     def won(self) -> None:
+        """End the election, because this member has become the leader."""
         self.transfer = None
         self.granted = None
         self._has_seen_no_leader = False
-        term, transfers = self._disk_transfers
-        self.disks.begin_term(transfers if self.member.term == term + 1 else 0)
+        won_by_transfer = self.member.term == self._last_timeout_now.term + 1
+        self.disks.begin_term(self._last_timeout_now.disk_transfers if won_by_transfer else 0)
         self.leader_contact = self.member.now()
 
     # -- this member's vote --
@@ -189,18 +199,24 @@ class Election:
         if member.now() < self.deadline:
             return
         if not self.leader_lost:
+            # All followers reach this deadline together, so each waits for a different time more.
             self.leader_lost = True
             self.deadline += member.callbacks.clock.uniform(*_JITTER_S)
             if member.now() < self.deadline:
                 return
+        self._on_timeout()
+
+    def _on_timeout(self) -> None:
+        """Restart the timer, and ask for pre-votes if this member could lead."""
+        member = self.member
         self._reset_timer()
         if self.abstains:
             return
         if self._tries < _RETRIES_QUICK:
             self._tries += 1
-            self._reset_timer(member.callbacks.clock.uniform(0.02, 0.05) * self._tries)
+            self._reset_timer(member.callbacks.clock.uniform(*_QUICK_RETRY_S) * self._tries)
         if self.newer.text:
-            self.newer.say()
+            self.newer.log_once()
             return
         if self.cannot_lead or member.removed or member.id not in member.members.voters:
             return
@@ -211,12 +227,16 @@ class Election:
         log = self.member.log
         self.round += 1
         self.granted = {member.id}
-        ask = [m.REQUEST_PREVOTE, self.round, member.term + 1, log.last, log.term_at(log.last)]
+        last = log.entries[-1]
+        request = m.RequestPreVote(
+            self.round, next_term=member.term + 1, last_index=last.index, last_term=last.term
+        )
         for voter in sorted(member.members.voters - {member.id}):
-            member.send(voter, ask)
-        self._count()
+            member.send(voter, request.to_wire())
+        self._count_prevotes()
 
-    def _count(self) -> None:
+    def _count_prevotes(self) -> None:
+        """Begin a new term only if a majority would vote, since that deposes any leader (thesis, section 9.6)."""
         if self.granted is not None and self.member.members.majority(self.granted):
             self.granted = None
             self.member.start_election()
@@ -229,22 +249,25 @@ class Election:
         """
         member = self.member
         log = self.member.log
-        _, round_, term, last_index, last_term = message
+        request = m.RequestPreVote.from_wire(message)
         member.notice_outsider(peer)
-        if term <= member.term:
-            member.send(peer, [m.NEWER_TERM, member.term])
-        elif member.leading or self.sticky() or self.abstains:
+        if request.next_term <= member.term:
+            member.send(peer, m.NewerTerm(member.term).to_wire())
             return
-        elif (last_term, last_index) >= (log.term_at(log.last), log.last):
-            if self.granted is not None and peer > member.id:
-                self.stand_back()  # Simultaneous candidates: the higher ID wins, to avoid a split vote.
-            member.send(peer, [m.PREVOTE_GRANTED, round_])
+        if member.leading or self.sticky() or self.abstains:
+            return
+        # A candidate whose log is less up to date may lack committed entries (paper, section 5.4.1).
+        if (request.last_term, request.last_index) < (log.term_at(log.last), log.last):
+            return
+        if self.granted is not None and peer > member.id:
+            self.stand_back()  # Simultaneous candidates: the higher ID wins, to avoid a split vote.
+        member.send(peer, m.PreVoteGranted(request.round).to_wire())
 
     def on_prevote_granted(self, peer: str, message: Message) -> None:
         """Count a pre-vote if it belongs to the current round."""
-        if self.granted is not None and message[1] == self.round:
+        if self.granted is not None and m.PreVoteGranted.from_wire(message).round == self.round:
             self.granted.add(peer)
-            self._count()
+            self._count_prevotes()
 
     def stand_back(self) -> None:
         """Yield this election to another candidate, and restart the election timeout."""
@@ -255,12 +278,12 @@ class Election:
     def on_timeout_now(self, peer: str, message: Message) -> None:
         """Handle TimeoutNow: campaign immediately, overriding the voters' leader stickiness."""
         member = self.member
-        term = message[1]
-        chosen = term == member.term and member.leader == peer and not member.leading
+        order = m.TimeoutNow.from_wire(message)
+        is_from_leader = order.term == member.term and member.leader == peer and not member.leading
         may_lead = not self.cannot_lead and not self.newer.text
-        if chosen and member.id in member.members.voters and may_lead:
-            self._timeout_now = term
-            self._disk_transfers = term, message[2] if len(message) > 2 else 0
+        if is_from_leader and member.id in member.members.voters and may_lead:
+            self._timeout_now = order.term
+            self._last_timeout_now = order
             member.want_tick()
 
     def _take_over(self) -> bool:
@@ -324,18 +347,20 @@ class Election:
         return "; ".join(obstacle for obstacle in obstacles if obstacle) or "there is no other voter"
 
     def _watch_transfer(self) -> None:
+        """Send TimeoutNow once the target has all entries, or abort the transfer (thesis, section 3.10)."""
         transfer = self.transfer
         member = self.member
         progress = self.progress
         if transfer is None:
             return
         transferee = transfer.transferee
-        gone = transferee not in member.members.voters or not progress.is_connected(transferee)
-        if gone or member.now() > transfer.deadline:
+        is_unavailable = transferee not in member.members.voters or not progress.is_connected(transferee)
+        if is_unavailable or member.now() > transfer.deadline:
             self.transfer = None
             if self.newer.stopped:
                 self.newer.resign()
         elif not transfer.sent and progress.has_acked(transferee, member.log.last):
+            # From now on the target can win at any time, so the lease must end before the message leaves.
             progress.lease_distrusted = True
-            transfers = [self.disks.transfers + 1] if transfer.for_disk else []
-            transfer.sent = member.send(transferee, [m.TIMEOUT_NOW, member.term, *transfers])
+            transfers = self.disks.transfers + 1 if transfer.for_disk else 0
+            transfer.sent = member.send(transferee, m.TimeoutNow(member.term, transfers).to_wire())

@@ -9,8 +9,17 @@ from raftreg.consensus.core.syncobj import SyncObjCore
 from raftreg.consensus.environment import Callbacks, Timing
 from raftreg.consensus.members import APP, Members
 from raftreg.consensus.storage.raft_log import MembersEntry, RaftLog
+from raftreg.structs import FrozenStruct
 
-Message = list[Any]
+Message = list[Any]  # as on the wire
+
+
+class _HeldMessage(FrozenStruct, frozen=True):
+    """A message that may be sent once the WAL is durable up to the record `seq`."""
+
+    seq: int
+    recipient: str | None  # None for a single voter's vote for itself
+    message: Any  # for that vote, only the term
 
 
 class Member(SyncObjCore):
@@ -36,10 +45,11 @@ class Member(SyncObjCore):
         self.members: Members = log.latest.members
         self.overrides_leader = False
         self.applying_s = 0.0  # time spent applying entries in this event loop iteration
-        self.broadcast_last = self.commit_sent = -1  # last entry and commit index sent to all followers
+        self.broadcast_last = -1  # the last entry that was sent to all followers
+        self.commit_sent = -1  # the last commit index that was sent to them
         # The newest committed configuration received from a peer.
         self._received_config: MembersEntry | None = None
-        self._held: deque[tuple[int, str | None, Any]] = deque()  # (WAL sequence number, recipient, message)
+        self._held: deque[_HeldMessage] = deque()  # in the order of `seq`
         super().__init__(
             member_id,
             self.members.voters - {member_id},
@@ -51,11 +61,15 @@ class Member(SyncObjCore):
 
     @property
     def settled(self) -> bool:
-        """Whether this leader has committed an entry in its own term, so that its commit index is up to date."""
+        """Whether this leader has committed an entry in its own term, so that its commit index is up to date.
+
+        A new leader has all committed entries, but only then knows which they are (paper, section 8).
+        """
         return self.leading and self.log.term_at(self.commit_index) == self.term
 
     @property
     def alone(self) -> bool:
+        """Whether this member is the only voter."""
         return self.members.voters == {self.id}
 
     def match_index(self, member: str) -> int | None:
@@ -68,7 +82,7 @@ class Member(SyncObjCore):
         """Yield the proposals after the last applied entry, committed or not."""
         log = self.log
         entries = log.entries[max(0, self.applied_index + 1 - log.first) :] if log.entries else []
-        return (entry[2:] for entry, _, _ in entries if entry[:2] == APP)
+        return (entry.data[len(APP) :] for entry in entries if entry.data.startswith(APP))
 
     # -- AppendEntries --
     def want_broadcast(self) -> None:
@@ -80,8 +94,13 @@ class Member(SyncObjCore):
         """Resume replication after a member's match index, because it reconnected and messages in flight were lost."""
         match = self.acknowledged(member) if self.leading else None
         if match is not None:
+            # Without a match yet, probe from the end of the log, as a new leader does.
             self.set_next_index(member, match + 1 if match else self.log.last + 1)
             self.want_broadcast()
+
+    def note_contact(self, member: str) -> None:
+        """Record that a member is alive. A leader that hears from no majority steps down (thesis, section 6.2)."""
+        self.deliver_ack(member, 0)
 
     # -- messages that wait for fsync --
     def send_when_durable(self, member: str | None, message: Any) -> bool:
@@ -92,20 +111,21 @@ class Member(SyncObjCore):
         wal = self.log.wal
         if wal.synced >= wal.seq and not self._held and member is not None:
             return self.send(member, message)
-        if self._held and _supersedes(self._held[-1], (wal.seq, member, message)):
+        held = _HeldMessage(wal.seq, member, message)
+        if self._held and _supersedes(held, self._held[-1]):
             self._held.pop()
-        self._held.append((wal.seq, member, message))
+        self._held.append(held)
         self.want_sync()
         return True
 
     def release_held(self, seq: int) -> None:
         """Send the messages that waited for WAL record `seq` to become durable."""
-        while self._held and self._held[0][0] <= seq:
-            _, member, message = self._held.popleft()
-            if member is not None:
-                self.send(member, message)
-            elif message == self.term and self.alone:
-                self.vote_of_own_disk(message)
+        while self._held and self._held[0].seq <= seq:
+            held = self._held.popleft()
+            if held.recipient is not None:
+                self.send(held.recipient, held.message)
+            elif held.message == self.term and self.alone:
+                self.vote_of_own_disk(self.term)
 
     # -- configurations received from peers --
     @property
@@ -139,9 +159,13 @@ class Member(SyncObjCore):
         return received.place > self.log.latest.place
 
 
-def _supersedes(held: tuple[int, str | None, Any], fresh: tuple[int, str | None, Any]) -> bool:
-    """Return whether a new ack supersedes a held one. On a full disk, one ack per heartbeat would otherwise pile up."""
-    (_, _, before), (_, _, after) = held, fresh
-    if held[:2] != fresh[:2] or not isinstance(before, list) or before[:2] != after[:2]:
+def _supersedes(later: _HeldMessage, earlier: _HeldMessage) -> bool:
+    """Return whether an ack makes an earlier one redundant. On a full disk, one per heartbeat would pile up."""
+    if later.recipient is None or later.recipient != earlier.recipient or later.seq != earlier.seq:
         return False
-    return bool(before[0] == m.ACK and before[3:5] == after[3:5] and before[2] <= after[2])
+    if m.kind_of(later.message) != m.ACK or m.kind_of(earlier.message) != m.ACK:
+        return False
+    new = m.Ack.from_wire(later.message)
+    old = m.Ack.from_wire(earlier.message)
+    has_same_outcome = new.term == old.term and new.reset == old.reset and new.success == old.success
+    return has_same_outcome and new.next_index >= old.next_index

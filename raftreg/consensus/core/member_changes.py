@@ -62,7 +62,7 @@ class MemberChanges:
             raise Refused(_CONFLICT, versions.level_required_text("a standby", versions.STANDBYS, level))
         if change.kind != "remove":
             self._check_level(change.member)
-        before = len(member.members.voters)
+        previous_voter_count = len(member.members.voters)
         members = member.members.step(change)
         if member.id not in members.voters:
             raise self._transfer_leadership()
@@ -72,11 +72,12 @@ class MemberChanges:
         members = members.with_addresses(member.callbacks.addresses())
         index = self.append(members, committed)
         _log.info("%s, entry %d: %s", _describe(change), index, described(members))
-        if len(members.voters) != before:
-            _warn(member.id, len(members.voters))
+        if len(members.voters) != previous_voter_count:
+            _warn_if_even(member.id, len(members.voters))
         return index
 
     def _check_can_change(self) -> None:
+        """Allow one change at a time, so that old and new majorities always overlap (thesis, section 4.1)."""
         member = self.member
         if not member.leading:
             raise NotLeader("this node is not the leader")
@@ -102,6 +103,7 @@ class MemberChanges:
             raise Refused(_CONFLICT, why)
 
     def _transfer_leadership(self) -> HandingOver | Refused:
+        """Begin to hand over, and return the error for the request to remove this leader (thesis, section 4.2.2)."""
         transferee = self.election.transfer_leadership()
         if transferee is None:
             why = "it is the leader and must transfer leadership first, but no other voter can take over"
@@ -121,6 +123,7 @@ class MemberChanges:
             raise Refused(_CONFLICT, f"{learner} has not caught up: {detail}{where}; try again when it has")
 
     def _check_alive(self, members: Members) -> None:
+        """Reject a configuration whose majority is not alive, since it could never be committed or undone."""
         within_s = self.member.timing.election_max_s
         others = members.voters - {self.member.id}
         silent = {voter for voter in others if not self.progress.heard_within(voter, within_s)}
@@ -156,7 +159,7 @@ def _describe(change: MemberChange) -> str:
     return f"{'promoting' if change.kind == 'promote' else 'removing'} {change.member}"
 
 
-def _warn(leader: str, voters: int) -> None:
+def _warn_if_even(leader: str, voters: int) -> None:
     if voters == 2:
         text = "with 2 voters both are needed for every write: promote a third soon (leader: %s)"
         _log.warning(text, name_of(leader))

@@ -50,7 +50,7 @@ class NewerFormats:
             apply()
         except NewerFormat as newer:
             self.stopped = _entry_text(self.member.applied_index + 1, str(newer))
-            self.say()
+            self.log_once()
 
     def _forget_committed(self) -> None:
         """Drop committed entries from memory, except the last two. The next release reads them from disk.
@@ -78,26 +78,32 @@ class NewerFormats:
         """Record that the leader's snapshot was written by a newer release."""
         self._snapshot = index, term
         self._snapshot_text = f"snapshot {index} of the leader: {error}; {_REMEDY}"
-        self.say()
+        self.log_once()
 
-    def went_past(self, index: int) -> None:
+    def on_snapshot_loaded(self, index: int) -> None:
         """Clear the errors that a newly loaded, readable snapshot supersedes."""
         self.stopped = ""
-        if self._snapshot is not None and self._snapshot[0] <= index:
-            self._snapshot = None
+        if self._snapshot is not None:
+            rejected_index, _ = self._snapshot
+            if rejected_index <= index:
+                self._snapshot = None
 
     def resign(self) -> None:
         """Step down without changing the term, since the transfer target may be as outdated as this member."""
         self.member.resign()
         self.member.want_tick()
 
-    def say(self) -> None:
+    def log_once(self) -> None:
         """Log the error, once for each unreadable entry or snapshot."""
         text = self.text
         if text and text != self._logged:
             self._logged = text
             _log.error("%s", text)
             self.member.callbacks.on_change()
+
+    # Their released names.
+    say = log_once
+    went_past = on_snapshot_loaded
 
 
 def _entry_text(index: int, what: str) -> str:

@@ -12,6 +12,7 @@ the window.
 
 from collections import deque
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 from msgspec import field
 
@@ -26,22 +27,42 @@ STALLED_S = 1.0  # resend after this long, because a member with a slow disk may
 MICRO = 1_000_000  # stamps are send times in microseconds
 
 
+class AckedPrefix(NamedTuple):
+    """In `term`, a follower had the leader's entries below `next_index` on its disk. Later values compare greater."""
+
+    term: int
+    next_index: int
+
+
+class SentBatch(NamedTuple):
+    """The entries of one AppendEntries to a learner."""
+
+    last_index: int
+    entries: int
+    bytes: int
+
+
 class CatchUpRound(MutableStruct):
     """The current catch-up round, and the duration of the previous one in seconds (infinite before the first ends)."""
 
-    target: int
+    target: int  # the leader's last entry when the round began
     began: float
     took: float = float("inf")
 
 
 class LearnerWindow(MutableStruct):
-    """The AppendEntries in flight to one learner, as (last index, entries, bytes), oldest first."""
+    """The AppendEntries in flight to one learner."""
 
-    moved_at: float
-    under_way: deque[tuple[int, int, int]] = field(default_factory=deque)
+    moved_at: float  # when a batch was last acknowledged, or the first one was sent
+    under_way: deque[SentBatch] = field(default_factory=deque)  # oldest first
+    # The sums over `under_way`.
     entries: int = 0
     bytes: int = 0
     held_from: int | None = None  # the first entry that waits for room
+
+    def __post_init__(self) -> None:
+        """Accept plain tuples."""
+        self.under_way = deque(SentBatch(*batch) for batch in self.under_way)
 
     @property
     def full(self) -> bool:
@@ -53,28 +74,38 @@ class OutgoingSnapshot(MutableStruct):
     """A snapshot that is being sent to one member. The file handle stays valid if the snapshot is pruned."""
 
     handle: int
+    # The last entry that the snapshot includes.
     index: int
     term: int
+    # In bytes, with acked <= sent <= size.
     size: int
     acked: int = 0
     sent: int = 0
-    probed: bool = False
-    progress_at: float = 0.0
+    probed: bool = False  # whether the member has reported how many bytes it has
+    progress_at: float = 0.0  # when `acked` last changed, or the transfer was last rewound
 
 
 class Follower(MutableStruct):
-    """The replication state of one peer."""
+    """The replication state of one peer. pysyncobj has the paper's `nextIndex`."""
 
     connected: bool = False
     congested: bool = False  # connected, but hidden from pysyncobj until its send buffer drains
-    acked: tuple[int, int] = (0, 1)  # (term, next index after the last entry that it acknowledged)
-    counted: tuple[int, int] = (0, 0)  # the part of `acked` that was passed to pysyncobj
+    # The paper's `matchIndex`, plus one. It never decreases, and means nothing unless its term is the current one.
+    acked: AckedPrefix = AckedPrefix(term=0, next_index=1)
+    # What pysyncobj was told: `acked`, capped at the leader's own durable index (see `Replication.count_acks`).
+    counted: AckedPrefix = AckedPrefix(term=0, next_index=0)
     rejected_stamp: int = 0  # stamp of the last AppendEntries sent before its last rejection
     contact: int = 0  # stamp of the newest message that it responded to in this term
-    round: CatchUpRound | None = None
-    window: LearnerWindow | None = None
+    round: CatchUpRound | None = None  # None until its first ack on this connection
+    window: LearnerWindow | None = None  # None for a voter
+    # While one of these two is set, it is sent no entries.
     snapshot: OutgoingSnapshot | None = None
     snapshot_retry_at: float | None = None  # when to retry after the snapshot could not be read
+
+    def __post_init__(self) -> None:
+        """Accept plain tuples."""
+        self.acked = AckedPrefix(*self.acked)
+        self.counted = AckedPrefix(*self.counted)
 
 
 class Progress:
@@ -85,8 +116,9 @@ class Progress:
         self.followers: dict[str, Follower] = {}
         self.lease_distrusted = False  # set after TimeoutNow
         self.snapshot_done_at = float("-inf")  # when the last snapshot transfer finished
-        # The cached `quorum_stamp` and its configuration. Reset when a follower responds.
-        self._quorum: tuple[Members, int] | None = None
+        # A cache for `quorum_stamp`, which every read needs. It is valid while `_quorum_members` is the configuration.
+        self._quorum_stamp = 0
+        self._quorum_members: Members | None = None
 
     def of(self, member: str) -> Follower:
         """Return the state of a follower, creating it if necessary."""
@@ -111,37 +143,43 @@ class Progress:
         membership.
         """
         follower = self.followers.pop(member, None)
-        self._quorum = None
+        self._quorum_members = None
         if follower is not None and follower.connected:
             self.followers[member] = Follower(connected=True, congested=follower.congested)
 
     def begin_connection(self, member: str) -> None:
         """Forget what was in flight on the previous connection."""
         follower = self.of(member)
-        follower.round = follower.window = None
+        follower.round = None
+        follower.window = None
 
     def begin_role(self) -> None:
         """Reset catch-up rounds and windows after a role change."""
         for follower in self.followers.values():
-            follower.round = follower.window = None
+            follower.round = None
+            follower.window = None
 
     def begin_term(self) -> None:
         """Reset the contact times when this member becomes leader."""
         for follower in self.followers.values():
             follower.contact = 0
-        self._quorum = None
+        self._quorum_members = None
         self.lease_distrusted = False
 
     # -- acknowledgements --
     def acked_index(self, member: str) -> int:
         """Return the last entry that a member acknowledged in this term, or 0."""
         follower = self.followers.get(member)
-        return follower.acked[1] - 1 if follower and follower.acked[0] == self.member.term else 0
+        if follower is None or follower.acked.term != self.member.term:
+            return 0
+        return follower.acked.next_index - 1
 
     def has_acked(self, member: str, index: int) -> bool:
         """Return whether a member acknowledged all entries up to `index` in this term."""
         follower = self.followers.get(member)
-        return bool(follower and follower.acked[0] == self.member.term and follower.acked[1] > index)
+        if follower is None or follower.acked.term != self.member.term:
+            return False
+        return follower.acked.next_index > index
 
     # -- contact --
     def heard(self, member: str, stamp: int) -> bool:
@@ -150,7 +188,7 @@ class Progress:
         if stamp <= follower.contact:
             return False
         follower.contact = stamp
-        self._quorum = None
+        self._quorum_members = None
         return True
 
     def heard_within(self, member: str, seconds: float) -> bool:
@@ -162,15 +200,16 @@ class Progress:
         """Return the newest stamp that a majority, including this member, has responded to."""
         member = self.member
         members = member.members
-        if self._quorum is not None and self._quorum[0] is members:
-            return self._quorum[1]
-        needed = len(members.voters) // 2  # of the others
+        if self._quorum_members is members:
+            return self._quorum_stamp
+        needed = len(members.voters) // 2  # With this member, so many others are a majority.
         if not needed:
             return int(member.now() * MICRO)
         stamps = [self.of(voter).contact for voter in members.voters if voter != member.id]
         stamps.sort(reverse=True)
-        self._quorum = members, stamps[needed - 1]
-        return stamps[needed - 1]
+        self._quorum_stamp = stamps[needed - 1]
+        self._quorum_members = members
+        return self._quorum_stamp
 
     # -- catch-up --
     def advance_round(self, member: str, following: int) -> None:
@@ -182,8 +221,10 @@ class Progress:
         if round_ is None:
             round_ = follower.round = CatchUpRound(last, now)
         elif following > round_.target:
-            round_.target, round_.began, round_.took = last, now, now - round_.began
-        if following > last:
+            round_.took = now - round_.began
+            round_.began = now
+            round_.target = last
+        if following > last:  # It has everything, so the next round is over at once.
             round_.began = now
             round_.took = 0.0
 
@@ -203,10 +244,12 @@ class Progress:
         If not, pysyncobj treats them as sent until `acked_by_learner`.
         """
         window = self.of(member).window
-        if window is None or (window.held_from is None and not (entries and window.full)):
+        if window is None:
             return True
         if window.held_from is None:
-            window.held_from = entries[0][1]
+            if not entries or not window.full:
+                return True
+            _, window.held_from, _ = entries[0]
         self.member.set_next_index(member, self.member.log.last + 1)
         return False
 
@@ -218,8 +261,9 @@ class Progress:
             window = follower.window = LearnerWindow(self.member.now())
         if not window.under_way:
             window.moved_at = self.member.now()
-        size = sum(len(entry[0]) for entry in entries)
-        window.under_way.append((entries[-1][1], len(entries), size))
+        size = sum(len(data) for data, _, _ in entries)
+        _, last_index, _ = entries[-1]
+        window.under_way.append(SentBatch(last_index, len(entries), size))
         window.entries += len(entries)
         window.bytes += size
 
@@ -228,10 +272,10 @@ class Progress:
         window = self.of(member).window
         if window is None:
             return
-        while window.under_way and window.under_way[0][0] < following:
-            _, entries, size = window.under_way.popleft()
-            window.entries -= entries
-            window.bytes -= size
+        while window.under_way and window.under_way[0].last_index < following:
+            batch = window.under_way.popleft()
+            window.entries -= batch.entries
+            window.bytes -= batch.bytes
             window.moved_at = self.member.now()
         if not window.full:
             self._send_held(member, window)
@@ -271,7 +315,8 @@ class Progress:
         """Whether a connected member is catching up, so that the log must not be compacted yet."""
         if self.member.now() - self.snapshot_done_at < STALLED_S:
             return True
-        return any(
-            one.connected and (one.snapshot is not None or (one.window and one.window.held_from is not None))
-            for one in self.followers.values()
-        )
+        for follower in self.followers.values():
+            waits_for_window = follower.window is not None and follower.window.held_from is not None
+            if follower.connected and (follower.snapshot is not None or waits_for_window):
+                return True
+        return False

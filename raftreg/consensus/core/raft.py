@@ -4,6 +4,8 @@ The runner calls `receive`, `synced`, `advance` and `tick`; messages are sent th
 blocks, opens a socket, starts a thread or reads any clock but the injected one. Each component may use `Member`,
 `Progress` and those before it in this list: disk_health, newer_formats, election, read_index, snapshots,
 snapshot_transfer, replication, member_changes.
+
+`replication` states the commit rule. The scripts in tests/consensus/conversations show members at work.
 """
 
 import logging
@@ -29,9 +31,10 @@ from raftreg.consensus.storage.raft_log import LogRecords, RaftLog
 from raftreg.consensus.storage.snapshot_files import Snapshot, SnapshotStore
 from raftreg.errors import Damaged, Fatal, NewerFormat, NotLeader, Overloaded
 from raftreg.runtime.memory import LARGE_BYTES
+from raftreg.structs import FrozenStruct
 
 _log = logging.getLogger(__name__)
-PENDING_BYTES = 64 << 20
+PENDING_BYTES = 64 << 20  # of uncommitted proposals, above which the leader rejects more
 APPLIED_S = 0.002  # time for applying entries per event loop iteration; the last entry may exceed it
 # A member that lags by this many entries, as after a start, serves few clients and may apply more per iteration.
 BEHIND = 64
@@ -42,6 +45,14 @@ _PAST_DUE_S = 0.001  # pysyncobj sends a heartbeat only after its deadline has p
 
 Handler = Callable[[str, Message], None]
 """(id of the sender, message)."""
+
+
+class PendingProposal(FrozenStruct, frozen=True):
+    """An entry that this leader has appended and not applied yet."""
+
+    term: int  # If the entry that is applied at its index has another term, another leader has replaced it.
+    size: int  # its share of `Raft.pending_bytes`
+    committed: Committed  # called exactly once
 
 
 class Raft:
@@ -67,23 +78,27 @@ class Raft:
         """
         self.machine = machine
         self.callbacks = callbacks
-        self.pending: dict[int, tuple[int, int, Committed]] = {}  # index -> (term, bytes, callback)
+        self.pending: dict[int, PendingProposal] = {}  # by index; empty unless this member is the leader
         self.pending_bytes = 0
-        self.is_called: Callable[[], bool] = bool  # whether a peer is waiting for an RPC response
+        # Whether a peer is waiting for an RPC response. `LeaderCalls` sets it.
+        self.is_called: Callable[[], bool] = lambda: False
         self._level = machine.level()  # as last reported to the callbacks
         self._predecoded = 0  # index of the last large entry that was decoded ahead
         self._reported_leader: str | None = None  # as last reported to the callbacks
         store.clear()
         snapshot, damages = store.newest_whole()
-        entry, covered = (snapshot.members_entry, snapshot.previous[1]) if snapshot else (None, 0)
-        log = RaftLog(wal, records, genesis, entry, covered)
+        if snapshot is None:
+            log = RaftLog(wal, records, genesis, base=None)
+        else:
+            log = RaftLog(wal, records, genesis, base=snapshot.members_entry, covered=snapshot.previous.index)
         if lost is not None and (damages or not _log_overlaps_snapshot(log, snapshot)):
             raise lost
         _check_no_gap(log, store, snapshot, damages)
         if snapshot is not None:
             log.committed = snapshot.index
         member = self.member = Member(member_id, log, callbacks, timing or Timing(), snapshot_entries)
-        member.on_committed, member.on_role = self._apply_committed, self._role_changed
+        member.on_committed = self._apply_committed
+        member.on_role = self._role_changed
         self._create_components(member, store)
         member.outgoing = self.replication.send
         log.on_members = self._use_members
@@ -94,7 +109,8 @@ class Raft:
 
     def _create_components(self, member: Member, store: SnapshotStore) -> None:
         progress = self.progress = Progress(member)
-        self.disk, self.newer = DiskHealth(member), NewerFormats(member)
+        self.disk = DiskHealth(member)
+        self.newer = NewerFormats(member)
         self.election = Election(member, progress, self.disk, self.newer)
         self.read_index = ReadIndex(member, progress, self.election)
         self.snapshotter = Snapshotter(member, progress, self.machine, store)
@@ -129,6 +145,7 @@ class Raft:
         Raises NotLeader or Overloaded without appending anything.
         """
         member = self.member
+        # During a transfer, the log must stop growing so that the successor can catch up (thesis, section 3.10).
         if not member.leading or self.election.transfer is not None or self.newer.stopped:
             raise NotLeader("this node is not the leader")
         if self.pending_bytes + len(data) > PENDING_BYTES:
@@ -141,10 +158,11 @@ class Raft:
 
     def _append(self, entry: bytes, size: int, committed: Committed) -> int:
         member = self.member
+        assert member.leading, "only the leader creates entries"
         index = member.log.last + 1
         term = member.term
         member.log.add(entry, index, term)
-        self.pending[index] = (term, size, committed)
+        self.pending[index] = PendingProposal(term, size, committed)
         self.pending_bytes += size
         member.want_advance()
         return index
@@ -154,8 +172,8 @@ class Raft:
         waiting = self.pending
         self.pending = {}
         self.pending_bytes = 0
-        for _, _, committed in waiting.values():
-            committed(None, False)
+        for proposal in waiting.values():
+            proposal.committed(None, False)
 
     # -- state machine --
     def _apply_committed(self) -> None:
@@ -177,30 +195,31 @@ class Raft:
 
     @property
     def _has_little_to_apply(self) -> bool:
+        """Whether the only entry to apply is a small proposal of this leader."""
         index = self.member.commit_index
         waiting = self.pending.get(index)
-        return waiting is not None and waiting[1] <= SHORT_BYTES and index == self.member.applied_index + 1
+        return waiting is not None and waiting.size <= SHORT_BYTES and index == self.member.applied_index + 1
 
     def _apply_some(self) -> None:
         """Apply one batch of entries, or fewer if time runs short: even a small command may move many services."""
         member = self.member
         is_behind = member.commit_index - member.applied_index > BEHIND
-        ends = member.now() + (BEHIND_S if is_behind else APPLIED_S)
+        deadline = member.now() + (BEHIND_S if is_behind else APPLIED_S)
         for _ in range(BEHIND_SLICES if is_behind else 1):
             for command, _, _ in member.committed_entries():
                 if len(command) >= LARGE_BYTES and self._decode_ahead(command):
                     return
                 self._apply(command)
                 member.note_applied()
-                if member.now() >= ends:
+                if member.now() >= deadline:
                     return
 
     def _decode_ahead(self, command: bytes) -> bool:
         """Decode the next entry ahead of applying it. Return False if that is done already or does not apply."""
         index = self.member.applied_index + 1
-        if command[:2] != APP or self._predecoded == index:
+        if not command.startswith(APP) or self._predecoded == index:
             return False
-        self.machine.prepare(index, memoryview(command)[2:])
+        self.machine.prepare(index, memoryview(command)[len(APP) :])
         self._predecoded = index
         return True
 
@@ -209,27 +228,27 @@ class Raft:
         log = self.member.log
         index = self.member.applied_index + 1
         result: object = None
-        if command[:2] == APP:
+        kind = command[: len(APP)]
+        if kind == APP:
+            # Slicing bytes copies them, which takes too long for a large entry.
+            whole = command if len(command) < LARGE_BYTES else memoryview(command)
             try:
-                result = self.machine.apply(
-                    index, command[2:] if len(command) < LARGE_BYTES else memoryview(command)[2:]
-                )
+                result = self.machine.apply(index, whole[len(APP) :])
             except NewerFormat:
                 raise  # Handled by `newer`; nothing was applied.
             except Exception as error:
                 raise Fatal(f"applying entry {index} failed: {error!r}") from error
-        elif command[:2] == CONFIG:
+        elif kind == CONFIG:
             self.newer.check_members(index)
             _log.info("entry %d is committed: %s", index, described(log.members_at(index).members))
             self.callbacks.on_members()
         elif command != NO_OP:
-            raise NewerFormat(f"an entry of kind {command[:2].hex()}")
-        waiting = self.pending.pop(index, None)
-        if waiting is not None:
-            term, size, committed = waiting
-            self.pending_bytes -= size
-            mine = log.term_at(index) == term
-            committed(result if mine else None, mine)
+            raise NewerFormat(f"an entry of kind {kind.hex()}")
+        proposal = self.pending.pop(index, None)
+        if proposal is not None:
+            self.pending_bytes -= proposal.size
+            is_same_entry = log.term_at(index) == proposal.term
+            proposal.committed(result if is_same_entry else None, is_same_entry)
 
     # -- role and configuration --
     def _role_changed(self, old: int, new: int) -> None:
@@ -245,7 +264,10 @@ class Raft:
         self.callbacks.on_change()
 
     def _use_members(self) -> None:
-        """Activate the latest configuration in the log, and pass its voters and learners to pysyncobj."""
+        """Activate the latest configuration in the log, and pass its voters and learners to pysyncobj.
+
+        A member uses a configuration before it is committed, and reverts if it is truncated (thesis, section 4.1).
+        """
         member = self.member
         members = member.log.latest.members
         me = member.id
@@ -277,6 +299,7 @@ class Raft:
         self.callbacks.on_change()
 
     def _load_first(self, store: SnapshotStore, snapshot: Snapshot) -> None:
+        """Load this member's own snapshot at startup. The entries after it stay in the log."""
         try:
             size = sum(map(len, snapshot.state))
             self._load(snapshot, self.machine.decode(snapshot.state), size, clear=False)
@@ -285,14 +308,15 @@ class Raft:
         self.snapshotter.durable_index = snapshot.index
 
     def _load(self, snapshot: Snapshot, decoded: object, size: int, *, clear: bool) -> None:
+        """Replace the state by a decoded snapshot of `size` bytes. With `clear`, discard the whole log."""
         member = self.member
         self.machine.become(decoded)
-        self.newer.went_past(snapshot.index)
+        self.newer.on_snapshot_loaded(snapshot.index)
         member.log.base = snapshot.members_entry
         if not clear:
             member.log.align(snapshot.previous, snapshot.newest)
         self.snapshotter.loading = (snapshot.newest, snapshot.previous)
-        self.snapshotter.stands_for(size)
+        self.snapshotter.record_loaded(size)
         member.load_snapshot(clear=clear)
         if member.applied_index != snapshot.index:
             raise Fatal("pysyncobj did not load the snapshot")
@@ -310,7 +334,7 @@ class Raft:
 
     def synced(self, seq: int) -> None:
         """Handle the completion of an fsync: the WAL is durable up to record `seq`."""
-        self.disk.moved()
+        self.disk.record_sync()
         self.member.log.on_synced(seq)
         self.election.on_synced(seq)
         self.member.release_held(seq)
@@ -320,10 +344,10 @@ class Raft:
     def tick(self) -> None:
         """Run all due work. Call it after `want_tick`, while not `is_steady`, and at `next_deadline` at the latest."""
         member = self.member
-        self.disk.look()
+        self.disk.reset_if_idle()
         self.election.tick()
         self.advance(is_due=member.leading or member.campaigns or member.compaction_due)
-        member.overrides_leader = False
+        member.overrides_leader = False  # It applies only to a campaign that began in this tick.
         if member.leading:
             self.transfer.tick()
             self.progress.resend_stalled()
@@ -341,12 +365,14 @@ class Raft:
         member = self.member
         replication = self.replication
         if member.alone:
+            # A single voter gets no acks, so its own fsync decides what is committed.
             member.count_own_disk(member.log.durable)
             is_due |= member.leading
         member.applying_s = 0.0
         if is_due or replication.may_commit or member.commit_index > member.applied_index:
             replication.may_commit = False
             member.run_tick()
+            assert member.applied_index <= member.commit_index, "only committed entries are applied"
             if member.applied_index < member.commit_index and not self.newer.stopped:
                 member.want_advance()  # Each iteration applies one bounded batch.
         if member.leading:
@@ -370,7 +396,10 @@ class Raft:
         now = member.now()
         heartbeat_s = member.timing.heartbeat_s
         due = self.replication.append_due + _PAST_DUE_S
-        return due if due > now + _PAST_DUE_S else now + heartbeat_s / 2
+        if due > now + _PAST_DUE_S:
+            return due
+        # No AppendEntries went out when it was due, as when no follower is connected. Do not spin.
+        return now + heartbeat_s / 2
 
     @property
     def is_steady(self) -> bool:
@@ -396,14 +425,16 @@ class Raft:
             return True  # Received entries are already being written, and are acknowledged when durable.
         last = member.log.last
         wal = member.log.wal
-        if wal.seq != wal.synced or not member.broadcast_last == last == commit == member.commit_sent:
+        if wal.seq != wal.synced or commit != last:
+            return False
+        if member.broadcast_last != last or member.commit_sent != commit:
             return False
         return self.read_index.at_rest and not self.transfer.active and not self.progress.congested
 
 
 def _log_overlaps_snapshot(log: RaftLog, snapshot: Snapshot | None) -> bool:
     """Return whether the log still has the snapshot's last two entries, so that no earlier entry is needed."""
-    return snapshot is not None and log.durable > 0 and log.first <= snapshot.previous[1]
+    return snapshot is not None and log.durable > 0 and log.first <= snapshot.previous.index
 
 
 def _check_no_gap(
@@ -417,15 +448,21 @@ def _check_no_gap(
     """
     covered = snapshot.index if snapshot else 0
     newest = max(store.indexes(), default=0)
-    needed = snapshot.previous[1] if snapshot and log.last > covered else covered + 1
-    if damages and (log.first > needed or log.durable < newest):
+    first_needed = snapshot.previous.index if snapshot and log.last > covered else covered + 1
+    if damages and (log.first > first_needed or log.durable < newest):
         raise damages[0]
-    if log.first > needed:
+    if log.first > first_needed:
         what = (
             f"files are missing: the log begins at entry {log.first}, the newest snapshot ends at {covered}"
         )
         raise Damaged(str(store.directory), 0, what, RESTORE_FILES_HINT)
     for damage, index in zip(damages, store.indexes(), strict=False):
         aside = store.put_aside(index)
-        where = (damage.path, damage.what, damage.offset, covered, aside)
-        _log.warning("%s: %s at offset %d; recovered from snapshot %d and the log after it; see %s", *where)
+        _log.warning(
+            "%s: %s at offset %d; recovered from snapshot %d and the log after it; see %s",
+            damage.path,
+            damage.what,
+            damage.offset,
+            covered,
+            aside,
+        )

@@ -14,10 +14,17 @@ from raftreg.consensus import messages as m
 from raftreg.consensus.core.election import Election
 from raftreg.consensus.core.member import Member, Message
 from raftreg.consensus.core.progress import MICRO, Progress
+from raftreg.structs import FrozenStruct
 
 _LEASE_RATIO = 0.8  # fraction of the lease that the leader relies on
 
 ReadIndexCallback = Callable[[int | None], None]
+
+
+class _PendingRead(FrozenStruct, frozen=True):
+    stamp: int  # A majority must respond to a message with this stamp or a later one.
+    index: int  # the commit index when the read arrived
+    callback: ReadIndexCallback
 
 
 class ReadIndex:
@@ -28,8 +35,7 @@ class ReadIndex:
         self.progress = progress
         self.election = election
         self.last_stamp = 0
-        # (stamp that a majority must reach, read index, callback)
-        self._waiting: deque[tuple[int, int, ReadIndexCallback]] = deque()
+        self._waiting: deque[_PendingRead] = deque()  # in the order of their stamps
         self._want_ping = False
 
     @property
@@ -44,12 +50,13 @@ class ReadIndex:
 
     def ping(self) -> Message:
         """Return a message whose only purpose is to get a response."""
-        return [m.PING, self.member.term, self.stamp()]
+        return m.Ping(self.member.term, self.stamp()).to_wire()
 
     def lease_holds(self) -> bool:
         """Return whether the leader's lease is valid, so that no other leader can exist."""
         if self.progress.lease_distrusted or not self.member.settled:
             return False
+        # The stamp is a send time, so the lease begins before any follower's promise does (thesis, section 6.4.1).
         lease_end = self.progress.quorum_stamp() / MICRO + self.member.timing.lease_s * _LEASE_RATIO
         return self.member.now() < lease_end
 
@@ -61,7 +68,7 @@ class ReadIndex:
         elif not confirm and self.lease_holds():
             answer(member.commit_index)
         else:
-            self._waiting.append((self.stamp(), member.commit_index, answer))
+            self._waiting.append(_PendingRead(self.stamp(), member.commit_index, answer))
             self._want_ping = True
             member.want_advance()
 
@@ -81,29 +88,31 @@ class ReadIndex:
             self._complete_confirmed()
 
     def _complete_confirmed(self) -> None:
+        """Complete the reads after whose arrival a majority was still in this term, so that no newer leader existed."""
         confirmed = self.progress.quorum_stamp()
-        while self._waiting and self._waiting[0][0] <= confirmed:
-            _, index, callback = self._waiting.popleft()
-            callback(index)
+        while self._waiting and self._waiting[0].stamp <= confirmed:
+            read = self._waiting.popleft()
+            read.callback(read.index)
 
     def give_up(self) -> None:
         """Complete all pending reads with None, because this member is no longer the leader."""
         self._want_ping = False
         while self._waiting:
-            self._waiting.popleft()[2](None)
+            self._waiting.popleft().callback(None)
 
     def on_ping(self, peer: str, message: Message) -> None:
+        """Confirm the leader of this term, or notify a deposed one."""
         member = self.member
-        _, term, stamp = message
-        if term < member.term:
-            member.send(peer, [m.NEWER_TERM, member.term])
-        elif term == member.term and not member.leading:
-            self.election.heard_leader()
-            member.send(peer, [m.PONG, term, stamp])
+        ping = m.Ping.from_wire(message)
+        if ping.term < member.term:
+            member.send(peer, m.NewerTerm(member.term).to_wire())
+        elif ping.term == member.term and not member.leading:
+            self.election.heard_leader()  # The pong extends the leader's lease, so this member must become sticky.
+            member.send(peer, m.Pong(ping.term, ping.stamp).to_wire())
 
     def on_pong(self, peer: str, message: Message) -> None:
         member = self.member
-        _, term, stamp = message
-        if term == member.term and member.leading and peer in member.members.all:
-            self.heard(peer, stamp)
-            member.deliver_ack(peer, 0)
+        pong = m.Pong.from_wire(message)
+        if pong.term == member.term and member.leading and peer in member.members.all:
+            self.heard(peer, pong.stamp)
+            member.note_contact(peer)

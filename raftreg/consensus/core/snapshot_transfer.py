@@ -39,7 +39,7 @@ class IncomingSnapshot(MutableStruct):
     index: int
     term: int
     size: int
-    have: int = 0
+    have: int = 0  # bytes received so far
     complete: bool = False
 
     def is_for(self, index: int, term: int, size: int) -> bool:
@@ -119,11 +119,19 @@ class SnapshotTransfer:
         return follower is not None and not (follower.snapshot is None and follower.snapshot_retry_at is None)
 
     def _send(self, peer: str, sending: OutgoingSnapshot, data: bytes) -> bool:
-        snapshot = (sending.index, sending.term, sending.size, sending.sent)
-        message = [m.INSTALL_SNAPSHOT, self.member.term, *snapshot, crc32c(data), data]
-        return self.member.send(peer, message)
+        chunk = m.InstallSnapshot(
+            term=self.member.term,
+            last_index=sending.index,
+            last_term=sending.term,
+            size=sending.size,
+            offset=sending.sent,
+            checksum=crc32c(data),
+            data=data,
+        )
+        return self.member.send(peer, chunk.to_wire())
 
-    def _pump(self, peer: str, sending: OutgoingSnapshot) -> None:
+    def _fill_window(self, peer: str, sending: OutgoingSnapshot) -> None:
+        """Send chunks until WINDOW_BYTES are in flight, the file ends, or the send buffer is full."""
         while sending.sent < sending.size and sending.sent - sending.acked < WINDOW_BYTES:
             try:
                 data = self.store.disk.read(sending.handle, sending.sent, CHUNK_BYTES)
@@ -179,33 +187,36 @@ class SnapshotTransfer:
             if not followers[peer].connected and sending.index < self.snapshotter.durable_index:
                 self.forget(peer)
             elif now - sending.progress_at > STALLED_S:
-                sending.progress_at, sending.sent, sending.probed = now, sending.acked, False
+                sending.progress_at = now
+                sending.sent = sending.acked
+                sending.probed = False
                 self._send(peer, sending, b"")
 
     def on_chunk_ack(self, peer: str, message: Message) -> None:
         """Handle a member's report of how many bytes it has."""
-        _, term, index, index_term, have = message
+        ack = m.ChunkAck.from_wire(message)
         member = self.member
         sending = self.progress.of(peer).snapshot
-        if term != member.term or not member.leading:
+        if ack.term != member.term or not member.leading:
             return
         if peer in member.members.all:
-            member.deliver_ack(peer, 0)
-        if sending is None or (sending.index, sending.term) != (index, index_term):
+            member.note_contact(peer)
+        if sending is None or (sending.index, sending.term) != (ack.last_index, ack.last_term):
             return
-        if have < sending.acked:
+        if ack.received_bytes < sending.acked:
             # The member discarded the file or restarted. Start over, possibly with a newer snapshot.
             self.forget(peer)
             member.want_broadcast()
             self._verify_newest()
             return
-        if have != sending.acked:
+        if ack.received_bytes != sending.acked:
             sending.progress_at = member.now()
-        sending.acked = have
-        if not sending.probed or sending.sent < have:
+        sending.acked = ack.received_bytes
+        # After an empty chunk, continue where the member is. It may have a part from an earlier attempt.
+        if not sending.probed or sending.sent < ack.received_bytes:
             sending.probed = True
-            sending.sent = have
-        self._pump(peer, sending)
+            sending.sent = ack.received_bytes
+        self._fill_window(peer, sending)
 
     def _verify_newest(self) -> None:
         """Verify this member's newest snapshot in the worker thread."""
@@ -227,34 +238,43 @@ class SnapshotTransfer:
 
     # Follower side.
     def on_install_snapshot(self, peer: str, message: Message) -> None:
-        _, term, index, index_term, size, offset, checksum, data = message
+        """Store one chunk of the leader's snapshot, and report how much of the file has arrived."""
+        chunk = m.InstallSnapshot.from_wire(message)
         member = self.member
-        if term < member.term:
-            member.send(peer, [m.NEWER_TERM, member.term])
+        if chunk.term < member.term:
+            member.send(peer, m.NewerTerm(member.term).to_wire())
             return
-        if term > member.term:
-            member.adopt_term(peer, term)
+        if chunk.term > member.term:
+            member.adopt_term(peer, chunk.term)
         self.election.heard_leader()
-        if not self._needs_snapshot(index, index_term):
-            self._confirm(peer, index)
+        if not self._needs_snapshot(chunk.last_index, chunk.last_term):
+            self._confirm(peer, chunk.last_index)
             return
-        if self.newer.refuses(index, index_term):
+        if self.newer.refuses(chunk.last_index, chunk.last_term):
             return  # The leader retries periodically, and may later offer a snapshot in a known format.
-        receiving = self._incoming_for(index, index_term, size)
+        receiving = self._incoming_for(chunk.last_index, chunk.last_term, chunk.size)
         if receiving is None:
             return
-        if data and offset == receiving.have and not receiving.complete and crc32c(data) == checksum:
-            self._store(receiving, data)
-        member.send(peer, [m.CHUNK_ACK, term, index, index_term, receiving.have])
+        is_next_chunk = chunk.offset == receiving.have and not receiving.complete
+        if chunk.data and is_next_chunk and crc32c(chunk.data) == chunk.checksum:
+            self._store(receiving, chunk.data)
+        ack = m.ChunkAck(chunk.term, chunk.last_index, chunk.last_term, received_bytes=receiving.have)
+        member.send(peer, ack.to_wire())
 
     def _confirm(self, leader: str, index: int) -> None:
         """Acknowledge all entries up to the snapshot's index."""
-        self.member.send_when_durable(leader, [m.ACK, self.member.term, index + 1, False, True, 0])
+        ack = m.Ack(term=self.member.term, next_index=index + 1, reset=False, success=True, stamp=0)
+        self.member.send_when_durable(leader, ack.to_wire())
 
     def _needs_snapshot(self, index: int, term: int) -> bool:
+        """Return whether this member lacks the snapshot's last entry.
+
+        Otherwise it must keep its log, whose later entries it may have acknowledged (paper, section 7).
+        """
         return index > self.member.applied_index and self.member.log.term_at(index) != term
 
     def _incoming_for(self, index: int, term: int, size: int) -> IncomingSnapshot | None:
+        """Return the transfer of this snapshot, which replaces any other. Return None if it cannot begin now."""
         current = self.receiving
         if current is not None and current.is_for(index, term, size):
             return current
@@ -300,6 +320,7 @@ class SnapshotTransfer:
                 self.member.callbacks.rest()
 
     def _on_adopted(self, outcome: object) -> None:
+        """Install the snapshot that `_adopt` returned, or handle the exception that it raised."""
         member = self.member
         receiving = self.receiving
         self._discard()
@@ -312,7 +333,8 @@ class SnapshotTransfer:
             raise outcome
         elif isinstance(outcome, ReceivedSnapshot):
             snapshot = outcome.snapshot
-            if self._needs_snapshot(snapshot.index, snapshot.newest[2]):
+            # Check again, because entries may have arrived while the worker thread ran.
+            if self._needs_snapshot(snapshot.index, snapshot.newest.term):
                 self.install(snapshot, outcome.decoded, outcome.size)
                 _log.info("installed snapshot %d", snapshot.index)
             if member.leader is not None and not member.leading:

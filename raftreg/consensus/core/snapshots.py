@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Callable, Iterator
 from functools import lru_cache
-from typing import Any
+from typing import Any, NamedTuple
 
 from pysyncobj.config import SERIALIZER_STATE
 
@@ -11,7 +11,7 @@ from raftreg.consensus import StateMachine
 from raftreg.consensus.core.member import Member
 from raftreg.consensus.core.progress import Progress
 from raftreg.consensus.members import Members
-from raftreg.consensus.storage.raft_log import Entry
+from raftreg.consensus.storage.raft_log import Entry, LogEntry
 from raftreg.consensus.storage.snapshot_files import Snapshot, SnapshotStore
 from raftreg.errors import Fatal, StartRefused
 
@@ -31,13 +31,20 @@ LITTLE_S = 0.001
 
 
 @lru_cache(maxsize=16)
-def _shift(last: int, many: int, phase: float) -> int:
-    """Return the offset, at most `many` / 2 either way, that staggers this member's next snapshot.
+def _shift(last: int, interval: int, phase: float) -> int:
+    """Return the offset, at most `interval` / 2 either way, that staggers this member's next snapshot.
 
-    The first member snapshots at multiples of `many`, and the others are spread evenly in between.
+    The first member snapshots at multiples of `interval`, and the others are spread evenly in between.
     """
-    offset = round(phase * many - last) % many
-    return offset if 2 * offset <= many else offset - many
+    offset = round(phase * interval - last) % interval
+    return offset if 2 * offset <= interval else offset - interval
+
+
+class _Finished(NamedTuple):
+    """The outcome of a snapshot, as pysyncobj expects it."""
+
+    state: Any  # SERIALIZER_STATE.SUCCESS or FAILED
+    first_retained: int  # the index up to which pysyncobj then compacts its log
 
 
 class Snapshotter:
@@ -54,16 +61,17 @@ class Snapshotter:
         self.log_bytes: int | None = None  # a lower limit than LOG_BYTES, for a node with little memory
         self.durable_index = 0  # of the newest snapshot that is on disk
         # The state machine's effort counter and the state's size at that snapshot.
-        self._applied_count = self.machine.effort()
+        self._snapshot_effort = self.machine.effort()
         self._size_bytes = 0
         # Newest and previous entry of the snapshot being loaded.
         self.loading: tuple[Entry, Entry] | None = None
         self.failure = ""  # why the last snapshot was not written
-        self._running: int | None = None
-        self._finished: tuple[Any, int] | None = None
+        self._running: int | None = None  # `first_retained` of the snapshot that is being written
+        self._finished: _Finished | None = None
         self._retry_at = 0.0
-        self._postponed_ticks = 0  # ticks
-        self._members, self._slot_offset = 1, 0.0  # member count, and this member's rank in [0, 1)
+        self._postponed_ticks = 0
+        self._member_count = 1
+        self._slot_offset = 0.0  # this member's rank among them, in [0, 1)
 
     @property
     def under_way(self) -> bool:
@@ -74,10 +82,12 @@ class Snapshotter:
     def is_writing(self) -> bool:
         return self._running is not None
 
-    def stands_for(self, size_bytes: int) -> None:
+    def record_loaded(self, size_bytes: int) -> None:
         """Record that the state machine was loaded from a snapshot of this size."""
-        self._applied_count = self.machine.effort()
+        self._snapshot_effort = self.machine.effort()
         self._size_bytes = size_bytes
+
+    stands_for = record_loaded  # its released name
 
     @property
     def has_ended(self) -> bool:
@@ -86,8 +96,8 @@ class Snapshotter:
 
     def use(self, members: Members) -> None:
         """Recompute this member's slot in the staggered snapshot schedule for a new configuration."""
-        self._members = len(members.all)
-        self._slot_offset = sum(other < self.member.id for other in members.all) / self._members
+        self._member_count = len(members.all)
+        self._slot_offset = sum(other < self.member.id for other in members.all) / self._member_count
 
     def begins(self) -> bool:
         """Return whether to start a snapshot now: one is due, and this tick is short or it cannot wait longer."""
@@ -107,24 +117,29 @@ class Snapshotter:
         Snapshots are deferred while the log is being replayed, and staggered so that members are not all busy at once.
         """
         member = self.member
-        many = self.member.snapshot_entries
+        interval = self.member.snapshot_entries
         applied = member.applied_index - self.durable_index
         if applied <= 0 or self.under_way:
             return False
         if self.log_is_large:
             return True
-        if member.applied_index != member.commit_index and applied <= many * LAGGING:
+        if member.applied_index != member.commit_index and applied <= interval * LAGGING:
             return False
-        if applied > many + _shift(self.durable_index, many, self._slot_offset):
+        if applied > interval + _shift(self.durable_index, interval, self._slot_offset):
             return True
         effort = self.machine.effort()
-        if effort - self._applied_count <= many + _shift(self._applied_count, many, self._slot_offset):
+        if effort - self._snapshot_effort <= interval + _shift(
+            self._snapshot_effort, interval, self._slot_offset
+        ):
             return False
-        return 2 * member.log.size_bytes >= self._size_bytes and self._is_in_own_slot(effort, many)
+        is_worth_writing = 2 * member.log.size_bytes >= self._size_bytes
+        return is_worth_writing and self._is_in_own_slot(effort, interval)
 
-    def _is_in_own_slot(self, effort: int, many: int) -> bool:
-        """Return whether `effort` is in this member's share of the current interval of `many` commands."""
-        return (effort - round(self._slot_offset * many)) % many * self._members < many
+    def _is_in_own_slot(self, effort: int, interval: int) -> bool:
+        """Return whether `effort` is in this member's share of the current `interval` of commands."""
+        slot_start = round(self._slot_offset * interval)
+        position = (effort - slot_start) % interval
+        return position < interval / self._member_count
 
     @property
     def _log_max(self) -> int:
@@ -137,7 +152,7 @@ class Snapshotter:
 
     def checkSerializing(self) -> tuple[Any, int | None]:  # pysyncobj's name
         """Report the snapshot's progress. pysyncobj polls this and compacts its log after SUCCESS."""
-        failed = self._finished is not None and self._finished[0] == SERIALIZER_STATE.FAILED
+        failed = self._finished is not None and self._finished.state == SERIALIZER_STATE.FAILED
         if self._running is not None or (self._must_wait() and not failed):
             return SERIALIZER_STATE.SERIALIZING, self._running
         if self._finished is not None:
@@ -164,11 +179,12 @@ class Snapshotter:
         The thread pauses after each chunk, so that it does not keep the GIL from the event loop or the CPU from other
         processes.
         """
-        newest = data[1]
-        previous = data[2]
+        _, newest_fields, previous_fields, _ = data
+        newest = LogEntry(*newest_fields)
+        previous = LogEntry(*previous_fields)
         state = self.machine.freeze()
         level = self.machine.level()
-        placed = self.member.log.members_at(newest[1])
+        members_entry = self.member.log.members_at(newest.index)
         self._running = id_
         self._postponed_ticks = 0
         effort = self.machine.effort()
@@ -180,7 +196,7 @@ class Snapshotter:
                     self.member.callbacks.rest()
 
         def write() -> object:
-            return effort, self.store.save(Snapshot(newest, previous, placed, chunks(), level))
+            return effort, self.store.save(Snapshot(newest, previous, members_entry, chunks(), level))
 
         self.member.callbacks.jobs(write, self._on_written)
 
@@ -190,9 +206,10 @@ class Snapshotter:
         position = self.member.applied_index - journal.first
         if self._running is None and position > 0:
             previous, newest = journal.entries[position - 1 : position + 1]
-            self.serialize((None, newest, previous, None), previous[1])
+            self.serialize((None, newest, previous, None), previous.index)
 
     def _on_written(self, outcome: object) -> None:
+        """Handle the worker thread's outcome: the state's effort counter and size, or an exception."""
         running = self._running
         self._running = None
         self.failure = ""
@@ -200,20 +217,20 @@ class Snapshotter:
             _log.error("snapshot not written, retrying in %.0f s: %s", RETRY_S, outcome)
             self.failure = str(outcome)
             self._retry_at = self.member.now() + RETRY_S
-            self._finished = (SERIALIZER_STATE.FAILED, running or 0)
+            self._finished = _Finished(SERIALIZER_STATE.FAILED, running or 0)
         elif isinstance(outcome, BaseException):
             raise outcome
         else:
             assert isinstance(outcome, tuple)
-            self._applied_count, self._size_bytes = outcome
-            self._finished = (SERIALIZER_STATE.SUCCESS, running or 0)
+            self._snapshot_effort, self._size_bytes = outcome
+            self._finished = _Finished(SERIALIZER_STATE.SUCCESS, running or 0)
             self.became_durable()
         self.member.want_tick()
 
     def became_durable(self) -> None:
         """After a snapshot was written or received, release the log below the oldest retained snapshot."""
         try:
-            indexes = self.store.indexes()
+            indexes = self.store.indexes()  # newest first
         except OSError as error:
             _log.error("cannot list the snapshots, so the log is kept until the next one: %s", error)
             return
@@ -230,7 +247,7 @@ class Snapshotter:
     def getTransmissionData(self, node: Any) -> tuple[bytes, bool, bool] | None:
         """Start our own transfer to the member, and report to pysyncobj that the snapshot was sent."""
         self.send_snapshot(node.id)
-        return b"", False, True
+        return b"", False, True  # data, is the first chunk, is the last chunk
 
     def setTransmissionData(self, data: Any) -> bool:  # pysyncobj's name
         """Unused: `replication` never passes snapshot messages to pysyncobj."""

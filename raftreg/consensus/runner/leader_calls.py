@@ -73,7 +73,7 @@ class LeaderCalls:
             leader = raft.member.id
         else:
             leader = self._leader()
-            if not raft.member.send(leader, [m.REQUEST_READ_INDEX, number, confirm]):
+            if not raft.member.send(leader, m.RequestReadIndex(number, confirm).to_wire()):
                 raise NoLeader("not connected to the leader")
         self._reads[number] = (leader, future)
         timer = self.loop.call_later(timeout_s, _time_out, future)
@@ -90,7 +90,7 @@ class LeaderCalls:
             return await self._handle(name_of(raft.member.id), data)
         leader = self._leader()
         number = self._next()
-        if not raft.member.send(leader, [m.CALL, number, data]):
+        if not raft.member.send(leader, m.LeaderCall(number, data).to_wire()):
             raise NoLeader("not connected to the leader")
         future: asyncio.Future[bytes] = self.loop.create_future()
         self._calls[number] = (leader, future)
@@ -127,30 +127,37 @@ class LeaderCalls:
 
     # Handling messages.
     def _on_read_index(self, member: str, message: Message) -> None:
-        pending = self._reads.get(message[1])
-        if pending is not None and pending[0] == member:
-            _settle(pending[1], message[2])
+        response = m.ReadIndexResponse.from_wire(message)
+        if response.number not in self._reads:
+            return
+        leader, future = self._reads[response.number]
+        if leader == member:
+            _settle(future, response.index)
 
     def _serve_read_index(self, member: str, message: Message) -> None:
-        _, number, confirm = message
-        raft = self.raft
-        raft.read_index.ask(
-            lambda index: _ignore(raft.member.send(member, [m.READ_INDEX, number, index])), confirm
-        )
+        request = m.RequestReadIndex.from_wire(message)
+
+        def respond(index: int | None) -> None:
+            # If this cannot be sent, the member retries.
+            self.raft.member.send(member, m.ReadIndexResponse(request.number, index).to_wire())
+
+        self.raft.read_index.ask(respond, request.confirm)
 
     def _on_response(self, member: str, message: Message) -> None:
-        _, number, kind, body = message
-        pending = self._calls.get(number)
-        if pending is None or pending[0] != member or pending[1].done():
+        response = m.LeaderResponse.from_wire(message)
+        if response.number not in self._calls:
             return
-        if kind is None:
-            pending[1].set_result(body)
+        leader, future = self._calls[response.number]
+        if leader != member or future.done():
+            return
+        if response.error_class is None:
+            future.set_result(response.body)
         else:
-            pending[1].set_exception(_error_from(kind, body))
+            future.set_exception(_error_from(response.error_class, response.body))
 
     def _serve(self, member: str, message: Message) -> None:
-        _, number, data = message
-        task = self.loop.create_task(self._serve_call(member, number, data))
+        call = m.LeaderCall.from_wire(message)
+        task = self.loop.create_task(self._serve_call(member, call.number, call.data))
         self._serving.add(task)
         task.add_done_callback(self._serving.discard)
 
@@ -158,16 +165,16 @@ class LeaderCalls:
         try:
             result = await self._handle(name_of(member), data)
             # The send buffer may be full of other large replies. A disconnected caller fails the call on its own side.
-            while not self.raft.member.send(member, [m.RESPONSE, number, None, result]):
+            while not self.raft.member.send(member, m.LeaderResponse(number, None, result).to_wire()):
                 if not self.raft.progress.is_connected(member):
                     return
                 await asyncio.sleep(_BUFFER_POLL_S)
         except RaftregError as error:
-            self.raft.member.send(member, [m.RESPONSE, number, *_detail_of(error)])
+            self.raft.member.send(member, m.LeaderResponse(number, *_detail_of(error)).to_wire())
         except Exception:  # For example, a reply too large for a frame. The caller must still get a response.
             _log.exception("failed to handle a call from %s", member)
             why = "the leader failed at it, see its log"
-            self.raft.member.send(member, [m.RESPONSE, number, "OutcomeUnknown", [0, why]])
+            self.raft.member.send(member, m.LeaderResponse(number, "OutcomeUnknown", [0, why]).to_wire())
 
     async def _handle(self, caller: str, data: bytes) -> bytes:
         if not self.raft.member.leading or self.handler is None:
@@ -194,7 +201,3 @@ def _settle(future: "asyncio.Future[int]", index: int | None) -> None:
 def _time_out(future: "asyncio.Future[int]") -> None:
     if not future.done():
         future.set_exception(NoLeader("the leader did not confirm its leadership in time"))
-
-
-def _ignore(sent: bool) -> None:
-    """Ignore a failed send: the member retries."""

@@ -14,7 +14,7 @@ Unlike pysyncobj's own journals, this one guarantees (see also `raftreg.consensu
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import msgpack
 from pysyncobj.journal import Journal as PysyncobjJournal
@@ -30,7 +30,17 @@ SLICE_BYTES = 1 << 20
 # Bytes applied per event loop iteration. This is about 300 small commands and takes a few milliseconds.
 APPLIED_BYTES = 32 << 10
 
-Entry = tuple[bytes, int, int]  # data, index, term: pysyncobj's order
+
+class LogEntry(NamedTuple):
+    """One entry of the Raft log. It is a tuple because pysyncobj reads it by position."""
+
+    data: bytes  # begins with its kind: a proposal, a configuration or a new leader's no-op (see `members`)
+    # Indexes count from 1, without gaps. The name hides the method `tuple.index`.
+    index: int  # type: ignore[assignment]
+    term: int  # of the leader that created it; entries with equal index and term are equal on all members
+
+
+Entry = tuple[bytes, int, int]  # a LogEntry, or a plain tuple of its fields
 
 _ADD = 0
 _TRUNCATE = 1
@@ -41,8 +51,8 @@ _REPLAY_KEEP = 1024  # entries that recovery keeps in memory although a snapshot
 _REPLAY_KEEP_BYTES = 8 << 20  # the same in bytes
 
 
-def _size(entries: Iterable[Entry]) -> int:
-    return sum(len(entry[0]) for entry in entries)
+def _size(entries: Iterable[LogEntry]) -> int:
+    return sum(len(entry.data) for entry in entries)
 
 
 class LogRecords(Protocol):
@@ -87,9 +97,9 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         Entries below index `covered` are in the snapshot and are discarded during replay to save memory.
         """
         self.wal = wal
-        self.entries: list[Entry] = []
+        self.entries: list[LogEntry] = []
         self.size_bytes = 0  # of the entries in memory
-        self._dropped: list[list[Entry]] = []
+        self._dropped: list[list[LogEntry]] = []
         self.durable = 0  # index of the last entry on this node's disk
         self.base = base
         self.committed = 1  # the commit index known at the start: that of the genesis or of a snapshot
@@ -112,16 +122,17 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
             fields = msgpack.unpackb(record)
             kind = fields[0]
             if kind == _ADD:
-                entries.append((fields[3], fields[1], fields[2]))
+                _, index, term, data = fields
+                entries.append(LogEntry(data, index, term))
                 unpruned += len(record)
                 is_full = len(entries) >= _REPLAY_KEEP or unpruned > _REPLAY_KEEP_BYTES
-                if is_full and entries[0][1] < covered:
+                if is_full and entries[0].index < covered:
                     unpruned = 0
-                    del entries[: min(covered - entries[0][1], len(entries) - 1)]
+                    del entries[: min(covered - entries[0].index, len(entries) - 1)]
             elif kind == _META:
-                self._term, self._vote = fields[1], fields[2]
+                _, self._term, self._vote = fields
             elif kind == _TRUNCATE:
-                del entries[max(0, fields[1] - entries[0][1]) if entries else 0 :]
+                del entries[max(0, fields[1] - entries[0].index) if entries else 0 :]
             elif kind == _CLEAR:
                 entries.clear()
             else:
@@ -130,14 +141,14 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
                 )
         self._check_gapless()
         if entries:
-            self.durable = entries[-1][1]
+            self.durable = entries[-1].index
         self.size_bytes = _size(entries)
         for data, index, term in entries:
             self._note_members(data, index, term)
 
     def _check_gapless(self) -> None:
         entries = self.entries
-        if entries and entries[-1][1] - entries[0][1] != len(entries) - 1:
+        if entries and entries[-1].index - entries[0].index != len(entries) - 1:
             raise StartRefused(
                 "the log has a gap: files in log/ are missing or belong to another node; restore them"
             )
@@ -186,9 +197,9 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
     # -- pysyncobj's interface --
     def add(self, command: bytes, idx: int, term: int) -> None:
         """Append one entry. Its index must follow the last one."""
-        if self.entries and idx != self.entries[-1][1] + 1:
-            raise Fatal(f"append at index {idx} after {self.entries[-1][1]}")
-        self.entries.append((command, idx, term))
+        if self.entries and idx != self.entries[-1].index + 1:
+            raise Fatal(f"append at index {idx} after {self.entries[-1].index}")
+        self.entries.append(LogEntry(command, idx, term))
         self.size_bytes += len(command)
         record = (_ADD, idx, term, command)
         is_large = len(command) >= LARGE_BYTES
@@ -209,7 +220,7 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         """Truncate at a position, reverting any configuration changes in the dropped entries."""
         if entryFrom >= len(self.entries):
             return
-        index = self.entries[entryFrom][1]
+        index = self.entries[entryFrom].index
         self.size_bytes -= _size(self.entries[entryFrom:])
         del self.entries[entryFrom:]
         self.wal.append(msgpack.packb((_TRUNCATE, index)))
@@ -228,14 +239,14 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         if entryTo <= 0 or not self.entries:
             return
         position = min(entryTo, len(self.entries))
-        first = self.entries[position][1] if position < len(self.entries) else self.last + 1
+        first = self.entries[position].index if position < len(self.entries) else self.last + 1
         self._keep(self.entries[position:])
         while self._members and self._members[0].index < first:
             entry = self._members.pop(0)
             if self.base is None or entry.index > self.base.index:
                 self.base = entry
 
-    def _keep(self, entries: list[Entry]) -> None:
+    def _keep(self, entries: list[LogEntry]) -> None:
         """Replace the entries; `free_some` frees the old ones."""
         self._dropped.append(self.entries)
         self.entries, self.size_bytes = entries, _size(entries)
@@ -262,7 +273,7 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
             return self._bounded_slice(key.start, min(key.stop, key.start + SLICE_ENTRIES), APPLIED_BYTES)
         return self.entries[key]
 
-    def _bounded_slice(self, start: int, stop: int, size_max: int) -> list[Entry]:
+    def _bounded_slice(self, start: int, stop: int, size_max: int) -> list[LogEntry]:
         """Return a size-limited slice of at least two entries, if available.
 
         pysyncobj assumes that a one-entry slice is the end of the log, and would not truncate.
@@ -270,7 +281,7 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         entries = self.entries[start:stop]
         size = 0
         for position, entry in enumerate(entries):
-            size += len(entry[0])
+            size += len(entry.data)
             if size > size_max and position > 1:
                 return entries[:position]
         return entries
@@ -311,21 +322,23 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
     @property
     def first(self) -> int:
         """The index of the oldest entry in memory."""
-        return self.entries[0][1]
+        return self.entries[0].index
 
     @property
     def last(self) -> int:
         """The index of the newest entry, 0 without entries."""
-        return self.entries[-1][1] if self.entries else 0
+        return self.entries[-1].index if self.entries else 0
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at an index, None if it is not in memory."""
         if not self.entries:
             return None
-        position = index - self.entries[0][1]
-        return self.entries[position][2] if 0 <= position < len(self.entries) else None
+        position = index - self.entries[0].index
+        return self.entries[position].term if 0 <= position < len(self.entries) else None
 
     def align(self, previous: Entry, newest: Entry) -> None:
         """Compact the log up to a snapshot's last two entries, keeping the tail. pysyncobj would drop it all."""
-        if self.term_at(previous[1]) == previous[2] and self.term_at(newest[1]) == newest[2]:
-            self.deleteEntriesTo(previous[1] - self.entries[0][1])
+        previous = LogEntry(*previous)
+        newest = LogEntry(*newest)
+        if self.term_at(previous.index) == previous.term and self.term_at(newest.index) == newest.term:
+            self.deleteEntriesTo(previous.index - self.entries[0].index)

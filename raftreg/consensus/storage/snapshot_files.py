@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 
 import msgpack
+from msgspec.structs import force_setattr
 
 from raftreg import versions
 from raftreg.consensus.members import Members
@@ -31,7 +32,7 @@ from raftreg.consensus.storage.atomic_files import (
 )
 from raftreg.consensus.storage.checksum import crc32c
 from raftreg.consensus.storage.disk import Disk, RealDisk
-from raftreg.consensus.storage.raft_log import Entry, MembersEntry
+from raftreg.consensus.storage.raft_log import LogEntry, MembersEntry
 from raftreg.errors import Damaged, NewerFormat, StartRefused
 from raftreg.structs import FrozenStruct
 
@@ -60,16 +61,21 @@ class Snapshot(FrozenStruct, frozen=True):
     `previous` is the entry before `newest`, and `members_entry` is the configuration at `newest`.
     """
 
-    newest: Entry
-    previous: Entry
+    newest: LogEntry
+    previous: LogEntry
     members_entry: MembersEntry
     state: Iterable[bytes]
     level: int = 1  # the feature level, which limits what `state` may contain
 
+    def __post_init__(self) -> None:
+        """Accept plain sequences for the entries."""
+        force_setattr(self, "newest", LogEntry(*self.newest))
+        force_setattr(self, "previous", LogEntry(*self.previous))
+
     @property
     def index(self) -> int:
         """The index of the last entry that the state includes."""
-        return self.newest[1]
+        return self.newest.index
 
     def take_state(self) -> Iterator[bytes]:
         """Yield and release the chunks of a loaded snapshot one by one; freeing all at once is too slow."""
@@ -144,7 +150,7 @@ def _decode(path: str, cluster_id: str, read: Read, size: int) -> Snapshot:
         raise Damaged(
             path, len(_MAGIC), f"a snapshot of cluster {cluster}, not {cluster_id}", RESTORE_FILES_HINT
         )
-    return Snapshot(tuple(newest), tuple(previous), MembersEntry(term, index, decoded), state, level)
+    return Snapshot(newest, previous, MembersEntry(term, index, decoded), state, level)
 
 
 def _check_version(path: str, version: object) -> None:

@@ -5,7 +5,8 @@
 * A record is durable once `synced` has reached its sequence number.
 * Recovery yields a prefix of the appended records that includes every durable one.
 * Recovery truncates a torn tail. Any other fault raises Damaged with file and offset (see `segment_format`).
-* A failed sync is never retried: `on_failure` is called once, and nothing more is written.
+* A failed sync is never retried: `on_failure` is called once, and nothing more is written. The kernel may have
+  dropped the data, so a second sync could succeed without storing it.
 * Running out of disk space or file descriptors is not a failure: records stay in memory and the write is retried.
 * On a copy-on-write file system, startup needs some free space, because the last batch is rewritten in place.
 
@@ -41,9 +42,10 @@ class _Batch(MutableStruct):
 
     records: list[bytes | LargeRecord]
     seq: int
-    size: int
+    size: int  # in bytes
+    # Of the Raft entries among the records; 0 if there are none.
     first_entry_index: int
-    top: int
+    highest_entry_index: int
     preamble: list[bytes] | None  # if set, start a new segment with these records
 
 
@@ -61,9 +63,9 @@ class Wal:
         writer: DiskThread | None = None,
     ) -> None:
         """`directory` is created if missing. `writer` runs the blocking work and defaults to a new thread."""
-        self.seq = 0
-        self.synced = 0
-        self.backlog_bytes = 0
+        self.seq = 0  # the number of the last record that was appended
+        self.synced = 0  # the number of the last durable record; never above `seq`
+        self.backlog_bytes = 0  # of the records in between
         self._segments = Segments(directory, cluster_id, member_id, segment_bytes, disk or RealDisk())
         self._writer: DiskThread = writer or RealDiskThread("raftreg-wal")
         self._buffer: list[tuple[bytes | LargeRecord, int]] = []
@@ -189,15 +191,17 @@ class Wal:
     def _take(self) -> _Batch:
         """Take the next batch: all buffered records up to BATCH_BYTES, but at least one."""
         records: list[bytes | LargeRecord] = []
-        size = first = top = 0
+        size = 0
+        first_index = 0
+        highest_index = 0
         for record, index in self._buffer:
             new_size = size + len(record) + RECORD_OVERHEAD_BYTES
             if new_size > BATCH_BYTES and records:
                 break
             records.append(record)
             size = new_size
-            first = first or index
-            top = max(top, index)
+            first_index = first_index or index
+            highest_index = max(highest_index, index)
         del self._buffer[: len(records)]
         begins_segment = self._ends_segment or self._segments.is_full(size + BATCH_HEADER_BYTES)
         self._ends_segment = False
@@ -205,8 +209,8 @@ class Wal:
             records=records,
             seq=self.seq - len(self._buffer),
             size=size,
-            first_entry_index=first,
-            top=top,
+            first_entry_index=first_index,
+            highest_entry_index=highest_index,
             preamble=self._preamble() if begins_segment else None,
         )
 
@@ -290,7 +294,7 @@ class Wal:
                 segments.begin(batch.first_entry_index)
                 batch.records[:0] = batch.preamble
                 batch.preamble = None  # A retry finds them in `batch.records`.
-            segments.write(batch.records, batch.top)
+            segments.write(batch.records, batch.highest_entry_index)
         except BaseException as error:  # Report any error: the process may have to stop.
             failure: BaseException | None = error
             if isinstance(error, OSError) and error.errno in _RETRY_ERRNOS:

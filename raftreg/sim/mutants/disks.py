@@ -15,7 +15,7 @@ from raftreg.consensus.core.replication import Replication
 from raftreg.consensus.core.snapshots import Snapshotter
 from raftreg.consensus.storage import snapshot_files
 from raftreg.consensus.storage.disk import Disk
-from raftreg.consensus.storage.raft_log import Entry, RaftLog
+from raftreg.consensus.storage.raft_log import LogEntry, RaftLog
 from raftreg.consensus.storage.segment_format import SegmentReader
 from raftreg.sim.disk import SimDisk
 from raftreg.sim.mutants.mutant import mutant
@@ -137,7 +137,7 @@ def _segments_without_preamble(patches: Patches) -> None:
 def _one_entry_slices(patches: Patches) -> None:
     """A log slice may hold a single large entry, so pysyncobj does not truncate a conflicting tail."""
 
-    def bounded(journal: RaftLog, start: int, stop: int, size_max: int) -> list[Entry]:
+    def bounded(journal: RaftLog, start: int, stop: int, size_max: int) -> list[LogEntry]:
         entries = journal.entries[start:stop]
         size = 0
         for position, entry in enumerate(entries):

@@ -143,7 +143,7 @@ def _no_pre_vote(patches: Patches) -> None:
         election.member.start_election()
         election.member.want_tick()
 
-    patches.put(Election, "_count", count)
+    patches.put(Election, "_count_prevotes", count)
 
 
 @mutant("vote-not-waited-for", "slower-than-elections")

@@ -5,6 +5,7 @@ from typing import Any
 
 from raftreg.consensus import messages as m
 from raftreg.consensus.core.member import Member
+from raftreg.consensus.core.progress import AckedPrefix
 from raftreg.consensus.core.replication import Replication
 from raftreg.consensus.core.snapshot_transfer import SnapshotTransfer
 from raftreg.consensus.runner.leader_calls import LeaderCalls
@@ -80,7 +81,8 @@ def _commit_cap(patches: Patches) -> None:
     def on_append(replication: Replication, peer: str, message: list[Any]) -> None:
         original(replication, peer, message)
         _, _, term, commit, *_ = message
-        replication._verified = (term, 1 << 60)
+        replication._verified_term = term
+        replication._verified_index = 1 << 60
         replication.on_commit(peer, [m.COMMIT, term, commit])
 
     patches.put(Replication, "on_append", on_append)
@@ -94,7 +96,7 @@ def _rejection_filter(patches: Patches) -> None:
     def on_ack(replication: Replication, peer: str, message: list[Any]) -> None:
         for follower in replication.progress.followers.values():
             follower.rejected_stamp = 0
-        replication.progress.of(peer).acked = (0, 1)
+        replication.progress.of(peer).acked = AckedPrefix(term=0, next_index=1)
         original(replication, peer, message)
 
     patches.put(Replication, "on_ack", on_ack)
@@ -127,7 +129,8 @@ def _snapshot_commits_tail(patches: Patches) -> None:
         member, term, index = transfer.member, message[1], message[2]
         if term == member.term and not member.leading:
             replication = replications[id(transfer)]
-            replication._verified = (term, 1 << 60)
+            replication._verified_term = term
+            replication._verified_index = 1 << 60
             replication.on_commit(peer, [m.COMMIT, term, index])
 
     patches.put(Replication, "__init__", init)
