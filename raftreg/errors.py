@@ -43,6 +43,14 @@ __all__ = [
 class RaftregError(Exception):
     """Base class of all expected errors."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Unpickle without calling the constructor, whose parameters differ from `args` in subclasses."""
+        return _new_error, (type(self), self.args), self.__dict__
+
+
+def _new_error(kind: type[RaftregError], arguments: tuple[object, ...]) -> RaftregError:
+    return kind.__new__(kind, *arguments)
+
 
 class Refused(RaftregError):
     """This node or the state machine rejected the request. `status` and `text` form the HTTP response."""

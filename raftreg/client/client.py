@@ -2,6 +2,9 @@
 
 import asyncio
 import logging
+import os
+import sys
+import warnings
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -32,13 +35,13 @@ from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.leaders import LeaderFunction, LeaderLock, async_leader
 from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.locks import Lock, check_lock_arguments
+from raftreg.client.readiness import ReadyFunction
 from raftreg.client.records import Instances, ServiceInstance
 from raftreg.client.registration import InstanceSpec, RegisteredProgram, WorkerGroup
 from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.supervision import Health
 from raftreg.client.transport import Requests
 from raftreg.clock import SystemClock
-from raftreg.errors import RaftregError
 
 log = logging.getLogger("raftreg.client")
 
@@ -75,7 +78,6 @@ class AsyncClient:
         self._lookups = Lookups(self._requests, self._disk_cache, timeout)
         self._config_watches: list[FollowedSettings[Any]] = []
         self._identities: dict[str, MeshIdentity] = {}
-        self._sessions = ServiceSessions()
         self.kv = AsyncKeyValues(self._requests, timeout)
 
     async def __aenter__(self) -> Self:
@@ -88,7 +90,8 @@ class AsyncClient:
 
     async def close(self) -> None:
         """Stop all watches and close the connections."""
-        await self._sessions.close()
+        self._requests.follow_loop()
+        await asyncio.sleep(0)  # lets the connections of a previous event loop close
         for settings in self._config_watches:
             await settings.close()
         while self._identities:
@@ -97,16 +100,20 @@ class AsyncClient:
         await self._requests.close()
         await asyncio.sleep(0)  # transports close in the next event loop iteration
 
-    async def _inherit(self, previous: "AsyncClient") -> None:
-        """Take over the cached lookups and the identities of the parent process's client after a fork."""
-        self._lookups.inherit(previous._lookups)
-        self._identities = previous._identities
-        for identity in self._identities.values():
-            identity._start(self._requests)
-            try:
-                await identity._load(self._requests, min(self._timeout_s, 1.0))
-            except RaftregError as error:
-                log.warning("the identity %s may be outdated: %s", identity.service, error)
+    def __del__(self) -> None:
+        requests = getattr(self, "_requests", None)  # The constructor may have raised.
+        if requests is None or sys.is_finalizing():
+            return
+        if requests.is_loop_running and requests.watches.health().watches:
+            message = "An AsyncClient was dropped while its watches run. Use `async with`, or call `close`."
+            warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
+
+    @property
+    def _sessions(self) -> ServiceSessions:
+        self._requests.require_loop()
+        if self._requests.service_sessions is None:
+            self._requests.service_sessions = ServiceSessions()
+        return self._requests.service_sessions
 
     @property
     def stats(self) -> Stats:
@@ -213,20 +220,22 @@ class AsyncClient:
         ttl: float = 10.0,
         drain: float = 2.0,
         required: bool = False,
+        ready: ReadyFunction | None = None,
     ) -> AbstractAsyncContextManager[RegisteredProgram]:
         """Return a context manager that registers this program as an instance once its port accepts connections.
 
         `address` defaults to the local address that reaches the registry. Heartbeats are sent from the program's event
         loop, so the instance turns critical if that hangs for `ttl` seconds. On exit it is deregistered, then waits
-        `drain` seconds for remaining callers. If no node is reachable, registration is retried in the background, or
-        raises Unavailable with `required`.
+        `drain` seconds for remaining callers. A registration that fails is retried in the background, or with
+        `required` raises Unavailable, Denied or Refused. `ready` is called before each heartbeat, and the instance is
+        critical unless it returns true.
         """
         return self._registered_program(
-            InstanceSpec(service, port, address, tags, meta or {}, weight, ttl, drain, required)
+            InstanceSpec(service, port, address, tags, meta or {}, weight, ttl, drain, required, ready)
         )
 
     def _registered_program(self, what: InstanceSpec, worker: WorkerGroup | None = None) -> RegisteredProgram:
-        return RegisteredProgram(self._requests, what, self._timeout_s, worker)
+        return RegisteredProgram(self._requests, what, self._timeout_s, worker, self._lookups)
 
     async def config(
         self, prefix: str, model: type[T], *, instance: str | None = None
@@ -237,6 +246,7 @@ class AsyncClient:
         last valid one. If no node is reachable, the disk cache is used, or else the defaults. With `instance`, the
         ID of this program's service instance, the settings also follow the rollouts that choose it.
         """
+        self._requests.require_loop()
         settings = FollowedSettings(self._requests, self._disk_cache, prefix, model, instance)
         self._config_watches.append(settings)
         await settings.begin(self._timeout_s)

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import Final
 
@@ -17,7 +17,7 @@ from raftreg.client.loop_thread import on_loop
 from raftreg.client.records import Instances, ServiceInstance, instances_from_rows
 from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.transport import Requests
-from raftreg.errors import Denied
+from raftreg.errors import Denied, RaftregError
 
 log = logging.getLogger("raftreg.client")
 
@@ -134,6 +134,13 @@ class Lookups:
         found = await self.find(name, None, max_age)
         return choose_instance(found, self.calls(name), tag, by, prefer, tuple(without))
 
+    async def refresh_if_cached(self, name: str) -> None:
+        """Let the next lookup see a write of this program, which the watch may not have received yet."""
+        watched = self._watched.get(name)
+        if watched is not None and watched.is_loaded:
+            with suppress(RaftregError):  # The watch reports its own failures.
+                await watched.watch.refresh(self._timeout_s)
+
     def calls(self, name: str) -> Calls:
         """Return the call statistics of a service that has been looked up."""
         watched = self._watched.get(name)
@@ -155,9 +162,11 @@ class Lookups:
         return watched.watch.subscribe(partial(watched.result, tag), _are_same, callback)
 
     async def _load(self, name: str) -> _WatchedService:
+        self._requests.watches.before_use()
         watched = self._watched.get(name)
         if watched is None or not watched.is_loaded:
             await on_loop()
+            self._requests.require_loop()
             watched = self._start(name)
             if not watched.is_loaded:  # Another thread may have loaded it meanwhile.
                 await watched.watch.load(self._timeout_s)

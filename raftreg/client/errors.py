@@ -13,7 +13,7 @@ RaftregError
 """
 
 from dataclasses import dataclass, fields
-from typing import Any, Final
+from typing import Final
 
 from raftreg.client.failover import Try
 from raftreg.client.records import ServiceInstance
@@ -29,10 +29,6 @@ class ClientError(RaftregError):
         if name in self.__dict__ and name in {field.name for field in fields(self)}:  # type: ignore[arg-type]
             raise AttributeError(f"{type(self).__name__} does not change: {name} is set already")
         super().__setattr__(name, value)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        """Support pickling, so that errors can cross process boundaries."""
-        return type(self), tuple(getattr(self, field.name) for field in fields(self))  # type: ignore[arg-type]
 
 
 @dataclass(eq=False)

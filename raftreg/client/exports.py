@@ -1,6 +1,7 @@
 """The public names of the library, which `raftreg.client` re-exports lazily."""
 
 from raftreg.client.client import AsyncClient
+from raftreg.client.config import FollowedSettings
 from raftreg.client.errors import (
     Busy,
     ClientError,
@@ -18,15 +19,19 @@ from raftreg.client.failover import Stats, Try
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.leaders import Leadership
 from raftreg.client.load_balancing import consistent_hash, least_latency, random, round_robin, weighted
+from raftreg.client.locks import Lock
 from raftreg.client.records import Entry, HistoryEntry, Instances, RolledBack, ServiceInstance
+from raftreg.client.registration import RegisteredProgram
 from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.supervision import Health, WatchHealth
-from raftreg.client.sync import Client
+from raftreg.client.sync import BlockingRegistration, BlockingSettings, Client
 from raftreg.client.transactions import Delete, Expect, Get, Put, TxnResult
 from raftreg.errors import Denied, RaftregError, Refused
 
 __all__ = [
     "AsyncClient",
+    "BlockingRegistration",
+    "BlockingSettings",
     "Busy",
     "ChangeSubscription",
     "Client",
@@ -36,18 +41,21 @@ __all__ = [
     "Denied",
     "Entry",
     "Expect",
+    "FollowedSettings",
     "Get",
     "Health",
     "HistoryEntry",
     "Instances",
     "InvalidSettings",
     "Leadership",
+    "Lock",
     "LockLost",
     "MeshIdentity",
     "NoInstance",
     "Put",
     "RaftregError",
     "Refused",
+    "RegisteredProgram",
     "RegistryChange",
     "RolledBack",
     "ServiceInstance",

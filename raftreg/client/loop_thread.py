@@ -8,14 +8,19 @@ import asyncio
 import atexit
 import os
 import selectors
+import sys
 import threading
 from collections.abc import Callable, Coroutine, Generator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import Any, Final, TypeVar
+
+from raftreg.client import uwsgi_hooks
+from raftreg.client.threads import DaemonExecutor, loop_hidden_from_other_greenlets
 
 T = TypeVar("T")
 
-_THREADS: Final = 4  # for DNS lookups and file I/O
+# How long a fork waits for a DNS lookup, file I/O or a validator, which may itself be waiting for the paused loop.
+_JOIN_S: Final = 1.0
 
 
 class LoopThread:
@@ -24,28 +29,54 @@ class LoopThread:
     def __init__(self) -> None:
         self._selector = selectors.DefaultSelector()
         self._loop = asyncio.SelectorEventLoop(self._selector)
-        self._closing: list[Callable[[], Coroutine[Any, Any, None]]] = []
+        self._executor = DaemonExecutor()
+        self._loop.set_default_executor(self._executor)
+        self._closing: set[Callable[[], Coroutine[Any, Any, None]]] = set()
+        self.pid = os.getpid()
         self.start()
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs on this loop."""
+        return asyncio._get_running_loop() is self._loop
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the loop's thread exists. A fork does not copy it, and it ends after the exit handlers."""
+        return not sys.is_finalizing() and self.pid == os.getpid()
 
     def start(self) -> None:
         """Run the loop in a new thread."""
-        self._executor = ThreadPoolExecutor(_THREADS, "raftreg client")
-        self._loop.set_default_executor(self._executor)
-        self._thread = threading.Thread(target=self._loop.run_forever, name="raftreg client", daemon=True)
+        self._thread = threading.Thread(target=self._run_loop, name="raftreg client", daemon=True)
         self._thread.start()
+
+    def _run_loop(self) -> None:
+        with loop_hidden_from_other_greenlets():
+            self._loop.run_forever()
 
     def stop(self) -> None:
         """Pause the loop and join its threads. Pending tasks resume after `start`."""
-        self._loop.call_soon_threadsafe(self._loop.stop)
+        self.call_soon(self._loop.stop)
         self._thread.join()
-        self._executor.shutdown()
+        self._executor.join(_JOIN_S)
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Call a function on the loop, before any coroutine that is submitted later."""
+        self._loop.call_soon_threadsafe(function)
+
+    def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        """Start a coroutine without waiting for it."""
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Return the result of a coroutine. An exception in the calling thread, such as Ctrl-C, cancels it."""
-        if threading.current_thread() is self._thread:
+        if self.is_current:
             coroutine.close()
             raise RuntimeError("a synchronous client cannot be used inside a callback of the client")
-        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        if sys.is_finalizing():
+            coroutine.close()
+            raise RuntimeError("Python has already stopped the client's thread. Use `atexit` for this call.")
+        future = self.submit(coroutine)
         try:
             return future.result()
         except BaseException:
@@ -54,18 +85,16 @@ class LoopThread:
 
     def at_exit(self, close: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Register a coroutine function to run at process exit."""
-        self._closing.append(close)
+        self._closing.add(close)
 
     def not_at_exit(self, close: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Undo `at_exit`."""
-        self._closing.remove(close)
+        self._closing.discard(close)
 
     def close(self) -> None:
-        """Close the clients that are still open."""
+        """Close the clients that are still open. The loop keeps running, since later exit handlers may use them."""
         for close in list(self._closing):
             self.run(close())
-        self.stop()
-        self._loop.close()
 
     def abandon(self) -> None:
         """In a forked child, drop the parent's connections without affecting the parent.
@@ -101,45 +130,69 @@ async def on_loop() -> None:
         await _Pause()
 
 
-_shared_thread: LoopThread | None = None
-_inherited_loops: list[LoopThread] = []  # prevents finalization of the parent's loop in a child
-_lock = threading.Lock()
+class _Process:
+    """The background loop of one process."""
+
+    def __init__(self) -> None:
+        self.loop_thread: LoopThread | None = None
+        self.lock = threading.RLock()
+        self.fork_depth = 0  # Under uWSGI, `os.fork` runs the hooks twice: from Python and from C.
+
+
+# By process ID, which also reveals a fork that ran no hooks. A child keeps its parent's entry, because finalizing that
+# loop would close connections that the parent uses.
+_processes: dict[int, _Process] = {}
+_abandoned: list[_Process] = []
+
+
+def _this_process() -> _Process:
+    pid = os.getpid()
+    return _processes.get(pid) or _processes.setdefault(pid, _Process())
 
 
 def shared_loop_thread() -> LoopThread:
     """Return this process's background loop, starting it on first use."""
-    global _shared_thread
-    with _lock:
-        if _shared_thread is None:
-            _shared_thread = LoopThread()
-        return _shared_thread
+    process = _this_process()
+    if process.loop_thread is None:
+        with process.lock:
+            process.loop_thread = process.loop_thread or LoopThread()
+    return process.loop_thread
 
 
 def _before_fork() -> None:
-    _lock.acquire()
-    if _shared_thread is not None:
-        _shared_thread.stop()
+    process = _this_process()
+    process.lock.acquire()
+    process.fork_depth += 1
+    if process.fork_depth == 1 and process.loop_thread is not None:
+        process.loop_thread.stop()
 
 
 def _after_in_parent() -> None:
-    if _shared_thread is not None:
-        _shared_thread.start()
-    _lock.release()
+    process = _this_process()
+    process.fork_depth -= 1
+    try:
+        if process.fork_depth == 0 and process.loop_thread is not None:
+            process.loop_thread.start()
+    finally:
+        process.lock.release()
 
 
 def _after_in_child() -> None:
-    global _shared_thread
-    if _shared_thread is not None:
-        _shared_thread.abandon()
-        _inherited_loops.append(_shared_thread)
-        _shared_thread = None
-    _lock.release()
+    while _processes:
+        _, ancestor = _processes.popitem()
+        _abandoned.append(ancestor)
+        # The descriptors of an earlier ancestor may have been closed and reused since.
+        if ancestor.fork_depth and ancestor.loop_thread is not None:
+            ancestor.loop_thread.abandon()
 
 
 def _at_exit() -> None:
-    if _shared_thread is not None:
-        _shared_thread.close()
+    loop_thread = _this_process().loop_thread
+    if loop_thread is not None:
+        loop_thread.close()
 
 
 os.register_at_fork(before=_before_fork, after_in_parent=_after_in_parent, after_in_child=_after_in_child)
+if uwsgi_hooks.is_active() and not uwsgi_hooks.is_worker():
+    uwsgi_hooks.register_at_fork(_before_fork, _after_in_parent, _after_in_child)
 atexit.register(_at_exit)

@@ -5,159 +5,31 @@ import contextlib
 import json
 import logging
 import math
-import os
-import signal
-import threading
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from pathlib import Path
-from types import FrameType, TracebackType
+from types import TracebackType
 from typing import Any, Final, Protocol, Self
 
+from raftreg.client.blocking_queries import REJECTION_GRACE_S, missing_permissions
+from raftreg.client.discovery import Lookups
 from raftreg.client.errors import Unavailable, Unknown
 from raftreg.client.failover import RegistryRequest
+from raftreg.client.readiness import Readiness, ReadyFunction
+from raftreg.client.shutdown import stopping
+from raftreg.client.supervision import WatchState
 from raftreg.client.transport import Requests
-from raftreg.errors import RaftregError, Refused
+from raftreg.client.watch import run_blocking
+from raftreg.errors import Denied, RaftregError, Refused
 from raftreg.formats.addresses import address_towards
 
 log = logging.getLogger("raftreg.client")
 
-# --- Graceful shutdown
-#
-# Servers close their port on SIGTERM and only then run shutdown hooks. So this module intercepts the signal,
-# deregisters and drains while the server keeps serving, and then passes the signal on. A repeated signal is passed on
-# immediately.
-
-_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
-# Handlers that are not replaced. By default, Ctrl-C raises KeyboardInterrupt, which exits the `registered` block or
-# interrupts a notebook cell.
-_DEFAULT_HANDLERS: Final = (None, signal.SIG_IGN, signal.default_int_handler)
-
-
-class OwnInstance(Protocol):
-    """A service registration of this process."""
-
-    loop: asyncio.AbstractEventLoop
-
-    async def leave(self, *, told: bool = False) -> None:
-        """Deregister. `told` means that a signal caused it, so the port is still open."""
-
-
-class GracefulShutdown:
-    """Tracks this process's registrations and intercepts its stop signals."""
-
-    def __init__(self) -> None:
-        self._registrations: set[OwnInstance] = set()
-        self._previous_handlers: dict[int, tuple[asyncio.AbstractEventLoop | None, Any]] = {}
-        self._received_signals: set[int] = set()
-
-    @property
-    def precedes_server(self) -> bool:
-        """Whether this module has intercepted a server's SIGTERM handler."""
-        return self._previous_handlers.get(signal.SIGTERM, (None, signal.SIG_DFL))[1] is not signal.SIG_DFL
-
-    def add(self, registration: OwnInstance) -> None:
-        self._registrations.add(registration)
-
-    def remove(self, registration: OwnInstance) -> None:
-        """Stop tracking a registration, and restore the signal handlers after the last one."""
-        self._registrations.discard(registration)
-        if not self._registrations and threading.current_thread() is threading.main_thread():
-            self._restore_handlers()
-
-    def come_first(self, *, without_handler: bool = False) -> None:
-        """Install this module's signal handlers in front of the current ones. Works only in the main thread.
-
-        With `without_handler`, also intercept signals that have no handler, as under Flask's `app.run()`.
-        """
-        if threading.current_thread() is not threading.main_thread() or not self._registrations:
-            return
-        loop = asyncio._get_running_loop()
-        for number in _SIGNALS:
-            handler, loop_handler = signal.getsignal(number), _loop_handler(loop, number)
-            if loop_handler is not None and loop is not None:
-                if loop_handler._callback != self._on_signal:
-                    self._previous_handlers[number] = loop, loop_handler
-                    loop.add_signal_handler(number, self._on_signal, number)
-            elif handler not in (*_DEFAULT_HANDLERS, self._on_signal) and (
-                _is_replaceable(handler, loop) or (without_handler and _is_unhandled(number))
-            ):
-                self._previous_handlers[number] = None, handler
-                signal.signal(number, self._on_signal)
-
-    def forget(self) -> None:
-        """In a forked child, drop the parent's registrations."""
-        self._registrations.clear()
-
-    def _on_signal(self, number: int, frame: FrameType | None = None) -> None:
-        """Handle a signal: start deregistration the first time, and pass it on the second time."""
-        if number in self._received_signals or not self._registrations:
-            self._received_signals.clear()
-            self._restore_handlers()
-            signal.raise_signal(number)
-            return
-        self._received_signals.add(number)
-        if len(self._received_signals) == 1:  # Ctrl-C reaches a worker, and then its parent sends SIGTERM.
-            registrations = list(self._registrations)
-            asyncio.run_coroutine_threadsafe(self._end(registrations, number), registrations[0].loop)
-
-    async def _end(self, registrations: Sequence[OwnInstance], number: int) -> None:
-        """Deregister each instance on its own event loop, then pass the signal on to the server."""
-        leaving = [asyncio.run_coroutine_threadsafe(one.leave(told=True), one.loop) for one in registrations]
-        for result in await asyncio.gather(*map(asyncio.wrap_future, leaving), return_exceptions=True):
-            if result is not None:
-                log.error("cannot deregister an instance, so it expires with its TTL", exc_info=result)
-        if number in self._received_signals:
-            os.kill(os.getpid(), number)
-
-    def _restore_handlers(self) -> None:
-        """Restore the previous handlers, except where ours has since been replaced.
-
-        Main thread only. Signal handlers always run there, although under gevent `threading` may report a greenlet.
-        """
-        for number, (loop, handler) in self._previous_handlers.items():
-            if loop is None:
-                if signal.getsignal(number) == self._on_signal:
-                    signal.signal(number, handler)
-            elif (
-                present := _loop_handler(loop, number)
-            ) is not None and present._callback == self._on_signal:
-                loop.add_signal_handler(number, handler._callback, *handler._args)
-        self._previous_handlers.clear()
-
-
-def _is_replaceable(handler: Any, loop: asyncio.AbstractEventLoop | None) -> bool:
-    """Return whether this module can safely replace a Python signal handler.
-
-    It cannot replace uvloop's, which hides its callback. Without a loop, the default action is left alone, because the
-    main thread may never return to Python to run a handler.
-    """
-    return getattr(handler, "__self__", 0) is not loop if loop is not None else callable(handler)
-
-
-def _is_unhandled(number: int) -> bool:
-    """Return whether the signal has its default action. Python does not see handlers that a C program sets later."""
-    try:
-        status = Path("/proc/self/status").read_bytes()
-    except OSError:
-        return signal.getsignal(number) is signal.SIG_DFL
-    return not int(status.partition(b"\nSigCgt:")[2].partition(b"\n")[0] or b"0", 16) >> (number - 1) & 1
-
-
-def _loop_handler(loop: asyncio.AbstractEventLoop | None, number: int) -> Any:
-    """Return the event loop's handler for a signal. asyncio has no public API for this, and uvloop hides it."""
-    return getattr(loop, "_signal_handlers", {}).get(number)
-
-
-stopping: Final = GracefulShutdown()
-os.register_at_fork(after_in_child=stopping.forget)
-
-
 _BEATS_PER_TTL: Final = 3
 _POLL_S: Final = 0.05  # poll interval while the port is not yet listening
 _STARTUP_WAIT_S: Final = 5.0  # warn if the port is not listening after this long
-_RETRY_S: Final = 1.0  # after a registration that failed
+_RETRY_S: Final = 1.0  # after a failure, and while the application is not ready
+_FAILOVER_S: Final = 5.0  # heartbeats that keep failing for this long are an outage
 _DEREGISTER_S: Final = 2.0  # timeout for deregistration; after that the TTL expires
 _STARTUP_TTL_S: Final = 30.0  # TTL while a replacement worker loads; the server queues connections meanwhile
 _DEREGISTER_AFTER: Final = "1m"  # An instance without heartbeats is removed after this time.
@@ -177,12 +49,23 @@ class InstanceSpec:
     ttl: float = 10.0
     drain: float = 2.0
     required: bool = False
+    ready: ReadyFunction | None = None
 
     def __post_init__(self) -> None:
         if not self.service or not 0 < self.port < 65536:
             raise ValueError(
                 f'"{self.service}" at port {self.port}: a service has a name, and a port from 1 to 65535'
             )
+        if not 0 < self.ttl < math.inf:
+            raise ValueError(f"`ttl` must be a positive number of seconds, not {self.ttl!r}")
+        if self.ready is not None and not callable(self.ready):
+            raise TypeError(f"`ready` must be a function, not {type(self.ready).__name__}")
+        # A string is a sequence too, but its letters are not what the caller means.
+        object.__setattr__(self, "tags", (self.tags,) if isinstance(self.tags, str) else tuple(self.tags))
+
+    def id_at(self, address: str) -> str:
+        """Return the ID of the instance at this address."""
+        return f"{self.service}-{address}-{self.port}"
 
 
 class AfterWorkerExit(Enum):
@@ -203,14 +86,32 @@ class WorkerGroup(Protocol):
         """Allow new workers to join."""
 
 
+async def deregister(requests: Requests, instance_id: str) -> None:
+    """Remove an instance, if it exists."""
+    request = RegistryRequest("PUT", f"/v1/agent/service/deregister/{instance_id}", accept=(200, 404))
+    await requests.send(request, _DEREGISTER_S)
+
+
 class RegisteredProgram:
     """A service registration that lasts for the duration of an `async with` block."""
 
     def __init__(
-        self, requests: Requests, what: InstanceSpec, timeout_s: float, worker: WorkerGroup | None = None
+        self,
+        requests: Requests,
+        what: InstanceSpec,
+        timeout_s: float,
+        worker: WorkerGroup | None = None,
+        lookups: Lookups | None = None,
     ) -> None:
         """A `worker` exits after its server has closed the port, unless a signal arrives first."""
-        self._requests, self._spec, self._timeout_s, self._worker = requests, what, timeout_s, worker
+        self._requests = requests
+        self._spec = what
+        self._timeout_s = timeout_s
+        self._worker = worker
+        self._lookups = lookups
+        self._interval_s = what.ttl / _BEATS_PER_TTL
+        self._readiness = Readiness(what.service, what.ready, self._interval_s)
+        self._state = WatchState(f"registration of {what.service}", requests.clock)
         self._finished = asyncio.Event()
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[bool] | None = None
@@ -221,18 +122,26 @@ class RegisteredProgram:
     @property
     def id(self) -> str | None:
         """The instance ID, which is stable across restarts. None until the address is known."""
-        return None if self._address is None else f"{self._spec.service}-{self._address}-{self._spec.port}"
+        return None if self._address is None else self._spec.id_at(self._address)
 
     async def __aenter__(self) -> Self:
-        if self._spec.required:
-            await self._requests.send(RegistryRequest("GET", "/v1/status/leader"), self._timeout_s)
+        self._requests.require_loop()
+        if self._heartbeat_task is not None:
+            raise RuntimeError("A registration can be entered only once. Call `registered` again.")
         self.loop = asyncio.get_running_loop()
         stopping.add(self)
         if self._worker is not None:
             stopping.come_first()  # servers install their signal handlers before they run start-up hooks
-        self._heartbeat_task = asyncio.create_task(
-            self._keep(), name=f"raftreg: {self._spec.service} is registered"
-        )
+        started: asyncio.Future[None] = self.loop.create_future()
+        self._heartbeat_task = asyncio.create_task(self._run(started), name=f"raftreg: {self._state.subject}")
+        try:
+            # The task ends first if a required registration fails, or if a signal arrives.
+            await asyncio.wait({started, self._heartbeat_task}, return_when=asyncio.FIRST_COMPLETED)
+            if self._heartbeat_task.done() and not self._heartbeat_task.cancelled():
+                self._heartbeat_task.result()
+        except BaseException:
+            await self.__aexit__(None, None, None)
+            raise
         return self
 
     async def __aexit__(
@@ -269,9 +178,8 @@ class RegisteredProgram:
             if self._worker is not None:
                 left = await self._worker.leave(told=is_explicit)
             if left is AfterWorkerExit.NOTHING:
-                request = RegistryRequest("PUT", f"/v1/agent/service/deregister/{self.id}", accept=(200, 404))
-                await self._requests.send(request, _DEREGISTER_S)
-            elif left is AfterWorkerExit.A_GAP:
+                await deregister(self._requests, self.id)
+            elif left is AfterWorkerExit.A_GAP and self._maybe_registered:
                 await self._register(max(self._spec.ttl, _STARTUP_TTL_S))
         except RaftregError as failure:
             log.warning("cannot deregister %s, so it expires with its TTL: %s", self.id, failure)
@@ -280,74 +188,130 @@ class RegisteredProgram:
                 self._worker.close()
         return was_registered
 
-    async def _keep(self) -> None:
-        """Register the instance and send heartbeats. Register again if the registry has lost it."""
-        while not self._finished.is_set():
-            pause_s = _RETRY_S
+    async def _run(self, started: asyncio.Future[None]) -> None:
+        with self._requests.watches.including(self._state):
             try:
-                await self._find_address()
-                if not self.registered:
-                    await self._until_listening()
-                    if self._finished.is_set():
-                        return
-                    stopping.come_first()  # a listening server has installed its signal handlers
-                    await self._register(self._spec.ttl)
-                else:
-                    await self._beat()
-                if self.registered:
-                    pause_s = self._spec.ttl / _BEATS_PER_TTL
-            except RaftregError as failure:
-                log.warning("%s: %s", self.id or self._spec.service, failure)
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(
-                    self._finished.wait(), pause_s * self._requests.clock.uniform(0.8, 1.0)
-                )
+                await self._start()
+            except RaftregError as error:
+                if self._spec.required:
+                    raise
+                self._report(error)
+            started.set_result(None)
+            if self.registered:
+                await self._pause()
+            while not self._finished.is_set():
+                try:
+                    await self._renew()
+                except Exception as error:
+                    self._report(error)
+                await self._pause()
 
-    async def _find_address(self) -> None:
+    async def _start(self) -> None:
+        """Register now if the port listens. An optional registration tries each node once, to delay no startup."""
+        once = not self._spec.required
+        await self._find_address(once=once)
+        if await self._is_listening():
+            await self._register_listening(once=once)
+            if self._lookups is not None:
+                await self._lookups.refresh_if_cached(self._spec.service)
+        elif self._spec.required:
+            await self._check_permission()
+
+    async def _check_permission(self) -> None:
+        """Raise now if the later registration is bound to fail."""
+        await self._requests.send(RegistryRequest("GET", "/v1/status/leader"), self._timeout_s)
+        if await missing_permissions(self._requests, [f"service:write:{self._spec.service}"]):
+            permission = f'service:write "{self._spec.service}"'
+            raise Denied(permission, text=f"Permission denied: the token lacks {permission}")
+
+    async def _renew(self) -> None:
+        """Send a heartbeat, and register if the registry does not have the instance."""
+        if self.registered:
+            await self._readiness.update()
+            await self._beat()
+        if not self.registered:
+            await self._find_address()
+            await self._until_listening()
+            await self._register_listening()
+
+    def _report(self, error: Exception) -> None:
+        log.debug("The %s is retried.", self._state.subject, exc_info=error)
+        is_unreachable = isinstance(error, Unavailable | Unknown)
+        self._state.fail(error, grace_s=_FAILOVER_S if is_unreachable else REJECTION_GRACE_S)
+
+    async def _pause(self) -> None:
+        is_passing = self.registered and self._state.failure is None and not self._readiness.problem
+        pause_s = self._interval_s if is_passing else min(self._interval_s, _RETRY_S)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(pause_s * self._requests.clock.uniform(0.8, 1.0)):
+                await self._finished.wait()
+
+    async def _find_address(self, *, once: bool = False) -> None:
         """Find the local address that reaches the nodes. Raises Unavailable if no node name resolves."""
         while self._address is None:
-            self._address = await asyncio.to_thread(address_towards, self._requests.nodes.addresses)
+            self._address = await run_blocking(address_towards, self._requests.nodes.addresses)
             if self._address is None:
-                await self._requests.send(RegistryRequest("GET", "/v1/status/leader"), self._timeout_s)
+                await self._requests.send(
+                    RegistryRequest("GET", "/v1/status/leader"), self._timeout_s, once=once
+                )
+
+    async def _is_listening(self) -> bool:
+        # Loopback comes first, because an address behind NAT may not respond to its own host.
+        for host in dict.fromkeys((_LOOPBACK, self._address)):
+            with contextlib.suppress(OSError, TimeoutError):
+                async with asyncio.timeout(1.0):
+                    _, writer = await asyncio.open_connection(host, self._spec.port)
+                writer.close()
+                return True
+        return False
 
     async def _until_listening(self) -> None:
         """Return once the port accepts connections, because frameworks run their start-up hooks before they listen."""
         warn_at = self._requests.clock.now() + _STARTUP_WAIT_S
-        while not self._finished.is_set():
+        while not self._finished.is_set() and not await self._is_listening():
             if self._requests.clock.now() > warn_at:
                 warn_at = math.inf
-                service, port = self._spec.service, self._spec.port
-                log.warning("%s is not registered yet: nothing listens on its port %d", service, port)
-            for host in dict.fromkeys((self._address, _LOOPBACK)):
-                with contextlib.suppress(OSError, TimeoutError):
-                    async with asyncio.timeout(1.0):
-                        _, writer = await asyncio.open_connection(host, self._spec.port)
-                    writer.close()
-                    return
+                problem = f"{self._spec.service} is not registered yet: nothing listens on its port {self._spec.port}"
+                log.warning("%s", problem)
+                self._state.fail_without_warning(problem)
             await asyncio.sleep(_POLL_S)
 
-    async def _register(self, ttl_s: float) -> None:
-        self._maybe_registered = True
+    async def _register_listening(self, *, once: bool = False) -> None:
+        if not self._finished.is_set():
+            await self._readiness.update()
+        if not self._finished.is_set():  # The program may have left meanwhile.
+            stopping.come_first()  # a listening server has installed its signal handlers
+            await self._register(self._spec.ttl, once=once)
+
+    async def _register(self, ttl_s: float, *, once: bool = False) -> None:
         body = json.dumps(self._definition(ttl_s)).encode()
         request = RegistryRequest("PUT", "/v1/agent/service/register", body=body)
-        await self._requests.send(request, self._timeout_s)
+        maybe_registered_before = self._maybe_registered
+        self._maybe_registered = True
+        try:
+            await self._requests.send(request, self._timeout_s, once=once)
+        except (Refused, Unavailable):  # Both mean that nothing was written.
+            self._maybe_registered = maybe_registered_before
+            raise
         self.registered = True
-        log.info("registered %s", self.id)
+        log.debug("registered %s", self.id)
         await self._beat()  # a record from a previous run may still have its old status
 
     async def _beat(self) -> None:
         """Renew the TTL. A rejection triggers a new registration; an unreachable node does not."""
-        beat_s = min(self._timeout_s, self._spec.ttl / _BEATS_PER_TTL)
+        problem = self._readiness.problem
+        path = f"/v1/agent/check/{'fail' if problem else 'pass'}/service:{self.id}"
+        request = RegistryRequest("PUT", path, {"note": problem or None}, accept=(200, 404))
         try:
-            reply = await self._requests.send(
-                RegistryRequest("PUT", f"/v1/agent/check/pass/service:{self.id}", accept=(200, 404)), beat_s
-            )
-            self.registered = reply.status == 200
-        except (Unavailable, Unknown) as failure:
-            log.info("no heartbeat of %s: %s", self.id, failure)
-        except Refused as refusal:
-            log.info("no heartbeat of %s: %s", self.id, refusal)
+            reply = await self._requests.send(request, min(self._timeout_s, self._interval_s))
+        except Refused:
             self.registered = False
+            raise
+        self.registered = reply.status == 200
+        if self.registered:
+            self._state.confirm()
+        else:
+            log.info("The registry has lost %s, so it is registered again.", self.id)
 
     def _definition(self, ttl_s: float) -> dict[str, Any]:
         what = self._spec
@@ -355,7 +319,7 @@ class RegisteredProgram:
             "CheckID": f"service:{self.id}",
             "Name": "heartbeat",
             "TTL": f"{ttl_s:g}s",
-            "Status": "passing",
+            "Status": self._readiness.status,
             "DeregisterCriticalServiceAfter": _DEREGISTER_AFTER,
         }
         return {

@@ -1,23 +1,29 @@
 """The synchronous client."""
 
 import functools
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from raftreg.client.calls import Balancer, InstanceCall
 from raftreg.client.client import AsyncClient
+from raftreg.client.config import FollowedSettings
 from raftreg.client.failover import Stats
 from raftreg.client.identity import MeshIdentity
 from raftreg.client.kv import AsyncKeyValues, KeyUpdate
 from raftreg.client.leaders import LeaderFunction, blocking_leader
 from raftreg.client.load_balancing import Picker, round_robin
 from raftreg.client.locks import check_lock_arguments
-from raftreg.client.loop_thread import LoopThread, _caller_state, shared_loop_thread
-from raftreg.client.records import ServiceInstance
+from raftreg.client.loop_thread import _caller_state, shared_loop_thread
+from raftreg.client.readiness import ReadyFunction, check_synchronous
+from raftreg.client.records import Instances, ServiceInstance
+from raftreg.client.registration import InstanceSpec, RegisteredProgram
+from raftreg.client.shutdown import stopping
+from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.supervision import Health
+from raftreg.client.sync_handle import ClientHandle
 from raftreg.client.sync_http import HttpSession
 from raftreg.client.sync_locks import BlockingLock
 
@@ -80,16 +86,27 @@ def entered(
     @contextmanager
     def enter(self: Blocking, /, *arguments: P.args, **named: P.kwargs) -> Iterator[T]:
         manager = function(self._wrapped(), *arguments, **named)
-        value = shared_loop_thread().run(manager.__aenter__())
-        try:
+        with entered_on_loop(manager) as value:
             yield value
-        except BaseException as error:
-            if not shared_loop_thread().run(manager.__aexit__(type(error), error, error.__traceback__)):
-                raise
-        else:
-            shared_loop_thread().run(manager.__aexit__(None, None, None))
 
     return enter
+
+
+@contextmanager
+def entered_on_loop(manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
+    """Enter and exit a context manager on the background loop. A forked child leaves the exit to its parent."""
+    loop_thread = shared_loop_thread()
+    value = loop_thread.run(manager.__aenter__())
+    try:
+        yield value
+    except BaseException as error:
+        if not loop_thread.is_usable:
+            raise
+        if not loop_thread.run(manager.__aexit__(type(error), error, error.__traceback__)):
+            raise
+    else:
+        if loop_thread.is_usable:
+            loop_thread.run(manager.__aexit__(None, None, None))
 
 
 def iterated(
@@ -100,26 +117,96 @@ def iterated(
     @functools.wraps(function)
     def iterate(self: Blocking, /, *arguments: P.args, **named: P.kwargs) -> Iterator[T]:
         values: Any = function(self._wrapped(), *arguments, **named)
+        loop_thread = shared_loop_thread()
         try:
             while True:
+                self._wrapped()  # The consumer may have forked.
+                loop_thread = shared_loop_thread()
                 try:
-                    yield shared_loop_thread().run(values.__anext__())
+                    yield loop_thread.run(values.__anext__())
                 except StopAsyncIteration:
                     return
-        finally:
-            shared_loop_thread().run(values.aclose())
+        except GeneratorExit:
+            # Any other exception has ended or cancelled the iterator already.
+            if loop_thread.is_current:  # The garbage collector may run in any thread.
+                loop_thread.submit(values.aclose())
+            elif loop_thread.is_usable:
+                loop_thread.run(values.aclose())
+            raise
 
     return iterate
+
+
+class BlockingSettings(Blocking, Generic[T]):
+    """The result of `Client.config`: the synchronous counterpart of `FollowedSettings`."""
+
+    def __init__(self, handle: ClientHandle, settings: FollowedSettings[T]) -> None:
+        self._handle = handle
+        self._settings = settings
+
+    def _wrapped(self) -> FollowedSettings[T]:
+        self._handle.client()
+        return self._settings
+
+    @property
+    def value(self) -> T:
+        """The latest valid model."""
+        return self._settings.value
+
+    @value.setter
+    def value(self, value: T) -> None:
+        self._settings.value = value
+
+    @property
+    def age(self) -> float:
+        """The seconds since a node confirmed the keys, or since the start if none has."""
+        return self._settings.age
+
+    def watch(self) -> Iterator[T]:
+        """Yield `value` now and after each change, until the settings are closed."""
+        return iterated(FollowedSettings[T].watch)(self)
+
+    def on_change(self, callback: Callable[[T], object]) -> ChangeSubscription:
+        """Call a function with `value` now and after each change, in a thread of its own."""
+        return self._handle.keep_for(self._settings.on_change(callback))
+
+    def close(self) -> None:
+        """Stop watching. `value` remains readable."""
+        shared_loop_thread().run(self._wrapped().close())
+
+
+class BlockingRegistration:
+    """The value of `Client.registered`: the synchronous counterpart of `RegisteredProgram`."""
+
+    def __init__(self, program: RegisteredProgram) -> None:
+        self._program = program
+        self._loop_thread = shared_loop_thread()
+
+    @property
+    def id(self) -> str | None:
+        """The instance ID, which is stable across restarts. None until the address is known."""
+        return self._program.id
+
+    @property
+    def registered(self) -> bool:
+        """Whether the registry had the instance at the last contact."""
+        return self._program.registered
+
+    def leave(self, *, told: bool = False) -> None:
+        """Deregister the instance, then wait for the drain period. Idempotent."""
+        if not self._loop_thread.is_usable:
+            raise RuntimeError(f"Only the process that registered {self.id} can deregister it.")
+        self._loop_thread.run(self._program.leave(told=told))
 
 
 class KeyValues(Blocking):
     """The key-value store, available as `Client.kv`."""
 
     def __init__(self, client: "Client") -> None:
-        self._client = client
+        self._handle = client._handle
 
     def _wrapped(self) -> AsyncKeyValues:
-        return self._client._wrapped().kv
+        return self._handle.client().kv
 
     get = called(AsyncKeyValues.get)
     list = called(AsyncKeyValues.list)
@@ -167,19 +254,11 @@ class Client(Blocking):
             "client_key": client_key,
         }
         self._client = AsyncClient(**self._arguments)
-        self._loop_thread: LoopThread | None = None
+        self._handle = ClientHandle(self._client)
         self.kv = KeyValues(self)
 
     def _wrapped(self) -> AsyncClient:
-        """Return the wrapped client. After a fork, create a new one that inherits the cached lookups."""
-        present = shared_loop_thread()
-        if self._loop_thread is not present:
-            if self._loop_thread is not None:
-                previous, self._client = self._client, AsyncClient(**self._arguments)
-                present.run(self._client._inherit(previous))
-            self._loop_thread = present
-            present.at_exit(self._client.close)
-        return self._client
+        return self._handle.client()
 
     def __enter__(self) -> Self:
         return self
@@ -200,24 +279,63 @@ class Client(Blocking):
 
     def close(self) -> None:
         """Stop all watches and close the connections."""
-        if self._loop_thread is shared_loop_thread():
-            self._loop_thread.not_at_exit(self._client.close)
-            self._loop_thread.run(self._client.close())
-            self._loop_thread = None
+        self._handle.close()
 
     lookup = called_here(AsyncClient.lookup)
     pick = called_here(AsyncClient.pick)
     _choose = called_here(AsyncClient._choose)
-    registered = entered(AsyncClient.registered)
-    config = called(AsyncClient.config)
     watch = iterated(AsyncClient.watch)
-    on_change = called(AsyncClient.on_change)
     events = iterated(AsyncClient.events)
+
+    def on_change(
+        self,
+        service: str,
+        callback: Callable[[Instances], object],
+        *,
+        tag: str | None = None,
+        dc: str | None = None,
+    ) -> ChangeSubscription:
+        """Call a function with the result of `lookup` now and after each change, in a thread of its own."""
+        subscription = shared_loop_thread().run(self._wrapped().on_change(service, callback, tag=tag, dc=dc))
+        return self._handle.keep_for(subscription)
+
+    @contextmanager
+    def registered(
+        self,
+        service: str,
+        *,
+        port: int,
+        address: str | None = None,
+        tags: Sequence[str] = (),
+        meta: Mapping[str, str] | None = None,
+        weight: int = 1,
+        ttl: float = 10.0,
+        drain: float = 2.0,
+        required: bool = False,
+        ready: ReadyFunction | None = None,
+    ) -> Iterator[BlockingRegistration]:
+        """Keep this program registered during the block. See `AsyncClient.registered`.
+
+        Heartbeats are sent from a background thread. SIGTERM is handled only if the main thread enters the block.
+        """
+        check_synchronous(ready)
+        spec = InstanceSpec(service, port, address, tags, meta or {}, weight, ttl, drain, required, ready)
+        stopping.come_first(without_handler=True)
+        try:
+            with entered_on_loop(self._wrapped()._registered_program(spec)) as program:
+                yield BlockingRegistration(program)
+        finally:
+            stopping.restore_if_unused()
+
+    def config(self, prefix: str, model: type[T], *, instance: str | None = None) -> BlockingSettings[T]:
+        """Return live settings, built from the keys under the prefix. See `AsyncClient.config`."""
+        settings = shared_loop_thread().run(self._wrapped().config(prefix, model, instance=instance))
+        return BlockingSettings(self._handle, settings)
 
     def identity(self, service: str) -> MeshIdentity:
         """Return TLS contexts for mutual TLS as `service`. See `AsyncClient.identity`."""
         identity = shared_loop_thread().run(self._wrapped().identity(service))
-        identity._before_use = self._wrapped
+        identity._before_use = self._handle.client  # keeps the client open for the identity's contexts
         return identity
 
     def lock(self, key: str, *, wait: float | None = None, ttl: float = 10.0) -> BlockingLock:

@@ -8,13 +8,14 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import aiohttp
 from yarl import URL
 
 from raftreg.client.errors import Unavailable, Unknown
 from raftreg.client.failover import (
+    HEDGE_S,
     KnownNode,
     KnownNodes,
     NodeFailure,
@@ -30,6 +31,9 @@ from raftreg.formats.addresses import Address, request_target
 from raftreg.runtime.redaction import redact
 from raftreg.tls.client import rejects_client, why_refused
 
+if TYPE_CHECKING:
+    from raftreg.client.http_sessions import ServiceSessions
+
 log = logging.getLogger("raftreg.client")
 
 WAIT_S: Final = 10.0  # wait time of a blocking query
@@ -38,6 +42,10 @@ _CONNECT_S: Final = 1.0
 _RESOLVE_S: Final = 10.0  # how long the addresses of a name are cached
 
 ProgramAttempt = asyncio.Task[Reply | NodeFailure]
+
+
+class _ConnectionPool(Protocol):
+    async def close(self) -> None: ...
 
 
 class Requests(Sender[ProgramAttempt]):
@@ -53,31 +61,60 @@ class Requests(Sender[ProgramAttempt]):
         super().__init__(KnownNodes(urls, clock), clock, token)
         self._tls = tls
         self._session: aiohttp.ClientSession | None = None
-        self._session_pid = 0
-        self._inherited_sessions: list[aiohttp.ClientSession] = []
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._pid = os.getpid()
+        self._inherited_pools: list[_ConnectionPool] = []
         self._resolved_at: dict[Address, float] = {}
         self._background: set[asyncio.Task[None]] = set()
         self.urls = tuple(urls)
         self.watches = WatchSupervisor(clock)
+        self.watches.before_use = self.follow_loop
+        self.service_sessions: ServiceSessions | None = None  # those of `http`, which belong to the same loop
 
-    def restart(self) -> None:
-        """Continue on the running event loop, after a fork or the end of another loop. All watches keep their data."""
-        self._background = set()
-        self._resolved_at = {}
-        if self._session is not None:
-            self._discard(self._session)
-            self._session = None
-        self.watches.restart()
+    @property
+    def is_loop_running(self) -> bool:
+        """Whether the event loop that has the connections and watches runs in this process."""
+        return self._loop is not None and self._pid == os.getpid() and self._loop.is_running()
 
-    def _discard(self, session: aiohttp.ClientSession) -> None:
-        """Give up a session of another event loop."""
-        if self._session_pid != os.getpid():
-            # Closing or finalizing it would shut down connections that the parent process uses.
-            self._inherited_sessions.append(session)
-        elif self._session_loop.is_closed():
-            self._in_background(session.close())
+    def follow_loop(self) -> None:
+        """Move to the caller's event loop after a fork, or if the previous one has stopped. Watches keep their data."""
+        loop = asyncio._get_running_loop()
+        if loop is None or loop is self._loop or self.is_loop_running:
+            return
+        if self._loop is not None:
+            self._background = set()
+            self._resolved_at = {}
+            for pool in self._take_pools():
+                self._discard(pool, self._loop)
+        if self._loop is not None or self._pid != os.getpid():
+            self.watches.restart()
+        self._loop = loop
+        self._pid = os.getpid()
+
+    def require_loop(self) -> None:
+        """Like `follow_loop`, but raise RuntimeError if another event loop is still using the client."""
+        self.follow_loop()
+        if self._loop is not asyncio.get_running_loop():
+            raise RuntimeError(
+                "This AsyncClient is in use by an event loop in another thread. "
+                "Create one for each loop, or use the thread-safe Client."
+            )
+
+    def _take_pools(self) -> list[_ConnectionPool]:
+        pools: list[_ConnectionPool | None] = [self._session, self.service_sessions]
+        self._session = None
+        self.service_sessions = None
+        return [pool for pool in pools if pool is not None]
+
+    def _discard(self, pool: _ConnectionPool, loop: asyncio.AbstractEventLoop) -> None:
+        """Give up the connections of another event loop."""
+        if self._pid != os.getpid():
+            # Closing or finalizing them would shut down connections that the parent process uses.
+            self._inherited_pools.append(pool)
+        elif loop.is_closed():
+            self._in_background(pool.close())
         else:
-            asyncio.run_coroutine_threadsafe(session.close(), self._session_loop)
+            loop.call_soon_threadsafe(lambda: self._in_background(pool.close()))
 
     def _in_background(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)
@@ -89,9 +126,14 @@ class Requests(Sender[ProgramAttempt]):
         await self.watches.close()
         for task in self._background:
             task.cancel()
-        session, self._session = self._session, None
-        if session is not None:
-            await session.close()
+        for pool in self._take_pools():
+            await pool.close()
+
+    async def send(
+        self, asked: RegistryRequest, timeout_s: float, hedge_s: float = HEDGE_S, *, once: bool = False
+    ) -> Reply:
+        self.require_loop()
+        return await super().send(asked, timeout_s, hedge_s, once=once)
 
     async def watch(self, asked: RegistryRequest, index: int, wait_s: float = WAIT_S) -> Reply:
         """Run a blocking query on `index`, for up to `wait_s`. Retries indefinitely while no node responds.
@@ -228,9 +270,8 @@ class Requests(Sender[ProgramAttempt]):
         return {"ssl": tls.context, "server_hostname": tls.server_name or (node.name and node.name.host)}
 
     def _open_session(self) -> aiohttp.ClientSession:
+        self.require_loop()
         if self._session is None:
-            self._session_pid = os.getpid()
-            self._session_loop: asyncio.AbstractEventLoop = asyncio.get_running_loop()
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=0),
                 timeout=aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_S),

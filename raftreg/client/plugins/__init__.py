@@ -5,11 +5,12 @@ from types import ModuleType
 from typing import TYPE_CHECKING
 
 from raftreg.client.plugins import aiohttp, starlette, wsgi
+from raftreg.client.plugins.instance_ids import instance_id
 
 if TYPE_CHECKING:
     from raftreg.client.plugins import grpc, httpx, pydantic_settings, requests
 
-__all__ = ["aiohttp", "grpc", "httpx", "pydantic_settings", "requests", "starlette", "wsgi"]
+__all__ = ["aiohttp", "grpc", "httpx", "instance_id", "pydantic_settings", "requests", "starlette", "wsgi"]
 
 
 def __getattr__(name: str) -> ModuleType:

@@ -9,14 +9,17 @@ import multiprocessing
 import os
 import socket
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final, TypedDict
 from urllib.parse import quote
 
 from raftreg.client.client import AsyncClient
-from raftreg.client.registration import AfterWorkerExit, InstanceSpec, stopping
+from raftreg.client.readiness import ReadyFunction
+from raftreg.client.registration import AfterWorkerExit, InstanceSpec
+from raftreg.client.shutdown import stopping
+from raftreg.client.watch import run_blocking
 from raftreg.clock import SystemClock
 
 _TCP_LISTEN: Final = "0A"  # the LISTEN state in /proc/net/tcp
@@ -28,11 +31,13 @@ class Options(TypedDict, total=False):
     """The optional arguments of `AsyncClient.registered`."""
 
     address: str | None
-    tags: list[str]
+    tags: Sequence[str]
     meta: dict[str, str]
     weight: int
     ttl: float
     drain: float
+    required: bool
+    ready: ReadyFunction | None
 
 
 class Worker:
@@ -43,18 +48,21 @@ class Worker:
         folder.mkdir(mode=0o700, exist_ok=True)
         if folder.stat().st_uid != os.getuid():
             raise PermissionError(f"{folder} belongs to another user: remove it, or set TMPDIR")
+        self.is_server_stopping = False  # set where the server reveals it
         self._port = port
         self._file = (folder / f"{quote(service, safe='')[:100]}-{port}.lock").open("w")
 
     async def enter(self) -> None:
         """Join the workers. Waits while a previous last worker is deregistering."""
-        await asyncio.to_thread(fcntl.flock, self._file, fcntl.LOCK_SH)
+        await run_blocking(fcntl.flock, self._file, fcntl.LOCK_SH)
 
     async def leave(self, *, told: bool) -> AfterWorkerExit:
         """Leave the workers and report what remains. If this was the last one, none can join until `close`."""
         clock = SystemClock()
         deadline = clock.now() + _SUCCESSOR_WAIT_S
         while self._is_alone():
+            if self.is_server_stopping:
+                return AfterWorkerExit.NOTHING
             match _parent_listens(self._port):
                 case False:
                     return AfterWorkerExit.NOTHING
@@ -85,14 +93,14 @@ class Worker:
 @asynccontextmanager
 async def registered_worker(
     registry: AsyncClient | None, service: str, port: int, options: Options
-) -> AsyncIterator[None]:
+) -> AsyncIterator[Worker]:
     """Keep the server registered while this worker runs. Creates a client if `registry` is None."""
     client = registry or AsyncClient()
     worker = Worker(service, port)
     try:
         await worker.enter()
         async with client._registered_program(InstanceSpec(service, port, **options), worker):
-            yield
+            yield worker
     finally:
         worker.close()
         if registry is None:

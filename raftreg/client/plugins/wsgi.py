@@ -2,12 +2,19 @@
 
 import atexit
 import os
+from contextlib import ExitStack, suppress
 from typing import TypeVar, Unpack
 
+from raftreg.client import uwsgi_hooks
 from raftreg.client.loop_thread import shared_loop_thread
+from raftreg.client.plugins.instance_ids import declare, instance_id
+from raftreg.client.plugins.watchdog import deregistered_if_killed
 from raftreg.client.plugins.workers import Options, registered_worker
-from raftreg.client.registration import stopping
-from raftreg.client.sync import Client
+from raftreg.client.readiness import check_synchronous
+from raftreg.client.registration import InstanceSpec
+from raftreg.client.shutdown import stopping
+from raftreg.client.sync import Client, entered_on_loop
+from raftreg.errors import RaftregError
 
 __all__ = ["registered"]
 
@@ -21,17 +28,56 @@ def registered(
 
     With gunicorn's `--preload` this runs in the master process, otherwise in each worker.
     """
-    async_client = None if registry is None else registry._wrapped()
-    worker = registered_worker(async_client, service, port, options)
-    shared_loop_thread().run(worker.__aenter__())
-    stopping.come_first(without_handler=True)
-    # With `--preload`, gunicorn has installed its signal handlers by the first fork.
-    os.register_at_fork(after_in_parent=stopping.come_first)
-    process = os.getpid()
-
-    def leave() -> None:
-        if os.getpid() == process:  # forked children inherit the atexit hook
-            shared_loop_thread().run(worker.__aexit__(None, None, None))
-
-    atexit.register(leave)
+    if not isinstance(registry, Client | None):
+        raise TypeError(f"`registry` must be a Client, not {type(registry).__name__}")
+    check_synchronous(options.get("ready"))
+    client = registry or Client()
+    declare(InstanceSpec(service, port, **options), client._client)
+    registration = _Registration(client, service, port, options)
+    if uwsgi_hooks.is_worker():
+        registration.start()
+    elif uwsgi_hooks.is_active():
+        # uWSGI's master runs no exit hooks, so it could not deregister.
+        if options.get("required"):
+            program = client._wrapped()._registered_program(InstanceSpec(service, port, **options))
+            shared_loop_thread().run(program._check_permission())
+        # uWSGI ignores exceptions in this hook, so a worker must keep trying instead of raising.
+        uwsgi_hooks.at_worker_start(_Registration(client, service, port, options | {"required": False}).start)
+    else:
+        stopping.come_first(without_handler=True)
+        registration.start()
+        # With `--preload`, gunicorn has installed its signal handlers by the first fork.
+        os.register_at_fork(after_in_parent=stopping.come_first)
     return app
+
+
+class _Registration:
+    """One process's share in the registration of its server."""
+
+    def __init__(self, client: Client, service: str, port: int, options: Options) -> None:
+        self._client = client
+        self._service = service
+        self._port = port
+        self._options = options
+        self._cleanup = ExitStack()
+
+    def start(self) -> None:
+        """Register until this process exits."""
+        self._pid = os.getpid()
+        atexit.register(self._stop)
+        if os.environ.get("RUN_MAIN") == "true":  # set by Django's autoreloader
+            with suppress(RaftregError):  # There is no route to a node, which the registration reports.
+                own_id = instance_id(self._service, port=self._port)
+                self._cleanup.enter_context(deregistered_if_killed(self._client, own_id))
+        registration = registered_worker(self._client._wrapped(), self._service, self._port, self._options)
+        self._worker = self._cleanup.enter_context(entered_on_loop(registration))
+        if uwsgi_hooks.is_active():
+            uwsgi_hooks.at_worker_exit(self._stop_uwsgi_worker)
+
+    def _stop_uwsgi_worker(self) -> None:
+        self._worker.is_server_stopping = uwsgi_hooks.is_stopping()
+        self._stop()
+
+    def _stop(self) -> None:
+        if os.getpid() == self._pid:  # forked children inherit the exit hooks
+            self._cleanup.close()

@@ -1,0 +1,42 @@
+"""The IDs of the instances that the framework plugins register. Applications need them before the server starts."""
+
+from dataclasses import dataclass
+
+from raftreg.client.client import AsyncClient
+from raftreg.client.registration import InstanceSpec
+from raftreg.errors import RaftregError
+from raftreg.formats.addresses import address_towards
+
+
+@dataclass(frozen=True)
+class _Declared:
+    spec: InstanceSpec
+    registry: AsyncClient | None
+
+
+_declared: dict[str, dict[int, _Declared]] = {}  # by service and port
+
+
+def declare(spec: InstanceSpec, registry: AsyncClient | None) -> None:
+    """Record that a plugin is going to register this instance."""
+    if not isinstance(registry, AsyncClient | None):
+        raise TypeError(f"`registry` must be an AsyncClient, not {type(registry).__name__}")
+    _declared.setdefault(spec.service, {})[spec.port] = _Declared(spec, registry)
+
+
+def instance_id(service: str, *, port: int | None = None) -> str:
+    """Return the ID under which a plugin of this process registers the service. Sends no request to a node."""
+    matches = [one for one in _declared.get(service, {}).values() if port in (None, one.spec.port)]
+    if not matches:
+        where = "" if port is None else f" at port {port}"
+        raise ValueError(f'No plugin registers "{service}"{where}. Call the plugin\'s `registered` first.')
+    if len(matches) > 1:
+        raise ValueError(f'This process registers "{service}" at several ports. Pass `port`.')
+    spec = matches[0].spec
+    registry = matches[0].registry or AsyncClient()
+    address = address_towards(registry._requests.nodes.addresses) if spec.address is None else spec.address
+    if address is None:
+        raise RaftregError(
+            f'The address of "{service}" is unknown, because there is no route to a node. Pass `address` to the plugin.'
+        )
+    return spec.id_at(address)

@@ -1,0 +1,66 @@
+"""Turns the result of an application's `ready` function into the status of its heartbeat."""
+
+import asyncio
+import inspect
+import logging
+from collections.abc import Awaitable, Callable
+
+from raftreg.client.threads import DaemonExecutor
+
+log = logging.getLogger("raftreg.client")
+
+ReadyFunction = Callable[[], bool | Awaitable[bool]]
+
+
+def check_synchronous(ready: ReadyFunction | None) -> None:
+    """Raise TypeError for a function that would have to run on the background loop, and could block it."""
+    if inspect.iscoroutinefunction(ready):
+        raise TypeError("`ready` must be a synchronous function here. For `async def`, use AsyncClient.")
+
+
+class Readiness:
+    """Calls `ready`, one call at a time. A synchronous function runs in a thread, so it may block."""
+
+    def __init__(self, service: str, ready: ReadyFunction | None, timeout_s: float) -> None:
+        self.problem = ""  # why the instance is not ready
+        self._service = service
+        self._ready = ready
+        self._timeout_s = timeout_s
+        self._thread_call: asyncio.Future[bool | Awaitable[bool]] | None = None
+
+    @property
+    def status(self) -> str:
+        return "critical" if self.problem else "passing"
+
+    async def update(self) -> None:
+        """Call the function. An exception or a timeout means not ready, and is logged once."""
+        if self._ready is None:
+            return
+        deadline = asyncio.timeout(self._timeout_s)
+        try:
+            async with deadline:
+                is_ready = await self._call(self._ready)
+        except Exception as error:
+            if deadline.expired():
+                self._fail(f"`ready` did not return within {self._timeout_s:.1f} s.", None)
+            else:
+                # Everyone who may look up the service sees this text, and the error's message may hold a secret.
+                self._fail(f"`ready` raised {type(error).__name__}.", error)
+        else:
+            if is_ready and self.problem:
+                log.info("This instance of %s is ready.", self._service)
+            self.problem = "" if is_ready else "The application is not ready."
+
+    async def _call(self, ready: ReadyFunction) -> bool:
+        if inspect.iscoroutinefunction(ready):
+            return bool(await ready())
+        # A thread cannot be cancelled, so wait for a call that hangs instead of adding another.
+        if self._thread_call is None or self._thread_call.done():
+            self._thread_call = asyncio.wrap_future(DaemonExecutor().submit(ready))
+        result = await asyncio.shield(self._thread_call)
+        return bool(await result if inspect.isawaitable(result) else result)
+
+    def _fail(self, problem: str, error: Exception | None) -> None:
+        if problem != self.problem:
+            log.warning("This instance of %s is critical. %s", self._service, problem, exc_info=error)
+        self.problem = problem

@@ -1,0 +1,148 @@
+"""Deregisters this process's instances when it gets a stop signal.
+
+Servers close their port on SIGTERM and only then run shutdown hooks. So this module intercepts the signal, deregisters
+and drains while the server keeps serving, and then passes the signal on. A repeated signal is passed on immediately.
+"""
+
+import asyncio
+import logging
+import os
+import signal
+import threading
+from collections.abc import Sequence
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final, Protocol
+
+log = logging.getLogger("raftreg.client")
+
+_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+# Handlers that are not replaced. By default, Ctrl-C raises KeyboardInterrupt, which exits the `registered` block or
+# interrupts a notebook cell.
+_DEFAULT_HANDLERS: Final = (None, signal.SIG_IGN, signal.default_int_handler)
+
+
+class OwnInstance(Protocol):
+    """A service registration of this process."""
+
+    loop: asyncio.AbstractEventLoop
+
+    async def leave(self, *, told: bool = False) -> None:
+        """Deregister. `told` means that a signal caused it, so the port is still open."""
+
+
+class GracefulShutdown:
+    """Tracks this process's registrations and intercepts its stop signals."""
+
+    def __init__(self) -> None:
+        self._registrations: set[OwnInstance] = set()
+        self._previous_handlers: dict[int, tuple[asyncio.AbstractEventLoop | None, Any]] = {}
+        self._received_signals: set[int] = set()
+
+    @property
+    def precedes_server(self) -> bool:
+        """Whether this module has intercepted a server's SIGTERM handler."""
+        return self._previous_handlers.get(signal.SIGTERM, (None, signal.SIG_DFL))[1] is not signal.SIG_DFL
+
+    def add(self, registration: OwnInstance) -> None:
+        self._registrations.add(registration)
+
+    def remove(self, registration: OwnInstance) -> None:
+        """Stop tracking a registration, and restore the signal handlers after the last one."""
+        self._registrations.discard(registration)
+        self.restore_if_unused()
+
+    def restore_if_unused(self) -> None:
+        """Restore the signal handlers if no registration remains. Works only in the main thread."""
+        if not self._registrations and threading.current_thread() is threading.main_thread():
+            self._restore_handlers()
+
+    def come_first(self, *, without_handler: bool = False) -> None:
+        """Install this module's signal handlers in front of the current ones. Works only in the main thread.
+
+        With `without_handler`, also intercept signals that have no handler, as under Flask's `app.run()`. Synchronous
+        code passes it before the background loop registers, so that no signal can come in between.
+        """
+        if threading.current_thread() is not threading.main_thread():
+            return
+        if not self._registrations and not without_handler:
+            return
+        loop = asyncio._get_running_loop()
+        for number in _SIGNALS:
+            handler, loop_handler = signal.getsignal(number), _loop_handler(loop, number)
+            if loop_handler is not None and loop is not None:
+                if loop_handler._callback != self._on_signal:
+                    self._previous_handlers[number] = loop, loop_handler
+                    loop.add_signal_handler(number, self._on_signal, number)
+            elif handler not in (*_DEFAULT_HANDLERS, self._on_signal) and (
+                _is_replaceable(handler, loop) or (without_handler and _is_unhandled(number))
+            ):
+                self._previous_handlers[number] = None, handler
+                signal.signal(number, self._on_signal)
+
+    def forget(self) -> None:
+        """In a forked child, drop the parent's registrations."""
+        self._registrations.clear()
+
+    def _on_signal(self, number: int, frame: FrameType | None = None) -> None:
+        """Handle a signal: start deregistration the first time, and pass it on the second time."""
+        if number in self._received_signals or not self._registrations:
+            self._received_signals.clear()
+            self._restore_handlers()
+            signal.raise_signal(number)
+            return
+        self._received_signals.add(number)
+        if len(self._received_signals) == 1:  # Ctrl-C reaches a worker, and then its parent sends SIGTERM.
+            registrations = list(self._registrations)
+            asyncio.run_coroutine_threadsafe(self._end(registrations, number), registrations[0].loop)
+
+    async def _end(self, registrations: Sequence[OwnInstance], number: int) -> None:
+        """Deregister each instance on its own event loop, then pass the signal on to the server."""
+        leaving = [asyncio.run_coroutine_threadsafe(one.leave(told=True), one.loop) for one in registrations]
+        for result in await asyncio.gather(*map(asyncio.wrap_future, leaving), return_exceptions=True):
+            if result is not None:
+                log.error("cannot deregister an instance, so it expires with its TTL", exc_info=result)
+        if number in self._received_signals:
+            os.kill(os.getpid(), number)
+
+    def _restore_handlers(self) -> None:
+        """Restore the previous handlers, except where ours has since been replaced.
+
+        Main thread only. Signal handlers always run there, although under gevent `threading` may report a greenlet.
+        """
+        for number, (loop, handler) in self._previous_handlers.items():
+            if loop is None:
+                if signal.getsignal(number) == self._on_signal:
+                    signal.signal(number, handler)
+            elif (
+                present := _loop_handler(loop, number)
+            ) is not None and present._callback == self._on_signal:
+                loop.add_signal_handler(number, handler._callback, *handler._args)
+        self._previous_handlers.clear()
+
+
+def _is_replaceable(handler: Any, loop: asyncio.AbstractEventLoop | None) -> bool:
+    """Return whether this module can safely replace a Python signal handler.
+
+    It cannot replace uvloop's, which hides its callback. Without a loop, the default action is left alone, because the
+    main thread may never return to Python to run a handler.
+    """
+    return getattr(handler, "__self__", 0) is not loop if loop is not None else callable(handler)
+
+
+def _is_unhandled(number: int) -> bool:
+    """Return whether the signal has its default action. Python does not see handlers that a C program sets later."""
+    try:
+        status = Path("/proc/self/status").read_bytes()
+    except OSError:
+        return signal.getsignal(number) is signal.SIG_DFL
+    return not int(status.partition(b"\nSigCgt:")[2].partition(b"\n")[0] or b"0", 16) >> (number - 1) & 1
+
+
+def _loop_handler(loop: asyncio.AbstractEventLoop | None, number: int) -> Any:
+    """Return the event loop's handler for a signal. asyncio has no public API for this, and uvloop hides it."""
+    return getattr(loop, "_signal_handlers", {}).get(number)
+
+
+stopping: Final = GracefulShutdown()
+os.register_at_fork(after_in_child=stopping.forget)

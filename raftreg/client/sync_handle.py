@@ -1,0 +1,92 @@
+"""Ties the asynchronous client inside a `Client` to the background loop of the current process."""
+
+import _thread
+import asyncio
+import os
+import sys
+import weakref
+from typing import Final
+
+from raftreg.client import uwsgi_hooks
+from raftreg.client.client import AsyncClient
+from raftreg.client.loop_thread import LoopThread, shared_loop_thread
+from raftreg.client.subscriptions import ChangeSubscription
+
+_CATCH_UP_S: Final = 1.0  # how long the first use after a fork waits for current data
+_POLL_S: Final = 0.005
+
+
+class ClientHandle:
+    """Shared by a `Client` and its results. The client is closed when the last of them is dropped."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+        self._loop_thread: LoopThread | None = None
+        # The loop refers to the watches, so a strong reference from them would keep this handle alive.
+        reference = weakref.ref(self)
+
+        def before_use() -> None:
+            if (handle := reference()) is not None:
+                handle.client()
+
+        client._requests.watches.before_use = before_use
+
+    def client(self) -> AsyncClient:
+        """Return the client. After a fork, restart its watches first."""
+        loop_thread = shared_loop_thread()
+        if self._loop_thread is not loop_thread:
+            was_forked = self._loop_thread is not None
+            loop_thread.at_exit(self._client.close)
+            # This is queued before the next line lets other threads queue their calls.
+            loop_thread.call_soon(self._client._requests.follow_loop)
+            self._loop_thread = loop_thread
+            if was_forked and not loop_thread.is_current:
+                loop_thread.run(self._catch_up())
+        return self._client
+
+    def close(self) -> None:
+        """Stop all watches and close the connections."""
+        if self._loop_thread is not None and not sys.is_finalizing():
+            shared_loop_thread().run(self._client.close())
+
+    def keep_for(self, subscription: ChangeSubscription) -> ChangeSubscription:
+        """Keep the client running until the subscription is closed, also in forked children."""
+        unsubscribe = subscription._on_close
+
+        def on_close(closed: ChangeSubscription) -> None:
+            _subscribed.pop(closed, None)
+            unsubscribe(closed)
+
+        _subscribed[subscription] = self
+        subscription._on_close = on_close
+        return subscription
+
+    def __del__(self) -> None:
+        # The garbage collector may run in any thread, so this must not wait.
+        if self._loop_thread is not None and self._loop_thread.is_usable:
+            self._loop_thread.submit(self._client.close())
+            self._loop_thread.not_at_exit(self._client.close)
+
+    async def _catch_up(self) -> None:
+        """Wait briefly for the restarted watches, because the fork may have been hours ago."""
+        requests = self._client._requests
+        began = requests.clock.now()
+        while (waited_s := requests.clock.now() - began) < _CATCH_UP_S:
+            if all(watch.age < waited_s for watch in requests.watches.health().watches):
+                return
+            await asyncio.sleep(_POLL_S)
+
+
+_subscribed: dict[ChangeSubscription, ClientHandle] = {}
+
+
+def _resume_subscriptions() -> None:
+    """Restart the clients with callbacks after a fork, since the child may never call them."""
+    for handle in set(_subscribed.values()):
+        # `Thread.start` waits, which under gevent would run other greenlets in the middle of the fork.
+        _thread.start_new_thread(handle.client, ())
+
+
+os.register_at_fork(after_in_child=_resume_subscriptions)
+if uwsgi_hooks.is_active() and not uwsgi_hooks.is_worker():
+    uwsgi_hooks.at_worker_start(_resume_subscriptions)

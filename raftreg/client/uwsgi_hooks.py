@@ -1,0 +1,75 @@
+"""Hooks into uWSGI, which forks and handles signals in C, where Python's own hooks see neither."""
+
+import signal
+import sys
+from collections.abc import Callable
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Any
+
+_Hook = Callable[[], object]
+
+_c_callbacks: list[object] = []  # The C library keeps only their addresses.
+
+
+def is_active() -> bool:
+    """Return whether this process belongs to a uWSGI server."""
+    return hasattr(sys.modules.get("uwsgi"), "worker_id")
+
+
+def is_worker() -> bool:
+    """Return whether this process serves requests. Unless `lazy-apps` is set, the application loads before that."""
+    return is_active() and sys.modules["uwsgi"].worker_id() > 0
+
+
+def is_stopping() -> bool:
+    """In an exit hook, tell a shutdown from a reload or a recycled worker.
+
+    uWSGI exits inside its signal handler, where the signal that is being handled is blocked.
+    """
+    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    return signal.SIGINT in blocked or signal.SIGTERM in blocked
+
+
+def register_at_fork(before: _Hook, after_in_parent: _Hook, after_in_child: _Hook) -> None:
+    """Like `os.register_at_fork`, for forks in C. A worker would hang if another thread held the GIL at its fork."""
+    import ctypes
+
+    callbacks = [ctypes.CFUNCTYPE(None)(hook) for hook in (before, after_in_parent, after_in_child)]
+    _c_callbacks.extend(callbacks)
+    libc = ctypes.CDLL(None)
+    if hasattr(libc, "__register_atfork"):  # glibc links pthread_atfork statically, as a call to this
+        libc["__register_atfork"](*callbacks, None)
+    else:
+        libc.pthread_atfork(*callbacks)
+
+
+def at_worker_start(hook: _Hook) -> None:
+    """Call a function in each worker that is forked from this process."""
+
+    def call_in_worker() -> None:
+        if is_worker():  # and not a mule or the spooler
+            hook()
+
+    # Importing uwsgidecorators replaces the hook, so that must happen first. It needs a master process.
+    uwsgi = sys.modules["uwsgi"]
+    if not hasattr(uwsgi, "post_fork_hook") and uwsgi.masterpid() and find_spec("uwsgidecorators"):
+        import_module("uwsgidecorators")
+    _append_hook("post_fork_hook", call_in_worker)
+
+
+def at_worker_exit(hook: _Hook) -> None:
+    """Call a function when this worker exits."""
+    _append_hook("atexit", hook)
+
+
+def _append_hook(name: str, hook: _Hook) -> None:
+    uwsgi: Any = sys.modules["uwsgi"]
+    previous = getattr(uwsgi, name, None)
+
+    def call_both() -> None:
+        if previous is not None:
+            previous()
+        hook()
+
+    setattr(uwsgi, name, call_both)
