@@ -138,10 +138,16 @@ class _Process:
         self.lock = threading.RLock()
         self.fork_depth = 0  # Under uWSGI, `os.fork` runs the hooks twice: from Python and from C.
 
+    def start_loop_thread(self) -> LoopThread:
+        with self.lock:
+            if self.loop_thread is None:
+                self.loop_thread = LoopThread()
+            return self.loop_thread
 
-# By process ID, which also reveals a fork that ran no hooks. A child keeps its parent's entry, because finalizing that
-# loop would close connections that the parent uses.
+
+# By process ID, which also reveals a fork that ran no hooks.
 _processes: dict[int, _Process] = {}
+# Finalizing an ancestor's loop would close connections that the ancestor uses.
 _abandoned: list[_Process] = []
 
 
@@ -153,10 +159,7 @@ def _this_process() -> _Process:
 def shared_loop_thread() -> LoopThread:
     """Return this process's background loop, starting it on first use."""
     process = _this_process()
-    if process.loop_thread is None:
-        with process.lock:
-            process.loop_thread = process.loop_thread or LoopThread()
-    return process.loop_thread
+    return process.loop_thread or process.start_loop_thread()
 
 
 def _before_fork() -> None:

@@ -321,3 +321,14 @@ def wait_until_count(node, count):
     """Wait until the registry has that many instances."""
     with Client(node.address) as registry:
         wait_until("the registration", lambda: len(registry.lookup("greeter")) == count, 10)
+
+
+def test_instance_id_needs_exactly_one_matching_plugin():
+    with pytest.raises(ValueError, match="No plugin registers"):
+        plugins.instance_id("twice")
+    plugins.aiohttp.registered("twice", port=1, address="shop.example")
+    assert "twice-shop.example-1" == plugins.instance_id("twice")
+    plugins.starlette.registered("twice", port=2)
+    assert "twice-127.0.0.1-2" == plugins.instance_id("twice", port=2)
+    with pytest.raises(ValueError, match="Pass `port`"):
+        plugins.instance_id("twice")

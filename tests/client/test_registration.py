@@ -5,12 +5,16 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 
 import pytest
 
-from raftreg.client import AsyncClient, Client, Unavailable, registration
+from raftreg.client import AsyncClient, Client, Denied, Unavailable, registration
+from tests.client.following import eventually, logged
 from tests.client.listening import Program
+from tests.client.test_hidden_data import Secured
+from tests.dev_node import DevNode
 from tests.e2e.cluster import wait_until
 
 
@@ -144,3 +148,93 @@ def test_a_program_runs_without_the_registry():
             assert not me.registered
         with pytest.raises(Unavailable), registry.registered("alone", port=1, required=True):
             raise AssertionError("the body must not run")
+
+
+@pytest.fixture
+def port():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        yield server.getsockname()[1]
+
+
+@pytest.fixture
+def secured():
+    """A node at which no program may register yet."""
+    with DevNode(acl="allow") as node:
+        yield Secured(node)
+
+
+@pytest.mark.parametrize("is_cached", [False, True])
+def test_instance_is_in_lookups_when_the_block_begins(registry, port, is_cached):
+    if is_cached:
+        registry.lookup("immediate")
+    with registry.registered("immediate", port=port, drain=0) as me:
+        assert [me.id] == [instance.id for instance in registry.lookup("immediate")]
+
+
+def test_a_string_is_one_tag(registry, port):
+    with registry.registered("tagged", port=port, tags="v2", drain=0):
+        assert ("v2",) == registry.pick("tagged").tags
+
+
+def test_signal_handler_is_restored_after_the_block(registry, port):
+    before = signal.getsignal(signal.SIGTERM)
+    with registry.registered("restored", port=port, drain=0):
+        assert before != signal.getsignal(signal.SIGTERM)
+    assert before == signal.getsignal(signal.SIGTERM)
+
+
+@pytest.mark.parametrize("listens", [True, False])
+def test_required_registration_raises_if_it_is_denied(secured, port, listens):
+    with secured.client() as registry:
+        with pytest.raises(Denied), registry.registered("db", port=port if listens else 1, required=True):
+            raise AssertionError("the body must not run")
+        assert () == registry.health().watches
+
+
+def test_required_registration_may_listen_later(registry):
+    with registry.registered("later", port=1, required=True) as me:
+        assert not me.registered
+
+
+def test_lost_permission_is_reported_once_and_so_is_the_recovery(secured, port, caplog):
+    caplog.set_level("INFO", "raftreg.client")
+    may_register = 'service "db" { policy = "write" }'
+    secured.allow(may_register)
+    with secured.client() as registry, registry.registered("db", port=port, ttl=1.5, drain=0):
+        secured.allow('key "a" { policy = "read" }')
+        eventually(lambda: not registry.health().ok)
+        secured.allow(may_register)
+        eventually(lambda: logged(caplog, "INFO", "The registration of db has recovered."))
+        assert registry.health().ok
+    (warning,) = logged(caplog, "WARNING")
+    assert "valid token" in warning
+
+
+def test_ready_decides_the_status(registry, port, caplog):
+    released = threading.Event()
+    behaviours = [lambda: False]
+
+    def why():
+        return registry.lookup("readiness").all[0].why
+
+    with registry.registered("readiness", port=port, ttl=1.5, drain=0, ready=lambda: behaviours[-1]()):
+        assert "critical" == registry.lookup("readiness").all[0].status
+        behaviours.append(lambda: registry.kv.get("no such key") is None)  # It may use the client.
+        eventually(lambda: registry.lookup("readiness"))
+        behaviours.append(lambda: 1 / 0)
+        eventually(lambda: "raised ZeroDivisionError" in why())
+        behaviours.append(released.wait)
+        eventually(lambda: "did not return" in why())
+        released.set()
+        eventually(lambda: registry.lookup("readiness"))
+    assert 1 == len(logged(caplog, "WARNING", "ZeroDivisionError"))
+
+
+async def test_ready_may_be_asynchronous_only_for_the_async_client(node, registry, port):
+    async def ready():
+        return False
+
+    async with AsyncClient(node.address) as own, own.registered("awaited", port=port, drain=0, ready=ready):
+        assert "critical" == (await own.lookup("awaited")).all[0].status
+    with pytest.raises(TypeError, match="`ready`"), registry.registered("awaited", port=port, ready=ready):
+        raise AssertionError("the body must not run")

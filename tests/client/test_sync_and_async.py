@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import os
+import socket
 import subprocess
 import sys
 import threading
@@ -10,9 +11,18 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftreg.client import AsyncClient, Client
+from raftreg.client import (
+    AsyncClient,
+    BlockingRegistration,
+    BlockingSettings,
+    Client,
+    FollowedSettings,
+    Get,
+    RegisteredProgram,
+)
 from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.sync import KeyValues
+from tests.client.following import Pool
 
 pytestmark = pytest.mark.quick
 
@@ -43,6 +53,120 @@ def test_sync_and_async_clients_have_the_same_signatures(one, other):
         assert method.__doc__
         assert twin.__doc__
     assert inspect.signature(one).parameters == inspect.signature(other).parameters or one is AsyncKeyValues
+
+
+def public_names(owner):
+    return {name for name in dir(owner) if not name.startswith("_")}
+
+
+@pytest.mark.parametrize(
+    ("result", "twin"), [(FollowedSettings, BlockingSettings), (RegisteredProgram, BlockingRegistration)]
+)
+def test_each_member_of_a_result_has_a_synchronous_twin(result, twin):
+    for name in public_names(result) - {"begin"}:  # which `config` calls
+        member = getattr(result, name)
+        if callable(member):
+            assert (
+                inspect.signature(member).parameters.keys()
+                == inspect.signature(getattr(twin, name)).parameters.keys()
+            )
+        else:
+            assert isinstance(getattr(twin, name), property)
+
+
+def assert_synchronous(result):
+    assert not inspect.isawaitable(result)
+    assert not hasattr(result, "__aiter__")
+    for name in public_names(type(result)):
+        member = getattr(type(result), name)
+        assert not inspect.iscoroutinefunction(member), member
+        assert "Async" not in str(getattr(member, "__annotations__", {}).get("return")), member
+
+
+def test_every_member_of_the_sync_client_works_and_returns_nothing_to_await(node):
+    """A new member of the asynchronous client fails this test until it is called here."""
+    node.put("/v1/raftreg/kv/rules/twins/", {})
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        Client(node.address) as registry,
+        registry.registered("twins", port=server.getsockname()[1], drain=0) as me,
+        registry.using("twins") as instance,
+        registry.lock("twins-lock") as lock,
+        registry.on_change("twins", len) as subscription,
+    ):
+        kv_results = {
+            "put": registry.kv.put("twins/size", "1"),
+            "update": registry.kv.update("twins/size", lambda old: b"2"),
+            "get": registry.kv.get("twins/size"),
+            "list": registry.kv.list("twins/"),
+            "txn": registry.kv.txn([Get("twins/size")]),
+            "watch": next(registry.kv.watch("twins/")),
+            "history": registry.kv.history("twins/size"),
+            "rollback": registry.kv.rollback("twins/size"),
+            "delete": registry.kv.delete("twins/size"),
+        }
+        results = {
+            "registered": me,
+            "using": instance,
+            "lock": lock,
+            "on_change": subscription,
+            "lookup": registry.lookup("twins"),
+            "pick": registry.pick("twins"),
+            "watch": next(registry.watch("twins")),
+            "events": next(registry.events(since=kv_results["put"])),
+            "config": registry.config("twins/", Pool),
+            "http": registry.http("twins"),
+            "identity": registry.identity("twins"),
+            "leader": registry.leader("twins-leader")(lambda: None)(),
+            "health": registry.health(),
+            "stats": registry.stats,
+        }
+    results["close"] = registry.close()
+    assert public_names(AsyncKeyValues) == kv_results.keys()
+    assert public_names(AsyncClient) == results.keys()
+    for result in (*results.values(), *kv_results.values()):
+        assert_synchronous(result)
+
+
+def test_sync_leave_deregisters(node):
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        Client(node.address) as registry,
+        registry.registered("leaving", port=server.getsockname()[1], drain=0) as me,
+    ):
+        assert me.registered
+        me.leave()
+        assert not me.registered
+        assert () == registry.lookup("leaving").all
+
+
+def test_sync_settings_can_be_watched_until_they_are_closed(node):
+    with Client(node.address) as registry:
+        settings = registry.config("closing/", Pool)
+        values = settings.watch()
+        assert Pool() == next(values)
+        registry.kv.put("closing/size", "2")
+        assert Pool(size=2) == next(values)
+        settings.close()
+        assert [] == list(values)
+        assert () == registry.health().watches
+
+
+def test_client_needs_no_package_but_aiohttp_and_msgspec(node):
+    program = f"""
+import dataclasses, sys
+import aiohttp.web, msgspec
+before = set(sys.modules)
+from raftreg.client import *
+from raftreg.client import plugins
+with Client("{node.address}") as registry, registry.lock("imports"):
+    registry.lookup("consul")
+    registry.config("imports/", dataclasses.make_dataclass("Settings", [("size", int, 0)]))
+print(*set(sys.modules) - before)
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    packages = {name.partition(".")[0] for name in done.stdout.split() if not name.startswith("_")}
+    assert {"raftreg"} == packages - sys.stdlib_module_names - {"aiohttp", "msgspec"}
 
 
 def test_client_imports_no_server_code():

@@ -38,7 +38,8 @@ def _members(kind, prefix="."):
 
 def test_the_page_has_a_section_for_each_public_module():
     """Each plugin is a public module too."""
-    plugins = {f"raftreg.client.plugins.{name}" for name in import_module("raftreg.client.plugins").__all__}
+    names = set(import_module("raftreg.client.plugins").__all__) - {"instance_id"}  # a function
+    plugins = {f"raftreg.client.plugins.{name}" for name in names}
     others = {"client", "client.plugins", "errors", "testing", "testing.pytest_plugin"}
     assert plugins | {f"raftreg.{name}" for name in others} == SECTIONS.keys()
 

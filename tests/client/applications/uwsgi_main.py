@@ -1,0 +1,5 @@
+"""Runs uWSGI from its wheel."""
+
+import pyuwsgi
+
+pyuwsgi.run()

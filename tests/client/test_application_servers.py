@@ -1,0 +1,143 @@
+"""The client works under the servers and workers with which Python applications are deployed."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import urllib.request
+from contextlib import contextmanager, suppress
+from http.client import HTTPException
+from importlib.util import find_spec
+from pathlib import Path
+
+import pytest
+
+from raftreg.client import Client
+from tests.client.following import Consumer, eventually
+from tests.client.test_registration import free_port
+
+GUNICORN = "-m gunicorn -w2 -b 127.0.0.1:{port} django_shop"
+UWSGI = "uwsgi_main.py --master -p2 --die-on-term --need-app --http-socket 127.0.0.1:{port} -w django_shop"
+SERVERS = {
+    "gunicorn-sync": GUNICORN,
+    "gunicorn-gthread": f"{GUNICORN} --threads 4",
+    "gunicorn-gevent": f"{GUNICORN} -k gevent",
+    "gunicorn-preload": f"{GUNICORN} --preload",
+    "uvicorn": "-m uvicorn --workers 2 --timeout-worker-healthcheck 60 --port {port} fastapi_shop:app",
+    "uwsgi": UWSGI,
+    "uwsgi-lazy-threads": f"{UWSGI} --lazy-apps --threads 2",
+    "runserver": "-m django runserver 127.0.0.1:{port}",
+}
+
+
+@pytest.fixture
+def registry(node):
+    with Client(node.address) as client:
+        yield client
+
+
+@contextmanager
+def running(command, folder, node, **variables):
+    shutil.copytree(Path(__file__).parent / "applications", folder, dirs_exist_ok=True)
+    environ = (
+        os.environ
+        | variables
+        | {
+            "RAFTREG_HTTP_ADDR": node.address,
+            "DJANGO_SETTINGS_MODULE": "django_settings",
+            "PYTHONPATH": os.pathsep.join([str(folder), *sys.path]),
+            "TMPDIR": str(folder),
+            "HOME": str(folder),
+        }
+    )
+    arguments = [sys.executable, *command.split()]
+    with subprocess.Popen(arguments, cwd=folder, env=environ, start_new_session=True) as process:
+        try:
+            yield process
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+def describe(port):
+    """Return what one worker sees, or nothing if none responds."""
+    try:
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=30) as response:
+            return json.load(response)
+    except (OSError, HTTPException, ValueError):
+        return {}
+
+
+def workers_that_see(limit, port, count):
+    """Wait until `count` workers have responded with this setting, and return their process IDs."""
+    pids = set()
+
+    def have_responded():
+        seen = describe(port)
+        if seen and seen["limit"] == limit:
+            pids.add(seen["pid"])
+        return len(pids) >= count
+
+    eventually(have_responded)
+    return pids
+
+
+def is_alive(pid):
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_application_is_registered_and_current_from_start_to_sigterm(name, node, registry, tmp_path, capfd):
+    if name.startswith("uwsgi") and find_spec("pyuwsgi") is None:
+        pytest.skip("pyuwsgi has no wheel for this platform")
+    port = free_port()
+    instance_id = f"{name}-127.0.0.1-{port}"
+    worker_count = 1 if name == "runserver" else 2
+    registry.kv.put(f"{name}/limit", "1")
+    with running(SERVERS[name].format(port=port), tmp_path, node, SERVICE=name, PORT=str(port)) as server:
+        eventually(lambda: describe(port).get("instances") == [instance_id])
+        assert instance_id == describe(port)["id"]
+        lookups = Consumer(registry.watch(name))
+
+        registry.kv.put(f"{name}/limit", "2")
+        old_workers = workers_that_see(2, port, worker_count)
+
+        def have_old_workers_ended():
+            if name == "runserver":  # It misses changes until it has scanned all files once.
+                (tmp_path / "django_shop.py").touch()
+            return not any(is_alive(pid) for pid in old_workers)
+
+        if name != "runserver":
+            server.send_signal(signal.SIGHUP)
+        eventually(have_old_workers_ended)
+        workers_that_see(2, port, worker_count)
+        registry.kv.put(f"{name}/limit", "3")
+        workers_that_see(3, port, worker_count)
+        eventually(lambda: describe(port).get("instances") == [instance_id])
+        if name != "runserver":  # It closes its port during a reload.
+            assert {1} == {len(instances) for instances in lookups.values}
+
+        server.terminate()
+        server.wait(60)
+        eventually(lambda: not registry.lookup(name).all)  # long before the TTL expires
+    assert "Traceback" not in capfd.readouterr().err
+
+
+def test_celery_prefork_worker_follows_a_setting_and_takes_a_lock(node, registry, tmp_path):
+    registry.kv.put("celery/limit", "1")
+    registry.kv.put("celery-saw", "nothing")
+    command = "-m celery -A celery_shop worker --pool prefork -c2 --without-mingle --without-gossip"
+    with running(command, tmp_path, node) as worker:
+        eventually(lambda: registry.kv.get("celery-saw").text == "1")
+        assert registry.kv.get("celery-lock").session
+        registry.kv.put("celery/limit", "2")
+        eventually(lambda: registry.kv.get("celery-lock") is None)
+        assert "2" == registry.kv.get("celery-saw").text
+        worker.terminate()
+        assert 0 == worker.wait(60)

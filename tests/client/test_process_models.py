@@ -1,0 +1,239 @@
+"""The client survives forks, gevent, a second event loop and the end of the main thread, and leaks nothing."""
+
+import asyncio
+import gc
+import os
+import pickle
+import queue
+import signal
+import subprocess
+import sys
+import textwrap
+import weakref
+
+import pytest
+
+from raftreg.client import AsyncClient, Client, Denied, InvalidSettings, Refused, Try, Unavailable
+from raftreg.errors import Damaged, Overloaded
+from tests.client.following import Pool, eventually
+from tests.client.listening import Program
+
+PRELUDE = """
+import asyncio, dataclasses, os, queue, signal, socket, sys, threading, time
+from raftreg.client import AsyncClient, Client
+
+@dataclasses.dataclass
+class Pool:
+    size: int = 0
+
+PREFIX = f"process-{os.getpid()}/"
+KEY = PREFIX + "size"
+
+def wait_for(condition):
+    signal.alarm(60)
+    while not condition():
+        time.sleep(0.01)
+"""
+
+
+@pytest.fixture
+def run(node):
+    """Return a function that runs a program, which must not write to stderr, and returns its output."""
+
+    def run_program(program, *, first="", exit_code=0):
+        done = subprocess.run(
+            [sys.executable, "-c", first + PRELUDE + textwrap.dedent(program)],
+            env=os.environ | {"RAFTREG_HTTP_ADDR": node.address},
+            capture_output=True,
+            text=True,
+            timeout=90,
+        )
+        assert "" == done.stderr
+        assert exit_code == done.returncode
+        return done.stdout.strip()
+
+    return run_program
+
+
+@pytest.mark.parametrize("fork", ["os.fork", "ctypes.PyDLL(None).fork"])
+def test_settings_follow_in_both_processes_after_a_fork(run, fork):
+    program = f"""
+        import ctypes
+        settings = Client().config(PREFIX, Pool)
+        time.sleep(0.5)  # Python cannot survive a fork in C while another thread wants the GIL.
+        if {fork}():
+            os.wait()
+        else:
+            signal.alarm(60)
+            Client().kv.put(KEY, "2")
+        wait_for(lambda: settings.value.size == 2)
+        print("current", flush=True)
+        os._exit(0)
+    """
+    assert "current\ncurrent" == run(program)
+
+
+def test_callback_continues_in_a_child_that_never_uses_the_client(run):
+    program = """
+        seen = []
+        Client().config(PREFIX, Pool).on_change(seen.append)
+        wait_for(lambda: seen)
+        if os.fork():
+            Client().kv.put(KEY, "2")
+            os.wait()
+        else:
+            wait_for(lambda: seen[-1].size == 2)
+            print("called")
+    """
+    assert "called" == run(program, first="import warnings; warnings.filterwarnings('ignore', '.*fork')")
+
+
+def test_child_that_exits_leaves_its_parent_registered(run):
+    program = """
+        registry = Client()
+        server = socket.create_server(("127.0.0.1", 0))
+        with registry.registered("parent", port=server.getsockname()[1], drain=0):
+            if not os.fork():
+                signal.alarm(60)
+                sys.exit()
+            print(os.wait()[1], len(registry.lookup("parent")))
+    """
+    assert "0 1" == run(program)
+
+
+def test_sigterm_deregisters_a_synchronous_program(run, node):
+    program = """
+        server = socket.create_server(("127.0.0.1", 0))
+        with Client().registered("terminated", port=server.getsockname()[1], drain=0, required=True):
+            os.kill(os.getpid(), signal.SIGTERM)
+            time.sleep(60)
+    """
+    run(program, exit_code=-signal.SIGTERM)
+    with Client(node.address) as registry:
+        assert () == registry.lookup("terminated").all
+
+
+def test_gevent_application_and_its_callbacks_see_no_event_loop(run):
+    program = """
+        registry = Client()
+        loops = []
+        registry.on_change("consul", lambda instances: loops.append(asyncio._get_running_loop()))
+        wait_for(lambda: loops)
+        if not os.fork():
+            registry.kv.put(KEY, "2")
+            os._exit(0)
+        os.wait()
+        print(loops[0], asyncio._get_running_loop(), registry.kv.get(KEY).text)
+    """
+    assert "None None 2" == run(program, first="from gevent import monkey; monkey.patch_all()")
+
+
+def test_names_resolve_and_watches_run_after_the_main_thread_has_ended(run, node, tmp_path):
+    program = f"""
+        def work():
+            threading.main_thread().join()
+            registry = Client("localhost:{node.port}", cache_dir="{tmp_path}")
+            settings = registry.config(PREFIX, Pool)
+            registry.kv.put(KEY, "2")
+            wait_for(lambda: settings.value.size == 2)
+            print("current")
+
+        threading.Thread(target=work).start()
+    """
+    assert "current" == run(program)
+
+
+def test_exit_handler_from_before_the_import_can_use_the_client(run):
+    first = "import atexit; atexit.register(lambda: print(registry.kv.get(KEY).text))"
+    program = """
+        registry = Client()
+        registry.kv.put(KEY, "2")
+        unfinished = registry.kv.watch(PREFIX)
+        next(unfinished)
+    """
+    assert "2" == run(program, first=first)
+
+
+def test_async_client_and_its_settings_move_to_a_second_event_loop(run, node):
+    program = """
+        registry = AsyncClient()
+
+        async def call():
+            async with registry.http("looped").get("/") as response:
+                print(response.status)
+
+        async def first():
+            await call()
+            return await registry.config(PREFIX, Pool)
+
+        async def second(settings):
+            await registry.kv.put(KEY, "2")
+            while settings.value.size != 2:
+                await asyncio.sleep(0.01)
+            await call()
+
+        asyncio.run(second(asyncio.run(first())))
+        asyncio.run(registry.close())
+    """
+    with Program() as instance:
+        node.register("looped", instance.port)
+        assert "200\n200" == run(program)
+
+
+async def test_async_client_rejects_two_event_loops_at_once(node):
+    async with AsyncClient(node.address) as registry:
+        await registry.kv.get("a")
+        with pytest.raises(RuntimeError, match="in use by an event loop in another thread"):
+            await asyncio.to_thread(asyncio.run, registry.config("a/", Pool))
+
+
+def test_dropped_client_is_closed_and_freed(node):
+    registry = Client(node.address)
+    registry.lookup("consul")
+    requests = weakref.ref(registry._client._requests)
+    del registry
+
+    def is_freed():
+        gc.collect()
+        return requests() is None
+
+    eventually(is_freed)
+    assert requests() is None
+
+
+def test_callback_outlives_its_dropped_client(node):
+    results = queue.Queue()
+    with Client(node.address).on_change("outlived", results.put):
+        assert not results.get(timeout=60)
+        gc.collect()
+        node.register("outlived", 1)
+        assert results.get(timeout=60)
+
+
+async def test_dropped_async_client_warns(node):
+    registry = AsyncClient(node.address)
+    await registry.lookup("consul")
+    requests = registry._requests
+    with pytest.warns(ResourceWarning, match="An AsyncClient was dropped"):
+        del registry
+    await requests.close()
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    "error",
+    [
+        Refused(400, "no"),
+        Denied("key:read", operations=(1,), text="no"),
+        Overloaded("busy", 3.0),
+        Damaged("file", 7, "a wrong checksum", "Restore it."),
+        Unavailable(what="GET /", timeout=1.0, tries=(Try("a", "is down"),)),
+        InvalidSettings("app/", "Pool", ("size is missing",)),
+    ],
+    ids=lambda error: type(error).__name__,
+)
+def test_errors_can_be_pickled(error):
+    copy = pickle.loads(pickle.dumps(error))
+    assert type(error) is type(copy)
+    assert str(error) == str(copy)
+    assert vars(error) == vars(copy)
