@@ -217,12 +217,14 @@ def test_ready_decides_the_status(registry, port, caplog):
     def why():
         return registry.lookup("readiness").all[0].why
 
-    with registry.registered("readiness", port=port, ttl=1.5, drain=0, ready=lambda: behaviours[-1]()):
+    with registry.registered("readiness", port=port, ttl=3, drain=0, ready=lambda: behaviours[-1]()):
         assert "critical" == registry.lookup("readiness").all[0].status
         behaviours.append(lambda: registry.kv.get("no such key") is None)  # It may use the client.
         eventually(lambda: registry.lookup("readiness"))
         behaviours.append(lambda: 1 / 0)
         eventually(lambda: "raised ZeroDivisionError" in why())
+        behaviours.append(lambda: True)
+        eventually(lambda: registry.lookup("readiness"))
         behaviours.append(released.wait)
         eventually(lambda: "did not return" in why())
         released.set()

@@ -21,6 +21,7 @@ from raftreg.client import (
     RegisteredProgram,
 )
 from raftreg.client.kv import AsyncKeyValues
+from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.sync import KeyValues
 from tests.client.following import Pool
 
@@ -49,7 +50,8 @@ def test_sync_and_async_clients_have_the_same_signatures(one, other):
     for name, method in public(one).items():
         twin = public(other)[name]
         if callable(method):
-            assert inspect.signature(method).parameters == inspect.signature(twin).parameters
+            # As text, because each module has its own type variables.
+            assert str(inspect.signature(method).parameters) == str(inspect.signature(twin).parameters)
         assert method.__doc__
         assert twin.__doc__
     assert inspect.signature(one).parameters == inspect.signature(other).parameters or one is AsyncKeyValues
@@ -221,11 +223,15 @@ def test_sync_client_works_inside_a_running_loop(node):
 
 def test_blocking_call_from_a_callback_raises(node):
     """It would deadlock."""
+
+    async def call_on_the_loop():
+        registry.kv.get("both/y")
+
     with (
         Client(node.address) as registry,
         pytest.raises(RuntimeError, match="cannot be used inside a callback"),
     ):
-        registry.kv.update("both/x", lambda old: registry.kv.get("both/y").value)
+        shared_loop_thread().run(call_on_the_loop())
 
 
 def test_client_works_in_both_processes_after_a_fork(node):
