@@ -99,9 +99,10 @@ class AsyncClient:
         await self._requests.close()
         await asyncio.sleep(0)  # transports close in the next event loop iteration
 
-    def __del__(self) -> None:
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        """Warn about watches that nothing can stop. At exit, the default argument outlives the module's globals."""
         requests = getattr(self, "_requests", None)  # The constructor may have raised.
-        if requests is None or sys.is_finalizing():
+        if requests is None or is_finalizing():
             return
         if requests.is_loop_running and requests.watches.health().watches:
             message = "An AsyncClient was dropped while its watches run. Use `async with`, or call `close`."

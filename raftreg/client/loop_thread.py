@@ -26,6 +26,9 @@ _JOIN_S: Final = 1.0
 class LoopThread:
     """Runs coroutines on the background loop for other threads."""
 
+    # Finalizers need this when the globals of this module are already gone.
+    _is_finalizing = staticmethod(sys.is_finalizing)
+
     def __init__(self) -> None:
         self._selector = selectors.DefaultSelector()
         self._loop = asyncio.SelectorEventLoop(self._selector)
@@ -43,7 +46,7 @@ class LoopThread:
     @property
     def is_usable(self) -> bool:
         """Whether the loop's thread exists. A fork does not copy it, and it ends after the exit handlers."""
-        return not sys.is_finalizing() and self.pid == os.getpid()
+        return not self._is_finalizing() and self.pid == os.getpid()
 
     def start(self) -> None:
         """Run the loop in a new thread."""

@@ -128,9 +128,11 @@ def iterated(
                     return
         except GeneratorExit:
             # Any other exception has ended or cancelled the iterator already.
+            if not loop_thread.is_usable:
+                raise
             if loop_thread.is_current:  # The garbage collector may run in any thread.
                 loop_thread.submit(values.aclose())
-            elif loop_thread.is_usable:
+            else:
                 loop_thread.run(values.aclose())
             raise
 

@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import urllib.request
@@ -40,6 +41,8 @@ def registry(node):
 
 @contextmanager
 def running(command, folder, node, **variables):
+    if command.startswith("uwsgi") and find_spec("pyuwsgi") is None:
+        pytest.skip("pyuwsgi has no wheel for this platform")
     shutil.copytree(Path(__file__).parent / "applications", folder, dirs_exist_ok=True)
     environ = (
         os.environ
@@ -94,8 +97,6 @@ def is_alive(pid):
 
 @pytest.mark.parametrize("name", SERVERS)
 def test_application_is_registered_and_current_from_start_to_sigterm(name, node, registry, tmp_path, capfd):
-    if name.startswith("uwsgi") and find_spec("pyuwsgi") is None:
-        pytest.skip("pyuwsgi has no wheel for this platform")
     port = free_port()
     instance_id = f"{name}-127.0.0.1-{port}"
     worker_count = 1 if name == "runserver" else 2
@@ -127,6 +128,22 @@ def test_application_is_registered_and_current_from_start_to_sigterm(name, node,
         server.wait(60)
         eventually(lambda: not registry.lookup(name).all)  # long before the TTL expires
     assert "Traceback" not in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("processes", ["--master -p1", "-p1"])
+def test_uwsgi_deregisters_while_its_only_worker_is_busy(processes, node, registry, tmp_path):
+    port = free_port()
+    service = f"busy-{port}"
+    command = UWSGI.replace("--master -p2", processes).format(port=port)
+    with running(command, tmp_path, node, SERVICE=service, PORT=str(port)) as server:
+        eventually(lambda: registry.lookup(service))
+        with socket.create_connection(("127.0.0.1", port)) as connection:
+            connection.sendall(b"GET /hang HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n")
+            eventually(lambda: registry.kv.get(f"{service}-hangs"))
+            server.terminate()
+            server.wait(60)
+        eventually(lambda: not registry.lookup(service).all)
+        assert not registry.lookup(service)
 
 
 def test_celery_prefork_worker_follows_a_setting_and_takes_a_lock(node, registry, tmp_path):

@@ -88,6 +88,7 @@ def assert_synchronous(result):
 def test_every_member_of_the_sync_client_works_and_returns_nothing_to_await(node):
     """A new member of the asynchronous client fails this test until it is called here."""
     node.put("/v1/raftreg/kv/rules/twins/", {})
+    node.put("/v1/connect/ca/configuration", {})
     with (
         socket.create_server(("127.0.0.1", 0)) as server,
         Client(node.address) as registry,

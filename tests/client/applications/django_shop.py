@@ -1,6 +1,7 @@
 """A Django application that uses the client at import and in its view."""
 
 import os
+import time
 from dataclasses import dataclass
 
 from django.core.wsgi import get_wsgi_application
@@ -38,4 +39,9 @@ def describe(request):
     )
 
 
-urlpatterns = [path("", describe)]
+def hang(request):
+    registry.kv.put(f"{SERVICE}-hangs", "")
+    time.sleep(600)
+
+
+urlpatterns = [path("", describe), path("hang", hang)]
