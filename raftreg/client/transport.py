@@ -39,6 +39,9 @@ log = logging.getLogger("raftreg.client")
 WAIT_S: Final = 10.0  # wait time of a blocking query
 _SILENT_S: Final = 13.0  # timeout of a blocking query; a node may add 1/16 to the wait
 _CONNECT_S: Final = 1.0
+# This includes the handshake, which is slow when all clients reconnect at once. It is below the default timeout, so
+# that a write that never got a connection is known not to have happened.
+_TLS_CONNECT_S: Final = 4.0
 _RESOLVE_S: Final = 10.0  # how long the addresses of a name are cached
 
 ProgramAttempt = asyncio.Task[Reply | NodeFailure]
@@ -66,6 +69,7 @@ class Requests(Sender[ProgramAttempt]):
         self._inherited_pools: list[_ConnectionPool] = []
         self._resolved_at: dict[Address, float] = {}
         self._background: set[asyncio.Task[None]] = set()
+        self._connect_s = _TLS_CONNECT_S if any(url.startswith("https:") for url in urls) else _CONNECT_S
         self.urls = tuple(urls)
         self.watches = WatchSupervisor(clock)
         self.watches.before_use = self.follow_loop
@@ -176,7 +180,7 @@ class Requests(Sender[ProgramAttempt]):
 
         Any status other than 200 and 410 is an error, as in `send`.
         """
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_S, sock_read=silent_s)
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._connect_s, sock_read=silent_s)
         async with self._open_session().get(
             self._url(node, asked),
             headers=self._headers(node),
@@ -274,7 +278,7 @@ class Requests(Sender[ProgramAttempt]):
         if self._session is None:
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit=0),
-                timeout=aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_S),
+                timeout=aiohttp.ClientTimeout(total=None, sock_connect=self._connect_s),
                 cookie_jar=aiohttp.DummyCookieJar(),
             )
         return self._session
