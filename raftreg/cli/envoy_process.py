@@ -22,7 +22,7 @@ _OPTIONS: Final = (
     # Envoy would log each failed request for updates. The supervisor reports an outage once, with its cause.
     *("--component-log-level", "config:error,main:error"),
 )
-_ADMIN_TIMEOUT_S: Final = 2.0
+_ADMIN_TIMEOUT_S: Final = 8.0  # A timeout fails the check, which a busy host alone must not do.
 
 
 class EnvoyProcess:

@@ -71,10 +71,10 @@ class SidecarSupervisor:
         self._nodes_respond_since = math.inf
         self._failure: CommandFailed | None = None
         name = f"The sidecar of {identity.service}"
-        self._serving = _Condition(f"{name} does not work", f"{name} works again.")
+        self._serving = _Condition(f"{name} does not work", f"{name} has recovered.")
         self._updates = _Condition(f"{name} gets no updates", f"{name} gets updates again.")
         self._credentials = _Condition(
-            f"{name} keeps its last credentials", f"{name} has current credentials again."
+            f"{name} keeps its last credentials", f"{name} has recovered its credentials."
         )
 
     def step(self) -> None:
