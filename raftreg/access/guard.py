@@ -25,19 +25,11 @@ from raftreg.registry import ReadOptions, ReadResult, Registry, RegistryReader
 from raftreg.registry.write_timing import WriteTiming
 from raftreg.state import QueryResult, StateQuery
 from raftreg.state.changes import Change
-from raftreg.state.commands import (
-    Command,
-    Ok,
-    Precondition,
-    Result,
-    Transaction,
-    TxnOutcome,
-    decode_outcome,
-    encode_outcome,
-)
+from raftreg.state.commands import Command, Ok, Precondition, Result, Transaction, TxnOutcome
+from raftreg.state.configuration.rules import NOBODY, Author
 from raftreg.state.features.acl import token_topic
-from raftreg.state.features.kv_rules import NOBODY, Author
 from raftreg.state.queries import KVGet, Nothing, TransactionRead, WithConfig
+from raftreg.state.wire import decode_outcome, encode_outcome
 from raftreg.versions import PRECONDITIONS
 
 T = TypeVar("T")

@@ -29,7 +29,7 @@ from raftreg.state.commands import (
     Register,
     Transaction,
 )
-from raftreg.state.features.kv_rules import NOBODY, Author
+from raftreg.state.configuration.rules import NOBODY, Author
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.preconditions import OWNERS
 from raftreg.state.queries import Nothing

@@ -41,9 +41,10 @@ from raftreg.registry import ReadOptions, Registry
 from raftreg.runtime.lru_cache import put_bounded
 from raftreg.state import Topic
 from raftreg.state.changes import Changes
-from raftreg.state.commands import RestoreCommit, decode_batch, decode_request, kind_of
+from raftreg.state.commands import RestoreCommit
 from raftreg.state.features.acl import FEATURE, AclCommand, AclList, AclTable, LoginCommand, token_topic
 from raftreg.state.queries import Nothing, ServiceNodes
+from raftreg.state.wire import decode_batch, decode_request, kind_of
 
 log = logging.getLogger(__name__)
 

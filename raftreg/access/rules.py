@@ -58,6 +58,19 @@ from raftreg.state.commands import (
     TxnOperation,
 )
 from raftreg.state.compaction import Compact
+from raftreg.state.configuration.history import HistoryEvict, HistoryPurge, HistoryTrim
+from raftreg.state.configuration.history_queries import InstanceValues, KeyTimeline, KeyTimelines
+from raftreg.state.configuration.rollouts import (
+    Rollout,
+    RolloutAdvance,
+    RolloutEnd,
+    RolloutFetch,
+    RolloutGet,
+    RolloutList,
+    RolloutStart,
+)
+from raftreg.state.configuration.ruled_writes import KVRollback, RuledWrite
+from raftreg.state.configuration.rules import Author, KeyRule, RuleDelete, RuleList, RuleSet
 from raftreg.state.features import prepared_queries
 from raftreg.state.features.acl import (
     AclBootstrap,
@@ -90,24 +103,11 @@ from raftreg.state.features.config_entries import (
 )
 from raftreg.state.features.coordinates import AllCoordinates, CoordinatesUpdate, NodeCoordinates
 from raftreg.state.features.events import FireEvent, RecentEvents
-from raftreg.state.features.kv_history import HistoryEvict, HistoryPurge, HistoryTrim
-from raftreg.state.features.kv_rollouts import (
-    Rollout,
-    RolloutAdvance,
-    RolloutEnd,
-    RolloutFetch,
-    RolloutGet,
-    RolloutList,
-    RolloutStart,
-)
-from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleList, RuleSet
 from raftreg.state.features.mesh_ca import MeshCaGet, MeshCaSet
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
-from raftreg.state.history_queries import InstanceValues, KeyTimeline, KeyTimelines
 from raftreg.state.kv import Keys
 from raftreg.state.ordered_table import end_of
 from raftreg.state.queries import TransactionRead
-from raftreg.state.ruled_writes import KVRollback, RuledWrite
 from raftreg.state.scale_down import SilenceAccept
 from raftreg.state.tombstones import as_name
 from raftreg.structs import FrozenStruct

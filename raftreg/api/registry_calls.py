@@ -18,9 +18,9 @@ from raftreg.registry.write_timing import WriteTiming
 from raftreg.runtime.memory import LARGE_BYTES
 from raftreg.state import StateQuery
 from raftreg.state.commands import Command, Ok, SessionDestroy
-from raftreg.state.features.kv_rules import NOBODY, Author
+from raftreg.state.configuration.ruled_writes import KEY_WRITES
+from raftreg.state.configuration.rules import NOBODY, Author
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
-from raftreg.state.ruled_writes import KEY_WRITES
 
 T = TypeVar("T")
 WHO_MAX, WHY_MAX = 64, 256  # characters

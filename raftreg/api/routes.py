@@ -38,11 +38,12 @@ from raftreg.api.endpoints import (
 from raftreg.api.endpoints.acl import bootstrap
 from raftreg.api.endpoints.agent import checks, maintenance, node, services
 from raftreg.api.endpoints.agent import health as agent_health
+from raftreg.api.endpoints.mesh import ca, intentions
+from raftreg.api.endpoints.mesh.intentions import when_enabled
 from raftreg.api.endpoints.overview import activity, doctor, prometheus_targets, summaries
 from raftreg.api.endpoints.overview import events as event_stream
 from raftreg.api.endpoints.overview import explain as reasons
 from raftreg.http.body_limits import BODY_MAX, SMALL_BODY_MAX
-from raftreg.mesh.api.routes import PATHS as MESH_PATHS
 from raftreg.model.limits import VALUE_MAX
 from raftreg.structs import FrozenStruct
 
@@ -288,7 +289,61 @@ ROUTES: tuple[Route, ...] = (
     Route(
         "/v1/snapshot", "acl:write", {"GET": snapshot.get, "PUT": snapshot.put}, body_max=snapshot.BODY_MAX
     ),
-    *(Route(path, **arguments) for path, arguments in MESH_PATHS.items()),
+    Route(
+        "/v1/connect/ca/configuration",
+        REGISTRY,
+        {"GET": ca.get_configuration, "PUT": ca.put_configuration},
+        body_max=SMALL_BODY_MAX,
+    ),
+    Route("/v1/connect/ca/roots", OPEN, {"GET": ca.get_roots}),
+    Route("/v1/agent/connect/ca/roots", OPEN, {"GET": ca.get_roots}),
+    Route("/v1/agent/connect/ca/leaf/{name...}", REGISTRY, {"GET": ca.get_leaf}),
+    Route("/v1/raftreg/mesh/rotate", REGISTRY, {"POST": ca.post_rotate}, body_max=SMALL_BODY_MAX),
+    Route(
+        "/v1/connect/intentions",
+        REGISTRY,
+        when_enabled(GET=intentions.get_list, POST=intentions.post),
+        filters=True,
+        body_max=SMALL_BODY_MAX,
+    ),
+    Route(
+        "/v1/connect/intentions/match",
+        REGISTRY,
+        when_enabled(GET=intentions.get_match),
+        body_max=SMALL_BODY_MAX,
+    ),
+    Route(
+        "/v1/connect/intentions/check",
+        REGISTRY,
+        when_enabled(GET=intentions.get_check),
+        body_max=SMALL_BODY_MAX,
+    ),
+    Route(
+        "/v1/connect/intentions/exact",
+        REGISTRY,
+        when_enabled(GET=intentions.get_exact, PUT=intentions.put_exact, DELETE=intentions.delete_exact),
+        body_max=SMALL_BODY_MAX,
+    ),
+    Route(
+        "/v1/connect/intentions/{id...}",
+        REGISTRY,
+        when_enabled(GET=intentions.get_by_id, PUT=intentions.put_by_id, DELETE=intentions.delete_by_id),
+        body_max=SMALL_BODY_MAX,
+    ),
+    Route(
+        "/v1/raftreg/mesh/mode/{name...}",
+        REGISTRY,
+        when_enabled(PUT=intentions.put_mode),
+        body_max=SMALL_BODY_MAX,
+    ),
+    Route(
+        "/v1/agent/connect/authorize",
+        REGISTRY,
+        when_enabled(POST=intentions.post_authorize),
+        body_max=SMALL_BODY_MAX,
+    ),
+    Route("/v1/connect/{path...}", OPEN, unsupported.MESH),
+    Route("/v1/agent/connect/{path...}", OPEN, unsupported.MESH),
     Route("/v1/discovery-chain/{name...}", OPEN, unsupported.MESH),
     *(
         Route(

@@ -16,8 +16,8 @@ from raftreg.registry.member_advice import Epoch
 from raftreg.registry.validation import InvalidValues, without_values
 from raftreg.runtime.event_loop import paced
 from raftreg.state import EVERYTHING, Topic
-from raftreg.state.features.kv_rollouts import ROLLOUTS, Rollout, RolloutAdvance, RolloutEnd
-from raftreg.state.rollout_progress import TARGETS_AT_ONCE, TargetProgress, progress_of
+from raftreg.state.configuration.rollout_progress import TARGETS_AT_ONCE, TargetProgress, progress_of
+from raftreg.state.configuration.rollouts import ROLLOUTS, Rollout, RolloutAdvance, RolloutEnd
 from raftreg.structs import MutableStruct
 
 log = logging.getLogger(__name__)

@@ -29,9 +29,10 @@ from raftreg.model.instances import fold_address, protocol_of
 from raftreg.registry import Registry
 from raftreg.runtime.event_loop import paced
 from raftreg.state.changes import fold
-from raftreg.state.commands import Deregister, Register, Transaction, TxnOperation, decode_outcome
+from raftreg.state.commands import Deregister, Register, Transaction, TxnOperation
 from raftreg.state.instance_lookup import id_for_protocol, services_called
 from raftreg.state.queries import ServiceHealth
+from raftreg.state.wire import decode_outcome
 from raftreg.versions import HOSTS
 
 _ATTEMPTS_MAX: Final = 8

@@ -16,11 +16,11 @@ from raftreg.runtime.event_loop import paced
 from raftreg.runtime.lru_cache import put_bounded
 from raftreg.state import Topic
 from raftreg.state.commands import KVDelete, KVSet
-from raftreg.state.features.kv_rollouts import ROLLOUTS, Rollout
-from raftreg.state.features.kv_rules import Author
-from raftreg.state.history_queries import InstanceValues
+from raftreg.state.configuration.history_queries import InstanceValues
+from raftreg.state.configuration.rollout_targets import RolloutTarget
+from raftreg.state.configuration.rollouts import ROLLOUTS, Rollout
+from raftreg.state.configuration.rules import Author
 from raftreg.state.queries import KVGet, ServiceNodes
-from raftreg.state.rollout_targets import RolloutTarget
 from raftreg.state.tombstones import as_name
 
 MISSING: Final = 300  # With any other error code, clients fall back to their copy on disk.

@@ -41,9 +41,10 @@ from raftreg.nacos.overrides import InstanceUpdate, close_steps, has_overrides, 
 from raftreg.registry import Registry
 from raftreg.runtime.event_loop import paced
 from raftreg.state.changes import fold
-from raftreg.state.commands import Deregister, Register, Transaction, TxnOperation, decode_outcome
+from raftreg.state.commands import Deregister, Register, Transaction, TxnOperation
 from raftreg.state.instance_lookup import id_for_protocol
 from raftreg.state.queries import ServiceHealth
+from raftreg.state.wire import decode_outcome
 
 log = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from typing import Final
 from raftreg.registry.registry import Registry
 from raftreg.runtime.event_loop import paced
 from raftreg.state.commands import Ok
-from raftreg.state.features.kv_history import HistoryPurge, HistoryTrim, KeyHistory
+from raftreg.state.configuration.history import HistoryPurge, HistoryTrim, KeyHistory
 from raftreg.state.queries import Nothing
 from raftreg.state.tombstones import as_name
 from raftreg.versions import HISTORY_GAPS

@@ -7,7 +7,7 @@ from raftreg.registry.read_cache import ReadOptions, ReadResult
 from raftreg.registry.write_timing import WriteTiming
 from raftreg.state import QueryResult, State, StateQuery
 from raftreg.state.commands import Command, Ok
-from raftreg.state.features.kv_rules import Author
+from raftreg.state.configuration.rules import Author
 
 T = TypeVar("T")
 

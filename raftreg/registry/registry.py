@@ -37,14 +37,13 @@ from raftreg.state.commands import (
     Result,
     Transaction,
     WriteRequest,
-    precondition_of,
-    request_chunks,
 )
-from raftreg.state.features.kv_history import HistoryEvict
-from raftreg.state.features.kv_rules import NOBODY, Author
+from raftreg.state.configuration.history import HistoryEvict
+from raftreg.state.configuration.rules import NOBODY, Author
 from raftreg.state.preconditions import holds
 from raftreg.state.queries import Nothing
 from raftreg.state.transactions import writes
+from raftreg.state.wire import precondition_of, request_chunks
 from raftreg.tracing import Span, Tracer
 from raftreg.tracing.spans import TRACED, unpack_traced
 from raftreg.versions import PRECONDITIONS, TIMES

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from raftreg.errors import RaftregError
 from raftreg.state import State
 from raftreg.state.commands import Command
-from raftreg.state.features.kv_rollouts import FETCHES_MAX, Rollout, RolloutFetch
-from raftreg.state.rollout_targets import TargetFetch, bits_of, bytes_of
+from raftreg.state.configuration.rollout_targets import TargetFetch, bits_of, bytes_of
+from raftreg.state.configuration.rollouts import FETCHES_MAX, Rollout, RolloutFetch
 from raftreg.versions import ROLLOUT_EVIDENCE
 
 log = logging.getLogger(__name__)

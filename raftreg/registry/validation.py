@@ -1,4 +1,4 @@
-"""Validates values against the rules for their keys before they are proposed. See `raftreg.state.ruled_writes`."""
+"""Validates values against the rules for their keys before they are proposed. See `raftreg.state.configuration`."""
 
 import asyncio
 import json
@@ -16,9 +16,9 @@ from raftreg.formats.documents import AUTO, DocumentValidator, InvalidDocument, 
 from raftreg.formats.validation_worker import InvalidSchema, validate
 from raftreg.state import State
 from raftreg.state.commands import Command, KVLock, KVSet, KVUnlock, OperationError, Transaction
-from raftreg.state.features.kv_rollouts import KeyChange, RolloutEnd, RolloutStart
-from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleSet
-from raftreg.state.ruled_writes import KEY_WRITES, KVRollback, RuledWrite, has_rule
+from raftreg.state.configuration.rollouts import KeyChange, RolloutEnd, RolloutStart
+from raftreg.state.configuration.ruled_writes import KEY_WRITES, KVRollback, RuledWrite, has_rule
+from raftreg.state.configuration.rules import Author, KeyRule, RuleDelete, RuleSet
 from raftreg.state.tombstones import as_name
 
 RULES_INDEX_COMMANDS: Final = (KVRollback, RolloutStart, RolloutEnd)

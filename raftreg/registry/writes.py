@@ -33,10 +33,8 @@ from raftreg.registry.member_advice import REMOVAL_POLL_S
 from raftreg.registry.write_timing import BatchTiming, TimedResults, WriteTiming
 from raftreg.runtime.event_loop import WRITTEN, Wake, spread
 from raftreg.runtime.memory import LARGE_BYTES
-from raftreg.state.commands import (
-    LEVEL_OF,
-    Command,
-    Result,
+from raftreg.state.commands import LEVEL_OF, Command, Result
+from raftreg.state.wire import (
     decode_batch,
     decode_results,
     effort,

@@ -11,10 +11,10 @@ from raftreg.registry import Registry
 from raftreg.sim.host import HostGroup, SimulatedHost
 from raftreg.state import State, Topic
 from raftreg.state.commands import Command, KVDelete, KVSet, LevelRaise, Ok, Register
-from raftreg.state.features.kv_history import KeyVersion
-from raftreg.state.features.kv_rollouts import ROLLOUTS, KeyChange, Rollout, RolloutEnd, RolloutStart
-from raftreg.state.features.kv_rules import Author, KeyRule, RuleSet
-from raftreg.state.ruled_writes import KVRollback
+from raftreg.state.configuration.history import KeyVersion
+from raftreg.state.configuration.rollouts import ROLLOUTS, KeyChange, Rollout, RolloutEnd, RolloutStart
+from raftreg.state.configuration.ruled_writes import KVRollback
+from raftreg.state.configuration.rules import Author, KeyRule, RuleSet
 from raftreg.versions import ROLLOUT_EVIDENCE
 
 _PAUSE_S = 0.06

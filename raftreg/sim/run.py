@@ -24,7 +24,7 @@ from raftreg.sim.patches import Patches
 from raftreg.sim.probe import watching
 from raftreg.sim.profiles import Profile
 from raftreg.state import machine
-from raftreg.state.commands import decode_request
+from raftreg.state.wire import decode_request
 
 HEALING_S = 4.0  # recovery time after the faults end; scaled by the profile's timing
 SETTLING_S = 6.0

@@ -36,9 +36,9 @@ with `commands` and `machine`; `feature` explains how further tables are added. 
 https://developer.hashicorp.com/consul/api-docs/features/blocking.
 """
 
-# `ruled_writes` registers its commands.
-from raftreg.state import queries, ruled_writes
+from raftreg.state import queries
 from raftreg.state.changes import EVERYTHING, Applied, Topic
+from raftreg.state.configuration import ruled_writes  # registers its commands
 from raftreg.state.machine import State
 from raftreg.state.queries import StateQuery
 from raftreg.state.query_base import QueryResult

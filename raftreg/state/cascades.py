@@ -11,21 +11,13 @@ from raftreg.errors import NewerFormat
 from raftreg.model import Check, Node, Service
 from raftreg.state.catalog import Catalog
 from raftreg.state.changes import fold
-from raftreg.state.commands import (
-    CheckUpdate,
-    Command,
-    Deregister,
-    Register,
-    Transaction,
-    TxnOperation,
-    decode_request,
-    kind_of,
-)
-from raftreg.state.features.kv_history import DELETED_MAX, HistoryTrim
-from raftreg.state.features.kv_rollouts import RolloutEnd
-from raftreg.state.features.kv_rules import RuleDelete
+from raftreg.state.commands import CheckUpdate, Command, Deregister, Register, Transaction, TxnOperation
+from raftreg.state.configuration.history import DELETED_MAX, HistoryTrim
+from raftreg.state.configuration.rollouts import RolloutEnd
+from raftreg.state.configuration.ruled_writes import RuledWrite, targets_of
+from raftreg.state.configuration.rules import RuleDelete
 from raftreg.state.host import NODE_LEVEL, Host
-from raftreg.state.ruled_writes import RuledWrite, targets_of
+from raftreg.state.wire import decode_request, kind_of
 
 _KINDS: Final = frozenset(
     {Register, Deregister, CheckUpdate, Transaction, RuledWrite, RolloutEnd, RuleDelete, HistoryTrim}

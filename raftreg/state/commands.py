@@ -1,4 +1,4 @@
-"""The commands on keys, sessions, the catalog and the cluster, and how any command is encoded in the Raft log.
+"""The commands on keys, sessions, the catalog and the cluster. `wire` encodes them for the Raft log.
 
 There is one frozen record for each kind of write; reads are never in the log. Other features declare their commands in
 `raftreg.state.features`. Commands read no clock: times, random values and new IDs are fixed before the proposal.
@@ -7,30 +7,19 @@ A `WriteRequest` is a command with the ID of the client's request. The state mac
 so it applies a request once even if a node proposed it twice. `after` is the index that the receiving node had applied
 when it accepted the request. If the state machine has dropped newer results than that, it cannot know whether it has
 applied the request before, and rejects it.
-
-Decoding is strict (see `raftreg.state.codec`). It raises ValueError for malformed bytes, and NewerFormat for a version
-or a command number above those that this release knows.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Annotated, Any, Final, Literal, NamedTuple, TypeVar
-
-import msgspec
+from typing import Annotated, Any, Final, NamedTuple, TypeVar
 
 from raftreg import versions
 from raftreg.errors import NewerFormat, Refused
 from raftreg.model import Check, KVEntry, Node, Service, Session
-from raftreg.runtime.memory import LARGE_BYTES, pack_chunks
 from raftreg.state import codec
 from raftreg.state.codec import (
-    UNSIGNED,
-    Convert,
     Shape,
     free,
-    many,
-    raw,
     risen,
-    row_decoder,
     shape_of,
     unsigned,
 )
@@ -106,6 +95,7 @@ class Command(FrozenStruct, frozen=True):
 
 
 def levels_of_extra(extra: Mapping[str, object] | None) -> Iterable[tuple[str, int]]:
+    """Return the feature level that the optional fields in a record's `extra` need, as for `needed_levels`."""
     return [(" with ".join(sorted(extra)), versions.INSTANCES)] if extra else ()
 
 
@@ -120,12 +110,8 @@ AnyCommand = TypeVar("AnyCommand", bound=type[Command])
 COMMAND_TYPES: Final[dict[int, Shape[Any]]] = {}  # by number
 # The feature level (`raftreg.versions`) that a cluster needs before a node may write the command, if above 1.
 LEVEL_OF: Final[dict[type, int]] = {}
-_COMMAND_NUMBER: Final[dict[type, int]] = {}
-_NUMBER_MAX: Final = 127  # `kind_of` and the fast path read the number as a single byte.
-_NESTED_COMMANDS: Final[set[int]] = set()  # commands that override `check_depth`
-# The codec's fast path, by command number. Readers are first selected by the array header, which has the length.
-_WRITERS: Final[dict[int, Convert | None]] = {}
-_READERS: Final[dict[int, dict[int, tuple[Convert, Convert]]]] = {0x94: {}, 0x95: {}}
+COMMAND_NUMBERS: Final[dict[type, int]] = {}
+_NUMBER_MAX: Final = 127  # `wire` reads the number as a single byte.
 
 
 def command_type(number: int, level: int = 1) -> Callable[[AnyCommand], AnyCommand]:
@@ -138,16 +124,10 @@ def command_type(number: int, level: int = 1) -> Callable[[AnyCommand], AnyComma
         if number in COMMAND_TYPES or not 0 <= number <= _NUMBER_MAX:
             free_number = max(COMMAND_TYPES) + 1
             raise ValueError(f"command number {number} is taken or out of range; use {free_number}")
-        COMMAND_TYPES[number], _COMMAND_NUMBER[kind] = shape_of(kind), number
+        COMMAND_TYPES[number] = shape_of(kind)
+        COMMAND_NUMBERS[kind] = number
         if level > 1:
             LEVEL_OF[kind] = level
-        if kind.check_depth is not Command.check_depth:
-            _NESTED_COMMANDS.add(number)
-        plan = COMMAND_TYPES[number].plan
-        _WRITERS[number] = plan.write if plan else None
-        if plan is not None and plan.read is not None:
-            _READERS[0x94][number] = row_decoder(bytes, UNSIGNED, int, plan.type), plan.read
-            _READERS[0x95][number] = row_decoder(bytes, UNSIGNED, int, plan.type, Precondition), plan.read
         return kind
 
     return declare
@@ -486,6 +466,7 @@ class WriteRequest(FrozenStruct, frozen=True):
 
 
 def _value(value: object) -> object:
+    """Validate a decoded result, which is either bytes or JSON data. Raises ValueError otherwise."""
     return value if type(value) is bytes else free(value)
 
 
@@ -509,236 +490,6 @@ class Failed(FrozenStruct, frozen=True, gc=False):
 
 
 Result = Ok | Failed
-
-# The number of a kind of result or record is its position here: append, never reorder.
-_RESULTS: tuple[Shape[Any], ...] = (shape_of(Ok), shape_of(Failed))
-_RECORDS: tuple[Shape[Any], ...] = tuple(map(shape_of, (KVEntry, Node, Service, Check, Session)))
-_RESULT_NUMBER = {shape.kind: number for number, shape in enumerate(_RESULTS)}
-_RECORD_NUMBER = {shape.kind: number for number, shape in enumerate(_RECORDS)}
-
-_encode = msgspec.msgpack.Encoder().encode
-_VERSION_PREFIX = bytes((codec.VERSION,))
-_decode_views = msgspec.msgpack.Decoder(list[int | memoryview]).decode
-_SMALL_BYTES = 4096  # bytes
-_VALUE_COMMANDS = frozenset(_COMMAND_NUMBER[kind] for kind in (KVSet, KVLock, KVUnlock))
-_VALUE_EFFORT = 128  # A longer value takes no more work.
-_OPERATION_EFFORT = 128
-_TRANSACTION = _COMMAND_NUMBER[Transaction]
-# Sizes of numbers in msgpack, by their first byte; all others have one byte.
-_NUMBER_BYTES = {0xCC: 2, 0xCD: 3, 0xCE: 5, 0xCF: 9}
-
-
-def encode_request(request: WriteRequest) -> bytes:
-    """Encode one request. Raises the same errors as `request_chunks`."""
-    return b"".join(request_chunks(request))
-
-
-def request_chunks(request: WriteRequest) -> list[bytes]:
-    """Encode one request. A large one is returned in chunks, because joining them takes as long as encoding it.
-
-    Raises ValueError for a lone surrogate, a number beyond 64 bits, or data that is nested too deeply.
-    """
-    command = request.command
-    number = _COMMAND_NUMBER[type(command)]
-    if number in _NESTED_COMMANDS:
-        command.check_depth()
-    write, more = _WRITERS[number], () if request.precondition is None else (request.precondition,)
-    if write is not None:
-        try:
-            data = _encode((request.id, request.after, number, write(command), *more))
-            return [_VERSION_PREFIX + data] if len(data) < LARGE_BYTES else [_VERSION_PREFIX, data]
-        except (TypeError, ValueError, OverflowError):
-            pass  # `pack` handles text that is not UTF-8, and produces the error message.
-    return [codec.pack((request.id, request.after, number, COMMAND_TYPES[number].row(command), *more))]
-
-
-def _number_at(data: bytes) -> int:
-    """Return the offset of the command number in an encoded request.
-
-    The version byte is followed by an array that starts with the ID (its length is the fourth byte) and `after`.
-    """
-    after = 4 + data[3]
-    return after + _NUMBER_BYTES.get(data[after], 1)
-
-
-def id_of(data: bytes) -> bytes:
-    """Return the id of an encoded request, without decoding the rest."""
-    return data[4 : 4 + data[3]]
-
-
-def kind_of(data: bytes) -> type | None:
-    """Return the command class of an encoded request without decoding it, or None if this release does not know it."""
-    try:
-        return COMMAND_TYPES[data[_number_at(data)]].kind
-    except LookupError:
-        return None
-
-
-def effort(data: bytes) -> int:
-    """Estimate the work of applying an encoded request, in bytes of ordinary commands.
-
-    This reads only a few bytes. The row of a transaction starts with the number of its operations.
-    """
-    at = _number_at(data)
-    if data[at] in _VALUE_COMMANDS:
-        return min(len(data), _VALUE_EFFORT)
-    if data[at] != _TRANSACTION:
-        return len(data)
-    count = data[at + 2] - 0x90 if data[at + 2] < 0xA0 else int.from_bytes(data[at + 3 : at + 5])
-    return len(data) + _OPERATION_EFFORT * count
-
-
-def decode_request(data: bytes) -> WriteRequest:
-    """Decode what `encode_request` wrote. Raises ValueError for any other bytes."""
-    try:
-        after_id = 4 + data[3]  # as in `_number_at`: most requests come here
-        decode, read = _READERS[data[1]][data[after_id + _NUMBER_BYTES.get(data[after_id], 1)]]
-        if data[:1] == _VERSION_PREFIX:
-            # Copying a short request is cheaper than creating a view.
-            fields = decode(data[1:] if len(data) < _SMALL_BYTES else memoryview(data)[1:])
-            return WriteRequest(fields[0], fields[1], read(fields[3]), *fields[4:])
-    except (IndexError, KeyError, ValueError, RecursionError):
-        pass  # The slow path handles all bytes, and produces the error message.
-    row = codec.unpack(data, "request")
-    if type(row) is not list or len(row) not in (4, 5):
-        raise ValueError("request: not an array of 4 or 5 fields")
-    identity, after, shape = raw(row[0]), unsigned(row[1]), _command_shape(row[2])
-    return WriteRequest(identity, after, shape.record(row[3]), *map(precondition_of, row[4:]))
-
-
-def encode_batch(requests: Sequence[bytes], time_ms: int | None = None) -> bytes:
-    """Pack encoded requests into one Raft log entry. From the level `versions.TIMES` on, the time comes first."""
-    batch = requests if time_ms is None else (time_ms, *requests)
-    if len(max(requests, key=len, default=b"")) >= LARGE_BYTES:
-        return b"".join((_VERSION_PREFIX, *pack_chunks(batch)))
-    return codec.pack(batch)
-
-
-def decode_entry(data: bytes | memoryview) -> tuple[int, list[bytes]]:
-    """Return the time of a Raft log entry (0 if it has none) and its requests, still encoded.
-
-    The requests of a large entry are memory views. Raises ValueError for malformed bytes.
-    """
-    rows = _views(data) if len(data) >= LARGE_BYTES else codec.unpack(data, "batch")
-    if type(rows) is not list:
-        raise ValueError("batch: not an array")
-    time_ms = risen(rows.pop(0)) if len(rows) > 1 and type(rows[0]) is int else 0
-    for row in rows:
-        if type(row) is not bytes and type(row) is not memoryview:
-            raw(row)
-    return time_ms, rows
-
-
-def _views(data: bytes | memoryview) -> object:
-    """Unpack a batch without copying its requests: allocating 4 MB can take 4 ms."""
-    try:
-        if data[:1] == _VERSION_PREFIX:
-            return _decode_views(memoryview(data)[1:])
-    except msgspec.MsgspecError:
-        pass  # The slow path produces the error message.
-    return codec.unpack(data, "batch")
-
-
-def decode_batch(data: bytes) -> list[bytes]:
-    """Return the encoded requests of a Raft log entry. Raises the same errors as `decode_entry`."""
-    return [bytes(request) for request in decode_entry(data)[1]]
-
-
-def encode_results(results: Sequence[Result]) -> bytes:
-    """Encode the results of a batch, in its order."""
-    return codec.pack([result_row(result) for result in results])
-
-
-def decode_results(data: bytes) -> list[Result]:
-    """Decode what `encode_results` wrote. Raises ValueError for any other bytes."""
-    rows = codec.unpack(data, "results")
-    if type(rows) is not list:
-        raise ValueError("results: not an array")
-    return [result_from_row(row) for row in rows]
-
-
-def result_row(result: Result) -> tuple[object, ...]:
-    """Return a result as an array: the number of its kind, then its fields."""
-    number = _RESULT_NUMBER[type(result)]
-    return (number, *_RESULTS[number].row(result))
-
-
-def result_from_row(row: object) -> Result:
-    """Convert an unpacked array to a result, or raise ValueError."""
-    if type(row) is not list or not row:
-        raise ValueError("result: not an array")
-    if len(row) == 3 and row[0] == 0 and type(row[1]) is int and row[1] >= 0 and type(row[2]) is bool:
-        return Ok(row[1], row[2])  # the result of most writes
-    result: Result = _shape_by_number(_RESULTS, row[0], "result").record(row[1:])
-    return result
-
-
-def _command_shape(number: object) -> Shape[Any]:
-    if type(number) is int and number in COMMAND_TYPES:
-        return COMMAND_TYPES[number]
-    if type(number) is int and number > max(COMMAND_TYPES):
-        raise NewerFormat(f"command number {number}; this release knows those up to {max(COMMAND_TYPES)}")
-    raise ValueError(f"command number {str(number)[:40]} is not known to this release")
-
-
-def _shape_by_number(shapes: Sequence[Shape[Any]], number: object, what: str) -> Shape[Any]:
-    if type(number) is not int or not 0 <= number < len(shapes):
-        raise ValueError(f"{what} number {str(number)[:40]} is not known to this release")
-    return shapes[number]
-
-
-def record_row(record: Record) -> tuple[object, ...]:
-    """Return a record as an array: the number of its kind, then its fields."""
-    number = _RECORD_NUMBER[type(record)]
-    return number, _RECORDS[number].row(record)
-
-
-def record_from_row(row: object) -> Record:
-    """Convert an unpacked array to a record, or raise ValueError."""
-    if type(row) is not list or len(row) != 2:
-        raise ValueError("record: not an array of 2 fields")
-    record: Record = _shape_by_number(_RECORDS, row[0], "record").record(row[1])
-    return record
-
-
-def encode_record(record: Record) -> bytes:
-    return codec.pack(record_row(record))
-
-
-def decode_record(data: bytes) -> Record:
-    """Decode what `encode_record` wrote. Raises ValueError for any other bytes."""
-    return record_from_row(codec.unpack(data, "record"))
-
-
-def encode_outcome(outcome: TxnOutcome) -> bytes:
-    return codec.pack((tuple(map(record_row, outcome.results)), outcome.errors))
-
-
-def decode_outcome(data: bytes) -> TxnOutcome:
-    """Decode what `encode_outcome` wrote. Raises ValueError for any other bytes."""
-    try:
-        if data[:1] == _VERSION_PREFIX:
-            return TxnOutcome(tuple([KVEntry(*row) for _, row in _decode_entries(data[1:])[0]]))
-    except ValueError:
-        pass  # The slow path handles other records and errors, and produces the error message.
-    row = codec.unpack(data, "outcome")
-    if type(row) is not list or len(row) != 2:
-        raise ValueError("outcome: not an array of 2 fields")
-    return TxnOutcome(_outcome_records(row[0]), _outcome_errors(row[1]))
-
-
-# An outcome that consists of key-value entries.
-_ENTRY_ROW: Final = codec.PLANS[shape_of(KVEntry).record].type
-_decode_entries = row_decoder(list[tuple[Literal[0], _ENTRY_ROW]], tuple[()])  # type: ignore[valid-type]
-_outcome_records, _outcome_errors = many(record_from_row), many(shape_of(OperationError).record)
-
-
-def precondition_of(row: object) -> Precondition:
-    """Convert an unpacked array, or raise ValueError."""
-    try:
-        return msgspec.convert(row, Precondition)
-    except msgspec.ValidationError as error:
-        raise ValueError(f"precondition: {error}") from None
 
 
 def _check_depth(*records: Service | Check | None) -> None:

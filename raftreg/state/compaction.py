@@ -4,8 +4,9 @@ from typing import Final
 
 from raftreg.model import KVEntry
 from raftreg.state.changes import Changes, Topic
-from raftreg.state.commands import Command, Ok, command_type, decode_outcome
+from raftreg.state.commands import Command, Ok, command_type
 from raftreg.state.results import LARGE_BYTES, Results
+from raftreg.state.wire import decode_outcome
 from raftreg.versions import COMPACTION
 
 COMPACT: Final[Topic] = ("compact", "")  # every member compacts its data directory

@@ -38,8 +38,6 @@ from raftreg.state.commands import (
     SessionsKeep,
     Transaction,
     WriteRequest,
-    decode_entry,
-    decode_request,
 )
 from raftreg.state.compaction import Compact, compact
 from raftreg.state.deferred_free import free_some
@@ -52,6 +50,7 @@ from raftreg.state.sections import LAYOUT
 from raftreg.state.sidecars import retain_declaration, stored_sidecar
 from raftreg.state.tables import Core, Limits, StateTables, bound_tombstones, empty
 from raftreg.state.tombstones import TOMBSTONES_MAX
+from raftreg.state.wire import decode_entry, decode_request
 from raftreg.structs import FrozenStruct
 from raftreg.versions import (
     HOSTS,

@@ -13,16 +13,16 @@ from raftreg.model import Check, KVEntry, Node, Service, Session
 from raftreg.state.catalog import Catalog, Counters
 from raftreg.state.changes import fold
 from raftreg.state.codec import raw, shape_of, text, unsigned
-from raftreg.state.commands import Result, result_from_row, result_row
+from raftreg.state.commands import Result
+from raftreg.state.configuration.history import HistoryTable
+from raftreg.state.configuration.rollouts import RolloutTable
+from raftreg.state.configuration.rules import RuleTable
 from raftreg.state.feature import FEATURES
 from raftreg.state.features.acl import AclTable
 from raftreg.state.features.autopilot import AutopilotTable
 from raftreg.state.features.config_entries import ConfigEntries
 from raftreg.state.features.coordinates import Coordinates
 from raftreg.state.features.events import Events
-from raftreg.state.features.kv_history import HistoryTable
-from raftreg.state.features.kv_rollouts import RolloutTable
-from raftreg.state.features.kv_rules import RuleTable
 from raftreg.state.features.mesh_ca import MeshCaTable
 from raftreg.state.features.prepared_queries import PreparedTable
 from raftreg.state.index_times import Times
@@ -41,6 +41,7 @@ from raftreg.state.sections import (
 )
 from raftreg.state.sessions import LockDelay, SessionTable
 from raftreg.state.tombstones import TOMBSTONE_BYTES_MAX, Tombstones
+from raftreg.state.wire import result_from_row, result_row
 from raftreg.structs import FrozenStruct
 from raftreg.versions import BOUNDED_TOMBSTONES
 

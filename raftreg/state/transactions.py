@@ -31,8 +31,6 @@ from raftreg.state.commands import (
     Transaction,
     TxnOperation,
     TxnOutcome,
-    encode_outcome,
-    encode_record,
 )
 from raftreg.state.features.prepared_queries import PreparedTable
 from raftreg.state.kv import KVTable
@@ -41,6 +39,7 @@ from raftreg.state.sessions import SessionTable
 from raftreg.state.sizes import entry_size, record_size
 from raftreg.state.tables import Core
 from raftreg.state.tombstones import Tombstones, as_name
+from raftreg.state.wire import encode_outcome, encode_record
 
 OUTCOME_BYTES_MAX: Final = 1024 * 1024
 # A read-only transaction may return every record once, and this much more.

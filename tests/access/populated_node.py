@@ -3,9 +3,9 @@
 from raftreg.access.guard import GuardedRegistry
 from raftreg.model.acl import AclPolicy, AclToken
 from raftreg.state.commands import LevelRaise
+from raftreg.state.configuration.rollouts import KeyChange, Rollout, RolloutStart
 from raftreg.state.features.acl import PolicyPut, TokenPut
 from raftreg.state.features.config_entries import IntentionSet
-from raftreg.state.features.kv_rollouts import KeyChange, Rollout, RolloutStart
 from raftreg.versions import LEVEL_MAX
 from tests.access.test_tables import close, guarded
 from tests.api.in_process import Node

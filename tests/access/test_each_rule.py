@@ -23,6 +23,18 @@ from raftreg.state.commands import (
     Transaction,
     TxnOperation,
 )
+from raftreg.state.configuration.history import HistoryEvict, HistoryPurge, HistoryTrim
+from raftreg.state.configuration.history_queries import InstanceValues, KeyTimelines
+from raftreg.state.configuration.rollouts import (
+    KeyChange,
+    Rollout,
+    RolloutEnd,
+    RolloutGet,
+    RolloutList,
+    RolloutStart,
+)
+from raftreg.state.configuration.ruled_writes import KVRollback
+from raftreg.state.configuration.rules import RuleDelete, RuleList, RuleSet
 from raftreg.state.features.acl import AclGet, AclList
 from raftreg.state.features.autopilot import AutopilotConfig, AutopilotSet
 from raftreg.state.features.config_entries import (
@@ -36,16 +48,6 @@ from raftreg.state.features.config_entries import (
 )
 from raftreg.state.features.coordinates import AllCoordinates, CoordinatesUpdate, NodeCoordinates
 from raftreg.state.features.events import FireEvent, RecentEvents
-from raftreg.state.features.kv_history import HistoryEvict, HistoryPurge, HistoryTrim
-from raftreg.state.features.kv_rollouts import (
-    KeyChange,
-    Rollout,
-    RolloutEnd,
-    RolloutGet,
-    RolloutList,
-    RolloutStart,
-)
-from raftreg.state.features.kv_rules import RuleDelete, RuleList, RuleSet
 from raftreg.state.features.mesh_ca import MeshCaGet, MeshCaSet
 from raftreg.state.features.prepared_queries import (
     PreparedQueries,
@@ -54,9 +56,7 @@ from raftreg.state.features.prepared_queries import (
     QueryDelete,
     QueryPut,
 )
-from raftreg.state.history_queries import InstanceValues, KeyTimelines
 from raftreg.state.queries import TransactionRead
-from raftreg.state.ruled_writes import KVRollback
 from raftreg.state.scale_down import SilenceAccept
 from tests.access.populated_node import furnish, grant, rule
 from tests.access.test_tables import ADMIN, NOBODY, UNKNOWN

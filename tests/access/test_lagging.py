@@ -10,15 +10,9 @@ from raftreg.api.context import ApiContext
 from raftreg.clock import SystemClock
 from raftreg.http.message import QueryString, Request
 from raftreg.model.acl import MANAGEMENT, AclPolicy, AclToken
-from raftreg.state.commands import (
-    KVSet,
-    LevelRaise,
-    RestoreCommit,
-    WriteRequest,
-    encode_batch,
-    encode_request,
-)
+from raftreg.state.commands import KVSet, LevelRaise, RestoreCommit, WriteRequest
 from raftreg.state.features.acl import AclModeSet, PolicyPut, TokenPut
+from raftreg.state.wire import encode_batch, encode_request
 from raftreg.versions import LEVEL_MAX
 from tests.asynchronous import async_test
 from tests.fake_cluster import run

@@ -26,10 +26,9 @@ from raftreg.state.commands import (
     Precondition,
     Register,
     WriteRequest,
-    decode_request,
-    encode_request,
 )
 from raftreg.state.features.acl import AclModeSet, PolicyDelete, PolicyPut, RolePut, TokenDelete, TokenPut
+from raftreg.state.wire import decode_request, encode_request
 from raftreg.versions import LEVEL_MAX, PRECONDITIONS
 from tests.access.populated_node import rule
 from tests.access.test_each_route import INTENTION, ROWS, by_guard, target_of

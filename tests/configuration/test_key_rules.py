@@ -6,8 +6,9 @@ import socket
 import pytest
 
 from raftreg.formats.documents import DocumentValidator, InvalidDocument
-from raftreg.state.commands import KVSet, Transaction, decode_batch, decode_request
-from raftreg.state.ruled_writes import RuledWrite
+from raftreg.state.commands import KVSet, Transaction
+from raftreg.state.configuration.ruled_writes import RuledWrite
+from raftreg.state.wire import decode_batch, decode_request
 from tests.asynchronous import async_test
 from tests.configuration.center import run
 

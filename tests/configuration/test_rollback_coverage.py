@@ -6,12 +6,13 @@ import pytest
 
 from raftreg.api.schema.event_stream import EventFilter, EventView
 from raftreg.model.keys import LOCK_FLAG
-from raftreg.state import State, history_gaps
+from raftreg.state import State
 from raftreg.state.commands import KVSet, LevelRaise, WriteRequest
-from raftreg.state.features import kv_history
-from raftreg.state.features.kv_rules import Author, KeyRule, RuleSet
-from raftreg.state.history_gaps import GAPS_MAX, gap_of, with_gaps
-from raftreg.state.ruled_writes import RuledWrite
+from raftreg.state.configuration import history as kv_history
+from raftreg.state.configuration import history_gaps
+from raftreg.state.configuration.history_gaps import GAPS_MAX, gap_of, with_gaps
+from raftreg.state.configuration.ruled_writes import RuledWrite
+from raftreg.state.configuration.rules import Author, KeyRule, RuleSet
 from raftreg.state.tables import size_of
 from tests.asynchronous import async_test
 from tests.configuration.center import run

@@ -9,8 +9,8 @@ from raftreg.errors import NoLeader
 from raftreg.model import SERF_HEALTH, Node, Service
 from raftreg.registry import rollout_fetches
 from raftreg.state.commands import AbsenceSet, CheckUpdate, Deregister, LevelRaise, Register
-from raftreg.state.features.kv_rollouts import KeyChange, Rollout, RolloutEnd, RolloutFetch, RolloutStart
-from raftreg.state.rollout_targets import TargetFetch
+from raftreg.state.configuration.rollout_targets import TargetFetch
+from raftreg.state.configuration.rollouts import KeyChange, Rollout, RolloutEnd, RolloutFetch, RolloutStart
 from raftreg.versions import HEALTH_ONLY_ROLLOUTS, ROLLOUT_EVIDENCE
 from tests.asynchronous import async_test
 from tests.configuration.center import run

@@ -9,10 +9,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftreg.api.endpoints.mesh.ca import is_open_to_anyone
 from raftreg.cli.certificate_directory import CertificateDirectory
 from raftreg.cli.mesh import _Renewal
 from raftreg.cli.transport import CommandFailed
-from raftreg.mesh.api.ca import is_open_to_anyone
 from raftreg.model.acl import ANONYMOUS
 from tests.access.populated_node import furnish, grant
 from tests.access.test_tables import ADMIN

@@ -8,15 +8,8 @@ import pytest
 from raftreg.model import Check, Service
 from raftreg.registry.writes import READING_EFFORT, ForwardedBatch, ForwardedWrite
 from raftreg.runtime.event_loop import Wake
-from raftreg.state.commands import (
-    Command,
-    KVOperand,
-    Register,
-    Transaction,
-    TxnOperation,
-    WriteRequest,
-    encode_request,
-)
+from raftreg.state.commands import Command, KVOperand, Register, Transaction, TxnOperation, WriteRequest
+from raftreg.state.wire import encode_request
 from tests.api.in_process import Node, run
 from tests.asynchronous import async_test
 

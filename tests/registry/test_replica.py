@@ -6,7 +6,8 @@ from raftreg.model import Node
 from raftreg.registry.replica import Replica
 from raftreg.runtime.memory import LARGE_BYTES
 from raftreg.state import State
-from raftreg.state.commands import KVSet, Register, WriteRequest, encode_batch, encode_request
+from raftreg.state.commands import KVSet, Register, WriteRequest
+from raftreg.state.wire import encode_batch, encode_request
 
 WRITE = encode_batch(
     [encode_request(WriteRequest(b"1", 0, KVSet("key", bytes(LARGE_BYTES))))], 1_700_000_000_000

@@ -2,7 +2,7 @@
 
 from raftreg.model import Service
 from raftreg.state.commands import KVDelete, KVSet, LevelRaise, Register
-from raftreg.state.features.kv_rules import KeyRule, RuleSet
+from raftreg.state.configuration.rules import KeyRule, RuleSet
 from raftreg.versions import LEVEL_MAX
 from tests.api.in_process import Node, run
 from tests.asynchronous import async_test

@@ -10,17 +10,9 @@ from raftreg.errors import NoLeader, NotLeader, OutcomeUnknown, Overloaded, Refu
 from raftreg.registry import ReadOptions, Registry
 from raftreg.registry.registry import COMMAND_BYTES_MAX
 from raftreg.registry.writes import BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, IN_FLIGHT_COMMANDS_MAX
-from raftreg.state.commands import (
-    Deregister,
-    KVDelete,
-    KVOperand,
-    KVSet,
-    Register,
-    Transaction,
-    TxnOperation,
-    decode_batch,
-)
+from raftreg.state.commands import Deregister, KVDelete, KVOperand, KVSet, Register, Transaction, TxnOperation
 from raftreg.state.queries import KVGet, KVKeys
+from raftreg.state.wire import decode_batch
 from tests.asynchronous import async_test, until
 from tests.fake_cluster import FakeCluster, run
 

@@ -11,7 +11,8 @@ from raftreg.model import Check, Node, Service
 from raftreg.registry import Replica
 from raftreg.runtime.memory import APPLIED_BYTES, FULL_EVERY_S, FULL_EVERY_S_LEADING, GcScheduler, forget
 from raftreg.state import State
-from raftreg.state.commands import KVSet, Register, WriteRequest, encode_batch, encode_request
+from raftreg.state.commands import KVSet, Register, WriteRequest
+from raftreg.state.wire import encode_batch, encode_request
 from tests.consensus.loops import on_loop
 
 

@@ -52,9 +52,6 @@ from raftreg.state.commands import (
     Transaction,
     TxnOperation,
     WriteRequest,
-    decode_outcome,
-    encode_batch,
-    encode_request,
 )
 from raftreg.state.features import prepared_queries
 from raftreg.state.features.autopilot import AutopilotConfig, AutopilotSet
@@ -65,6 +62,7 @@ from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.kv import Keys
 from raftreg.state.lazy_rows import NodeRows
 from raftreg.state.ordered_table import ChunkedSequence
+from raftreg.state.wire import decode_outcome, encode_batch, encode_request
 
 Options = Mapping[str, str]
 

@@ -59,8 +59,6 @@ from raftreg.state.commands import (
     Transaction,
     TxnOperation,
     WriteRequest,
-    encode_batch,
-    encode_request,
 )
 from raftreg.state.features import prepared_queries
 from raftreg.state.features.acl import (
@@ -85,6 +83,7 @@ from raftreg.state.features.config_entries import ConfigDelete, ConfigGet, Confi
 from raftreg.state.features.coordinates import AllCoordinates, CoordinatesUpdate, NodeCoordinates
 from raftreg.state.features.events import FireEvent, RecentEvents
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
+from raftreg.state.wire import encode_batch, encode_request
 from raftreg.versions import INSTANCES
 
 KEYS = ("a", "a/1", "a/2", "ab", "b/1", "ä", "\udcff", "")

@@ -22,13 +22,9 @@ from raftreg.state import commands as c
 from raftreg.state.absence import CHECKS_MAX
 from raftreg.state.commands import KVOperand, Transaction, TxnOperation
 from raftreg.state.compaction import Compact
-from raftreg.state.features import acl
-from raftreg.state.features.autopilot import AutopilotSet
-from raftreg.state.features.config_entries import ConfigDelete, ConfigSet, IntentionDelete, IntentionSet
-from raftreg.state.features.coordinates import CoordinatesUpdate
-from raftreg.state.features.events import FireEvent
-from raftreg.state.features.kv_history import HistoryEvict, HistoryPurge, HistoryTrim
-from raftreg.state.features.kv_rollouts import (
+from raftreg.state.configuration.history import HistoryEvict, HistoryPurge, HistoryTrim
+from raftreg.state.configuration.rollout_targets import TargetFetch
+from raftreg.state.configuration.rollouts import (
     FETCHES_MAX,
     KeyChange,
     Rollout,
@@ -37,13 +33,17 @@ from raftreg.state.features.kv_rollouts import (
     RolloutFetch,
     RolloutStart,
 )
-from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleSet
+from raftreg.state.configuration.ruled_writes import KVRollback, RuledWrite
+from raftreg.state.configuration.rules import Author, KeyRule, RuleDelete, RuleSet
+from raftreg.state.features import acl
+from raftreg.state.features.autopilot import AutopilotSet
+from raftreg.state.features.config_entries import ConfigDelete, ConfigSet, IntentionDelete, IntentionSet
+from raftreg.state.features.coordinates import CoordinatesUpdate
+from raftreg.state.features.events import FireEvent
 from raftreg.state.features.mesh_ca import CaRoot, MeshCa, MeshCaSet
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 from raftreg.state.placement import MOVED_MAX
 from raftreg.state.queries import TransactionRead
-from raftreg.state.rollout_targets import TargetFetch
-from raftreg.state.ruled_writes import KVRollback, RuledWrite
 from raftreg.state.scale_down import SilenceAccept
 from raftreg.state.snapshot import objects
 from raftreg.versions import LEVEL_MAX

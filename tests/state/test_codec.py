@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from raftreg.errors import NewerFormat
 from raftreg.state import codec, commands
-from raftreg.state.commands import Command, WriteRequest, decode_request, encode_request
+from raftreg.state.commands import Command, WriteRequest
+from raftreg.state.wire import decode_request, encode_request
 from tests.state.test_commands import all_commands
 
 SCALARS = (

@@ -25,6 +25,8 @@ from raftreg.state.commands import (
     Transaction,
     TxnOperation,
     WriteRequest,
+)
+from raftreg.state.wire import (
     decode_batch,
     decode_entry,
     decode_record,

@@ -15,17 +15,13 @@ from msgspec.structs import replace
 from raftreg import model as m
 from raftreg.model.acl import MANAGEMENT, AclIdentity, AclPolicy, AclRole, AclToken, AuthMethod, BindingRule
 from raftreg.model.instances import SOURCE
-from raftreg.state import State, commands, machine
+from raftreg.state import State, commands, machine, wire
 from raftreg.state import commands as c
 from raftreg.state.commands import KVOperand, Precondition, Transaction, TxnOperation
 from raftreg.state.compaction import Compact
-from raftreg.state.features import acl
-from raftreg.state.features.autopilot import AutopilotSet
-from raftreg.state.features.config_entries import ConfigDelete, ConfigSet, IntentionDelete, IntentionSet
-from raftreg.state.features.coordinates import CoordinatesUpdate
-from raftreg.state.features.events import FireEvent
-from raftreg.state.features.kv_history import HistoryEvict, HistoryPurge, HistoryTrim
-from raftreg.state.features.kv_rollouts import (
+from raftreg.state.configuration.history import HistoryEvict, HistoryPurge, HistoryTrim
+from raftreg.state.configuration.rollout_targets import TargetFetch
+from raftreg.state.configuration.rollouts import (
     KeyChange,
     Rollout,
     RolloutAdvance,
@@ -33,11 +29,15 @@ from raftreg.state.features.kv_rollouts import (
     RolloutFetch,
     RolloutStart,
 )
-from raftreg.state.features.kv_rules import Author, KeyRule, RuleDelete, RuleSet
+from raftreg.state.configuration.ruled_writes import KVRollback, RuledWrite
+from raftreg.state.configuration.rules import Author, KeyRule, RuleDelete, RuleSet
+from raftreg.state.features import acl
+from raftreg.state.features.autopilot import AutopilotSet
+from raftreg.state.features.config_entries import ConfigDelete, ConfigSet, IntentionDelete, IntentionSet
+from raftreg.state.features.coordinates import CoordinatesUpdate
+from raftreg.state.features.events import FireEvent
 from raftreg.state.features.mesh_ca import CaRoot, MeshCa, MeshCaSet
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
-from raftreg.state.rollout_targets import TargetFetch
-from raftreg.state.ruled_writes import KVRollback, RuledWrite
 from raftreg.state.scale_down import SilenceAccept
 from raftreg.state.sections import LAYOUT
 from tests.state.restores import restore_commands
@@ -186,7 +186,9 @@ REQUESTS["mesh CA"] = c.WriteRequest(
 def _state(*names, time_ms=None):
     state = State()
     for at, name in enumerate(names):
-        state.apply_entry(c.encode_batch([c.encode_request(REQUESTS[name])], time_ms and time_ms + 60 * at))
+        state.apply_entry(
+            wire.encode_batch([wire.encode_request(REQUESTS[name])], time_ms and time_ms + 60 * at)
+        )
     return state
 
 
@@ -229,8 +231,8 @@ def test_every_command_type_is_pinned():
 @pytest.mark.parametrize("name", REQUESTS)
 def test_request_has_its_pinned_bytes(name):
     data = _pinned("requests")[name]
-    assert data == c.encode_request(REQUESTS[name])
-    assert REQUESTS[name] == c.decode_request(data)
+    assert data == wire.encode_request(REQUESTS[name])
+    assert REQUESTS[name] == wire.decode_request(data)
 
 
 def test_snapshots_have_their_pinned_bytes():
@@ -273,7 +275,7 @@ def test_every_section_survives_a_snapshot_and_a_restore(section, monkeypatch):
 
 if __name__ == "__main__":
     current = {
-        "requests": {name: c.encode_request(request).hex() for name, request in REQUESTS.items()},
+        "requests": {name: wire.encode_request(request).hex() for name, request in REQUESTS.items()},
         "snapshots": {name: data.hex() for name, data in _snapshots().items()},
     }
     PINNED.write_text(json.dumps(current, indent=1) + "\n", "utf-8")

@@ -25,8 +25,6 @@ from raftreg.state.commands import (
     RestoreChunk,
     RestoreCommit,
     WriteRequest,
-    encode_batch,
-    encode_request,
 )
 from raftreg.state.features.acl import AclGet, AclList
 from raftreg.state.features.events import RecentEvents
@@ -35,6 +33,7 @@ from raftreg.state.lazy_rows import NodeRows
 from raftreg.state.ordered_table import ChunkedSequence
 from raftreg.state.queries import LockDelays, RestoreProgress
 from raftreg.state.restore import RESERVE
+from raftreg.state.wire import encode_batch, encode_request
 from tests.state.restores import chunks_of, restore_commands
 from tests.state.strategies import all_queries, commands
 from tests.state.test_snapshot import small_state

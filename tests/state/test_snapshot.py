@@ -28,13 +28,11 @@ from raftreg.state.commands import (
     Transaction,
     TxnOperation,
     WriteRequest,
-    decode_batch,
-    encode_batch,
-    encode_request,
 )
 from raftreg.state.machine import FORGOTTEN
 from raftreg.state.sections import LAYOUT
 from raftreg.state.snapshot import BYTES_PER_SLICE, ROWS_PER_SLICE
+from raftreg.state.wire import decode_batch, encode_batch, encode_request
 from tests.state.strategies import commands, requests_of
 
 

@@ -13,10 +13,9 @@ from raftreg.state.commands import (
     RestoreBegin,
     SessionCreate,
     WriteRequest,
-    encode_batch,
-    encode_request,
 )
 from raftreg.state.index_times import PAIRS_MAX, STEP_MS, Times
+from raftreg.state.wire import encode_batch, encode_request
 
 SESSION = "aaaaaaaa-2222-3333-4444-555555555555"
 

@@ -22,12 +22,11 @@ from raftreg.state.commands import (
     TxnOperation,
     TxnOutcome,
     WriteRequest,
-    decode_outcome,
-    encode_outcome,
 )
 from raftreg.state.queries import TransactionRead
 from raftreg.state.results import LARGE_BYTES_MAX, Results
 from raftreg.state.transactions import copy_of
+from raftreg.state.wire import decode_outcome, encode_outcome
 from tests.state.strategies import commands, operations, session_commands
 from tests.state.test_properties import answers
 

@@ -6,10 +6,12 @@ from typing import Any, Final
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints import catalog
+from raftreg.api.endpoints.mesh.intentions import has_intentions
 from raftreg.api.filter import BOOL, INT, STRING, Kind, ListField, MapField, Struct
 from raftreg.api.registry_calls import read, write_in_body_datacenter
 from raftreg.api.request_options import parse_options, parse_unsigned
 from raftreg.api.responses import index_headers, json_response, result_response, rows_response
+from raftreg.api.schema import intentions as intention_schema
 from raftreg.api.schema.config_entry import (
     KINDS,
     Fields,
@@ -26,8 +28,6 @@ from raftreg.api.schema.encode import Json
 from raftreg.errors import Refused
 from raftreg.formats.json_text import DecodeError, parse_json
 from raftreg.http.message import Request, Response, text_response
-from raftreg.mesh.api import intention_schema
-from raftreg.mesh.api.intentions import has_intentions
 from raftreg.model import ConfigEntry
 from raftreg.model.limits import check_length
 from raftreg.state.features.config_entries import INTENTIONS, ConfigDelete, ConfigGet, ConfigList, ConfigSet

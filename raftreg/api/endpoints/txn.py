@@ -48,17 +48,10 @@ from raftreg.model import Check, KVEntry, Node, Service
 from raftreg.model.limits import check_length
 from raftreg.registry import ReadResult
 from raftreg.registry.validation import InvalidValues
-from raftreg.state.commands import (
-    KVOperand,
-    OperationError,
-    Record,
-    Transaction,
-    TxnOperation,
-    TxnOutcome,
-    decode_outcome,
-)
+from raftreg.state.commands import KVOperand, OperationError, Record, Transaction, TxnOperation, TxnOutcome
 from raftreg.state.queries import TransactionRead
 from raftreg.state.transactions import writes
+from raftreg.state.wire import decode_outcome
 from raftreg.structs import FrozenStruct
 
 BODY_MAX: Final = 512 * 1024

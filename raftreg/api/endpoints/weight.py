@@ -16,8 +16,9 @@ from raftreg.errors import Refused
 from raftreg.http.message import Request, Response
 from raftreg.model import Service
 from raftreg.model.instances import NACOS, WEIGHT_MAX, ZERO_WEIGHT, fair_weights
-from raftreg.state.commands import Transaction, TxnOperation, decode_outcome
+from raftreg.state.commands import Transaction, TxnOperation
 from raftreg.state.queries import NodeChecks, NodeServices
+from raftreg.state.wire import decode_outcome
 
 _BODY: Final = Object("Weight", {"Node": STRING, "Service": STRING, "ID": STRING, "Weight": INT})
 

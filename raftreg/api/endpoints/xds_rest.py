@@ -11,10 +11,10 @@ from typing import Final
 import msgspec
 
 from raftreg.api.context import ApiContext, Handler
+from raftreg.api.endpoints.mesh.ca import is_private_request
 from raftreg.errors import NoLeader, Refused
 from raftreg.formats.addresses import Address
 from raftreg.http.message import DISCOVERY, Request, Response
-from raftreg.mesh.api.ca import is_private_request
 from raftreg.registry import ReadOptions
 from raftreg.state.queries import TrafficChange
 from raftreg.structs import MutableStruct

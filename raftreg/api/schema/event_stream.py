@@ -12,7 +12,7 @@ from raftreg.http.message import QueryString
 from raftreg.registry import Registry
 from raftreg.state import State
 from raftreg.state.changes import FIELDS, SET, Change
-from raftreg.state.features.kv_rules import Author
+from raftreg.state.configuration.rules import Author
 from raftreg.state.tombstones import as_name
 from raftreg.structs import FrozenStruct
 

@@ -28,10 +28,10 @@ from raftreg.runtime.memory import budget_for, memory_limit
 from raftreg.runtime.metrics import Metrics
 from raftreg.state import State
 from raftreg.state.commands import CheckUpdate, Command, KVSet, Register, RestoreBegin, Transaction
+from raftreg.state.configuration.ruled_writes import unwrapped
 from raftreg.state.features.acl import Login, PolicyPut, RolePut, TokenPut
 from raftreg.state.features.config_entries import IntentionSet
 from raftreg.state.instance_lookup import services_called
-from raftreg.state.ruled_writes import unwrapped
 from raftreg.state.sizes import HEALTH_BYTES
 from raftreg.state.tables import size_of
 from raftreg.versions import HISTORY_GAPS

@@ -34,13 +34,13 @@ from raftreg.state.commands import (
     TxnOperation,
 )
 from raftreg.state.compaction import Compact
+from raftreg.state.configuration.history import VERSION_BYTES, KeyVersion
+from raftreg.state.configuration.rollouts import RolloutEnd, RolloutStart
+from raftreg.state.configuration.ruled_writes import KVRollback, RuledWrite
+from raftreg.state.configuration.rules import RuleDelete, RuleSet
 from raftreg.state.feature import HANDLERS
-from raftreg.state.features.kv_history import VERSION_BYTES, KeyVersion
-from raftreg.state.features.kv_rollouts import RolloutEnd, RolloutStart
-from raftreg.state.features.kv_rules import RuleDelete, RuleSet
 from raftreg.state.host import Host
 from raftreg.state.machine import State
-from raftreg.state.ruled_writes import KVRollback, RuledWrite
 from raftreg.state.scale_down import SilenceAccept
 from raftreg.state.sizes import (
     HEALTH_BYTES,

@@ -9,7 +9,7 @@ from operator import attrgetter
 from typing import Final, Protocol, TypeVar
 
 from raftreg.state import State
-from raftreg.state.features.kv_history import KeyHistory
+from raftreg.state.configuration.history import KeyHistory
 from raftreg.state.sizes import KEY_BYTES, check_size, entry_size, service_size
 from raftreg.state.tombstones import as_name
 from raftreg.structs import FrozenStruct

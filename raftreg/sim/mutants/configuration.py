@@ -9,7 +9,7 @@ from raftreg.duties.rollouts import RolloutDuty
 from raftreg.registry import Registry
 from raftreg.sim.mutants.mutant import mutant
 from raftreg.sim.patches import Patches
-from raftreg.state import ruled_writes
+from raftreg.state.configuration import ruled_writes
 from raftreg.state.sections import LAYOUT
 
 

@@ -18,10 +18,11 @@ from raftreg.sim.mutants.mutant import mutant
 from raftreg.sim.patches import Patches
 from raftreg.state import EVERYTHING, State, machine, restore, snapshot
 from raftreg.state.changes import Changes
-from raftreg.state.commands import KVLock, Result, decode_request, encode_batch, encode_request
+from raftreg.state.commands import KVLock, Result
 from raftreg.state.kv import KVTable
 from raftreg.state.machine import Decoded
 from raftreg.state.results import RESULTS_MAX, Results
+from raftreg.state.wire import decode_request, encode_batch, encode_request
 
 
 @mutant("request-ids-forgotten", "crash")

@@ -1,5 +1,6 @@
 """The replicated features besides keys, catalog, sessions and transactions, one per module. See `state.feature`."""
 
+from raftreg.state.configuration import history, rollouts, rules
 from raftreg.state.feature import add_feature
 from raftreg.state.features import (
     acl,
@@ -7,9 +8,6 @@ from raftreg.state.features import (
     config_entries,
     coordinates,
     events,
-    kv_history,
-    kv_rollouts,
-    kv_rules,
     mesh_ca,
     prepared_queries,
 )
@@ -21,7 +19,7 @@ add_feature(config_entries.FEATURE)
 add_feature(coordinates.FEATURE)
 add_feature(autopilot.FEATURE)
 add_feature(acl.FEATURE)
-add_feature(kv_rules.FEATURE)
-add_feature(kv_history.FEATURE)
-add_feature(kv_rollouts.FEATURE)
+add_feature(rules.FEATURE)
+add_feature(history.FEATURE)
+add_feature(rollouts.FEATURE)
 add_feature(mesh_ca.FEATURE)

@@ -37,8 +37,8 @@ from raftreg.model.keys import ROLLBACK_KEYS_MAX as ROLLBACK_KEYS_MAX
 from raftreg.registry import ReadResult
 from raftreg.registry.history_cleanup import keys_with_history, purge_histories
 from raftreg.runtime.event_loop import paced, wait_for_slot
-from raftreg.state.features.kv_history import HistoryPurge, KeyVersion
-from raftreg.state.history_queries import NOW, HistoryGaps, KeyTimeline, KeyTimelines
+from raftreg.state.configuration.history import HistoryPurge, KeyVersion
+from raftreg.state.configuration.history_queries import NOW, HistoryGaps, KeyTimeline, KeyTimelines
 from raftreg.state.queries import KVGet
 
 _VERSIONS, _VERSIONS_MAX = 1000, 10_000  # in the history of a prefix: by default, and at most

@@ -31,10 +31,10 @@ from raftreg.registry.validation import InvalidValues
 from raftreg.runtime.event_loop import paced
 from raftreg.state import State
 from raftreg.state.commands import Ok
-from raftreg.state.features.kv_history import KeyVersion, is_lock
-from raftreg.state.features.kv_rollouts import KeyChange
-from raftreg.state.history_queries import NOW, HistoryGaps, KeyTimeline, KeyTimelines
-from raftreg.state.ruled_writes import KVRollback, stale_keys
+from raftreg.state.configuration.history import KeyVersion, is_lock
+from raftreg.state.configuration.history_queries import NOW, HistoryGaps, KeyTimeline, KeyTimelines
+from raftreg.state.configuration.rollouts import KeyChange
+from raftreg.state.configuration.ruled_writes import KVRollback, stale_keys
 from raftreg.state.tombstones import as_name, as_text
 
 _ROLLBACK: Final = Object(

@@ -34,7 +34,15 @@ from raftreg.registry import ReadResult
 from raftreg.runtime.event_loop import paced
 from raftreg.state import State
 from raftreg.state.changes import fold
-from raftreg.state.features.kv_rollouts import (
+from raftreg.state.configuration.history_queries import InstanceValues
+from raftreg.state.configuration.rollout_progress import (
+    TARGETS_AT_ONCE,
+    TargetProgress,
+    progress_of,
+    unfetched_keys,
+)
+from raftreg.state.configuration.rollout_targets import RolloutTarget
+from raftreg.state.configuration.rollouts import (
     KeyChange,
     Rollout,
     RolloutEnd,
@@ -42,10 +50,7 @@ from raftreg.state.features.kv_rollouts import (
     RolloutList,
     RolloutStart,
 )
-from raftreg.state.history_queries import InstanceValues
-from raftreg.state.rollout_progress import TARGETS_AT_ONCE, TargetProgress, progress_of, unfetched_keys
-from raftreg.state.rollout_targets import RolloutTarget
-from raftreg.state.ruled_writes import KVRollback
+from raftreg.state.configuration.ruled_writes import KVRollback
 from raftreg.state.tombstones import as_name
 from raftreg.versions import ROLLOUT_EVIDENCE, level_required_text
 

@@ -17,7 +17,7 @@ from raftreg.registry import Registry
 from raftreg.registry.history_cleanup import trim_histories
 from raftreg.registry.validation import Candidate, check_rule
 from raftreg.runtime.event_loop import paced
-from raftreg.state.features.kv_rules import KeyRule, RuleDelete, RuleList, RuleSet
+from raftreg.state.configuration.rules import KeyRule, RuleDelete, RuleList, RuleSet
 from raftreg.state.queries import KVList
 from raftreg.state.tombstones import as_name
 

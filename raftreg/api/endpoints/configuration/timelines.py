@@ -15,9 +15,9 @@ from raftreg.http.message import Response
 from raftreg.registry import Registry
 from raftreg.runtime.event_loop import paced
 from raftreg.state import State
-from raftreg.state.features.kv_history import KeyVersion
-from raftreg.state.features.kv_rules import NOBODY
-from raftreg.state.history_queries import NOW, HistoryGaps, KeyTimeline
+from raftreg.state.configuration.history import KeyVersion
+from raftreg.state.configuration.history_queries import NOW, HistoryGaps, KeyTimeline
+from raftreg.state.configuration.rules import NOBODY
 from raftreg.state.tombstones import as_name
 from raftreg.structs import FrozenStruct
 

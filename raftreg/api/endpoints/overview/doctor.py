@@ -11,12 +11,12 @@ from typing import Final
 
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.datacenters import links_json
+from raftreg.api.endpoints.mesh.ca import is_open_to_anyone
 from raftreg.api.responses import json_response
 from raftreg.api.space_usage import largest_consumers
 from raftreg.errors import NoLeader
 from raftreg.formats.addresses import parse_address
 from raftreg.http.message import Request, Response
-from raftreg.mesh.api.ca import is_open_to_anyone
 from raftreg.registry import ReadOptions, Status
 from raftreg.registry.member_advice import non_member_reason
 from raftreg.runtime import SYNC_SERVICE, self_checks

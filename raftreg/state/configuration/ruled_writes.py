@@ -22,10 +22,8 @@ from raftreg.state.commands import (
     KVUnlock,
     Transaction,
     command_type,
-    decode_outcome,
 )
-from raftreg.state.feature import COMMAND_CHECKS, CROSS_TABLE_HANDLERS
-from raftreg.state.features.kv_history import (
+from raftreg.state.configuration.history import (
     DELETED_MAX,
     KeyHistory,
     KeyVersion,
@@ -34,14 +32,16 @@ from raftreg.state.features.kv_history import (
     shared_author,
     unwritten_history,
 )
-from raftreg.state.features.kv_rollouts import KeyChange, RolloutEnd, RolloutStart
-from raftreg.state.features.kv_rules import NOBODY, Author, RuleDelete, RuleIndex, RuleSet, outermost
-from raftreg.state.history_gaps import gap_of
+from raftreg.state.configuration.history_gaps import gap_of
+from raftreg.state.configuration.rollouts import KeyChange, RolloutEnd, RolloutStart
+from raftreg.state.configuration.rules import NOBODY, Author, RuleDelete, RuleIndex, RuleSet, outermost
+from raftreg.state.feature import COMMAND_CHECKS, CROSS_TABLE_HANDLERS
 from raftreg.state.machine import State, apply_to_core
 from raftreg.state.ordered_table import Range, end_of
 from raftreg.state.tables import StateTables
 from raftreg.state.tombstones import as_name, as_text
 from raftreg.state.transactions import KV_WRITES
+from raftreg.state.wire import decode_outcome
 from raftreg.structs import LATER
 from raftreg.versions import HISTORY_GAPS, KEY_RULES, ROLLOUT_EVIDENCE
 

@@ -13,11 +13,7 @@ from raftreg.api.request_options import RequestOptions, check_datacenter, parse_
 from raftreg.api.responses import FOUND, index_headers, json_response, rows_response
 from raftreg.api.schema.decode import STRING, Object, decode, decode_body
 from raftreg.api.schema.event_stream import time_text
-from raftreg.errors import Denied, Refused
-from raftreg.formats.json_text import DecodeError
-from raftreg.http.large_json import LEFT_OUT, OBJECT, ROWS_MAX
-from raftreg.http.message import Request, Response, text_response
-from raftreg.mesh.api.intention_schema import (
+from raftreg.api.schema.intentions import (
     SELECTORS,
     Json,
     decode_record,
@@ -26,6 +22,10 @@ from raftreg.mesh.api.intention_schema import (
     source_of,
     stored_mode,
 )
+from raftreg.errors import Denied, Refused
+from raftreg.formats.json_text import DecodeError
+from raftreg.http.large_json import LEFT_OUT, OBJECT, ROWS_MAX
+from raftreg.http.message import Request, Response, text_response
 from raftreg.mesh.authority import enabled
 from raftreg.mesh.intentions import (
     IntentionRule,

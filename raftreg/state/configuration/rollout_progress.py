@@ -8,10 +8,10 @@ from typing import Final, Literal
 from raftreg.model import MEMBER_ABSENT, SERF_HEALTH, SERVER_SERVICE, SILENT_SINCE, Check, Service
 from raftreg.state.catalog import Catalog, Host
 from raftreg.state.changes import fold
-from raftreg.state.features.kv_rollouts import Rollout
+from raftreg.state.configuration.rollout_targets import RolloutTarget, bits_of
+from raftreg.state.configuration.rollouts import Rollout
 from raftreg.state.kubernetes_syncs import has_failed_sync, has_stopped_sync
 from raftreg.state.outages import outage_of, registration_node
-from raftreg.state.rollout_targets import RolloutTarget, bits_of
 from raftreg.state.silence import mark_of
 from raftreg.state.tables import StateTables
 from raftreg.structs import FrozenStruct

@@ -19,9 +19,9 @@ from raftreg.model.keys import LOCK_FLAG, SEMAPHORE_FLAG
 from raftreg.state.changes import DELETE, SESSIONS, Changes, Topic
 from raftreg.state.codec import many, raw, shape_of, text, unsigned
 from raftreg.state.commands import Command, command_type
+from raftreg.state.configuration.history_gaps import GAPS_MAX, Gap, gap_of, with_gaps
+from raftreg.state.configuration.rules import NOBODY, Author, KeyRule, RuleIndex, RuleTable
 from raftreg.state.feature import CommandHandler, CoreTables, Feature
-from raftreg.state.features.kv_rules import NOBODY, Author, KeyRule, RuleIndex, RuleTable
-from raftreg.state.history_gaps import GAPS_MAX, Gap, gap_of, with_gaps
 from raftreg.state.index_times import Times
 from raftreg.state.ordered_table import OrderedTable, Range
 from raftreg.state.sections import HeaderCounter, Rows, SnapshotSection, parse_tuples

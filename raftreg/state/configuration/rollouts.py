@@ -15,12 +15,18 @@ from raftreg.state.catalog_indexes import MARK
 from raftreg.state.changes import SET, Changes, Topic, fold
 from raftreg.state.codec import shape_of
 from raftreg.state.commands import Command, RestoreCommit, command_type
+from raftreg.state.configuration.history import PURGES
+from raftreg.state.configuration.rollout_targets import (
+    RolloutTarget,
+    SharedIdCache,
+    TargetFetch,
+    bits_of,
+    bytes_of,
+)
+from raftreg.state.configuration.rules import NOBODY, Author
 from raftreg.state.feature import CommandHandler, CoreTables, Feature
-from raftreg.state.features.kv_history import PURGES
-from raftreg.state.features.kv_rules import NOBODY, Author
 from raftreg.state.instance_lookup import given_service_id, place_of
 from raftreg.state.query_base import FeatureQuery, QueryResult
-from raftreg.state.rollout_targets import RolloutTarget, SharedIdCache, TargetFetch, bits_of, bytes_of
 from raftreg.state.sections import HeaderCounter, Rows, SnapshotSection, parse_records, record_section
 from raftreg.state.sizes import SizedDict
 from raftreg.state.tombstones import as_name

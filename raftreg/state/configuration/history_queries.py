@@ -9,14 +9,14 @@ from typing import Final, Generic, TypeVar
 
 from raftreg.model import KVEntry
 from raftreg.state.changes import Topic
-from raftreg.state.features.kv_history import PURGES, KeyHistory, KeyVersion, is_lock, unwritten_history
-from raftreg.state.features.kv_rollouts import ROLLOUTS
-from raftreg.state.features.kv_rules import RULES
-from raftreg.state.history_gaps import NAME_BYTES_MAX, Gap
+from raftreg.state.configuration.history import PURGES, KeyHistory, KeyVersion, is_lock, unwritten_history
+from raftreg.state.configuration.history_gaps import NAME_BYTES_MAX, Gap
+from raftreg.state.configuration.rollouts import ROLLOUTS
+from raftreg.state.configuration.ruled_writes import history_of
+from raftreg.state.configuration.rules import RULES
 from raftreg.state.machine import State
 from raftreg.state.queries import KVGet, KVList
 from raftreg.state.query_base import QueryResult
-from raftreg.state.ruled_writes import history_of
 from raftreg.state.tombstones import as_name, as_text
 from raftreg.structs import FrozenStruct
 

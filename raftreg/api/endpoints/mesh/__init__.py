@@ -1,0 +1,1 @@
+"""The routes of mutual TLS: the certificate authority and intentions."""
