@@ -14,7 +14,7 @@ from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
-from raftreg.client import uwsgi_hooks
+import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.threads import DaemonExecutor, loop_hidden_from_other_greenlets
 
 T = TypeVar("T")

@@ -7,7 +7,7 @@ import sys
 import weakref
 from typing import Final
 
-from raftreg.client import uwsgi_hooks
+import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.client import AsyncClient
 from raftreg.client.loop_thread import LoopThread, shared_loop_thread
 from raftreg.client.subscriptions import ChangeSubscription

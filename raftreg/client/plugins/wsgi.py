@@ -5,7 +5,7 @@ import os
 from contextlib import ExitStack, suppress
 from typing import TypeVar, Unpack
 
-from raftreg.client import uwsgi_hooks
+import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.plugins.instance_ids import declare, instance_id
 from raftreg.client.plugins.watchdog import deregistered_if_killed
