@@ -51,6 +51,11 @@ RULE_FORMATS = 9  # the formats `properties` and `auto` in rules for keys
 MESH = 10  # the certificate authority and intentions
 # Instances that run on a member's machine are marked when it is absent, and never move.
 LOCAL_INSTANCES = 11
+MOVED_NAMES = (
+    11  # A moved instance remembers its previous ID, and its checks get the suffix of its own address.
+)
+OUTAGE_EVIDENCE = 11  # Any check can record that it passed while its member was down, which rollouts rely on.
+MEMBER_CALLS = 11  # calls between any two members, for indirect probes and the handover of TTL deadlines
 HEALTH_ONLY_ROLLOUTS = 11  # rollouts whose steps do not wait for fetches
 AUDIT_MODE = 11  # the field `Mode` of `service-intentions` entries, which may then have no sources
 SIDECAR_DECLARATIONS = 11  # the removal of a sidecar records in its instance that it has declared one

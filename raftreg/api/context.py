@@ -148,6 +148,8 @@ class ApiContext(FrozenStruct, Generic[View], frozen=True):
     compaction: Compaction | None = None
     level_hold: LevelHold | None = None
     removal_holds: RemovalHolds | None = None  # follows reloads, and overrides `hold_removals_above`
+    # The node and ID of each check whose target this node cannot reach, although another member can.
+    unreachable_checks: set[tuple[str, str]] = field(default_factory=set)
     exports: ExportScheduler = field(default_factory=ExportScheduler)
     cluster_id: Callable[[], str] = str  # returns "" until the node belongs to a cluster
 

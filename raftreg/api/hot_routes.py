@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from raftreg.access import AclResolver
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints import catalog, kv
+from raftreg.api.moved_records import may_be_redirected
 from raftreg.api.request_options import parse_options
 from raftreg.api.responses import json_bytes, written_fields
 from raftreg.errors import RaftregError
@@ -136,7 +137,8 @@ class HotRoutes:
             command = kv.parse_write(self._context, request)
             needs_handler = needs_rules(self._registry.state, command)
         else:
-            command, needs_handler = catalog.parse_registration(self._context, request)
+            command, skips_node = catalog.parse_registration(self._context, request)
+            needs_handler = skips_node or may_be_redirected(self._registry.state.catalog, command)
         if needs_handler:
             return None
 

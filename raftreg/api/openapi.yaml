@@ -198,6 +198,7 @@ paths:
                 ClientConnections: 1
                 ClientConnectionsMax: 18592
                 Shed: {Requests: 0, SecondsAgo: null}
+                Unreachable: {Checks: 0, Services: []}
                 Names: {}
                 DNS: null
                 Critical:
@@ -1894,7 +1895,7 @@ components:
         [Node, Version, FeatureLevel, Leader, CaughtUp, NotMember, CommitIndex, AppliedIndex, Settings, HasClusterKey,
          ElectionSeconds, LateSeconds, RoundSeconds, SyncSeconds, DiskFree, DiskUsage, InodesFree, StateBytes,
          StateQuota, StateQuotaNode, Largest, OpenFilesMax, ClientConnections, ClientConnectionsMax, Shed, Names, DNS,
-         Critical, Flapping, RemovalsHeld, XDS, MeshOpen, Datacenters, DatacenterWarnings, Time]
+         Critical, Unreachable, Flapping, RemovalsHeld, XDS, MeshOpen, Datacenters, DatacenterWarnings, Time]
       properties:
         Node: {type: string}
         Version: {type: string}
@@ -1923,6 +1924,7 @@ components:
         ClientConnections: {type: integer, format: int64}
         ClientConnectionsMax: {type: [integer, "null"], format: int64}
         Shed: {$ref: "#/components/schemas/ShedRequests"}
+        Unreachable: {$ref: "#/components/schemas/UnreachableChecks"}
         Names:
           type: object
           additionalProperties: {$ref: "#/components/schemas/NameLookup"}
@@ -1946,6 +1948,14 @@ components:
         Name: {type: string}
         Bytes: {type: integer, format: int64}
         Text: {type: string}
+
+    UnreachableChecks:
+      type: object
+      description: The checks whose targets this node cannot reach although another member can, and some of their services.
+      required: [Checks, Services]
+      properties:
+        Checks: {type: integer}
+        Services: {type: array, items: {type: string}}
 
     ShedRequests:
       type: object

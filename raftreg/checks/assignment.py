@@ -2,12 +2,12 @@
 
 from zlib import crc32
 
-from raftreg.checks.localhost import aimed_at, is_localhost
-from raftreg.model import SERVER_SERVICE, Check, Probe
-from raftreg.model.instances import fold_address
+from raftreg.model import SERVER_SERVICE, Check
+from raftreg.model.probe_targets import is_local_check
 from raftreg.registry import Registry
 from raftreg.state.catalog import Catalog
 from raftreg.state.changes import fold
+from raftreg.state.member_machine import has_own_machine, needs_member
 from raftreg.state.outages import outage_of, registration_node
 from raftreg.structs import FrozenStruct
 
@@ -29,7 +29,7 @@ class Assignment(FrozenStruct, frozen=True):
         return cls(fold(registry.node_name), present, absent)
 
     def includes(self, catalog: Catalog, check: Check) -> bool:
-        """Return whether this node probes the check. What runs on an absent member's machine is not taken over."""
+        """Return whether this node probes the check. What only its member can vouch for is not taken over."""
         owner = fold(check.node)
         if owner == self.node:
             return True
@@ -37,18 +37,15 @@ class Assignment(FrozenStruct, frozen=True):
             return False
         host = catalog.host(owner)
         service = None if host is None else host.services.get(check.service_id)
-        if service is None or not service.address:
+        if host is None or service is None or needs_member(host, service):
             return False
         slot = crc32(service.id.encode("utf-8", "surrogateescape")) % len(self.present)
         return self.present[slot] == self.node
 
 
-def probe_from(catalog: Catalog, node: str, check: Check) -> Probe | None:
-    """Return the probe that `node` runs. `localhost` still means the machine where the check was registered."""
-    host, own = catalog.host(check.node), catalog.host(node)
-    origin = None if host is None else catalog.host(registration_node(host, check.service_id))
-    if origin is None or own is None:
-        return check.probe
-    address = fold_address(origin.node.address)
-    is_same_machine = address == fold_address(own.node.address) or is_localhost(address)
-    return check.probe if is_same_machine else aimed_at(check, address).probe
+def is_on_wrong_machine(catalog: Catalog, check: Check) -> bool:
+    """Return whether a script or a probe of localhost was moved away from its member, as earlier releases did."""
+    host = catalog.host(check.node)
+    if host is None or not is_local_check(check) or not has_own_machine(host):
+        return False
+    return registration_node(host, check.service_id) != fold(check.node)

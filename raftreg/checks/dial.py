@@ -150,12 +150,20 @@ RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, e
 class ProbeFailed(Exception):
     """The target is unreachable or did not respond properly. The message becomes the check's output."""
 
+    def reworded(self, text: str) -> "ProbeFailed":
+        """Return an error with another message that still shows whether the target was reached."""
+        return Unreachable(text) if isinstance(self, Unreachable) else ProbeFailed(text)
+
 
 class NotProbed(Exception):
     """This node lacks the resources to probe now. That says nothing about the target."""
 
 
-class DialTimedOut(ProbeFailed):
+class Unreachable(ProbeFailed):
+    """No response came from the target. Another member may still reach it."""
+
+
+class DialTimedOut(Unreachable):
     """The connection was not established in time."""
 
 
@@ -215,14 +223,15 @@ async def dial(
                 async with asyncio.timeout(share_s):
                     return await connect(address)
             except TimeoutError as error:
-                failed = DialTimedOut if error.errno is None else ProbeFailed
+                failed = DialTimedOut if error.errno is None else Unreachable
                 first = first or failed(f"{attempt.where}: {_reason(error)}")
             except ssl.SSLError:
                 raise
             except OSError as error:
                 if error.errno in RESOURCE_ERRNOS:
                     raise NotProbed(system_text(error)) from None
-                first = first or ProbeFailed(f"{attempt.where}: {_reason(error)}")
+                failure = ProbeFailed if isinstance(error, ConnectionError) else Unreachable
+                first = first or failure(f"{attempt.where}: {_reason(error)}")
     except TimeoutError:
         raise first or DialTimedOut(f"{attempt.where}: {TIMED_OUT}") from None
     raise first or ProbeFailed(f"dial {network}: lookup {target.host}: no such host")
@@ -235,7 +244,7 @@ async def _addresses(resolver: HostResolver, network: str, host: str) -> list[st
         raise
     except OSError:
         check_files()
-        raise ProbeFailed(f"dial {network}: lookup {host}: no such host") from None
+        raise Unreachable(f"dial {network}: lookup {host}: no such host") from None
 
 
 def check_files() -> None:

@@ -14,9 +14,10 @@ from raftreg.checks.result import CheckOutcome
 from raftreg.checks.script import ScriptProbe
 from raftreg.checks.tcp import TCPProbe, UDPProbe
 from raftreg.model import Probe
+from raftreg.model.probe_targets import PROBED_KINDS
 from raftreg.structs import FrozenStruct
 
-KINDS: Final = frozenset({"http", "tcp", "udp", "grpc", "h2ping", "script"})
+KINDS: Final = PROBED_KINDS
 
 Ask = Callable[[], Awaitable[CheckOutcome]]  # raises ProbeFailed with the output of a critical check
 

@@ -18,6 +18,7 @@ from raftreg.checks.dial import (
     ProbeFailed,
     TLSContexts,
     TLSFailed,
+    Unreachable,
     split_target,
 )
 from raftreg.checks.result import CheckOutcome
@@ -100,11 +101,11 @@ class GRPCProbe:
         try:
             await exchange(self._connector, target, self._timeout_s, call, request, tls=self._uses_tls)
         except (TimeoutError, DialTimedOut):
-            raise _rpc_error(4, "context deadline exceeded") from None
+            raise Unreachable(str(_rpc_error(4, "context deadline exceeded"))) from None
         except TLSFailed as error:
             raise _unavailable(f"authentication handshake failed: {error}") from None
         except ProbeFailed as error:
-            raise _unavailable(f"Error while dialing {error}") from None
+            raise error.reworded(str(_unavailable(f"Error while dialing {error}"))) from None
         if call.code:
             raise _rpc_error(call.code, call.message)
         if _status_in(bytes(call.data)) != _SERVING:
@@ -212,9 +213,9 @@ class H2PingProbe:
             await exchange(self._connector, target, self._timeout_s, call, None, tls=self._uses_tls)
         except TimeoutError:
             text = f"{self._text} did not answer a PING within {format_duration(self._timeout_s)}"
-            raise ProbeFailed(f"HTTP/2 ping failed: {text}") from None
+            raise Unreachable(f"HTTP/2 ping failed: {text}") from None
         except ProbeFailed as error:
-            raise ProbeFailed(f"HTTP/2 ping failed: {error}") from None
+            raise error.reworded(f"HTTP/2 ping failed: {error}") from None
         if call.code:
             raise ProbeFailed(f"HTTP/2 ping failed: {call.message}")
         return CheckOutcome("passing", f"HTTP/2 ping {self._text}: success")

@@ -16,6 +16,7 @@ from raftreg.checks.dial import (
     ProbeFailed,
     TLSContexts,
     TLSFailed,
+    Unreachable,
     system_text,
 )
 from raftreg.checks.result import CheckOutcome, Tail, output_max
@@ -319,7 +320,7 @@ class HTTPProbe:
         except TooManyRedirects as error:
             raise ProbeFailed(f"Get {quoted(error.location)}: {error}") from None
         except ProbeFailed as error:
-            raise ProbeFailed(f"{self._method.capitalize()} {quoted(self._url)}: {error}") from None
+            raise error.reworded(f"{self._method.capitalize()} {quoted(self._url)}: {error}") from None
         reason = f"{result.status} {result.reason}".rstrip()
         output = f"HTTP {self._method} {self._url}: {reason} Output: {result.body.text}"
         return CheckOutcome(_status_of(result.status), output)
@@ -360,9 +361,9 @@ class HTTPProbe:
                 await done
         except TimeoutError:
             if not reader.has_head:
-                raise ProbeFailed(_TIMEOUT_ERROR) from None
+                raise Unreachable(_TIMEOUT_ERROR) from None
         except DialTimedOut:
-            raise ProbeFailed(_TIMEOUT_ERROR) from None
+            raise Unreachable(_TIMEOUT_ERROR) from None
         except TLSFailed as error:
             raise ProbeFailed(_NO_HTTPS if str(error) == NOT_TLS else str(error)) from None
         finally:

@@ -9,20 +9,23 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from raftreg.checks.assignment import Assignment, probe_from
-from raftreg.checks.dial import RESOURCE_ERRNOS, NotProbed, ProbeFailed
+from raftreg.checks.assignment import Assignment, is_on_wrong_machine
+from raftreg.checks.dial import RESOURCE_ERRNOS, NotProbed, ProbeFailed, Unreachable
 from raftreg.checks.factory import KINDS, Ask
+from raftreg.checks.indirect import IndirectProbes
 from raftreg.checks.reports import NoteOutput, Reports
 from raftreg.checks.result import CheckOutcome
 from raftreg.checks.schedule import SLOW_S, Slots, next_time
 from raftreg.checks.thresholds import Thresholds
 from raftreg.duties.check_changes import ChangedChecks
 from raftreg.duties.deadlines import Deadlines, Key
-from raftreg.errors import NotApplied
-from raftreg.model import SERVER_SERVICE, Check, Probe, Status
-from raftreg.registry import EVERYTHING, Registry
+from raftreg.errors import NotApplied, RaftregError
+from raftreg.model import MEMBER_ABSENT, SERVER_SERVICE, Check, Probe, Status
+from raftreg.registry import EVERYTHING, PeerStatus, Registry
 from raftreg.state import Topic
+from raftreg.state.absence import unconfirmed_checks
 from raftreg.state.changes import fold
+from raftreg.state.commands import Deregister
 
 log = logging.getLogger(__name__)
 
@@ -37,6 +40,12 @@ _PROBE_STARTS_MAX: Final = 16  # probes started per event loop iteration
 _ITERATION_S_MIN: Final = 0.005
 _READY_PAUSE_S: Final = 0.2
 _SLOTS_MAX: Final = 1024
+# Once no member reaches the target of a critical check, the others try it again only this often.
+INDIRECT_PAUSE_S: Final = 10.0
+_WRONG_MACHINE: Final = (
+    "This check runs a script or probes localhost, but its instance was moved away from the node that it was "
+    "registered through. Register the instance again."
+)
 
 
 class Observer(Protocol):
@@ -60,7 +69,8 @@ class ProbedCheck:
     """The probing state of one check. It is replaced when the check's definition changes."""
 
     __slots__ = (
-        "ask", "check", "due", "interval_s", "is_slow", "key", "repeats", "spreads", "task", "thresholds", "wanted",
+        "ask", "check", "due", "indirect_after", "indirect_task", "interval_s", "is_slow", "key", "passed_at",
+        "repeats", "spreads", "task", "thresholds", "unconfirmed_failures", "wanted",
     )  # fmt: skip
 
     def __init__(self, check: Check, probe: Probe, ask: Ask, *, settled: bool) -> None:
@@ -74,15 +84,32 @@ class ProbedCheck:
         self.is_slow = True  # until the first fast response, so that new targets cannot delay healthy ones
         self.wanted = True
         self.task: asyncio.Task[None] | None = None
+        self.passed_at = -math.inf  # when the last probe began, if it succeeded
+        self.indirect_task: asyncio.Task[None] | None = None
+        self.indirect_after = -math.inf
+        self.unconfirmed_failures = 0  # probes that wait for the result of `indirect_task`
+
+    @property
+    def tasks(self) -> list[asyncio.Task[None]]:
+        """The running probes, direct and indirect."""
+        return [task for task in (self.task, self.indirect_task) if task is not None]
 
 
 class Prober:
     """Probes the checks of this node, and its share of those of absent members. It has no overhead without checks."""
 
     def __init__(
-        self, registry: Registry, note: NoteOutput, kinds: Maker, observer: Observer | None = None
+        self,
+        registry: Registry,
+        note: NoteOutput,
+        kinds: Maker,
+        observer: Observer | None = None,
+        unreachable: set[Key] | None = None,
     ) -> None:
-        """`note` receives new output of a check whose status is unchanged. `kinds` creates the probes."""
+        """`note` receives new output of a check whose status is unchanged. `kinds` creates the probes.
+
+        `unreachable` is kept filled with the checks whose targets this node cannot reach, although another member can.
+        """
         self._registry = registry
         self._clock = registry.clock
         self._kinds = kinds
@@ -94,6 +121,9 @@ class Prober:
         self._follow(self._assignment.node)
         self._due_checks = Deadlines()
         self._slots: Slots[ProbedCheck] = Slots(_slots_max())
+        self._indirect = IndirectProbes(registry, self._probe_for_member, _slots_max() // 2)
+        self.unreachable = set() if unreachable is None else unreachable
+        self._returned_at = -math.inf  # when this node's last absence ended
         self._is_first_scan = True
         self._moved_count = 0  # checks in the current burst that moved here from another node
         self._next_scan_at = 0.0
@@ -120,9 +150,7 @@ class Prober:
         self._running = False
         if self._timer is not None:
             self._timer.cancel()
-        tasks = [
-            one.task for checks in self._watched.values() for one in checks.values() if one.task is not None
-        ]
+        tasks = [task for checks in self._watched.values() for one in checks.values() for task in one.tasks]
         if self._start_task is not None:
             tasks.append(self._start_task)
         for task in tasks:
@@ -167,6 +195,9 @@ class Prober:
         self._assignment = now
         if now.node in (*before.absent, *now.absent):
             self._reports.note_contact_lost()
+        if now.node in before.absent and now.node not in now.absent:
+            self._returned_at = self._clock.now()
+            self._changed[now.node].list_again()
         for node in now.absent:
             if node not in self._changed:
                 self._follow(node)
@@ -211,6 +242,8 @@ class Prober:
             for check_id, check in changed.take(_CHANGES_MAX):
                 try:
                     self._update_check(self._watched[node].get(check_id), check, now)
+                    if check is not None and check in self._unconfirmed_checks(check):
+                        self._probe_again((node, check_id))
                 except Exception:
                     log.exception("check %s cannot be probed", check_id)
             if not self._watched[node] and node not in (self._assignment.node, *self._assignment.absent):
@@ -227,14 +260,13 @@ class Prober:
         if watched is not None and check is not None and watched.check.probe == check.probe:
             watched.check = check
             # A running probe is completed. Otherwise a flapping member could hide a target that hangs.
-            if watched.task is None and not self._is_assigned(check):
+            if not watched.tasks and not self._is_assigned(check):
                 self._drop(watched)
             return
         if watched is not None:
             self._drop(watched)
         if check is not None and check.probe and check.probe.kind in KINDS and self._is_assigned(check):
-            probe = probe_from(self._registry.state.catalog, self._assignment.node, check)
-            self._watch(check, probe or check.probe, now, changed=watched is not None)
+            self._watch(check, check.probe, now, changed=watched is not None)
 
     def _probe_again(self, key: Key) -> None:
         """Probe a check again soon, or when its running probe has ended."""
@@ -255,8 +287,9 @@ class Prober:
     def _drop(self, watched: ProbedCheck) -> None:
         watched.wanted = False
         self._due_checks.drop(watched.key)
-        if watched.task is not None:
-            watched.task.cancel()
+        self.unreachable.discard(watched.key)
+        for task in watched.tasks:
+            task.cancel()
         del self._watched[fold(watched.check.node)][watched.check.id]
 
     def _watch(self, check: Check, probe: Probe, now: float, *, changed: bool) -> None:
@@ -300,7 +333,7 @@ class Prober:
     def _on_probe_done(self, watched: ProbedCheck, *, slow: bool) -> None:
         """Free the slot of a finished probe, and schedule the next one."""
         watched.task = None
-        if watched.wanted and not self._is_assigned(watched.check):
+        if watched.wanted and not watched.tasks and not self._is_assigned(watched.check):
             self._drop(watched)
         if self._running and watched.wanted:
             now = self._clock.now()
@@ -319,42 +352,125 @@ class Prober:
             self._start(freed[0], slow=freed[1])
 
     async def _probe(self, watched: ProbedCheck) -> None:
-        """Probe once, and report the result if it crosses the check's thresholds."""
-        began, watched.repeats = self._clock.now(), False
-        is_absent = self._assignment.node in self._assignment.absent
-        had_contact = self._registry.consensus.has_leader() and not is_absent
-        outcome = await self._outcome(watched)
+        """Probe once. If the target does not respond, other members try it before the failure counts."""
+        began = self._clock.now()
+        watched.repeats = False
+        had_contact = self._registry.consensus.has_leader() and not self._is_absent
+        outcome = await self._outcome(watched.check, watched.ask)
         if outcome is None:
             return
-        ended = self._clock.now()
-        watched.is_slow = ended - began > SLOW_S
+        watched.is_slow = self._clock.now() - began > SLOW_S
         probe = watched.check.probe
         assert probe is not None
         if self._observer is not None:
             self._observer.count_probe(probe.kind, outcome.status, began - watched.due)
         if not watched.wanted:
             return
+        since = began if had_contact else -math.inf
+        if not had_contact and self._unconfirmed_checks(watched.check):
+            self._probe_again(watched.key)
+        if outcome.is_unreachable and self._defer_to_members(watched, outcome, since):
+            return
+        if watched.indirect_task is not None:  # Its result would be older than this one.
+            watched.indirect_task.cancel()
+            watched.indirect_task = None
+        self.unreachable.discard(watched.key)
+        self._report(watched, outcome, since)
+        await self._readmit(watched)
+
+    @property
+    def _is_absent(self) -> bool:
+        return self._assignment.node in self._assignment.absent
+
+    def _report(self, watched: ProbedCheck, outcome: CheckOutcome, began: float) -> None:
+        """Count a result, and report it if it crosses the check's thresholds."""
+        check = watched.check
+        assert check.probe is not None
+        watched.passed_at = -math.inf if outcome.status == "critical" else began
         if not watched.thresholds.count(outcome.status):
             # A failure must not improve the status.
-            if not watched.thresholds.warns or watched.check.status == "critical":
+            if not watched.thresholds.warns or check.status == "critical":
                 return
             outcome = replace(outcome, status="warning")
-        since = began if had_contact else -math.inf
-        self._reports.report(watched.check.id, probe, outcome, watched.check.node, since)
+        self._reports.report(check.id, check.probe, outcome, check.node, began)
 
-    async def _outcome(self, watched: ProbedCheck) -> CheckOutcome | None:
-        """Return the result of a probe; None if this node lacks the resources for one."""
+    def _defer_to_members(self, watched: ProbedCheck, failure: CheckOutcome, began: float) -> bool:
+        """Start or join an indirect probe. Return False if the failure counts without one.
+
+        It takes no slot and does not hold up the next probe, so a verdict is late by one timeout in all.
+        """
+        if watched.indirect_task is None:
+            if watched.check.status == "critical" and self._clock.now() < watched.indirect_after:
+                return False
+            helpers = self._indirect.helpers_for(watched.check)
+            if not helpers:
+                return False
+            watched.unconfirmed_failures = 0
+            watched.indirect_task = asyncio.create_task(
+                self._probe_indirectly(watched, failure, began, helpers)
+            )
+        watched.unconfirmed_failures += 1
+        return True
+
+    async def _probe_indirectly(
+        self, watched: ProbedCheck, failure: CheckOutcome, began: float, helpers: Sequence[PeerStatus]
+    ) -> None:
+        outcome = await self._indirect.confirm(watched.check, failure, helpers)
+        if outcome is None:
+            # This node seems to be cut off, so its failure says nothing about the target.
+            self._probe_again(watched.key)
+        elif outcome.is_unreachable:
+            self.unreachable.discard(watched.key)
+            watched.indirect_after = self._clock.now() + INDIRECT_PAUSE_S
+            for _ in range(watched.unconfirmed_failures):
+                self._report(watched, outcome, began)
+        else:
+            self.unreachable.add(watched.key)
+            self._report(watched, outcome, began)
+            await self._readmit(watched)
+        watched.indirect_task = None
+        if not watched.tasks and not self._is_assigned(watched.check):
+            self._drop(watched)
+
+    async def _probe_for_member(self, check: Check) -> CheckOutcome | None:
+        assert check.probe is not None
+        return await self._outcome(check, self._kinds.make(check.probe))
+
+    def _unconfirmed_checks(self, check: Check) -> list[Check]:
+        """If this node is back but the check's instance is still marked absent, return the checks that it waits for."""
+        host = self._registry.state.catalog.host(check.node)
+        if host is None or fold(check.node) != self._assignment.node or self._is_absent:
+            return []
+        return unconfirmed_checks(host, check.service_id)
+
+    async def _readmit(self, watched: ProbedCheck) -> None:
+        """Remove the mark of an absence from the instance, if all its probes have succeeded since this node is back."""
+        check = watched.check
+        own = self._watched[self._assignment.node]
+        awaited = [own.get(one.id) for one in self._unconfirmed_checks(check)]
+        if not awaited or not all(one and one.passed_at > self._returned_at for one in awaited):
+            return
         try:
-            return await watched.ask()
+            await self._registry.write(Deregister(check.node, check_id=MEMBER_ABSENT + check.service_id))
+        except RaftregError as error:
+            log.debug("the return of instance %s will be retried: %s", check.service_id, error)
+            self._probe_again(watched.key)
+
+    async def _outcome(self, check: Check, ask: Ask) -> CheckOutcome | None:
+        """Return the result of a probe; None if this node lacks the resources for one."""
+        if is_on_wrong_machine(self._registry.state.catalog, check):
+            return CheckOutcome("critical", _WRONG_MACHINE)
+        try:
+            return await ask()
         except ProbeFailed as error:
-            return CheckOutcome("critical", str(error))
+            return CheckOutcome("critical", str(error), is_unreachable=isinstance(error, Unreachable))
         except Exception as error:
             if isinstance(error, NotProbed) or (
                 isinstance(error, OSError) and error.errno in RESOURCE_ERRNOS
             ):
-                log.warning("check %s could not be probed: %s", watched.check.id, error)
+                log.warning("check %s could not be probed: %s", check.id, error)
                 return None
-            log.exception("the probe of check %s failed unexpectedly", watched.check.id)
+            log.exception("the probe of check %s failed unexpectedly", check.id)
             return CheckOutcome("critical", f"internal error: {type(error).__name__}")
 
 

@@ -15,6 +15,7 @@ from raftreg.state.changes import fold
 from raftreg.state.commands import CheckUpdate
 from raftreg.state.outages import is_first_pass_in_outage
 from raftreg.state.queries import CheckById
+from raftreg.state.rollout_progress import is_awaited_pass
 from raftreg.versions import REMOVAL_HOLDS
 
 log = logging.getLogger(__name__)
@@ -93,7 +94,10 @@ class Reports:
         ):
             return CheckUpdate(check.node, check.id, outcome.status, outcome.output, check.modify_index)
         self._note(check, outcome.output)
-        if state.level >= REMOVAL_HOLDS and is_first_pass_in_outage(state.catalog, check, outcome.status):
+        ends_hold = state.level >= REMOVAL_HOLDS and is_first_pass_in_outage(
+            state.catalog, check, outcome.status
+        )
+        if ends_hold or is_awaited_pass(state, check, outcome.status):
             return CheckUpdate(check.node, check.id, check.status, check.output, check.modify_index)
         return None
 

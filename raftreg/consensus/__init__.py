@@ -21,6 +21,7 @@ one node at a time (4.1 to 4.4).
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any, Literal, Protocol, runtime_checkable
 
+from raftreg.consensus.member_calls import MemberCalls
 from raftreg.structs import FrozenStruct
 
 Role = Literal["leader", "follower", "candidate", "starting"]
@@ -198,6 +199,10 @@ class Consensus(Protocol):
         It runs only on the leader. It may raise NotLeader (the caller gets NoLeader) or any other error in
         raftreg.errors except Fatal (the caller gets the same class and message).
         """
+
+    @property
+    def member_calls(self) -> MemberCalls:
+        """Calls to and from any other member."""
 
     async def change_members(self, change: MemberChange) -> int:
         """Apply one membership change (leader only). Return the Raft index of the committed entry.

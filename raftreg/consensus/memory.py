@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from raftreg import versions
 from raftreg.clock import Clock
 from raftreg.consensus import MemberChange, PeerStatus, StateMachine, Status
+from raftreg.consensus.member_calls import MemberCalls
 from raftreg.errors import Fatal, NoLeader, NotLeader, Refused
 
 _TERM = 1
@@ -31,6 +32,7 @@ class LocalConsensus:
         self._on_fatal = on_fatal
         self._name = name
         self._address = address
+        self.member_calls = MemberCalls(clock, send=lambda member, message: False)
         self._index = 0
         self._running = False
         self._handler: Callable[[str, bytes], Awaitable[bytes]] | None = None

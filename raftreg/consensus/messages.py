@@ -18,6 +18,8 @@ The other messages are not part of Raft, and `cluster/` handles them:
     JOIN          no fields: from now on the sender acts as its member (`admission`)
     REQUEST_TIME  the sender's monotonic clock; sent only to releases that know feature level 6
     TIME          that value, and the sender's wall clock in seconds (`peer_clocks`)
+
+`member_calls` handles MEMBER_CALL (call ID, kind, payload) and MEMBER_RESPONSE (call ID, result or nil).
 """
 
 from collections.abc import Sequence
@@ -43,6 +45,8 @@ REQUEST_READ_INDEX = "I"
 READ_INDEX = "i"
 CALL = "F"
 RESPONSE = "f"
+MEMBER_CALL = "G"
+MEMBER_RESPONSE = "g"
 GENESIS = "W"
 MEMBERS = "M"
 JOIN = "J"

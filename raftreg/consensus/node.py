@@ -19,6 +19,7 @@ from raftreg.consensus.cluster.identity import DataDir, is_unused, open_data_dir
 from raftreg.consensus.cluster.peer_clocks import INTERVAL_S, PeerClocks
 from raftreg.consensus.cluster.peers import Peers
 from raftreg.consensus.environment import Callbacks, Environment, Transport, real_environment
+from raftreg.consensus.member_calls import MemberCalls
 from raftreg.consensus.members import Members
 from raftreg.consensus.network.cluster_keys import ClusterKeys
 from raftreg.consensus.network.connection import DialTarget
@@ -66,6 +67,7 @@ class RaftNode:
         self._handler: Handler | None = None
         self._callbacks: list[Callable[[], None]] = []
         self._clocks = PeerClocks(clock, self._send)
+        self.member_calls = MemberCalls(clock, self._send_member)
         self._stopping = False
 
     # Lifecycle.
@@ -120,6 +122,7 @@ class RaftNode:
         if self.runner is not None:
             await self.runner.operations.resign()
             await self.runner.close()
+            await self.member_calls.stop()
         if self._transport is not None:
             await self._transport.stop()
         if self._data_dir is not None:
@@ -152,6 +155,7 @@ class RaftNode:
             on_fatal=self.on_fatal,
         )
         self.runner.calls.handler = self._handler
+        self.runner.route_member_calls(self.member_calls)
         self._data_dir.log_begins()
         self._peers.begun(self.runner)
         self._disable_plaintext()

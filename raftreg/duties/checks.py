@@ -11,6 +11,7 @@ from raftreg.duties.deadlines import AT_ONCE_MAX, Key
 from raftreg.duties.deregistration import DeregistrationDeadlines, RemovalHolds
 from raftreg.duties.messages import Heartbeat, checks_again, no_ttl
 from raftreg.duties.ttl import TTLChecks, key_of
+from raftreg.duties.ttl_handover import LEASE_POLL_S, TTLHandover
 from raftreg.errors import NotLeader, RaftregError, Refused
 from raftreg.model import Check
 from raftreg.registry import Registry
@@ -21,6 +22,7 @@ from raftreg.state.changes import fold
 from raftreg.state.commands import CheckUpdate, Command, Deregister
 from raftreg.state.outages import ends_silence, is_first_pass_in_outage
 from raftreg.state.queries import CheckById, Nothing
+from raftreg.state.rollout_progress import is_awaited_pass
 from raftreg.state.silence import HOLD_PERCENT
 from raftreg.versions import REMOVAL_HOLDS
 
@@ -85,7 +87,9 @@ def alias_status(alias: Check, found: Aliased) -> tuple[str, str]:
         if check.status in ("critical", "warning"):
             status = check.status
             output = f'Aliased check "{check.name}" failing: {check.output}'[:OUTPUT_MAX]
-            if not check.service_id and option(alias, HIDES_NODE):
+            # If the target has moved, the alias's token may lack permission for its present node.
+            is_other_node = fold(option(alias, "AliasNode")) not in ("", fold(check.node))
+            if not check.service_id and (option(alias, HIDES_NODE) or is_other_node):
                 output = "Aliased check of the node failing"
             if status == "critical":
                 break
@@ -116,6 +120,7 @@ class CheckDuty:
         self._clock = registry.clock
         self._wake = wake
         self._ttl = TTLChecks()
+        self._handover = TTLHandover(registry, self._ttl)
         self.holds = RemovalHolds(registry, hold_removals_above)
         self._deregistrations = DeregistrationDeadlines(self.holds.last_held)
         self._aliases = Aliases()
@@ -150,7 +155,7 @@ class CheckDuty:
             update = CheckUpdate(heartbeat.node, heartbeat.check_id, heartbeat.status, heartbeat.output)
         else:
             update = self._ttl.refresh(check, heartbeat.output, self._clock.now())
-            if update is None and self._affects_holds(check, heartbeat):
+            if update is None and self._changes_marks(check, heartbeat):
                 # A new output would wake the watchers of an instance that has not changed.
                 output = heartbeat.output if check.status == "critical" else check.output
                 update = CheckUpdate(check.node, check.id, check.status, output, check.modify_index)
@@ -166,12 +171,14 @@ class CheckDuty:
             await self._registry.read(Nothing())
         return CheckById(node, check_id).run(self._registry.state).value
 
-    def _affects_holds(self, check: Check, heartbeat: Heartbeat) -> bool:
+    def _changes_marks(self, check: Check, heartbeat: Heartbeat) -> bool:
         state = self._registry.state
         if state.level < REMOVAL_HOLDS:
             return False
         if heartbeat.status == "critical":
             return ends_silence(check, heartbeat.output)
+        if is_awaited_pass(state, check, heartbeat.status):
+            return True
         return is_first_pass_in_outage(state.catalog, check, heartbeat.status)
 
     async def on_again(self, caller: str, payload: object) -> object:
@@ -179,33 +186,58 @@ class CheckDuty:
         now = self._clock.now()
         for node, check_id in checks_again(payload):
             check = await self._read(node, check_id)
-            if check is not None and self._leading:
-                self._ttl.see(check, now)
+            if not self._registry.is_leader():
+                raise NotLeader("this node is no longer the leader")
+            if check is None:
+                continue
+            self._ttl.see(check, now)
+            if self._leading:
                 self._deregistrations.forget(key_of(check))
                 self._deregistrations.see(check, now)
         self._wake()
         return True
 
+    async def on_handover(self, term: object) -> object:
+        """Return the remaining TTLs for the next leader, if this node led that term."""
+        if self._registry.is_leader():
+            return []
+        self._prepare_handover()
+        return self._handover.remaining_of(term)
+
     async def step(self) -> float:
         """Apply all due deadlines. Return the seconds until the next one."""
         if not self._registry.is_leader():
+            self._prepare_handover()
             self._drop_deadlines()
             return _IDLE_S
-        now, epoch = self._clock.now(), self._registry.standing.epoch()
-        if not self._leading or epoch != self._epoch:
+        now = self._clock.now()
+        epoch = self._registry.standing.epoch()
+        is_new_leader = not self._leading
+        is_new_epoch = is_new_leader or epoch != self._epoch
+        if is_new_epoch:
             self._drop_deadlines()
-            self._leading, self._epoch = True, epoch
+            self._leading = True
+            self._epoch = epoch
             self._seen.forget()
             self._next_scan_at = now
         updates: list[Action] = []
         if now >= self._next_scan_at:
-            updates = await self._process_changes(now)
+            updates = await self._process_changes(now, is_new_epoch=is_new_epoch)
             self._next_scan_at = now + max(_PAUSE_S_MIN, (self._clock.now() - now) * _PAUSE_FACTOR)
+        if is_new_leader:
+            term, _ = epoch
+            await self._handover.take_over(term)
+        self._handover.note_lease()
         actions = [*self._expiries(now), *updates]
         for begin in range(0, len(actions), AT_ONCE_MAX):
             some = actions[begin : begin + AT_ONCE_MAX]
             await asyncio.gather(*(self._write_action(command, again) for command, again in some))
         return self._pause_s()
+
+    def _prepare_handover(self) -> None:
+        if self._leading and self._epoch is not None:
+            term, _ = self._epoch
+            self._handover.step_down(term)
 
     def _drop_deadlines(self) -> None:
         """Drop all deadlines after losing leadership, or after a pause."""
@@ -217,17 +249,18 @@ class CheckDuty:
             self._aliases.clear()
             self._seen.forget()
 
-    async def _process_changes(self, now: float) -> list[Action]:
+    async def _process_changes(self, now: float, *, is_new_epoch: bool = False) -> list[Action]:
         """Process changed checks in batches, and return the resulting alias check updates."""
         targets: set[str] = set()
         effort = 0
+        track_ttl = self._ttl.inherit if is_new_epoch else self._ttl.see
         for found in self._seen.differences():
             targets.add(found.node)
             for key in found.gone:
                 for part in (self._ttl, self._deregistrations, self._aliases):
                     part.forget(key)
             for check in found.changed:
-                self._ttl.see(check, now)
+                track_ttl(check, now)
                 self._deregistrations.see(check, now)
                 target = self._aliases.see(check)
                 if target is not None:
@@ -280,7 +313,7 @@ class CheckDuty:
     def _pause_s(self) -> float:
         """Return the seconds until the next deadline or the next scan for changed checks."""
         now = self._clock.now()
-        times = [now + _IDLE_S]
+        times = [now + (LEASE_POLL_S if self._ttl.has_silent else _IDLE_S)]
         due_times = (self._ttl.next_due(), self._deregistrations.next_due())
         times.extend(time for time in due_times if time is not None)
         if self._seen.pending:

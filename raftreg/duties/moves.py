@@ -8,6 +8,7 @@ from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog import Catalog, Host
 from raftreg.state.changes import fold
 from raftreg.state.commands import Move
+from raftreg.state.member_machine import runs_on_member
 from raftreg.state.outages import outage_of, registration_node
 from raftreg.state.placement import MOVED_MAX
 
@@ -35,16 +36,18 @@ def least_loaded(targets: Sequence[Host]) -> str:
 
 
 async def plan(sources: Iterable[Host], registered_at: str | None = None) -> Plan:
-    """List the instances with an address, optionally only those that were registered through a given node.
+    """List the instances that can leave their members, or those that return to the node `registered_at`.
 
     Those of one service are adjacent, so that its watchers are woken as few times as possible.
     """
     by_name: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
     for host in sources:
         async for service in paced(host.listed_services.copy(), _SCANNED_AT_ONCE):
-            if service.address and (
-                registered_at is None or registration_node(host, service.id) == fold(registered_at)
-            ):
+            if registered_at is None:
+                is_moving = not runs_on_member(host, service)
+            else:
+                is_moving = registration_node(host, service.id) == fold(registered_at)
+            if is_moving:
                 by_name[service.name].append((host.node.name, service.id))
     return deque(instance for instances in by_name.values() for instance in instances)
 

@@ -16,7 +16,7 @@ from raftreg.model.acl import AclMode
 from raftreg.registry import EVERYTHING, PeerStatus, Registry, Status
 from raftreg.registry.member_advice import Epoch
 from raftreg.state import Topic
-from raftreg.state.absence import absence_checks, unmarked_services
+from raftreg.state.absence import removable_checks, unmarked_services
 from raftreg.state.catalog import Host
 from raftreg.state.changes import fold
 from raftreg.state.commands import AbsenceSet, CheckUpdate, Command, Deregister, Move, Register, Rehome
@@ -38,7 +38,7 @@ class LivenessDuty:
     """Tracks the members while this node is the leader. An election, a pause or a restore restarts its timers.
 
     present   It has the instances that were registered through it. After a loss they move back.
-    absent    After `lost_after_s` of silence. Only what runs on its machine turns critical (`state.absence`).
+    absent    After `lost_after_s` of silence. What no other member can vouch for turns critical (`state.absence`).
     lost      After the grace period. Its instances and renewed sessions move, then serfHealth turns critical.
 
     Below the feature level MEMBER_GRACE, other nodes may not take over probes, so an absent member is lost at once.
@@ -146,9 +146,11 @@ class LivenessDuty:
 
     async def _mark_absent(self, name: str) -> None:
         """Add the checks of an absence. The member removes them itself, once it can probe again."""
-        catalog = self._registry.state.catalog
-        while self._supports_grace and (host := catalog.host(name)) and any(unmarked_services(host)):
-            if outage_of(catalog, name) is None:
+        state = self._registry.state
+        while self._supports_grace and (host := state.catalog.host(name)):
+            if not any(unmarked_services(host, state.level)):
+                return
+            if outage_of(state.catalog, name) is None:
                 log.warning("node %s has failed: the other members take over its probes", name)
             await self._write(AbsenceSet(name, True))
 
@@ -306,7 +308,7 @@ class OwnNodeDuty:
     def _is_marked_absent(self) -> bool:
         state = self._registry.state
         host = state.catalog.host(self._node.name)
-        return state.level >= MEMBER_GRACE and host is not None and any(absence_checks(host))
+        return state.level >= MEMBER_GRACE and host is not None and any(removable_checks(host, state.level))
 
     async def _register(self) -> None:
         command = Register(

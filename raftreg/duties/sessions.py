@@ -60,6 +60,7 @@ class SessionDuty:
         self._delays: dict[str, int] = {}  # by key, the index of the command that started the lock delay
         self._expiring: set[str] = set()
         self._abandoned: set[str] = set()  # sessions that end before their TTL, because their member is lost
+        self._postponed: dict[str, float] = {}  # when each overdue session with a lock ends
         self._renewals: dict[str, float] = {}  # when each session was last renewed
         self._leading = False
         self._epoch: Epoch | None = None
@@ -175,6 +176,7 @@ class SessionDuty:
         self._deadlines.clear()
         self._renewals.clear()
         self._abandoned.clear()
+        self._postponed.clear()
         for table in (self._sessions, self._delays, self._expiring, self._dirty, self._dirty_delays):
             table.clear()
 
@@ -206,6 +208,7 @@ class SessionDuty:
                 self._deadlines.drop((_TTL, session_id))
                 self._expiring.discard(session_id)
                 self._abandoned.discard(session_id)
+                self._postponed.pop(session_id, None)
             elif session_id not in self._sessions:
                 self._watch(session, self._clock.now())
             else:
@@ -231,6 +234,7 @@ class SessionDuty:
         """Give the session a full TTL from now on."""
         self._sessions[session.id] = session
         self._abandoned.discard(session.id)
+        self._postponed.pop(session.id, None)
         slack_s = min(session.ttl_s * SLACK_SHARE, SLACK_S_MAX)
         self._deadlines.set((_TTL, session.id), now + session.ttl_s + slack_s)
 
@@ -246,13 +250,19 @@ class SessionDuty:
                 warned_at = max(warned_at, now + (self._registry.standing.detection_s - silent_s))
         return warned_at
 
+    def _postpone(self, session_id: str, warned_at: float) -> float:
+        """Return when an overdue session ends. A member that fails later cannot be why its renewals stopped."""
+        return self._postponed.setdefault(session_id, warned_at)
+
     async def _end_what_is_due(self, now: float) -> None:
         due = self._deadlines.take_due(now, AT_ONCE_MAX)
-        warned_at, sessions = self._warned_at(now) if due else now, []
+        warned_at = self._warned_at(now) if due else now
+        sessions = []
         for name in (name for kind, name in due if kind == _TTL):
             # A holder may wait on any member, whichever it renews through.
-            if warned_at > now and name in self._registry.state.kv.held:
-                self._deadlines.set((_TTL, name), warned_at)
+            ends_at = self._postpone(name, warned_at) if name in self._registry.state.kv.held else now
+            if ends_at > now:
+                self._deadlines.set((_TTL, name), ends_at)
             else:
                 sessions.append(self._sessions[name])
         delays = [(name, self._delays[name]) for kind, name in due if kind == _DELAY]

@@ -16,6 +16,7 @@ from raftreg.duties.messages import AGAIN_CALL, RENEWAL_CALL, TTL_CALL
 from raftreg.duties.node_health import GRACE_S, LivenessDuty, OwnNodeDuty
 from raftreg.duties.rollouts import RolloutDuty
 from raftreg.duties.sessions import TIMES_CALL, SessionDuty
+from raftreg.duties.ttl_handover import HANDOVER_CALL
 from raftreg.errors import NotApplied, OutcomeUnknown
 from raftreg.model.acl import AclMode
 from raftreg.registry import Registry
@@ -154,6 +155,7 @@ class Duties:
         registry.on_leader_call(HEALTH_CALL, health.on_call)
         registry.on_leader_call(VIEW_CALL, self.cluster.on_view)
         registry.on_leader_call(STATS_CALL, self.cluster.on_figures)
+        registry.consensus.member_calls.serve(HANDOVER_CALL, checks.on_handover)
         registry.consensus.on_change(self._wake_all)
 
     async def start(self) -> None:

@@ -1,6 +1,7 @@
 """The leader's deadlines for TTL checks. No I/O: the time is passed in."""
 
-from typing import Final
+import heapq
+from typing import Final, NamedTuple
 
 from raftreg.duties.deadlines import AT_ONCE_MAX, Deadlines, Key
 from raftreg.model import Check
@@ -12,6 +13,16 @@ from raftreg.structs import MutableStruct
 
 OUTPUT_SYNC_S: Final = 300.0  # delay before an output-only change is written to the Raft log
 RETRY_S: Final = 0.5
+_REMAINING_S_MIN: Final = 1.0  # after a handover, for the heartbeats that the election has delayed
+
+
+class RemainingTTL(NamedTuple):
+    """The time that a silent check had left at the previous leader."""
+
+    node: str
+    check_id: str
+    modify_index: int
+    seconds: float
 
 
 class _WatchedCheck(MutableStruct):
@@ -27,8 +38,11 @@ class TTLChecks:
         self._watched: dict[Key, _WatchedCheck] = {}
         self._deadlines = Deadlines()
         self._expiring: set[Key] = set()  # checks whose expiration is being committed
+        # The deadlines of the checks that have had no heartbeat since this node became the leader.
+        self._silent: dict[Key, float] = {}
 
     def clear(self) -> None:
+        self._silent.clear()
         self._watched.clear()
         self._deadlines.clear()
         self._expiring.clear()
@@ -40,13 +54,42 @@ class TTLChecks:
             self.forget(key)
             return
         self._expiring.discard(key)
+        self._silent.pop(key, None)
         self._watched[key] = _WatchedCheck(check, check.output)
         if check.status == "critical" and check.output.startswith(TTL_EXPIRED):
             self._deadlines.drop(key)
         else:
             self._deadlines.set(key, now + check.probe.ttl_s)
 
+    def inherit(self, check: Check, now: float) -> None:
+        """Like `see`, for a check that a new leader finds. It is silent unless a heartbeat has already arrived."""
+        key = key_of(check)
+        had_heartbeat = key in self._watched
+        self.see(check, now)
+        due = self._deadlines.due(key)
+        if due is not None and not had_heartbeat:
+            self._silent[key] = due
+
+    @property
+    def has_silent(self) -> bool:
+        return bool(self._silent)
+
+    def remaining_of_silent(self, at: float, count_max: int) -> list[RemainingTTL]:
+        """Return the time that the silent checks had left at a moment, for those that expire first."""
+        keys = heapq.nsmallest(count_max, self._silent, key=lambda key: self._silent[key])
+        return [
+            RemainingTTL(*key, self._watched[key].check.modify_index, self._silent[key] - at) for key in keys
+        ]
+
+    def shorten(self, remaining: RemainingTTL, now: float) -> None:
+        """Continue the previous leader's deadline, if the check is unchanged and still silent."""
+        key = (remaining.node, remaining.check_id)
+        if key in self._silent and self._watched[key].check.modify_index == remaining.modify_index:
+            self._silent[key] = min(self._silent[key], now + max(remaining.seconds, _REMAINING_S_MIN))
+            self._deadlines.set(key, self._silent[key])
+
     def forget(self, key: Key) -> None:
+        self._silent.pop(key, None)
         self._watched.pop(key, None)
         self._deadlines.drop(key)
         self._expiring.discard(key)
@@ -65,6 +108,7 @@ class TTLChecks:
         if watched is None or check.probe is None:
             return None
         self._deadlines.set(key, now + check.probe.ttl_s)
+        self._silent.pop(key, None)
         watched.output = output
         if key in self._expiring:
             return CheckUpdate(check.node, check.id, check.status, output)

@@ -27,7 +27,7 @@ from raftreg.http.go_compat import Activity, close_after_response, is_blocking
 from raftreg.http.head_cache import HeadCache, RawRequest
 from raftreg.http.message import TEXT_TYPE
 from raftreg.http.origins import is_loopback
-from raftreg.http.priorities import SHEDDABLE, kind_of
+from raftreg.http.priorities import kind_of, may_shed
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import ResponseCache
 from raftreg.http.shared_waits import SharedWait
@@ -212,9 +212,10 @@ class HttpConnection(asyncio.Protocol):
     def _shed(self, data: bytes) -> bool:
         """Reject a read that has waited too long. Return False if it must be served."""
         is_new = data.startswith(b"GET ") and (self._aiohttp is None or self._aiohttp.is_idle())
-        if not is_new or self._kind not in SHEDDABLE or self.is_closing or self._writable is not None:
+        if not is_new or self.is_closing or self._writable is not None:
             return False
-        if not self._server.budgets.queues.try_shed():
+        queues = self._server.budgets.queues
+        if not may_shed(data, queues.is_locked) or not queues.try_shed():
             return False
         # Where a request that is not simple ends is unknown, so its connection is closed.
         self._request = self._server.heads.recognize(data) or replace(_NO_REQUEST, closes=True)

@@ -35,7 +35,7 @@ from raftreg.http.message import (
     decode_percent,
     text_response,
 )
-from raftreg.http.priorities import SHEDDABLE, kind_of
+from raftreg.http.priorities import may_shed
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import CachedResponse, ResponseCache
 from raftreg.http.tls_listener import TlsListener
@@ -358,7 +358,7 @@ class Listener:
         if compressed:
             response.headers["Content-Encoding"] = "gzip"
         try:
-            if kind_of(line) in SHEDDABLE:
+            if may_shed(line, self._budgets.queues.is_locked):
                 await self._budgets.queues.wait(
                     "medium" if large.has_begun and large.size <= _MEDIUM_MAX else "large"
                 )

@@ -38,6 +38,7 @@ BESIDE_DEFINITION = ("ExposedPort", "PeerName")
 # Internal keys in `Check.definition` and in `Service.extra`, see `raftreg.state.outages`.
 SILENT_SINCE, PASSED_AT, FAILED_AT = "SilentSince", "PassedAt", "FailedAt"
 REGISTERED_AT = "RegisteredAt"
+REGISTERED_AS = "RegisteredAs"  # the ID that a moved instance had on that node, if it had a suffix there
 
 
 class KVEntry(FrozenStruct, frozen=True, gc=False, array_like=True):

@@ -454,6 +454,22 @@ def _overloaded(reports: Reports) -> Iterator[Finding]:
             )
 
 
+def _unreachable_targets(reports: Reports) -> Iterator[Finding]:
+    for name, facts in _facts_by_node(reports):
+        # Nodes of earlier releases do not report this.
+        unreachable = facts.get("Unreachable")
+        if unreachable and unreachable["Checks"]:
+            services = f" ({', '.join(unreachable['Services'])})" if unreachable["Services"] else ""
+            yield Finding(
+                "unreachable-targets",
+                "warning",
+                name,
+                f"it cannot reach the targets of {unreachable['Checks']} of its checks{services}, but others can",
+                "those members probe for it, so failures are noticed later",
+                "check the routes, firewall rules and DNS resolver of this node",
+            )
+
+
 def _xds_skipped(reports: Reports) -> Iterator[Finding]:
     found = (one for _, facts in _facts_by_node(reports) for one in facts.get("XDS", {}).get("Skipped", ()))
     for what in dict.fromkeys(f"service {one['Service']}: {one['Problem']}" for one in found):
@@ -566,6 +582,7 @@ CHECKS: Final[Mapping[str, Callable[[Reports], Iterator[Finding]]]] = {
     "dns-port": _failing_dns,
     "busy": _busy,
     "overloaded": _overloaded,
+    "unreachable-targets": _unreachable_targets,
     "xds-skipped": _xds_skipped,
     "xds-rejected": _xds_rejected,
     "datacenter-down": _links_down,

@@ -105,6 +105,7 @@ class RequestQueues:
             "large": RequestQueue(),
         }
         self.since_pause_s: Callable[[], float] = lambda: math.inf  # since the process was last paused
+        self.is_locked: Callable[[str], bool] = lambda key: False  # whether a session holds a key
         self.shed = 0
         self._shed_at: float | None = None
 

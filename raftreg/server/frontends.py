@@ -91,6 +91,7 @@ class Frontends:
         self._budgets.add_metrics(metrics)
         pauses = access.registry.standing.pauses
         self._budgets.queues.since_pause_s = lambda: clock.now() - pauses.resumed_at()
+        self._budgets.queues.is_locked = partial(_is_locked, access.registry)
         self.http_port = self.https_port = self.dns_port = 0
         self.datacenters = Datacenters(access.registry)
 
@@ -126,7 +127,7 @@ class Frontends:
         )
         mirror = CatalogMirror(registry)
         await parts.start(mirror.start, mirror.stop)
-        prober = Prober(registry, context.check_outputs.note, ProbeFactory(_probe_settings(config)), metrics)
+        prober = self._create_prober(context)
         https = None
         if certificate is not None and config.https is not None:
             https = TlsListener(config.https.address, lambda: certificate.context)
@@ -174,6 +175,13 @@ class Frontends:
             lambda config: config.links.files,
         )
         return datacenters
+
+    def _create_prober(self, context: ApiContext) -> Prober:
+        unreachable = context.unreachable_checks
+        text = "Checks whose targets this node cannot reach, although another member can."
+        self._metrics.add_gauge("checks_unreachable", text, lambda: len(unreachable))
+        probes = ProbeFactory(_probe_settings(self._config))
+        return Prober(self._access.registry, context.check_outputs.note, probes, self._metrics, unreachable)
 
     async def _start_nacos(self, parts: ComponentStack, context: ApiContext) -> None:
         config = self._config
@@ -317,6 +325,11 @@ def _make_context(
         if config.enable_local_script_checks
         else "off",
     )
+
+
+def _is_locked(registry: Registry, key: str) -> bool:
+    entry = registry.state.kv.get(key)
+    return entry is not None and bool(entry.session)
 
 
 def _probe_settings(config: Config) -> ProbeSettings:

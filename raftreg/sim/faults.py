@@ -1,9 +1,12 @@
 """Fault injection: generates a fault schedule from the seed, and starts and ends each fault."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
 from raftreg.checkers.randomness import Stream
+from raftreg.errors import RaftregError
+from raftreg.registry import Registry
 from raftreg.sim.cluster import Cluster
 from raftreg.sim.profiles import Profile
 
@@ -50,6 +53,7 @@ class FaultInjector:
         self.cluster = cluster
         self.loop, self.network = cluster.loop, cluster.network
         self._healed = False
+        self._is_repeating = False  # whether a fault has begun that repeats until the run is healed
         kinds: dict[str, Callable[[SimulatedFault, str, Stream], None]] = {
             "kill": self._kill,
             "power": self._power_off,
@@ -73,6 +77,9 @@ class FaultInjector:
             "io-error": self._io_error,
             "full": self._full,
             "wall-jump": self._wall_jump,
+            "lose-route": self._lose_route,
+            "keep-stalling": self._keep_stalling,
+            "keep-electing": self._keep_electing,
         }
         self.kinds = kinds
 
@@ -222,6 +229,39 @@ class FaultInjector:
         if other != name:
             self.network.leak(name, other, rng.uniform(0.05, 0.8))
             self.loop.after(rng.uniform(0.02, 0.2), self.network.break_connection, name, other)
+
+    def _lose_route(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+        """Cut the first host that this fault hits off from the instances, but not from its peers, for the whole run."""
+        for fleet in self.cluster.fleets:
+            fleet.without_route = fleet.without_route or name
+
+    # -- faults that repeat --
+    def _keep_stalling(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+        """Pause one host again and again, and let it run only briefly in between."""
+        host = self.cluster.hosts[name]
+        self._repeat(fault.lasts_s + 0.3, lambda: host.pause(fault.lasts_s, suspended=False))
+
+    def _keep_electing(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+        self._repeat(rng.uniform(2.0, 3.0), self._transfer_leadership)
+
+    def _transfer_leadership(self) -> None:
+        async def transfer(registry: Registry) -> None:
+            with suppress(RaftregError):  # The next transfer follows soon.
+                await registry.consensus.transfer_leadership()
+
+        host = self.cluster.hosts.get(self.cluster.leader() or "")
+        if host is not None and (registry := host.registry) is not None:
+            self.loop.soon(host.life, lambda: self.loop.spawn(transfer(registry)))
+
+    def _repeat(self, period_s: float, inject: Callable[[], None]) -> None:
+        def again() -> None:
+            if not self._healed:
+                inject()
+                self.loop.after(period_s, again)
+
+        if not self._is_repeating:
+            self._is_repeating = True
+            again()
 
     # -- disks and clocks --
     def _slow_down(self, fault: SimulatedFault, name: str, rng: Stream) -> None:

@@ -1,7 +1,7 @@
 """Healthy instances and lock holders, which check that they do not notice the failure of a member.
 
-Every host runs the real duties and the real prober. The targets of the probes never fail, but a host that is isolated
-or paused cannot reach them.
+Every host runs the real duties and the real prober. The targets of these probes never fail, but a host that is
+isolated, paused or without a route cannot reach them. `applications` adds those that do fail.
 """
 
 import asyncio
@@ -19,12 +19,13 @@ from raftreg.errors import RaftregError
 from raftreg.model import SERF_HEALTH, Check, Probe, Service, Session
 from raftreg.model.instances import is_passing
 from raftreg.registry import ReadOptions, Registry
+from raftreg.sim.applications import DEAD_SERVICES, HEARTBEAT_S, NO_RESPONSE, Applications, send_heartbeat
 from raftreg.sim.host import HostGroup, SimulatedHost
 from raftreg.state import State, Topic
 from raftreg.state.commands import KVLock, Register, SessionCreate
 from raftreg.state.outages import outage_of
 from raftreg.state.queries import KVGet
-from raftreg.versions import MEMBER_GRACE
+from raftreg.versions import LEVEL_MAX
 
 _GRACE_S = 7.0
 _DRIFT = 0.9  # A host's clock may run fast.
@@ -32,6 +33,7 @@ _TICK_S = 0.1
 _RENEW_TICKS = 6
 _TTL_S = 2.5  # shorter than the read timeout, so that a session could expire before its holder is warned
 _INSTANCES = 4  # of each member
+_ON_MACHINE = {"local", "loopback", "unchecked"}  # instances that only their member can vouch for
 _PROBE_S = 0.2
 _OUTAGE_S = 1.5  # A host that is isolated or paused for longer fails its probes.
 _REACTION_S = 5.0  # for an election, the detection of a failure, and a round of probes
@@ -53,6 +55,10 @@ class _Targets:
         cluster, name = self._fleet.cluster, self._host.name
         began, is_isolated = cluster.loop.now, cluster.network.within_reach(name, _OUTAGE_S) == {name}
         await asyncio.sleep(_PROBE_S)
+        if not target.startswith("api-"):
+            return self._fleet.applications.probe(name, target)
+        if name == self._fleet.without_route:
+            return NO_RESPONSE
         if is_isolated or cluster.loop.now - began > _OUTAGE_S:
             return CheckOutcome("critical", "timed out")
         self._fleet.probed_at[target] = cluster.loop.now
@@ -69,6 +75,8 @@ class Fleet:
     def __init__(self, cluster: HostGroup) -> None:
         self.cluster, self.loop = cluster, cluster.loop
         self.probed_at: dict[str, float] = {}  # by target
+        self.applications = Applications(cluster)
+        self.without_route: str | None = None  # the host that reaches its peers, but no instance
         self._registries: dict[str, Registry] = {}  # by host, for its current process
         self._ready: dict[str, float] = {}  # when each member had all its records
         # The processes on which a holder believes that it has its lock.
@@ -105,6 +113,8 @@ class Fleet:
         if self._registries.get(host.name) is not registry:
             self._registries[host.name] = registry
             self.loop.spawn(self._join(host, registry))
+        if self._ticks % round(HEARTBEAT_S / _TICK_S) == 0:
+            self.loop.spawn(send_heartbeat(registry))
         if self._ticks % _RENEW_TICKS == 0:
             for session in (*(f"renewed {name}" for name in self.cluster.names), f"pinned {host.name}"):
                 self.loop.spawn(_renew(registry, session))
@@ -121,7 +131,7 @@ class Fleet:
         await Prober(registry, lambda check, output: None, _Targets(self, host)).start()
         while name not in self._ready:
             await asyncio.sleep(_TICK_S)
-            if registry.state.level >= MEMBER_GRACE:
+            if registry.state.level == LEVEL_MAX:
                 with suppress(RaftregError):  # Until the host is ready, this is tried again.
                     await self._register(registry, name)
                     self._ready[name], self._index = self.loop.now, max(self._index, registry.state.index)
@@ -129,12 +139,15 @@ class Fleet:
 
     async def _register(self, registry: Registry, name: str) -> None:
         for target in _targets_of(name):
-            probe = Probe("tcp", interval_s=1.0, deregister_after_s=60.0, options={"TCP": target})
+            probe = Probe(
+                "tcp", interval_s=1.0, timeout_s=1.0, deregister_after_s=60.0, options={"TCP": target}
+            )
             check = Check(name, target, target, "passing", service_id=target, probe=probe)
             service = Service(name, target, "api", address="192.0.2.1")
             written = await registry.write(Register(name, service=service, checks=(check,), moves=True))
             self._registered_index = max(self._registered_index, written.index)
         await registry.write(Register(name, service=Service(name, "local", "local")))
+        await self.applications.register(registry, name)
         for kind, ttl_s in (("renewed", _TTL_S), ("idle", 3600.0), ("pinned", _TTL_S)):
             if registry.state.sessions.get(f"{kind} {name}") is None:
                 session = Session(f"{kind} {name}", name, ttl_s=ttl_s, node_checks=(SERF_HEALTH,))
@@ -157,6 +170,7 @@ class Fleet:
         if state.index <= self._index or len(self._ready) < len(self.cluster.names):
             return
         self._index, violated = state.index, self.cluster.checks.violated
+        self.applications.check_state(state)
         row = state.catalog.row("api")
         instances = () if row is None else row[2]
         if sum(is_passing(checks) for _, _, checks in instances) != _INSTANCES * len(self._ready):
@@ -184,7 +198,8 @@ class Fleet:
         survivors = [name for name in self.cluster.names if name != lost]
         # A survivor that was absent for a moment got nothing meanwhile.
         were_present = all(self._never_absent(name) for name in survivors)
-        if were_present and not counts[lost] and len({counts[name] for name in survivors}) > 1:
+        shares = [len(state.catalog.hosts[name].services) for name in survivors]
+        if were_present and not counts[lost] and max(shares) - min(shares) > 1:
             self.cluster.checks.violated("shares", f"the instances of {lost} were spread as {dict(counts)}")
 
     def _never_absent(self, name: str) -> bool:
@@ -199,16 +214,18 @@ class Fleet:
         is_ready = len(self._ready) == len(cluster.names)
         if not is_ready or now - max(since, *self._ready.values()) < _REACTION_S:
             return
+        registry = cluster.hosts[majority[0]].registry
+        if registry is not None:
+            self.applications.check_bounds(registry, stable_s=now - max(since, *self._ready.values()))
         for name in cluster.names:
             for target in _targets_of(name):
                 if now - self.probed_at.get(target, 0.0) > _REACTION_S:
                     cluster.checks.violated("probes", f"no node has probed {target} for {_REACTION_S:g} s")
-            registry = cluster.hosts[majority[0]].registry
             host = None if registry is None else registry.state.catalog.host(name)
             if (
                 host
                 and now - self._reachable_at[name] > _REACTION_S
-                and is_passing(host.instance("local")[2])
+                and any(is_passing(host.instance(one)[2]) for one in _ON_MACHINE & host.services.keys())
             ):
                 cluster.checks.violated(
                     "own machine", f"{name} is away, but the instance on its machine passes"
@@ -220,7 +237,7 @@ class Fleet:
             host = state.catalog.hosts[name]
             if (
                 outage_of(state.catalog, name)
-                or host.failing
+                or any(check.service_name not in DEAD_SERVICES for check in host.failing.values())
                 or not host.services.keys() >= {*_targets_of(name)}
             ):
                 text = f"in the end {name} has {sorted(host.services)}, and fails {sorted(host.failing)}"

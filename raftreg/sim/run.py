@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import logging
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -10,9 +11,13 @@ from functools import lru_cache
 
 from raftreg.checkers.linearizability import Undecided
 from raftreg.checkers.randomness import RandomStreams
+from raftreg.checks import prober
+from raftreg.consensus import member_calls
 from raftreg.consensus.core import snapshot_transfer
 from raftreg.consensus.storage import raft_log, segments
 from raftreg.consensus.storage.wal import Wal
+from raftreg.duties import supervisor
+from raftreg.registry import leader_rpc
 from raftreg.sim import final_checks
 from raftreg.sim.cluster import Cluster
 from raftreg.sim.faults import FaultInjector, SimulatedFault, schedule
@@ -78,6 +83,7 @@ def run(
     chosen = schedule(profile, RandomStreams(seed).stream("faults"), seconds) if faults is None else faults
     cluster = Cluster(seed, profile, rules)
     patches = small_sizes()
+    _fail_on_logged_exceptions(cluster, patches)
     if mutant is not None:
         MUTANTS[mutant].apply(patches)
     with quietly(), patches, watching(cluster.checks, cluster.monotonic), ExitStack() as stack:
@@ -119,6 +125,16 @@ def quietly() -> Iterator[None]:
         logging.disable(level)
         if gc_was_enabled:
             gc.enable()
+
+
+def _fail_on_logged_exceptions(cluster: Cluster, patches: Patches) -> None:
+    """A real node logs a bug in a duty, a probe or a message handler, and carries on. Here it ends the run."""
+
+    def fail(*message: object) -> None:
+        cluster.loop.call_exception_handler({"exception": sys.exception()})
+
+    for log in (supervisor.log, prober.log, leader_rpc.log, member_calls.log):
+        patches.put(log, "exception", fail)
 
 
 def small_sizes() -> Patches:

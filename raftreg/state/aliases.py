@@ -7,6 +7,7 @@ from raftreg.model.instances import fold_address
 from raftreg.state.catalog import NODE_LEVEL, Catalog
 from raftreg.state.changes import fold
 from raftreg.state.instance_lookup import place_of, services_called
+from raftreg.state.moved_names import moved_service
 from raftreg.structs import FrozenStruct
 
 # Keys in `Probe.options` that limit an alias to what the token that registered it could read: the names of the services
@@ -55,12 +56,15 @@ def aliased(catalog: Catalog, alias: Check) -> Aliased:
 def target_of(catalog: Catalog, alias: Check, own: Service | None = None) -> tuple[Service | None, bool]:
     """Return the instance that AliasService refers to, and whether the match is unambiguous.
 
-    With AliasNode, it is the service on that node. Otherwise it is the instance at the address of the alias's own
-    service, whichever node either is registered through. Failing that, it is the only match on the same node, or else
-    the only one in the catalog. `own` is the alias's service if that is not registered yet.
+    With AliasNode, it is the service on that node, or the one that was moved away from it. Otherwise it is the instance
+    at the address of the alias's own service, whichever node either is registered through. Failing that, it is the only
+    match on the same node, or else the only one in the catalog. `own` is the alias's service if that is not registered
+    yet.
     """
     node, name = option(alias, "AliasNode"), option(alias, "AliasService")
     host = catalog.host(node or alias.node)
+    if node and (moved := moved_service(catalog, node, name)):
+        return moved, False
     if host is None:
         return None, False
     if node:

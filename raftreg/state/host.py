@@ -7,6 +7,7 @@ from msgspec import field
 
 from raftreg.model import Check, Node, Service
 from raftreg.model.instances import Instance
+from raftreg.model.probe_targets import is_local_check
 from raftreg.runtime.memory import untracked
 from raftreg.state.lazy_rows import Entry
 from raftreg.structs import MutableStruct
@@ -36,6 +37,8 @@ class Host(MutableStruct):
     is_held: bool = False  # whether a reader may hold the two lists of records, and `since`
     # check IDs by the session name they follow
     session_checks: dict[str, set[str]] = field(default_factory=dict)
+    # By service ID, how many checks run a script or probe localhost. Services without any are left out.
+    local_check_counts: dict[str, int] = field(default_factory=dict)
 
     def hold(self) -> tuple[Node, list[Service], list[Check], dict[str, int]]:
         """Return the current records and times. They stay unchanged, because the next write copies them first."""
@@ -106,6 +109,8 @@ class Host(MutableStruct):
         else:
             self.listed_checks[at] = check
             self._forget_session(old)
+            self._count_local(old, -1)
+        self._count_local(check, 1)
         if name := check.session_name:
             self.session_checks.setdefault(name, set()).add(check.id)
         if old is not None and old.service_id != check.service_id:
@@ -139,11 +144,19 @@ class Host(MutableStruct):
     def drop_check(self, check: Check) -> None:
         self._copy_on_write()
         self.since.pop(check.id, None)
-        self._forget_session(self.checks.pop(check.id))
+        stored = self.checks.pop(check.id)
+        self._forget_session(stored)
+        self._count_local(stored, -1)
         self.failing.pop(check.id, None)
         at = bisect_left(self.ordered_checks, check.id)
         del self.ordered_checks[at], self.listed_checks[at]
         self._forget(check)
+
+    def _count_local(self, check: Check, change: int) -> None:
+        if is_local_check(check):
+            count = self.local_check_counts.pop(check.service_id, 0) + change
+            if count:
+                self.local_check_counts[check.service_id] = count
 
     def _forget_session(self, check: Check) -> None:
         if name := check.session_name:

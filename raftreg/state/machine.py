@@ -58,6 +58,8 @@ from raftreg.versions import (
     MEMBER_GRACE,
     REMOVAL_HOLDS,
     SIDECAR_DECLARATIONS,
+    OUTAGE_EVIDENCE,
+    REMOVAL_HOLDS,
     level_required_text,
 )
 
@@ -163,6 +165,7 @@ class State(StateTables):
             changes,
             by_source=self.level >= HOSTS,
             any_node=self.level >= MEMBER_GRACE,
+            level=self.level,
         )
         return registration.register(
             self.catalog, changes, command, settle if self.level >= INSTANCES else None
@@ -187,8 +190,14 @@ class State(StateTables):
         return result
 
     def _update_check(self, changes: Changes, command: CheckUpdate) -> bool:
-        marks, hides_marks = self.level >= REMOVAL_HOLDS, self.level >= MEMBER_GRACE
-        return registration.update_check(self.catalog, changes, command, marks=marks, hides_marks=hides_marks)
+        return registration.update_check(
+            self.catalog,
+            changes,
+            command,
+            marks=self.level >= REMOVAL_HOLDS,
+            hides_marks=self.level >= MEMBER_GRACE,
+            marks_any_pass=self.level >= OUTAGE_EVIDENCE,
+        )
 
     def _rehome(self, changes: Changes, command: Rehome) -> int:
         if self.level < INSTANCES:
@@ -353,8 +362,10 @@ _CORE_COMMANDS: Final[dict[type, Callable[[State, Changes, Any], object]]] = {
     Deregister: State._deregister,
     CheckUpdate: State._update_check,
     Rehome: State._rehome,
-    Move: lambda state, changes, command: placement.move(state.core, changes, command),
-    AbsenceSet: lambda state, changes, command: absence.set_absence(state.catalog, changes, command),
+    Move: lambda state, changes, command: placement.move(state.core, changes, command, state.level),
+    AbsenceSet: lambda state, changes, command: absence.set_absence(
+        state.catalog, changes, command, state.level
+    ),
     LevelRaise: State._raise_level,
     RestoreBegin: State._begin_restore,
     RestoreChunk: State._add_restore_chunk,

@@ -79,6 +79,12 @@ def is_first_pass_in_outage(catalog: Catalog, check: Check, status: str) -> bool
     return status != "critical" and _is_cut_off(catalog, check)
 
 
+def lacks_pass_in_outage(catalog: Catalog, check: Check) -> bool:
+    """Return whether the member that stores a check with a TTL or probe is down, and no pass was recorded since."""
+    outage = outage_of(catalog, check.node) if is_monitored(check) else None
+    return outage is not None and mark_of(check, PASSED_AT) < outage.index
+
+
 def _is_cut_off(catalog: Catalog, check: Check) -> bool:
     """Return whether a check with a removal delay has not passed since its registration node failed."""
     if check.probe is None or not check.probe.deregister_after_s or not check.service_id:

@@ -11,7 +11,17 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from raftreg.model import MEMBER_ABSENT, OWN_HOST, REGISTERED_AT, SERF_HEALTH, Check, Service, Session
+from raftreg.model import (
+    MEMBER_ABSENT,
+    OWN_HOST,
+    REGISTERED_AS,
+    REGISTERED_AT,
+    SERF_HEALTH,
+    Check,
+    Service,
+    Session,
+)
+from raftreg.model.probe_targets import is_local_check
 from raftreg.state.catalog import Host
 from raftreg.state.catalog_indexes import MARK
 from raftreg.state.changes import Changes, fold
@@ -19,14 +29,17 @@ from raftreg.state.commands import Move, Register, Rehome
 from raftreg.state.instance_lookup import (
     drop_superseded,
     ending_of,
+    given_check_id,
     is_id_taken,
     place_of,
     previous_instances,
     services_called,
 )
 from raftreg.state.locks import fail_session_checks
+from raftreg.state.member_machine import has_own_machine, runs_on_member
 from raftreg.state.outages import registration_node
 from raftreg.state.tables import Core
+from raftreg.versions import LOCAL_INSTANCES, MOVED_NAMES
 
 MOVED_MAX = 64  # services that one command moves, which takes some milliseconds
 
@@ -39,6 +52,7 @@ def settle(
     *,
     by_source: bool = False,
     any_node: bool = False,
+    level: int = 0,
 ) -> tuple[Host, Register]:
     """Move an instance's record to the node. Return the node that stores it, and the registration with the IDs there.
 
@@ -59,14 +73,32 @@ def settle(
         drop_superseded(core.catalog, changes, host, service)
     keeps_others = bool(existing) or (by_source and is_id_taken(host, service))
     service = replace(service, id=_service_id(host, service, exists=keeps_others))
-    if existing and not _is_at(existing[-1], host, service) and _is_bound(core, existing[-1], host):
-        host = core.catalog.hosts[fold(existing[-1].node)]
-        service = replace(service, id=existing[-1].id)
+    if existing and not _is_at(existing[-1], host, service):
+        stored = existing[-1]
+        source = core.catalog.hosts[fold(stored.node)]
+        is_tied_to_machine = level >= LOCAL_INSTANCES and _retains_local_check(source, stored, command)
+        if is_tied_to_machine or _is_bound(core, stored, host):
+            host = source
+            service = replace(service, id=stored.id)
     for one in reversed(existing):
         if not _is_at(one, host, service):
-            moved = _move(core, changes, one, name, host, service.id)
+            # Without an address of its own, the record's checks would get the new node's address as their suffix.
+            replacement = replace(one, address=service.address) if level >= MOVED_NAMES else None
+            moved = _move(core, changes, one, name, host, service.id, replacement)
             _move_sessions(core, changes, one.node, host, moved)
     return host, _with_ids(host, command, service)
+
+
+def _retains_local_check(source: Host, stored: Service, command: Register) -> bool:
+    """Return whether a registration leaves a check as it is that would test another machine after a move."""
+    has_address = command.service is not None and bool(command.service.address)
+    if command.replace_checks or not has_address or not has_own_machine(source):
+        return False
+    replaced = {check.id for check in command.checks}
+    return any(
+        is_local_check(check) and given_check_id(source, stored, check) not in replaced
+        for check in source.checks_of(stored.id)
+    )
 
 
 def _services_at(core: Core, name: str, here: str) -> list[Service]:
@@ -119,7 +151,7 @@ def rehome(core: Core, changes: Changes, command: Rehome, *, marks: bool = False
     return _move_services(core, changes, _with_session_peers(core, source, some), target, marks=marks)
 
 
-def move(core: Core, changes: Changes, command: Move) -> int:
+def move(core: Core, changes: Changes, command: Move, level: int = 0) -> int:
     """Move the named services and sessions. Return how many moved.
 
     A session moves by itself only if it depends on nothing but the health of its node.
@@ -135,7 +167,12 @@ def move(core: Core, changes: Changes, command: Move) -> int:
             if registration_node(source, one) == fold(command.to)
             and not _is_bound(core, source.services[one], target)
         )
-    count = _move_services(core, changes, _with_session_peers(core, source, named), target, marks=True)
+    services = _with_session_peers(core, source, named)
+    if level >= LOCAL_INSTANCES and not command.returns:
+        services = [service for service in services if not runs_on_member(source, service)]
+    if level >= MOVED_NAMES:
+        services = [_with_original_id(source, service) for service in services]
+    count = _move_services(core, changes, services, target, marks=True)
     health = target.checks.get(SERF_HEALTH)
     is_alive = health is not None and health.status != "critical"
     sessions = [
@@ -177,6 +214,17 @@ def _with_origin(core: Core, service: Service) -> Service:
     if REGISTERED_AT in extra and core.catalog.host(str(extra[REGISTERED_AT])) is not None:
         return service
     return replace(service, extra={**extra, REGISTERED_AT: service.node})
+
+
+def _with_original_id(source: Host, service: Service) -> Service:
+    """Record the ID of a service that leaves its registration node, if a suffix tells it from a namesake there."""
+    if registration_node(source, service.id) != fold(source.node.name):
+        return service
+    extra = dict(service.extra or {})
+    extra.pop(REGISTERED_AS, None)
+    if MARK in service.id:
+        extra[REGISTERED_AS] = service.id
+    return replace(service, extra=extra)
 
 
 def _with_session_peers(core: Core, source: Host, service_ids: Iterable[str]) -> list[Service]:
@@ -233,7 +281,7 @@ def _service_id(host: Host, service: Service, *, exists: bool) -> str:
     return service_id
 
 
-def _check_id(host: Host, name: str, service: Service, *, may_replace: bool) -> str:
+def stored_check_id(host: Host, name: str, service: Service, *, may_replace: bool) -> str:
     """Return the ID under which the node stores a check. With `may_replace`, it may replace one at the same address."""
     ending = ending_of(host, service)
     own = host.checks_of(service.id)
@@ -266,7 +314,7 @@ def _with_ids(host: Host, command: Register, service: Service | None) -> Registe
         is_own = command.service is not None and check.service_id == command.service.id
         owner = service if is_own else host.services.get(check.service_id)
         if owner is not None:
-            ids[check.id] = _check_id(host, check.id, owner, may_replace=True)
+            ids[check.id] = stored_check_id(host, check.id, owner, may_replace=True)
             check = replace(check, id=ids[check.id], service_id=owner.id)
         checks.append(check)
     keep_status = tuple(ids.get(check_id, check_id) for check_id in command.keep_status)
@@ -299,7 +347,7 @@ def _move(
     moved: dict[str, str] = {}
     for check in checks:
         check_name = _strip_suffix(_strip_suffix(check.id, ending_of(source, service)), previous)
-        check_id = moved[check.id] = _check_id(target, check_name, here, may_replace=False)
+        check_id = moved[check.id] = stored_check_id(target, check_name, here, may_replace=False)
         if check_id not in target.checks:
             moved_check = replace(check, id=check_id, service_id=service_id, node=here.node)
             catalog.put_check(changes, target, replace(moved_check, modify_index=changes.index))

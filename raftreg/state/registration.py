@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from raftreg.errors import Refused
 from raftreg.model import (
+    PASSED_AT,
     SERF_HEALTH,
     SERVER_SERVICE,
     SIDECAR_ENDING,
@@ -22,7 +23,7 @@ from raftreg.state.catalog import NODE_LEVEL, Catalog, Host
 from raftreg.state.changes import Changes, fold
 from raftreg.state.commands import CheckUpdate, Deregister, Register, Rehome
 from raftreg.state.instance_lookup import ending_of, services_called
-from raftreg.state.outages import marked_definition, outage_of, retained_definition
+from raftreg.state.outages import lacks_pass_in_outage, marked_definition, outage_of, retained_definition
 
 Settle = Callable[[Host, Register], tuple[Host, Register]]
 
@@ -97,10 +98,12 @@ def update_check(
     *,
     marks: bool = False,
     hides_marks: bool = False,
+    marks_any_pass: bool = False,
 ) -> bool:
     """Set status and output. Return False if the check does not exist, or changed since the sender saw it.
 
     With `hides_marks`, a healthy check keeps its indexes if only its marks change, since clients do not see those.
+    With `marks_any_pass`, checks without a removal delay get the mark PASSED_AT too.
     """
     host = catalog.host(command.node)
     check = host.checks.get(command.check_id) if host is not None else None
@@ -109,6 +112,8 @@ def update_check(
     if command.expected_modify_index is not None and command.expected_modify_index != check.modify_index:
         return False
     definition = marked_definition(catalog, changes, host, check, command) if marks else check.definition
+    if marks_any_pass and command.status != "critical" and lacks_pass_in_outage(catalog, check):
+        definition = {**(definition or {}), PASSED_AT: changes.index}
     looks_same = (check.status, check.output) == (command.status, command.output)
     if looks_same and hides_marks and check.status != "critical":
         catalog.mark_check(host, replace(check, definition=definition))

@@ -6,13 +6,13 @@ from dataclasses import replace
 import pytest
 
 from raftreg.checks import reports
-from raftreg.checks.assignment import Assignment, probe_from
+from raftreg.checks.assignment import Assignment
 from raftreg.checks.result import CheckOutcome
 from raftreg.errors import NoLeader
-from raftreg.model import SERVER_SERVICE, Check, Node, Probe, Service
+from raftreg.model import SERVER_SERVICE, Check, Service
 from raftreg.runtime.pauses import PauseDetector
-from raftreg.state.commands import AbsenceSet, LevelRaise, Register
-from raftreg.versions import MEMBER_GRACE
+from raftreg.state.commands import AbsenceSet, LevelRaise, Move
+from raftreg.versions import LOCAL_INSTANCES, MEMBER_GRACE
 from tests.asynchronous import async_test
 from tests.checks.fake_prober import http_check, run
 
@@ -69,17 +69,6 @@ async def test_each_check_of_an_absent_member_goes_to_exactly_one_survivor(scene
     assert 40 <= len(first) <= 60
 
 
-@pytest.mark.parametrize(
-    ("address", "target"),
-    [("10.0.0.2", "10.0.0.2:80"), ("10.0.0.1", "localhost:80"), ("127.0.0.2", "localhost:80")],
-)
-@async_test(run)
-async def test_localhost_still_means_the_machine_of_the_absent_member(scene, *, address, target):
-    await scene.registry.write(Register("n2", Node("n2", "", address)))
-    check = Check("n2", "c", "c", probe=Probe("tcp", options={"TCP": "localhost:80"}))
-    assert {"TCP": target} == probe_from(scene.registry.state.catalog, "n1", check).options
-
-
 @pytest.mark.parametrize("disturbance", ["pause", "absence", "no leader"])
 @pytest.mark.parametrize("is_down", [False, True])
 @async_test(run)
@@ -123,3 +112,30 @@ async def test_probe_that_began_during_the_own_absence_changes_no_status(scene):
     scene.answers["web"] = DOWN
     assert ["web"] == await scene.at(1) + await scene.at(7)
     assert "passing" == scene.check("n1", "web").status
+
+
+@pytest.mark.parametrize("has_survived", [True, False])
+@async_test(run)
+async def test_instance_returns_with_its_member_only_after_its_probes_succeed(scene, *, has_survived):
+    await form_cluster(scene, "n1", "n2")
+    await scene.registry.write(LevelRaise(LOCAL_INSTANCES))
+    targets = ["http://localhost/a", "http://localhost/b"]
+    await scene.web(*(http_check(target, 600, "passing", failures_before_critical=3) for target in targets))
+    assert targets == await scene.at(0) + await scene.at(300)
+    await scene.registry.write(AbsenceSet("n1", True))
+    await scene.registry.write(AbsenceSet("n1", False))
+    host = scene.registry.state.catalog.host("n1")
+    assert ["_member_absent:web"] == list(host.failing)
+    if not has_survived:
+        scene.answers[targets[1]] = DOWN
+    assert targets == await scene.at(301) + await scene.at(302)
+    assert has_survived == (not host.failing)
+
+
+@async_test(run)
+async def test_localhost_check_that_an_earlier_release_moved_is_not_probed(scene):
+    await form_cluster(scene, "n1", "n2")
+    await scene.web(http_check("http://localhost/", status="passing"), node="n2")
+    await scene.registry.write(Move("n2", "n1", ("web",)))
+    assert [] == await scene.at(1) + await scene.at(20)
+    assert "Register the instance again" in scene.check("n1", "http://localhost/").output

@@ -87,6 +87,7 @@ FAULTS = {
             *planted(Node="n3")[1:],
         ],
     ),
+    "unreachable-targets": ("warning", planted(Unreachable={"Checks": 2, "Services": ["db"]})),
     "overloaded": ("warning", planted(Shed={"Requests": 7, "SecondsAgo": 30.0})),
     "mesh-open": ("warning", planted(MeshOpen=True)),
     "busy": ("warning", planted(LateSeconds=0.2)),

@@ -5,13 +5,15 @@ from functools import partial
 
 import pytest
 
+from raftreg.duties.checks import CheckDuty
+from raftreg.duties.messages import Heartbeat
 from raftreg.errors import NoLeader
-from raftreg.model import SERF_HEALTH, Node, Service
+from raftreg.model import SERF_HEALTH, Check, Node, Probe, Service
 from raftreg.registry import rollout_fetches
 from raftreg.state.commands import AbsenceSet, CheckUpdate, Deregister, LevelRaise, Register
 from raftreg.state.configuration.rollout_targets import TargetFetch
 from raftreg.state.configuration.rollouts import KeyChange, Rollout, RolloutEnd, RolloutFetch, RolloutStart
-from raftreg.versions import HEALTH_ONLY_ROLLOUTS, ROLLOUT_EVIDENCE
+from raftreg.versions import HEALTH_ONLY_ROLLOUTS, OUTAGE_EVIDENCE, ROLLOUT_EVIDENCE
 from tests.asynchronous import async_test
 from tests.configuration.center import run
 from tests.configuration.test_rollouts import (
@@ -197,6 +199,24 @@ async def test_unknown_health_holds_the_step_without_aborting(center, *, fault, 
     await leader.after(9)
     assert "running" == (await state_of(center, rollout))[0]
     await leader.after(1)
+    assert "promoted" == (await state_of(center, rollout))[0]
+
+
+@async_test(run)
+async def test_heartbeats_through_other_members_let_the_step_pass(center, *, monkeypatch):
+    await prepare(center)
+    await write(center, LevelRaise(OUTAGE_EVIDENCE))
+    check = Check("c", "w2", "w2", "passing", service_id="w2", probe=Probe("ttl", ttl_s=600))
+    await write(center, Register("c", checks=(check,)))
+    rollout = await start(center, Steps=[10], Wait="10s")
+    leader = Leader(center, "a", monkeypatch)
+    await fetch(center, "w2")
+    await write(center, AbsenceSet("c", True))
+    await leader.after(100)
+    assert "has unknown health" in (await status(center, rollout))["Waiting"]
+    checks = CheckDuty(center.contexts["a"].registry, lambda: None)
+    await checks.on_heartbeat("b", Heartbeat("c", "w2", "passing", "").payload())
+    await leader.after(11)
     assert "promoted" == (await state_of(center, rollout))[0]
 
 

@@ -12,7 +12,7 @@ import uvloop
 from raftreg.client import AsyncClient
 from raftreg.http.budgets import ClientBudgets
 from raftreg.http.message import text_response
-from raftreg.http.priorities import kind_of
+from raftreg.http.priorities import kind_of, may_shed
 from raftreg.runtime import request_queues
 from raftreg.runtime.event_loop import JobScheduler
 from raftreg.runtime.metrics import Metrics
@@ -152,6 +152,22 @@ async def test_a_body_that_looks_like_a_read_is_not_shed():
 )
 def test_only_the_request_line_decides_the_queue(data, kind):
     assert kind == kind_of(data)
+
+
+@pytest.mark.parametrize(
+    ("target", "is_shed"),
+    [
+        ("/v1/kv/job?consistent=", False),
+        ("/v1/kv/job?recurse=&wait=15000ms", False),
+        ("/v1/kv/job/.lock", False),
+        ("/v1/kv/held%20key?raw", False),
+        ("/v1/session/info/1234", False),
+        ("/v1/kv/consistent", True),
+        ("/v1/health/service/web?consistent", True),
+    ],
+)
+def test_reads_of_lock_holders_are_never_shed(target, is_shed):
+    assert is_shed == may_shed(get(target), is_locked=lambda key: key == "held key")
 
 
 def test_connections_do_not_wait_in_the_kernel_while_requests_are_queued():

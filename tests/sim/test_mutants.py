@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from raftreg.duties.node_health import LivenessDuty
 from raftreg.sim.mutants import MUTANTS
 from raftreg.sim.patches import Patches
 from raftreg.sim.profiles import of
@@ -20,6 +21,8 @@ RULES = {
     "applied once": ("requests-applied-twice", "crash"),
     "blocking query": ("woken-for-nothing", "calm"),
     "commit durability": ("acks-not-held", "power"),
+    "dead holder": ("expiry-postponed-again", "stalling"),
+    "dead instance": ("return-revives-instances", "absences"),
     "digests": ("request-ids-forgotten", "crash"),
     "durability": ("single-voter-undurable", "single"),
     "election safety": ("double-votes", "duplicates"),
@@ -96,3 +99,11 @@ def test_each_rule_catches_a_mutant_on_its_own(rule: str) -> None:
     else:
         found = (run(seed, of(profile), 12.0, mutant=mutant, rules=only).rule for seed in range(SEEDS))
     assert rule in found
+
+
+def test_exception_in_a_duty_fails_the_run(monkeypatch) -> None:
+    async def step(duty):
+        raise KeyError("a bug")
+
+    monkeypatch.setattr(LivenessDuty, "step", step)
+    assert "KeyError" == run(1, of("absences"), 1.0).rule

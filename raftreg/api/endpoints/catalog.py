@@ -13,6 +13,7 @@ from raftreg.api.context import ApiContext, LookupContext
 from raftreg.api.endpoints.agent.records import foreign_instance
 from raftreg.api.endpoints.near import near_parameter, near_variant, nearest
 from raftreg.api.filter import Filter, Struct, compile_filter, selectors
+from raftreg.api.moved_records import current_catalog, redirect_deregistration, redirect_registration
 from raftreg.api.registry_calls import read, read_cached, write_in_body_datacenter
 from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options
 from raftreg.api.responses import json_response, result_response, rows_response, written_response
@@ -27,7 +28,7 @@ from raftreg.http.message import Request, Response
 from raftreg.model import Node, Service
 from raftreg.model.instances import has_pairs, has_tags
 from raftreg.state.cascades import removal_batches
-from raftreg.state.commands import Register
+from raftreg.state.commands import Deregister, Ok, Register
 from raftreg.state.queries import AllInstances, ConnectNodes, Nodes, NodeServices, ServiceNodes, ServiceTags
 
 _ROW_COST = 4000  # filter cost that takes about as long as encoding one row
@@ -38,7 +39,14 @@ async def register(context: ApiContext, request: Request) -> Response:
     command, skips_node = parse_registration(context, request)
     if skips_node and await _is_registered(context, command.node_name):
         command = replace(command, node=None)
-    return written_response(await write_in_body_datacenter(context, request, command))
+    catalog = await current_catalog(context.registry, [command.node_name])
+    command, *redirected = redirect_registration(catalog, command)
+    for registration in redirected:
+        await context.registry.authorize(registration)
+    written = await write_in_body_datacenter(context, request, command)
+    for registration in redirected:
+        written = await write_in_body_datacenter(context, request, registration, scope=registration.node_name)
+    return written_response(written)
 
 
 def parse_registration(context: ApiContext, request: Request) -> tuple[Register, bool]:
@@ -63,7 +71,23 @@ async def deregister(context: ApiContext, request: Request) -> Response:
     if not command.service_id and not command.check_id:
         await context.registry.authorize(command)
         await _shrink_node(context, command.node)
-    return written_response(await write_in_body_datacenter(context, request, command))
+    return written_response(await _deregister_wherever_stored(context, request, command))
+
+
+async def _deregister_wherever_stored(context: ApiContext, request: Request, named: Deregister) -> Ok:
+    """Remove the record from the node that stores it, and once more if a move has overtaken that write."""
+    catalog = await current_catalog(context.registry, [named.node])
+    first = redirect_deregistration(catalog, named)
+    written = await write_in_body_datacenter(context, request, first)
+    catalog = context.registry.state.catalog
+    second = redirect_deregistration(catalog, named)
+    host = catalog.host(second.node)
+    if host is None or second == first:
+        return written
+    record = host.services.get(second.service_id) if second.service_id else host.checks.get(second.check_id)
+    if record is None or record.create_index > written.index:
+        return written
+    return await write_in_body_datacenter(context, request, second, scope=second.node)
 
 
 async def _shrink_node(context: ApiContext, node_name: str) -> None:

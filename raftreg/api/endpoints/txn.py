@@ -10,6 +10,7 @@ from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.agent.records import foreign_instance
 from raftreg.api.endpoints.kv import entry_json
 from raftreg.api.errors import MISSING
+from raftreg.api.moved_records import current_catalog, redirect_operation
 from raftreg.api.registry_calls import read, write
 from raftreg.api.request_options import UINT64_MAX, RequestOptions, check_datacenter, parse_options
 from raftreg.api.responses import json_response, local_rows_response
@@ -132,7 +133,15 @@ async def put(context: ApiContext, request: Request) -> Response:
         text = f"Transaction contains too many operations ({len(bodies)} > {OPERATIONS_MAX})"
         raise Refused(413, text)
     parsed = parse_operations(bodies, partial(foreign_instance, context))
-    if any(map(writes, parsed.operations)):
+    is_write = any(map(writes, parsed.operations))
+    nodes = {record.node for one in parsed.operations for record in (one.service, one.check) if record}
+    if nodes:
+        # A stale read must not wait for a leader.
+        catalog = await current_catalog(context.registry, nodes if is_write else ())
+        parsed = replace(
+            parsed, operations=tuple(redirect_operation(catalog, one) for one in parsed.operations)
+        )
+    if is_write:
         return await _write(context, request, parsed)
     options = parse_options(context, request)
     options = replace(options, read=replace(options.read, index=0, wait_s=0.0))

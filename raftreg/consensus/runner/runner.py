@@ -20,6 +20,7 @@ from raftreg.consensus import messages as m
 from raftreg.consensus.cluster.identity import LOG_DIRECTORY
 from raftreg.consensus.core.raft import Raft
 from raftreg.consensus.environment import Callbacks, Environment
+from raftreg.consensus.member_calls import MemberCalls
 from raftreg.consensus.members import APP, Members, name_of
 from raftreg.consensus.runner.admin import Admin
 from raftreg.consensus.runner.compaction import LogCompaction
@@ -267,6 +268,10 @@ class RaftRunner:
         self._run_or_exit(self.raft.election.transfer_leadership)
 
     # -- from the peers --
+    def route_member_calls(self, calls: MemberCalls) -> None:
+        self._handlers[m.MEMBER_CALL] = calls.receive
+        self._handlers[m.MEMBER_RESPONSE] = calls.receive
+
     def receive(self, member: str, message: list[Any]) -> None:
         """Pass one message of a member to its handler."""
         if self._closed:

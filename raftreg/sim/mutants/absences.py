@@ -3,18 +3,23 @@
 import math
 from collections.abc import Sequence
 
+from raftreg.checks import assignment
 from raftreg.checks.assignment import Assignment
+from raftreg.checks.indirect import IndirectProbes
+from raftreg.checks.prober import Prober
 from raftreg.checks.reports import Reports
 from raftreg.duties import moves, node_health
 from raftreg.duties.node_health import LivenessDuty
 from raftreg.duties.sessions import SessionDuty
+from raftreg.duties.ttl import TTLChecks
+from raftreg.duties.ttl_handover import TTLHandover
 from raftreg.model import Check
 from raftreg.runtime.pauses import PauseDetector
 from raftreg.sim.mutants.mutant import mutant
 from raftreg.sim.patches import Patches
-from raftreg.state import absence, machine
+from raftreg.state import absence, machine, placement
 from raftreg.state.catalog import Catalog, Host
-from raftreg.state.commands import Move
+from raftreg.state.commands import CheckUpdate, Move
 from raftreg.versions import LEVEL_MAX
 
 
@@ -51,7 +56,11 @@ def _own_machine_stays_healthy(patches: Patches) -> None:
     """Instances without an address keep passing while their member is absent."""
     unmarked = absence.unmarked_services
     for module in (absence, node_health):
-        patches.put(module, "unmarked_services", lambda host: (one for one in unmarked(host) if one.port))
+        patches.put(
+            module,
+            "unmarked_services",
+            lambda host, level: (one for one in unmarked(host, level) if one.port),
+        )
 
 
 @mutant("renewed-sessions-end", "losses")
@@ -91,3 +100,72 @@ def _instances_stay_away(patches: Patches) -> None:
         return None
 
     patches.put(LivenessDuty, "_move_back", nothing)
+
+
+@mutant("local-checks-taken-over", "absences")
+def _local_checks_taken_over(patches: Patches) -> None:
+    """A survivor probes its own localhost for an absent member."""
+    patches.put(assignment, "needs_member", lambda host, service: not service.address)
+
+
+@mutant("local-instances-unmarked", "losses")
+def _local_instances_unmarked(patches: Patches) -> None:
+    """Instances that name the address of their absent member keep passing."""
+    patches.put(absence, "needs_member", lambda host, service: not service.address)
+
+
+@mutant("local-instances-move", "losses")
+def _local_instances_move(patches: Patches) -> None:
+    """Instances on the machine of a lost member move to the survivors."""
+    for module in (moves, placement):
+        patches.put(module, "runs_on_member", lambda host, service: not service.address)
+
+
+@mutant("return-revives-instances", "absences")
+def _return_revives_instances(patches: Patches) -> None:
+    """A member that returns puts its instances back into the lookups before it has probed them."""
+    patches.put(absence, "unconfirmed_checks", lambda host, service_id: [])
+
+
+@mutant("instances-not-readmitted", "absences")
+def _instances_not_readmitted(patches: Patches) -> None:
+    """Healthy instances stay marked absent after their member has returned."""
+    patches.put(Prober, "_unconfirmed_checks", lambda prober, check: [])
+
+
+@mutant("no-indirect-probes", "routes")
+def _no_indirect_probes(patches: Patches) -> None:
+    """A member fails the checks of all instances that it cannot reach."""
+    patches.put(IndirectProbes, "helpers_for", lambda probes, check: [])
+
+
+@mutant("timeouts-never-count", "routes")
+def _timeouts_never_count(patches: Patches) -> None:
+    """A target that no member reaches keeps its status."""
+    patches.put(Prober, "_defer_to_members", lambda prober, watched, failure, began: True)
+
+
+@mutant("expiry-postponed-again", "stalling")
+def _expiry_postponed_again(patches: Patches) -> None:
+    """Each failure of a member postpones the end of an overdue session again."""
+    patches.put(SessionDuty, "_postpone", lambda duty, session_id, warned_at: warned_at)
+
+
+@mutant("no-ttl-handover", "transfers")
+def _no_ttl_handover(patches: Patches) -> None:
+    """Every election gives a silent check a full TTL."""
+    patches.put(TTLHandover, "remaining_of", lambda handover, term: [])
+
+
+@mutant("handover-ignores-heartbeats", "transfers")
+def _handover_ignores_heartbeats(patches: Patches) -> None:
+    """A check counts as silent in the handover although its heartbeats arrive."""
+    refresh = TTLChecks.refresh
+
+    def stay_silent(checks: TTLChecks, check: Check, output: str, now: float) -> CheckUpdate | None:
+        silent = dict(checks._silent)
+        update = refresh(checks, check, output, now)
+        checks._silent = silent
+        return update
+
+    patches.put(TTLChecks, "refresh", stay_silent)

@@ -11,10 +11,11 @@ from raftreg.state.changes import fold
 from raftreg.state.configuration.rollout_targets import RolloutTarget, bits_of
 from raftreg.state.configuration.rollouts import Rollout
 from raftreg.state.kubernetes_syncs import has_failed_sync, has_stopped_sync
-from raftreg.state.outages import outage_of, registration_node
-from raftreg.state.silence import mark_of
+from raftreg.state.outages import lacks_pass_in_outage, outage_of, registration_node
+from raftreg.state.silence import is_monitored, mark_of
 from raftreg.state.tables import StateTables
 from raftreg.structs import FrozenStruct
+from raftreg.versions import OUTAGE_EVIDENCE
 
 Health = Literal["healthy", "unknown", "critical", "gone"]
 
@@ -86,14 +87,30 @@ def _health(state: StateTables, records: list[tuple[Host, str]]) -> tuple[Health
             if check.status not in _HEALTHY:
                 cause = "lost its raftreg node" if check.status == "critical" else "has no result"
                 unknown = f'check "{check.id}" {cause}'
-        # The last results may predate a failure of the machine that the instance shares with the node.
-        if SERVER_SERVICE in host.services and outage_of(catalog, host.node.name) is not None:
+        if not _has_current_results(catalog, host, service):
             unknown = f"its raftreg node {host.node.name} is down"
         if has_failed_sync(catalog, service) or has_stopped_sync(state, service):
             unknown = "its Kubernetes sync is not working"
     if unknown:
         return "unknown", f"has unknown health ({unknown})"
     return ("healthy", "") if records else ("gone", "is gone")
+
+
+def _has_current_results(catalog: Catalog, host: Host, service: Service) -> bool:
+    """Return whether the instance's member is up, or its checks have passed through other members since it failed."""
+    if SERVER_SERVICE not in host.services or outage_of(catalog, host.node.name) is None:
+        return True
+    monitored = [check for check in host.checks_of(service.id) if is_monitored(check)]
+    return bool(monitored) and not any(lacks_pass_in_outage(catalog, check) for check in monitored)
+
+
+def is_awaited_pass(state: StateTables, check: Check, status: str) -> bool:
+    """Return whether a result must be written although the status is unchanged, because a rollout waits for it."""
+    if status == "critical" or not state.kv_rollouts.staged or state.level < OUTAGE_EVIDENCE:
+        return False
+    return lacks_pass_in_outage(state.catalog, check) and any(
+        fold(rollout.service) == fold(check.service_name) for rollout in state.kv_rollouts.running()
+    )
 
 
 def _is_from_outage(catalog: Catalog, host: Host, service: Service, check: Check) -> bool:

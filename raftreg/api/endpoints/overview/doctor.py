@@ -21,7 +21,7 @@ from raftreg.registry import ReadOptions, Status
 from raftreg.registry.member_advice import non_member_reason
 from raftreg.runtime import SYNC_SERVICE, self_checks
 from raftreg.state.changes import SET
-from raftreg.state.queries import Nothing, StateChecks
+from raftreg.state.queries import CheckById, Nothing, StateChecks
 from raftreg.xds.diagnosis import diagnose
 
 _ROUND_TRIPS: Final = 5
@@ -81,6 +81,7 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         "Names": await _names(context, view),
         "DNS": await _dns(context),
         "Critical": await _critical_checks(context) if has_caught_up else [],
+        "Unreachable": _unreachable(context),
         "Flapping": await _flapping(context),
         "RemovalsHeld": None if (hold := context.removal_hold) is None else hold.json(),
         "XDS": await diagnose(context.discovery, context.registry) if has_caught_up else {},
@@ -95,6 +96,17 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
         findings = examine([NodeReport(context.node_name, facts=document)], _ABANDONED_AFTER_S)
         document["Findings"] = [finding.json() for finding in findings]
     return json_response(document, pretty="pretty" in request.query)
+
+
+def _unreachable(context: ApiContext) -> dict[str, object]:
+    """Count the checks that only other members can probe, and name some of their services that the token may read."""
+    registry = context.registry
+    services = set()
+    for node, check_id in islice(context.unreachable_checks, _LISTED_MAX):
+        check = CheckById(node, check_id).run(registry.state).value
+        if check is not None and check.service_id and registry.may("service", "read", check.service_name):
+            services.add(check.service_name)
+    return {"Checks": len(context.unreachable_checks), "Services": sorted(services)}
 
 
 async def _round_trip_s(context: ApiContext, view: Status) -> float | None:

@@ -1,0 +1,63 @@
+"""Carries the deadlines of silent TTL checks over to the next leader, so that elections keep no dead instance alive.
+
+A new leader gives every check a full TTL. It shortens that to the time that was left at the previous leader only if:
+
+1. The previous leader gave the check a full TTL too, and got no heartbeat for it. So one election is always forgiven.
+2. That leader led the term just before this one, and has stepped down. So no other leader acknowledged a heartbeat.
+3. It still had its lease at most GAP_S_MAX ago. Nodes hold heartbeats and retry them for longer than that, so the
+   election has delayed them but lost none. The time without a lease is not counted.
+4. The check has not changed, and the new leader has had no heartbeat for it either.
+
+A check therefore expires only after leaders have waited a whole TTL for it, in time during which they were serving.
+"""
+
+import asyncio
+import math
+from typing import Final
+
+from raftreg.duties.ttl import RemainingTTL, TTLChecks
+from raftreg.registry import Registry
+from raftreg.versions import MEMBER_CALLS
+
+HANDOVER_CALL: Final = "ttl-handover"
+LEASE_POLL_S: Final = 0.2
+GAP_S_MAX: Final = 1.0
+_CALL_TIMEOUT_S: Final = 0.3
+_CHECKS_MAX: Final = 2_000  # in one handover, which takes a few milliseconds
+
+
+class TTLHandover:
+    def __init__(self, registry: Registry, checks: TTLChecks) -> None:
+        self._registry = registry
+        self._checks = checks
+        self._served_at = -math.inf  # when this node was last seen to have the leader's lease
+        self._ended_term: int | None = None
+        self._remaining: list[RemainingTTL] = []
+
+    def note_lease(self) -> None:
+        if self._registry.consensus.read_index_now() is not None:
+            self._served_at = self._registry.clock.now()
+
+    def step_down(self, term: int) -> None:
+        """Save the remaining times, once this node acknowledges no more heartbeats in that term."""
+        self._ended_term = term
+        self._remaining = self._checks.remaining_of_silent(self._served_at, _CHECKS_MAX)
+
+    def remaining_of(self, term: object) -> list[RemainingTTL]:
+        is_recent = self._registry.clock.now() - self._served_at <= GAP_S_MAX
+        return self._remaining if term == self._ended_term and is_recent else []
+
+    async def take_over(self, term: int) -> None:
+        """Get the remaining times from whichever member led the previous term."""
+        registry = self._registry
+        if registry.state.level < MEMBER_CALLS or not self._checks.has_silent:
+            return
+        calls = [
+            registry.consensus.member_calls.call(peer.id, HANDOVER_CALL, term - 1, _CALL_TIMEOUT_S)
+            for peer in registry.consensus.status().peers
+            if peer.name != registry.node_name
+        ]
+        for rows in await asyncio.gather(*calls):
+            now = registry.clock.now()
+            for row in rows or ():
+                self._checks.shorten(RemainingTTL(*row), now)

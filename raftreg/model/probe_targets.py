@@ -1,0 +1,37 @@
+"""Tells the checks that any node can probe from those that mean something else on each machine."""
+
+import re
+from typing import Final
+
+from raftreg.model import Check
+
+# The option that holds the target, by kind of probe.
+_TARGET_OPTIONS: Final = {"http": "HTTP", "tcp": "TCP", "udp": "UDP", "grpc": "GRPC", "h2ping": "H2PING"}
+PROBED_KINDS: Final = frozenset({*_TARGET_OPTIONS, "script"})
+
+# The replicated state depends on these patterns. `urllib` and `ipaddress` differ between Python versions.
+_LOOPBACK: Final = r"localhost\.?|0\.0\.0\.0|\[?(?:(?:::ffff:)?127(?:\.[0-9]+){3}|[0:]{2,39}1?)\]?"
+_SCHEME_AND_USER: Final = r"[a-z]+://(?:[^/?#]*@)?"
+_LOOPBACK_ADDRESS: Final = re.compile(_LOOPBACK, re.IGNORECASE)
+_LOOPBACK_TARGET: Final = re.compile(
+    rf"(?:{_SCHEME_AND_USER})?+(?:(?:{_LOOPBACK})(?::\w*)?|:\w+)(?:[/?#]|$)", re.IGNORECASE
+)
+
+
+def is_loopback(address: str) -> bool:
+    return _LOOPBACK_ADDRESS.fullmatch(address) is not None
+
+
+def is_probed(check: Check) -> bool:
+    return check.probe is not None and check.probe.kind in PROBED_KINDS
+
+
+def is_local_check(check: Check) -> bool:
+    """Return whether the check runs a script or probes localhost."""
+    probe = check.probe
+    if probe is None or probe.kind not in PROBED_KINDS:
+        return False
+    if probe.kind == "script":
+        return True
+    target = (probe.options or {}).get(_TARGET_OPTIONS[probe.kind], "")
+    return _LOOPBACK_TARGET.match(str(target)) is not None

@@ -1,0 +1,36 @@
+"""Defines which instances run on a member's machine. Absences, takeovers of probes and moves all follow it."""
+
+from raftreg.model import Service
+from raftreg.model.instances import fold_address
+from raftreg.model.probe_targets import is_loopback
+from raftreg.state.host import Host
+from raftreg.state.silence import is_monitored
+
+
+def runs_on_member(host: Host, service: Service) -> bool:
+    """Return whether an instance belongs to the machine of its member. Such an instance is never moved."""
+    if not service.address:
+        return True
+    is_at_member = fold_address(service.address) == fold_address(host.node.address)
+    return (is_at_member or _has_local_check(host, service)) and has_own_machine(host)
+
+
+def needs_member(host: Host, service: Service) -> bool:
+    """Return whether only its member can vouch for an instance. It is then marked absent, and never taken over.
+
+    That holds for all that runs on the member's machine, unless heartbeats or probes over the network show its health.
+    """
+    if not runs_on_member(host, service):
+        return False
+    if not service.address or _has_local_check(host, service):
+        return True
+    return not any(is_monitored(check) for check in host.checks_of(service.id))
+
+
+def has_own_machine(host: Host) -> bool:
+    """Members that reach each other over loopback share one machine, so each can stand in for the others."""
+    return not is_loopback(host.node.address)
+
+
+def _has_local_check(host: Host, service: Service) -> bool:
+    return service.id in host.local_check_counts

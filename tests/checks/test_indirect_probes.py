@@ -1,0 +1,118 @@
+"""Other members try a target that this node cannot reach."""
+
+import asyncio
+import errno
+import socket
+
+import pytest
+
+from raftreg.checks.dial import HostResolver, ProbeFailed, Unreachable, dial
+from raftreg.checks.factory import ProbeFactory, ProbeSettings
+from raftreg.checks.indirect import HELPERS_MAX
+from raftreg.checks.prober import INDIRECT_PAUSE_S
+from raftreg.formats.addresses import Address
+from raftreg.model import Probe
+from raftreg.state.commands import LevelRaise
+from raftreg.versions import MEMBER_CALLS
+from tests.asynchronous import async_test
+from tests.checks.fake_prober import http_check, run
+from tests.checks.test_takeover import form_cluster
+
+TIMED_OUT = Unreachable("timed out")
+
+
+class Helpers:
+    """The other members, which all give the same response."""
+
+    def __init__(self):
+        self.response = asyncio.get_running_loop().create_future()
+        self.calls = 0
+
+    async def call(self, member_id, kind, payload, timeout_s):
+        self.calls += 1
+        return await asyncio.shield(self.response)
+
+
+async def fail_once(scene, target="web", error=TIMED_OUT, level=MEMBER_CALLS, **thresholds):
+    await form_cluster(scene, "n1", "n2", "n3", "n4", "n5")
+    await scene.registry.write(LevelRaise(level))
+    helpers = scene.consensus.member_calls = Helpers()
+    await scene.web(http_check(target, 1, "passing", **thresholds))
+    await scene.at(0)
+    await scene.at(1)
+    scene.answers[target] = error
+    assert [target] == await scene.at(2)
+    return helpers
+
+
+@pytest.mark.parametrize(
+    ("response", "status", "is_blamed"),
+    [
+        (["passing", "ok"], "passing", True),
+        (["critical", "refused"], "critical", True),
+        ([], "critical", False),
+        (None, "passing", False),
+    ],
+)
+@async_test(run)
+async def test_the_helpers_decide(scene, *, response, status, is_blamed):
+    helpers = await fail_once(scene)
+    helpers.response.set_result(response)
+    await scene.settle()
+    assert status == scene.check("n1", "web").status
+    assert is_blamed == bool(scene.prober.unreachable)
+    scene.answers.clear()
+    await scene.at(4)
+    assert not scene.prober.unreachable
+
+
+@pytest.mark.parametrize(
+    "case", [{"error": ProbeFailed("refused")}, {"target": "http://localhost/"}, {"level": MEMBER_CALLS - 1}]
+)
+@async_test(run)
+async def test_failures_that_get_no_second_opinion(scene, *, case):
+    helpers = await fail_once(scene, **case)
+    assert 0 == helpers.calls
+    assert "critical" == scene.check("n1", case.get("target", "web")).status
+
+
+@async_test(run)
+async def test_failures_of_a_dead_host_share_indirect_probes(scene):
+    helpers = await fail_once(scene, failures_before_critical=3)
+    await scene.at(3)
+    await scene.at(4)
+    helpers.response.set_result([])
+    await scene.settle()
+    assert "critical" == scene.check("n1", "web").status
+    await scene.at(5)
+    assert HELPERS_MAX == helpers.calls
+    await scene.at(5 + INDIRECT_PAUSE_S)
+    assert 2 * HELPERS_MAX == helpers.calls
+
+
+@async_test(run)
+async def test_late_verdict_does_not_override_a_newer_success(scene):
+    helpers = await fail_once(scene)
+    scene.answers.clear()
+    await scene.at(3)
+    helpers.response.set_result([])
+    await scene.settle()
+    assert "passing" == scene.check("n1", "web").status
+
+
+@pytest.mark.parametrize("code", [errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EPERM, errno.ECONNREFUSED])
+async def test_only_a_refusal_shows_that_the_host_was_reached(code):
+    async def connect(address):
+        raise OSError(code, "")
+
+    with pytest.raises(ProbeFailed) as failed:
+        await dial(HostResolver(), "tcp", Address("127.0.0.1", 1), 60, connect)
+    assert (code != errno.ECONNREFUSED) == isinstance(failed.value, Unreachable)
+
+
+@pytest.mark.parametrize(("option", "scheme"), [("HTTP", "http://"), ("GRPC", ""), ("H2PING", "")])
+async def test_silent_target_is_unreachable(option, scheme):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        options = {option: f"{scheme}127.0.0.1:{silent.getsockname()[1]}", "H2PingUseTLS": False}
+        with pytest.raises(Unreachable):
+            await ProbeFactory(ProbeSettings()).make(Probe(option.lower(), timeout_s=0.05, options=options))()

@@ -1,0 +1,40 @@
+"""When a new leader continues the TTL deadlines of the previous one."""
+
+import pytest
+from msgspec.structs import replace
+
+from raftreg.duties.ttl import TTLChecks
+from raftreg.duties.ttl_handover import GAP_S_MAX, TTLHandover
+from tests.duties.in_memory import Stage, ttl_check
+
+CHECK = ttl_check("web", 10)
+TERM = 7
+
+
+@pytest.mark.parametrize(
+    "obstacle",
+    [None, "old heartbeat", "early heartbeat", "new heartbeat", "changed check", "skipped term", "outage"],
+)
+async def test_deadline_continues_only_if_no_heartbeat_can_have_been_missed(obstacle):
+    stage = Stage()
+    await stage.consensus.start()
+    previous = TTLChecks()
+    handover = TTLHandover(stage.registry, previous)
+    previous.inherit(CHECK, stage.clock.time)
+    if obstacle == "old heartbeat":
+        previous.refresh(CHECK, "", stage.clock.time)
+    stage.clock.time += 6
+    handover.note_lease()
+    stage.clock.time += GAP_S_MAX * (2 if obstacle == "outage" else 0.5)
+    handover.step_down(TERM)
+
+    successor = TTLChecks()
+    if obstacle == "early heartbeat":
+        successor.refresh(CHECK, "", 0)
+    successor.inherit(replace(CHECK, modify_index=9) if obstacle == "changed check" else CHECK, 0)
+    if obstacle == "new heartbeat":
+        successor.refresh(CHECK, "", 0)
+    for remaining in handover.remaining_of(TERM + 1 if obstacle == "skipped term" else TERM):
+        successor.shorten(remaining, 0)
+    # The previous leader has served for 6 s of the TTL of 10 s.
+    assert (10 if obstacle else 4) == successor.next_due()
