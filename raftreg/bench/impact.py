@@ -9,15 +9,19 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from raftreg.bench import socket_owners
 from raftreg.bench.cluster import SETTLE_S, BenchCluster
 from raftreg.bench.election import failed, running
 from raftreg.bench.load import NotMeasured, expect_ok
 from raftreg.clock import stopwatch
 from raftreg.verify.client import NodeConnection, NodeResponse, NoResponse, NotSent
+from raftreg.verify.local_cluster import LocalCluster
 from raftreg.versions import LEVEL_MAX
 
 # The first is the control. The others hit the leader, except for the restart of every node in turn.
-FAULTS = ("none", "rolling_restart", "kill", "pause", "partition")
+FAULTS: tuple[str, ...] = ("none", "rolling_restart", "kill", "pause", "partition")
+if socket_owners.is_supported():
+    FAULTS += ("lost_route",)
 # Each kind of check has a service that stays healthy, and one whose instances really fail during each fault.
 KINDS = ("probe", "heartbeat")
 INTERVAL_S, TTL_S, SESSION_TTL_S = 1, 4, 10
@@ -92,6 +96,7 @@ class ClientFleet:
         self._tasks: list[asyncio.Task[None]] = []
         self._sessions: dict[str, str] = {}
         self._is_failing = False
+        self._ignored_pid: int | None = None  # of the node whose probes get no response
 
     @asynccontextmanager
     async def started(self) -> AsyncIterator[None]:
@@ -127,6 +132,8 @@ class ClientFleet:
         try:
             if fault == "none":
                 detection_s = await self._fail_instances(survivor)
+            elif fault == "lost_route":
+                detection_s = await self._lose_route(victim, survivor)
             else:
                 async with failed(cluster, "stop" if others else fault, victim) as fault_task:
                     await fault_task
@@ -142,6 +149,22 @@ class ClientFleet:
             return FaultImpact(fault, detection_s, **self._counts)
         finally:
             self._counts.clear()
+
+    async def _lose_route(self, victim: str, survivor: str) -> dict[str, float | None]:
+        """Ignore the probes of one node until it reports that, and fail the instances meanwhile."""
+
+        async def is_reported() -> bool:
+            return "probe" in (await self._call(victim, "GET", "raftreg/doctor"))["Unreachable"]["Services"]
+
+        target = self._cluster.target
+        assert isinstance(target, LocalCluster), "the impact part starts its own cluster"
+        self._ignored_pid = target.pid_of(victim)
+        try:
+            detection_s = await self._fail_instances(survivor)
+            await _wait_until(f"{victim} did not report its unreachable targets", is_reported)
+            return detection_s
+        finally:
+            self._ignored_pid = None
 
     async def _recover(self) -> None:
         """Wait until every instance passes, return the clients to their nodes, and count and retake lost locks."""
@@ -214,6 +237,12 @@ class ClientFleet:
         """Respond to a probe. A node that fails may abandon it."""
         with closing(writer), suppress(OSError, asyncio.IncompleteReadError):
             head = await reader.readuntil(b"\r\n\r\n")
+            _, port = writer.get_extra_info("peername")
+            if self._ignored_pid and await asyncio.to_thread(
+                socket_owners.owns_port, self._ignored_pid, port
+            ):
+                await reader.read()  # until the probe times out
+                return
             status = b"500 Failing" if b"/failing-" in head and self._is_failing else b"200 OK"
             writer.write(b"HTTP/1.1 %s\r\nContent-Length: 0\r\nConnection: close\r\n\r\n" % status)
 

@@ -33,7 +33,7 @@ ROUNDS = 10
 # Without --rounds, no round starts later than this plus the load time, so that a slow machine finishes in 3 minutes.
 BUDGET_S = 120.0
 ROUND_S = 1.3
-IMPACT_S = 45.0
+IMPACT_S = 55.0
 FAILURES_IN_A_ROW = 2
 BUSY_CORES = 0.5
 CLEANUP_S = 15.0

@@ -17,7 +17,7 @@ from raftreg.verify.report.svg import seconds
 from raftreg.verify.run import staleness
 
 FAULT_NAMES = {"kill": "kill -9", "stop": "graceful stop", "pause": "pause", "partition": "partition"}
-FAULT_NAMES |= {"none": "no fault", "rolling_restart": "rolling restart"}
+FAULT_NAMES |= {"none": "no fault", "rolling_restart": "rolling restart", "lost_route": "lost route"}
 TIMES: dict[str, Callable[[Failover], float]] = {
     "detect": lambda each: each.detect_s,
     "elect": lambda each: each.elect_s,

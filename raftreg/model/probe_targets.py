@@ -11,11 +11,9 @@ PROBED_KINDS: Final = frozenset({*_TARGET_OPTIONS, "script"})
 
 # The replicated state depends on these patterns. `urllib` and `ipaddress` differ between Python versions.
 _LOOPBACK: Final = r"localhost\.?|0\.0\.0\.0|\[?(?:(?:::ffff:)?127(?:\.[0-9]+){3}|[0:]{2,39}1?)\]?"
-_SCHEME_AND_USER: Final = r"[a-z]+://(?:[^/?#]*@)?"
+_SCHEME_AND_USER: Final = re.compile(r"^[a-z]+://(?:[^/?#]*@)?", re.IGNORECASE)
 _LOOPBACK_ADDRESS: Final = re.compile(_LOOPBACK, re.IGNORECASE)
-_LOOPBACK_TARGET: Final = re.compile(
-    rf"(?:{_SCHEME_AND_USER})?+(?:(?:{_LOOPBACK})(?::\w*)?|:\w+)(?:[/?#]|$)", re.IGNORECASE
-)
+_LOOPBACK_TARGET: Final = re.compile(rf"(?:(?:{_LOOPBACK})(?::\w*)?|:\w+)(?:[/?#]|$)", re.IGNORECASE)
 
 
 def is_loopback(address: str) -> bool:
@@ -34,4 +32,4 @@ def is_local_check(check: Check) -> bool:
     if probe.kind == "script":
         return True
     target = (probe.options or {}).get(_TARGET_OPTIONS[probe.kind], "")
-    return _LOOPBACK_TARGET.match(str(target)) is not None
+    return _LOOPBACK_TARGET.match(_SCHEME_AND_USER.sub("", str(target))) is not None

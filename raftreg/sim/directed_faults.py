@@ -26,6 +26,7 @@ class DirectedFaultInjector(FaultInjector):
                 "deafen": self._deafen_leader,
                 "stale-ack": self._stale_ack,
                 "hand-over": self._transfer_leadership,
+                "keep-electing": self._keep_electing,
             }
         )
 
@@ -225,6 +226,12 @@ class DirectedFaultInjector(FaultInjector):
         leader = self.cluster.leader()
         if leader is not None and leader != old and not self._healed:
             self._power_off(fault, leader, rng)
+
+    def _keep_electing(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
+        self._repeat(
+            rng.uniform(2.0, 3.0),
+            lambda: self._transfer_leadership(fault, self.cluster.leader() or name, rng),
+        )
 
     def _transfer_leadership(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Make the leader transfer its leadership, and isolate it before the outcome reaches it."""

@@ -1,12 +1,9 @@
 """Fault injection: generates a fault schedule from the seed, and starts and ends each fault."""
 
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 
 from raftreg.checkers.randomness import Stream
-from raftreg.errors import RaftregError
-from raftreg.registry import Registry
 from raftreg.sim.cluster import Cluster
 from raftreg.sim.profiles import Profile
 
@@ -79,7 +76,6 @@ class FaultInjector:
             "wall-jump": self._wall_jump,
             "lose-route": self._lose_route,
             "keep-stalling": self._keep_stalling,
-            "keep-electing": self._keep_electing,
         }
         self.kinds = kinds
 
@@ -240,18 +236,6 @@ class FaultInjector:
         """Pause one host again and again, and let it run only briefly in between."""
         host = self.cluster.hosts[name]
         self._repeat(fault.lasts_s + 0.3, lambda: host.pause(fault.lasts_s, suspended=False))
-
-    def _keep_electing(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
-        self._repeat(rng.uniform(2.0, 3.0), self._transfer_leadership)
-
-    def _transfer_leadership(self) -> None:
-        async def transfer(registry: Registry) -> None:
-            with suppress(RaftregError):  # The next transfer follows soon.
-                await registry.consensus.transfer_leadership()
-
-        host = self.cluster.hosts.get(self.cluster.leader() or "")
-        if host is not None and (registry := host.registry) is not None:
-            self.loop.soon(host.life, lambda: self.loop.spawn(transfer(registry)))
 
     def _repeat(self, period_s: float, inject: Callable[[], None]) -> None:
         def again() -> None:

@@ -56,10 +56,9 @@ from raftreg.versions import (
     HOSTS,
     INSTANCES,
     MEMBER_GRACE,
-    REMOVAL_HOLDS,
-    SIDECAR_DECLARATIONS,
     OUTAGE_EVIDENCE,
     REMOVAL_HOLDS,
+    SIDECAR_DECLARATIONS,
     level_required_text,
 )
 

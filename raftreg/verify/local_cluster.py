@@ -88,6 +88,9 @@ class LocalCluster:
         for name in self._names:
             self._processes[name].start()
 
+    def pid_of(self, node: str) -> int | None:
+        return self._processes[node].pid
+
     async def act(self, action: str, node: str) -> None:
         process = self._processes[node]
         match action:

@@ -49,7 +49,7 @@ def test_a_run_measures_all_parts_and_leaves_only_its_report(tmp_path):
     for each in found["impact"]:
         assert (0, 0, 0) == (each["wakeups"], each["changed_lookups"], each["lost_locks"]), each
         assert all(each["noticed_s"].values()), each
-        assert each["retried_requests"] or each["fault"] == "none"
+        assert each["retried_requests"] or each["fault"] in ("none", "lost_route")
     assert "election: " in progress
     assert any("ran for only 0.15 s" in warning for warning in found["warnings"])
     report = tmp_path / "raftreg-bench.html"

@@ -36,7 +36,7 @@ async def statuses(trio):
     ("path", "body"),
     [
         ("/v1/catalog/deregister", {"Node": "C", "ServiceID": "db"}),
-        ("/v1/txn", [{"Service": {"Verb": "delete", "Node": "c", "Service": {"ID": "db"}}}]),
+        ("/v1/txn", [{"Service": {"Verb": "delete", "Node": "c", "Service": {"ID": "db", "Service": "db"}}}]),
     ],
 )
 @async_test(run)
