@@ -230,7 +230,7 @@ class DirectedFaultInjector(FaultInjector):
     def _keep_electing(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self._repeat(
             rng.uniform(2.0, 3.0),
-            lambda: self._transfer_leadership(fault, self.cluster.leader() or name, rng),
+            lambda: self._hand_over_unless_healed(self.cluster.leader() or name),
         )
 
     def _transfer_leadership(self, fault: SimulatedFault, name: str, rng: Stream) -> None:

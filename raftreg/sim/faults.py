@@ -237,7 +237,7 @@ class FaultInjector:
         host = self.cluster.hosts[name]
         self._repeat(fault.lasts_s + 0.3, lambda: host.pause(fault.lasts_s, suspended=False))
 
-    def _repeat(self, period_s: float, inject: Callable[[], None]) -> None:
+    def _repeat(self, period_s: float, inject: Callable[[], object]) -> None:
         def again() -> None:
             if not self._healed:
                 inject()
