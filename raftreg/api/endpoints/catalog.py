@@ -84,7 +84,9 @@ async def _deregister_wherever_stored(context: ApiContext, request: Request, nam
     host = catalog.host(second.node)
     if host is None or second == first:
         return written
-    record = host.services.get(second.service_id) if second.service_id else host.checks.get(second.check_id)
+    record = (
+        host.services.get(second.service_id) if second.service_id else host.checks.get(second.check_id or "")
+    )
     if record is None or record.create_index > written.index:
         return written
     return await write_in_body_datacenter(context, request, second, scope=second.node)
