@@ -13,9 +13,9 @@ from raftreg.model import Check, Probe
 from raftreg.registry import Registry
 from raftreg.state.changes import fold
 from raftreg.state.commands import CheckUpdate
+from raftreg.state.configuration.rollout_progress import is_awaited_pass
 from raftreg.state.outages import is_first_pass_in_outage
 from raftreg.state.queries import CheckById
-from raftreg.state.rollout_progress import is_awaited_pass
 from raftreg.versions import REMOVAL_HOLDS
 
 log = logging.getLogger(__name__)

@@ -20,9 +20,9 @@ from raftreg.state import Topic
 from raftreg.state.aliases import HIDES_NODE, Aliased, aliased, option
 from raftreg.state.changes import fold
 from raftreg.state.commands import CheckUpdate, Command, Deregister
+from raftreg.state.configuration.rollout_progress import is_awaited_pass
 from raftreg.state.outages import ends_silence, is_first_pass_in_outage
 from raftreg.state.queries import CheckById, Nothing
-from raftreg.state.rollout_progress import is_awaited_pass
 from raftreg.state.silence import HOLD_PERCENT
 from raftreg.versions import REMOVAL_HOLDS
 
