@@ -26,6 +26,7 @@ from raftreg.runtime import SYNC_SERVICE
 log = logging.getLogger("raftreg.kubernetes")
 
 TIMEOUT_S: Final = 10.0
+_HEDGE_S: Final = 2.0  # lists and transactions are large, and sending them to every node would only add load
 _OPERATIONS_MAX: Final = 127  # in a transaction, besides the check of the lock
 _BYTES_MAX: Final = 128 * 1024
 _TTL: Final = "30s"  # outlasts a change of the writer
@@ -37,7 +38,7 @@ _READ_PAUSE_S: Final = 0.1  # between the blocking queries for one service
 
 async def _send(requests: Requests, request: RegistryRequest) -> Reply:
     try:
-        return await requests.send(request, TIMEOUT_S)
+        return await requests.send(request, TIMEOUT_S, _HEDGE_S)
     except (Unavailable, Unknown) as error:
         is_untrusted = error.tries and all("no TLS connection" in one.why for one in error.tries)
         raise (SyncError if is_untrusted else SideUnreachable)(describe_failure(error)) from None

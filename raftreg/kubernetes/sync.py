@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from raftreg.client.errors import LockLost
 from raftreg.client.locks import Lock
 from raftreg.client.transport import Requests
 from raftreg.errors import RaftregError
@@ -66,6 +67,8 @@ class NamespaceSync:
                     is_waiting = False
                     delays = retry_delays()
                     await self._lead(lock)
+            except LockLost:
+                pass  # The lock has logged its loss, with the reason.
             except RaftregError as error:
                 if not has_started and not isinstance(error, SideUnreachable):
                     raise
@@ -112,7 +115,7 @@ class NamespaceSync:
                 await self._report(directions)
                 if self._api.is_current:
                     current_at = self._clock.now()
-            raise SideUnreachable("It has no current list from the API server.")
+            raise SideUnreachable("it has no current list from the API server.")
         finally:
             for task in tasks:
                 task.cancel()
