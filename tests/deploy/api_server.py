@@ -56,7 +56,7 @@ class ApiServer:
             with (folder / f"{command[0].name}.log").open("wb") as log:
                 self._processes.append(subprocess.Popen(command, stdout=log, stderr=log, cwd=folder))
         try:
-            wait_until("the API server is ready", lambda: self._get("/readyz") == b"ok")
+            wait_until("the API server is ready", lambda: self._get("/readyz") == b"ok", 180)
         except BaseException:
             self.__exit__()
             raise
