@@ -82,7 +82,9 @@ class HttpConnections(Server):
         self.per_address_max = per_address_max
         self.known = known
         self.count_by_address: Counter[str] = Counter()
-        self.heads, self.shortcut, self.prefixes = heads, shortcut, prefixes
+        self.heads = heads
+        self.shortcut = shortcut
+        self.prefixes = prefixes
         self.options = {key: value for key, value in options.items() if key != "handler_cancellation"}
         self.open: set[HttpConnection] = set()
         self.budgets = ClientBudgets()
@@ -147,7 +149,9 @@ class HttpConnection(asyncio.Protocol):
 
     def __init__(self, manager: HttpConnections, *, loop: asyncio.AbstractEventLoop, **options: Any) -> None:
         """`options` for aiohttp's protocol override those of the manager."""
-        self._server, self._loop, self._options = manager, loop, options
+        self._server = manager
+        self._loop = loop
+        self._options = options
         self._aiohttp: AiohttpProtocol | None = None
         self._request = _NO_REQUEST  # the latest request on the fast path
         self._active = loop.time()  # when the connection was last in use
@@ -260,7 +264,8 @@ class HttpConnection(asyncio.Protocol):
         """Pass input to aiohttp. Its parser is slow for tiny chunks, so those are spread over event loop iterations."""
         if len(data) > _SLICE_BYTES and data.count(b"\r\n") > _LINES_AT_ONCE:
             self._held.insert(0, data[_SLICE_BYTES:])
-            data, self._is_deferred = data[:_SLICE_BYTES], True
+            data = data[:_SLICE_BYTES]
+            self._is_deferred = True
             self._transport.pause_reading()
             self._loop.call_soon(self._admit_buffered)
         self._fallback().data_received(data)
@@ -284,7 +289,8 @@ class HttpConnection(asyncio.Protocol):
 
         If the local state is not fresh enough for the consistency mode, this continues in `_on_freshness`.
         """
-        cache, key = self._server.known, self._request.key
+        cache = self._server.known
+        key = self._request.key
         cached = cache.find(key)
         if cached is not None and (whole := cached.current(self._transport)) is not None:
             if is_fresh or cached.read.is_fresh():
@@ -310,7 +316,8 @@ class HttpConnection(asyncio.Protocol):
         """Continue `_serve_cached` after the freshness check. If that failed, run the handler."""
         if self._requested_at is None:
             return
-        since, self._requested_at = self._requested_at, None
+        since = self._requested_at
+        self._requested_at = None
         if not (is_fresh and self._serve_cached(since, is_fresh=True)):
             self._run(self._request)
         if self._held:
@@ -378,7 +385,9 @@ class HttpConnection(asyncio.Protocol):
 
     def _end_wait(self) -> None:
         """Clear the pending request, and wake the requests that joined it."""
-        shared, self._pending_response, self._own_wait = self._own_wait, None, None
+        shared = self._own_wait
+        self._pending_response = None
+        self._own_wait = None
         if shared is not None:
             shared.finish()
 
@@ -426,7 +435,8 @@ class HttpConnection(asyncio.Protocol):
 
     def _send(self, response: bytes) -> None:
         """Write a response, or the end of one, and close the connection if the client asked for that."""
-        request, transport = self._request, self._transport
+        request = self._request
+        transport = self._transport
         if transport.is_closing():
             return
         transport.write(_add_request_headers(response, request) if request.id or request.closes else response)
@@ -437,7 +447,8 @@ class HttpConnection(asyncio.Protocol):
 
     async def _send_chunks(self, chunks: ResponseChunks) -> None:
         """Write a large response, respecting backpressure and yielding between chunks."""
-        scheduler, transfer = self._server.scheduler_for(chunks), chunks.transfer
+        scheduler = self._server.scheduler_for(chunks)
+        transfer = chunks.transfer
         transfer.begin(sum(map(len, chunks)))
         try:
             for number, chunk in enumerate(chunks):
@@ -481,7 +492,8 @@ class HttpConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Enforce the connection limits of the node and of the client's address."""
         self._transport = cast(asyncio.Transport, transport)
-        limit, peer = self._server.per_address_max, transport.get_extra_info("peername")
+        limit = self._server.per_address_max
+        peer = transport.get_extra_info("peername")
         # The client has reset the connection before it was accepted. Its request can be read, but has no address.
         if peer is None and transport.get_extra_info("socket") is not None:
             self._transport.abort()
@@ -584,7 +596,8 @@ def heartbeat_interval_s(transport: object) -> float:
     connection = transport.get_protocol() if hasattr(transport, "get_protocol") else None
     if not isinstance(connection, HttpConnection):
         return 0.0
-    previous, connection.heartbeat_at = connection.heartbeat_at, connection._loop.time()
+    previous = connection.heartbeat_at
+    connection.heartbeat_at = connection._loop.time()
     return connection.heartbeat_at - previous
 
 

@@ -49,13 +49,15 @@ class _Round(MutableStruct):
         """Wake the readers, spread over several event loop iterations."""
         if self.timer is not None:
             self.timer.cancel()
-        readers, self.readers = self.readers, []
+        readers = self.readers
+        self.readers = []
         spread(map(partial(_end_readers, error), readers))
         self.run_callbacks(is_fresh=error is None)
 
     def run_callbacks(self, *, is_fresh: bool) -> None:
         """Run the callbacks that were registered with `ReadRounds.ride_along`."""
-        readers, self.riders = self.riders, []
+        readers = self.riders
+        self.riders = []
         spread((reader(is_fresh) for reader in readers), RIDERS)
 
 
@@ -74,8 +76,11 @@ class ReadRounds:
         timeout_s: float,
         standing: LeaderContact | None = None,
     ) -> None:
-        self._consensus, self._changes, self._contact_tracker = consensus, changes, standing
-        self._confirm, self._timeout_s = confirm, timeout_s
+        self._consensus = consensus
+        self._changes = changes
+        self._contact_tracker = standing
+        self._confirm = confirm
+        self._timeout_s = timeout_s
         # Saves a timer per round. The `Consensus` protocol does not require the method.
         self._has_applied: Callable[[int], bool] = getattr(consensus, "has_applied", lambda index: False)
         self._next_round: _Round | None = None
@@ -120,7 +125,9 @@ class ReadRounds:
         return max(remaining_s, min(self._timeout_s, CUT_OFF_WAIT_S))
 
     def _begin(self) -> None:
-        joined, self._next_round, self._round_timer = self._next_round, None, None
+        joined = self._next_round
+        self._next_round = None
+        self._round_timer = None
         assert joined is not None
         task = asyncio.get_running_loop().create_task(self._run([joined]))
         self._tasks.add(task)
@@ -177,7 +184,8 @@ class ReadRounds:
         if not is_first:
             return []
         await self._changes.pause()
-        again, self._failed = self._failed, []
+        again = self._failed
+        self._failed = []
         return sorted((each for each in again if each.readers), key=lambda each: each.deadline)
 
     def _expire(self, late: _Round) -> None:
@@ -318,7 +326,8 @@ class Reader:
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + options.wait_s
-        topics, permit = query.topics(), options.permit
+        topics = query.topics()
+        permit = options.permit
         if permit is not None and permit.topic is not None:
             topics = (*topics, permit.topic)
         sharing = options.sharing if not options.min_index and options.max_stale_s is None else None
@@ -407,7 +416,8 @@ class Reader:
         seen, has_leader, contact_s = self._contact
         if now - seen > _CONTACT_AGE_S:
             status = self._consensus.status()
-            has_leader, contact_s = status.leader_name is not None, status.leader_contact_s
+            has_leader = status.leader_name is not None
+            contact_s = status.leader_contact_s
             self._contact = now, has_leader, contact_s
         return has_leader, contact_s
 

@@ -120,7 +120,8 @@ class ForwardedWrite(PendingWrite):
     ) -> None:
         may_read = getattr(kind_of(data), "may_read", False) and b"get" in data
         super().__init__(data, effort(data) + may_read * _TXN_READ_EFFORT, True, batch.done, taken_at, timing)
-        self.batch, self.place = batch, place
+        self.batch = batch
+        self.place = place
 
     def succeed(self, outcome: Outcome) -> None:
         self.batch.outcomes[self.place] = outcome
@@ -168,7 +169,8 @@ class Attempts:
 
     def succeed(self, index: int, results: Sequence[Result]) -> None:
         """Complete all pending writes, spread over several event loop iterations."""
-        applied, self.open = self.open, []
+        applied = self.open
+        self.open = []
         assert len(applied) == len(results), "each write has a result"
         own = []
         for write, result in zip(applied, results, strict=True):
@@ -261,7 +263,8 @@ class Writer:
         `result_of` returns the result of a request that this node has applied. `cascade_effort` estimates the work of a
         command that depends on the state.
         """
-        self._time_ms, self._now = time_ms, now
+        self._time_ms = time_ms
+        self._now = now
         self._untraced_until = 0.0  # no trace context is sent until then, after a leader rejected it
         self.commit_s: deque[float] = deque(maxlen=COMMIT_TIMES_MAX)  # of entries that this node proposed
         self._consensus = consensus
@@ -277,7 +280,8 @@ class Writer:
         self._batches_in_flight: dict[Attempts, tuple[asyncio.Task[None], float]] = {}
         self._timer: asyncio.Handle | None = None
         self._forwarded: dict[Attempts, float] = {}  # forwarded batches and their send times
-        self.result_of, self.cascade_effort = result_of, cascade_effort
+        self.result_of = result_of
+        self.cascade_effort = cascade_effort
         self._commands_in_flight = 0
         self._bytes_in_flight = 0
         self.refused = 0  # writes rejected as overload
@@ -415,7 +419,9 @@ class Writer:
         self._flushing = self._flush_timer = None
         if not self._queue:
             return
-        queue, self._queue, self._queued_bytes = self._queue, [], 0
+        queue = self._queue
+        self._queue = []
+        self._queued_bytes = 0
         batch: list[PendingWrite] = []
         size = work = 0
         for write in queue:
@@ -425,7 +431,9 @@ class Writer:
                 len(batch) == BATCH_COMMANDS_MAX or size > BATCH_BYTES_MAX or work > BATCH_EFFORT_MAX
             ):
                 self._begin(Attempts(batch))
-                batch, size, work = [], len(write.data), write.effort
+                batch = []
+                size = len(write.data)
+                work = write.effort
             batch.append(write)
         self._begin(Attempts(batch))
 
@@ -443,7 +451,8 @@ class Writer:
 
     def _time_out(self) -> None:
         """Fail the expired batches, and set the timer for the oldest remaining one."""
-        loop, self._timer = asyncio.get_running_loop(), None
+        loop = asyncio.get_running_loop()
+        self._timer = None
         within = f"within {self._timeout_s:g} s"
         for attempts, (task, due) in list(self._batches_in_flight.items()):
             if due > loop.time() + _TIMER_SLACK_S:

@@ -17,7 +17,8 @@ from raftreg.structs import MutableStruct
 Topic = tuple[str, str]  # (kind, name): see raftreg.state
 
 Change = tuple[Any, ...]
-SET, DELETE = "set", "delete"
+SET = "set"
+DELETE = "delete"
 # By kind of change. `Feature.events` adds further kinds.
 FIELDS: Final[dict[str, tuple[str, ...]]] = {
     "node": ("Node", "Address"),

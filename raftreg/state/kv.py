@@ -104,7 +104,8 @@ class KVTable:
         names = sorted(chain.from_iterable([self.held.pop(one, ()) for one in (session_id, *others)]))
         if not names:
             return names
-        index, records = changes.index, changes.records
+        index = changes.index
+        records = changes.records
         first = len(records)
         if delete:
             removed = self.entries.remove_all(names)
@@ -166,7 +167,8 @@ class KVTable:
 
     def _change(self, changes: Changes, name: bytes, entry: KVEntry) -> None:
         self.entries.put(name, entry)
-        key, value = entry.key, entry.value
+        key = entry.key
+        value = entry.value
         changes.records.append(("key", SET, key, entry.flags, len(value), entry.session, value))
         changes.topics["kv", key] = None
         self.changed = changes.index
@@ -257,7 +259,9 @@ class Keys(Iterable[str]):
 
     def __init__(self, names: ChunkedSequence[bytes], start: int, separator: bytes) -> None:
         """`start` is the length of the common prefix in bytes. With the separator b"", names are not cut."""
-        self._names, self._start, self._separator = names, start, separator
+        self._names = names
+        self._start = start
+        self._separator = separator
 
     def __bool__(self) -> bool:
         return bool(self._names)
@@ -277,7 +281,8 @@ class Keys(Iterable[str]):
         if not self._names:
             return
         # Only the first and the last list may be empty.
-        begin, end = int(not lists[0]), len(lists) - (not lists[-1])
+        begin = int(not lists[0])
+        end = len(lists) - (not lists[-1])
         for bound in bounds:
             at = bisect_left(lists, bound, begin, end, key=lambda names: names[-1])
             if at < end and (name := lists[at][bisect_left(lists[at], bound)]).startswith(folder):

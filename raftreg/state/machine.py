@@ -305,7 +305,8 @@ class State(StateTables):
         for what, level in _needed_levels(tables):
             if self.level < level:
                 raise ValueError(level_required_text(f"what it has of {what}", level, self.level))
-        index, garbage = tables.index, [cast("object", tables)]
+        index = tables.index
+        garbage = [cast("object", tables)]
         del tables
         while garbage:
             free_some(garbage)
