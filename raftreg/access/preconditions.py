@@ -14,6 +14,7 @@ from raftreg.model.acl_rules import WRITE, PermissionSet
 from raftreg.registry import ReadOptions, ReadResult, Registry, RegistryWriter
 from raftreg.registry.read_cache import Permit
 from raftreg.registry.write_timing import WriteTiming
+from raftreg.registry.writes import attempt_id
 from raftreg.state import State, StateQuery
 from raftreg.state.catalog import destinations
 from raftreg.state.commands import (
@@ -197,7 +198,7 @@ class ConditionalRegistry(Registry, ABC):
             if TOKENS <= state.level < PRECONDITIONS:
                 await self._reader.read(Nothing(), DEFAULT_READ)
             if request_id is not None:
-                request_id = self._current_id(request_id)
+                request_id = attempt_id(self.state, request_id)
             try:
                 precondition = await self._permit_write(command)
             except Denied:

@@ -81,11 +81,7 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
             size = len(raw_path) + len(request.query.text)
             if size >= PARAMETERS_MAX or len(request.body) > SMALL_BODY:
                 await _check_limits(context, request, route)
-            if (
-                "dc" in request.query
-                and route.path.startswith(_NODE_LOCAL)
-                and not route.path.startswith(_MESH_CA)
-            ):
+            if "dc" in request.query and _ignores_datacenter(route):
                 request.query = request.query.without("dc", "datacenter")
             if route.is_consul:
                 check_scope(context, request)
@@ -117,6 +113,10 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
         return refused(request, response)
 
     return handle
+
+
+def _ignores_datacenter(route: Route) -> bool:
+    return route.path.startswith(_NODE_LOCAL) and not route.path.startswith(_MESH_CA)
 
 
 def _report(context: ApiContext, request: Request, response: Response) -> Response:

@@ -149,6 +149,17 @@ class Compactable(Protocol):
         """Replace all snapshots and the log by a new snapshot. `append` commits an entry without effect."""
 
 
+@runtime_checkable
+class QuickStatus(Protocol):
+    """A `Consensus` that reports these two facts faster than its `status` does."""
+
+    def is_leader(self) -> bool:
+        """Return whether this node considers itself the leader. It may have been deposed."""
+
+    def has_applied(self, index: int) -> bool:
+        """Return whether this node has applied the entry with this Raft index."""
+
+
 class Consensus(Protocol):
     """One node of a replicated log. All methods belong to the event loop's thread."""
 

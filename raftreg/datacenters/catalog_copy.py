@@ -117,7 +117,7 @@ class CatalogCopy:
         self.epoch, self.generation = epoch, next(_generations)
         self.state.become(Decoded(state.tables(), None))
         self._changed((EVERYTHING,))
-        _free(self.state.debris)
+        _free(self.state.garbage)
 
     def _load(self, catalog: Catalog, units: Sequence[CatalogUnit]) -> None:
         """Add a chunk of a full copy. An instance sets the index of its service, but not of its node or a table."""

@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from functools import partial
 from typing import Any, cast
 
@@ -56,6 +57,31 @@ _OVERLOAD_HEADERS = {"Content-Type": TEXT_TYPE, "Retry-After": "1"}
 
 EncodedResponse = bytes | Sequence[bytes]
 Shortcut = Callable[[RawRequest, asyncio.Transport], EncodedResponse | Pending[EncodedResponse]]
+
+
+class ConnectionState(Enum):
+    """What a connection's current request waits for. In every state but IDLE, further input is buffered."""
+
+    IDLE = auto()  # There is no request, or aiohttp has it.
+    QUEUED = auto()  # for a later event loop iteration; `_is_deferred` is set
+    CHECKING_FRESHNESS = (
+        auto()
+    )  # for a read index, to use a cached or shared response; `_requested_at` is set
+    JOINED = auto()  # for another client's blocking query; `_requested_at` and `_shared_wait` are set
+    HANDLING = auto()  # for its own handler; `_pending_response` is set, and `_own_wait` if others may join
+
+
+# All transitions, with the methods of `HttpConnection` that make them. The tests of the fast path assert this table.
+TRANSITIONS = {
+    (ConnectionState.IDLE, ConnectionState.QUEUED): ("data_received", "_admit", "_feed_aiohttp"),
+    (ConnectionState.QUEUED, ConnectionState.IDLE): ("_dispatch",),
+    (ConnectionState.IDLE, ConnectionState.CHECKING_FRESHNESS): ("_serve_cached",),
+    (ConnectionState.CHECKING_FRESHNESS, ConnectionState.IDLE): ("_on_freshness", "connection_lost"),
+    (ConnectionState.CHECKING_FRESHNESS, ConnectionState.JOINED): ("_serve_cached",),
+    (ConnectionState.JOINED, ConnectionState.IDLE): ("_on_wait_finished", "connection_lost"),
+    (ConnectionState.IDLE, ConnectionState.HANDLING): ("_wait", "_begin_task"),
+    (ConnectionState.HANDLING, ConnectionState.IDLE): ("_end_wait",),
+}
 
 
 class HttpConnections(Server):
@@ -119,7 +145,7 @@ class HttpConnections(Server):
 
 
 class HttpConnection(asyncio.Protocol):
-    """An HTTP connection. It handles one request at a time."""
+    """An HTTP connection. It handles one request at a time, which goes through the states of `ConnectionState`."""
 
     __slots__ = (
         "_active",
@@ -172,11 +198,25 @@ class HttpConnection(asyncio.Protocol):
         self.is_in_reserve = False  # above the node's limit, so it gets one short request
         self.is_closing = False  # no further request is accepted
 
+    @property
+    def state(self) -> ConnectionState:
+        """The state, derived from the fields that hold its data, so that the two cannot disagree."""
+        if self._is_deferred:
+            return ConnectionState.QUEUED
+        if self._shared_wait is not None:
+            return ConnectionState.JOINED
+        if self._requested_at is not None:
+            return ConnectionState.CHECKING_FRESHNESS
+        if self._pending_response is not None:
+            return ConnectionState.HANDLING
+        return ConnectionState.IDLE
+
     def data_received(self, data: bytes) -> None:
         """Handle input now, or buffer it for a later event loop iteration."""
         if not data:
             return
         self._active = self._loop.time()
+        # This is `_is_busy`, inlined because it runs for every request.
         if self._pending_response is not None or self._is_deferred or self._requested_at is not None:
             self._buffer_input(data)
         elif self._aiohttp is not None and self._server.prefixes and self._aiohttp.is_settling():
@@ -242,7 +282,8 @@ class HttpConnection(asyncio.Protocol):
 
     def _dispatch(self, data: bytes, request: RawRequest | None, is_late: bool = False) -> bool:
         self._is_deferred = False
-        if not (is_shed := is_late and self._shed(data)):
+        is_shed = is_late and self._shed(data)
+        if not is_shed:
             self._take(data, request)
         # Reading may be paused because of this input, if it waited for aiohttp to become idle.
         if self._held or self._aiohttp is not None:
@@ -276,7 +317,8 @@ class HttpConnection(asyncio.Protocol):
             server = self._server
             options = server.options | self._options
             self._aiohttp = AiohttpProtocol(server, server.heads, server.warnings, loop=self._loop, **options)
-            self._aiohttp.is_surplus, self._aiohttp.is_in_reserve = self.is_surplus, self.is_in_reserve
+            self._aiohttp.is_surplus = self.is_surplus
+            self._aiohttp.is_in_reserve = self.is_in_reserve
             self._aiohttp.connection_made(self._transport)
             if self._writable is not None:
                 self._aiohttp.pause_writing()
@@ -327,7 +369,8 @@ class HttpConnection(asyncio.Protocol):
         """Send the response of the shared wait. If it cannot be shared, run the request again without blocking."""
         if self._shared_wait is not wait:
             return
-        self._requested_at = self._shared_wait = None
+        self._requested_at = None
+        self._shared_wait = None
         is_for_client = wait.is_for is None or wait.is_for(self._transport)
         if wait.answer is not None and wait.count is not None and is_for_client:
             self._send(wait.answer)
@@ -532,7 +575,8 @@ class HttpConnection(asyncio.Protocol):
         self._held.clear()
         if self._shared_wait is not None:
             self._shared_wait.leave(self._on_wait_finished)
-        self._requested_at = self._shared_wait = None
+        self._requested_at = None
+        self._shared_wait = None
         self._wake_writer()
         if self._pending_response is not None or self._aiohttp is not None:
             self._server.budgets.connections.closing.run(partial(self._cancel_request, exc))
@@ -554,7 +598,7 @@ class HttpConnection(asyncio.Protocol):
         return "handling" if self._is_busy() else found
 
     def _is_busy(self) -> bool:
-        return self._is_deferred or self._pending_response is not None or self._requested_at is not None
+        return self.state is not ConnectionState.IDLE
 
     def close_if_idle(self) -> None:
         """Close the connection if it has had no request for the keep-alive timeout."""

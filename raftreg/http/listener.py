@@ -226,14 +226,9 @@ class Listener:
 
     async def _respond_plain(self, plain: RawRequest, connection: ClientConnection | None) -> EncodedResponse:
         """Run the handler and return the encoded response: bytes, or chunks if it is large."""
-        generation, request = self._cache.generation, plain.parse(connection)
-        if plain.has_waited:
-            request.query = request.query.without("index", "hash")
-        if self._needs_all_headers():
-            request.headers = plain.all_headers()
-        request.failure = plain.failure
-        if self._caches_responses:
-            request.shared = plain.shared
+        # If the cache is cleared while the handler runs, this response must not enter it.
+        generation = self._cache.generation
+        request = self._request_for_handler(plain, connection)
         response = await self._handler(request)
         if response.large is not None:
             response = await self._finish_body(request, response, response.large, plain.whole)
@@ -247,12 +242,33 @@ class Listener:
             held_chunks.insert(0, first)
             return held_chunks
         body = response.body if len(response.body) < GZIP_MIN else _encode_body(request, response)
-        read, count = response.repeat, response.count
+        return self._encode_and_share(plain, response, body, lines, generation)
+
+    def _request_for_handler(self, plain: RawRequest, connection: ClientConnection | None) -> Request:
+        """Parse a request of the fast path. One that has already waited in a shared query must not block again."""
+        request = plain.parse(connection)
+        if plain.has_waited:
+            request.query = request.query.without("index", "hash")
+        if self._needs_all_headers():
+            request.headers = plain.all_headers()
+        request.failure = plain.failure
+        if self._caches_responses:
+            request.shared = plain.shared
+        return request
+
+    def _encode_and_share(
+        self, plain: RawRequest, response: Response, body: bytes, lines: str, generation: int
+    ) -> bytes:
+        """Encode a small response. If it is repeatable, give it to the requests that joined, or else to the cache."""
+        read = response.repeat
+        count = response.count
         if read is None or count is None or not (self._caches_responses and plain.key):
             return head(response.status, response.headers, len(body), lines=lines) + body
         cached = CachedResponse(response, read, count, body, lines)
         if plain.shared is not None:
-            plain.shared.answer, plain.shared.count, plain.shared.is_for = cached.encoded, count, read.is_for
+            plain.shared.answer = cached.encoded
+            plain.shared.count = count
+            plain.shared.is_for = read.is_for
         elif read.lasts and not plain.has_waited:
             # The read's query holds decoded parts of the target, with up to four bytes per character.
             held = read.held_bytes + len(plain.target) * (4 if "%" in plain.target else 1)

@@ -3,20 +3,24 @@
 A read waits until the local state is fresh enough, then runs the query. A blocking query then waits for one of its
 topics and runs again.
 
+Being the leader is not enough for a linearizable read, because a partitioned leader may have been deposed without
+knowing it. So every node first gets a read index that a majority vouches for (`Consensus.read_index`), and applies the
+Raft log up to that index (thesis, section 6.4). A deposed leader gets none, so its read waits or fails.
+
 A woken query is served from the local state, which has applied the change that woke it. A query that times out repeats
 the freshness check, so that a partitioned node never reports "no change". Unless it is stale, it fails once the node
 has had no leader for the read timeout, which is how a lock holder learns that it may have lost its lock.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from msgspec import field
 
 from raftreg.clock import Clock
-from raftreg.consensus import Consensus
+from raftreg.consensus import Consensus, QuickStatus
 from raftreg.errors import NoLeader, Refused, Removed, copy_error
 from raftreg.registry.leader_rpc import LeaderChanges
 from raftreg.registry.member_advice import NOT_CAUGHT_UP, REMOVAL_POLL_S, LeaderContact, check_not_removed
@@ -34,7 +38,7 @@ T = TypeVar("T")
 
 CUT_OFF_WAIT_S = 1.0  # timeout on a node that has had no leader for the whole read timeout
 GATHER_S = 0.005  # the longest that readers wait for the previous round before their own starts
-RIDERS = 32  # cached responses sent per event loop iteration, in under 1 ms
+CALLBACKS_AT_ONCE = 32  # cached responses sent per event loop iteration, in under 1 ms
 
 
 class _Round(MutableStruct):
@@ -42,7 +46,7 @@ class _Round(MutableStruct):
 
     deadline: float
     readers: list[Wake] = field(default_factory=list)
-    riders: list[Callable[[bool], None]] = field(default_factory=list)  # see `ReadRounds.ride_along`
+    callbacks: list[Callable[[bool], None]] = field(default_factory=list)  # see `ReadRounds.when_fresh`
     timer: asyncio.TimerHandle | None = None
 
     def end(self, error: BaseException | None) -> None:
@@ -51,17 +55,17 @@ class _Round(MutableStruct):
             self.timer.cancel()
         readers = self.readers
         self.readers = []
-        spread(map(partial(_end_readers, error), readers))
+        spread(map(partial(_wake_reader, error), readers))
         self.run_callbacks(is_fresh=error is None)
 
     def run_callbacks(self, *, is_fresh: bool) -> None:
-        """Run the callbacks that were registered with `ReadRounds.ride_along`."""
-        readers = self.riders
-        self.riders = []
-        spread((reader(is_fresh) for reader in readers), RIDERS)
+        """Run the callbacks that were registered with `ReadRounds.when_fresh`."""
+        callbacks = self.callbacks
+        self.callbacks = []
+        spread((callback(is_fresh) for callback in callbacks), CALLBACKS_AT_ONCE)
 
 
-def _end_readers(error: BaseException | None, reader: Wake) -> None:
+def _wake_reader(error: BaseException | None, reader: Wake) -> None:
     reader.end(None if error is None else copy_error(error))
 
 
@@ -81,14 +85,13 @@ class ReadRounds:
         self._contact_tracker = standing
         self._confirm = confirm
         self._timeout_s = timeout_s
-        # Saves a timer per round. The `Consensus` protocol does not require the method.
-        self._has_applied: Callable[[int], bool] = getattr(consensus, "has_applied", lambda index: False)
+        self._shortcuts = consensus if isinstance(consensus, QuickStatus) else None
         self._next_round: _Round | None = None
         self._round_timer: asyncio.Handle | None = None  # starts `_next_round` if the previous round is slow
         self._failed: list[_Round] = []  # a single task retries all of these after a pause
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def make_sure(self) -> None:
+    async def catch_up(self) -> None:
         """Wait until the local state includes every write that was acknowledged before the call.
 
         Raises NoLeader on timeout. All calls in one event loop iteration, or while the previous round is in flight,
@@ -102,12 +105,16 @@ class ReadRounds:
             # A request without a task does not cancel it when its client disconnects.
             reader.cancel()
 
-    def ride_along(self, go_on: Callable[[bool], None]) -> None:
+    def when_fresh(self, go_on: Callable[[bool], None]) -> None:
         """Join a ReadIndex round. Calls back with True once caught up, or with False if the first attempt fails."""
-        self._next().riders.append(go_on)
+        self._next().callbacks.append(go_on)
+
+    # Their released names.
+    make_sure = catch_up
+    ride_along = when_fresh
 
     def _next(self) -> _Round:
-        """Return the round whose request has not been sent yet."""
+        """Return the round whose request has not been sent yet. An earlier request might miss a recent write."""
         if self._next_round is None:
             loop = asyncio.get_running_loop()
             self._next_round = _Round(loop.time() + self._wait_s())
@@ -134,12 +141,14 @@ class ReadRounds:
         task.add_done_callback(self._on_round_done)
 
     def _on_round_done(self, task: asyncio.Task[None]) -> None:
+        """Start the round that was waiting for this one."""
         self._tasks.discard(task)
         if self._round_timer is not None and not task.cancelled():
             self._round_timer.cancel()
             self._begin()
 
     async def _run(self, rounds: list[_Round]) -> None:
+        """Request one read index for these rounds, and wake their readers. Retry while there is no leader."""
         while rounds:
             error: Exception | None = None
             try:
@@ -164,7 +173,8 @@ class ReadRounds:
 
     async def _wait_applied(self, index: int) -> None:
         """Return once this node applied the entry. Raises Removed if the node was removed, since it then never will."""
-        while not self._has_applied(index):
+        # Usually the entry is applied already, and asking saves a timer.
+        while self._shortcuts is None or not self._shortcuts.has_applied(index):
             try:
                 async with asyncio.timeout(REMOVAL_POLL_S):
                     await self._consensus.wait_applied(index)
@@ -200,6 +210,14 @@ _CONTACT_MS_MAX = 2**31 - 1
 _CATCH_UP_WAIT_S = 1.0  # how long `try_catch_up` waits
 
 
+class _Contact(NamedTuple):
+    """The cached age of the leader's last message."""
+
+    checked_at: float
+    has_leader: bool
+    age_s: float
+
+
 class Reader:
     """Runs queries on the local state at the requested consistency."""
 
@@ -218,17 +236,23 @@ class Reader:
             for confirm in (False, True)
         }
         self._is_unreachable = False  # whether the last `try_catch_up` failed
-        self._contact: tuple[float, bool, float] = (float("-inf"), False, 0.0)
+        self._contact = _Contact(checked_at=float("-inf"), has_leader=False, age_s=0.0)
         self._leased = False  # whether the last read was a lease read; the next likely is too
         self._has_removal_timer = False  # whether a timer runs for `_check_removal`
         self.stopping = False
-        replica.on_topics(lambda topics: self._results.forget() if EVERYTHING in topics else None, keys=False)
+        replica.on_topics(self._on_topics, keys=False)
+
+    def _on_topics(self, topics: Sequence[Topic]) -> None:
+        if EVERYTHING in topics:  # A snapshot or a restore has replaced the state.
+            self._results.forget()
 
     def find(self, query: "StateQuery[T]") -> QueryResult[T]:
         """Run the query on the local state, without a freshness check."""
-        return self._results.find(query)[0]
+        result, _ = self._results.find(query)
+        return result
 
     async def read(self, query: "StateQuery[T]", options: ReadOptions) -> ReadResult[T]:
+        """See `Registry.read`."""
         if options.min_index > self._state.index:
             await self._wait_for_index(options.min_index)
         stale = options.mode == "stale" and self._fresh_enough(options.max_stale_s)
@@ -245,15 +269,17 @@ class Reader:
             del found, encodings  # do not pin a result in memory while blocking
             found, encodings = await self._block(query, options)
             if found.index <= options.index and not stale and not self.stopping:
+                # The wait timed out. On a partitioned node, that does not mean that nothing changed.
                 await self._catch_up(confirm)
                 found, encodings = self._results.find(query)
         has_leader, contact_ms = self.contact("stale") if stale else (True, 0)
-        repeat = None
+        repeat = None  # lets the response cache serve the same request again
         if not options.min_index and options.max_stale_s is None:
-            repeat = CachedRead(self._state, self, query, options.mode, found.index, not options.index)
-        return ReadResult(found.index, found.value, has_leader, contact_ms, encodings, False, repeat)
+            repeat = CachedRead(self._state, self, query, options.mode, found.index, lasts=not options.index)
+        return ReadResult(found.index, found.value, has_leader, contact_ms, encodings, repeat=repeat)
 
     async def try_catch_up(self) -> bool:
+        """See `Registry.try_catch_up`."""
         if self._consensus.read_index_now() is not None:
             self.standing.note_caught_up()
             self._is_unreachable = False
@@ -271,7 +297,7 @@ class Reader:
 
     async def _succeeds_in_catching_up(self) -> bool:
         try:
-            await self._catch_up(False)
+            await self._catch_up(confirm=False)
         except NoLeader:
             return False
         return True
@@ -311,13 +337,14 @@ class Reader:
         return mode == "stale" or (mode == "default" and self._consensus.read_index_now() is not None)
 
     def when_fresh(self, mode: ReadMode, go_on: Callable[[bool], None]) -> None:
-        self._rounds[mode == "consistent"].ride_along(go_on)
+        self._rounds[mode == "consistent"].when_fresh(go_on)
 
     def contact(self, mode: ReadMode) -> tuple[bool, int]:
+        """Return whether a leader is known, and the milliseconds since its last message, for the response's headers."""
         if mode != "stale":
             return True, 0
         has_leader, contact_s = self._leader_contact()
-        return has_leader, min(int(min(contact_s, 1e9) * 1000), _CONTACT_MS_MAX)
+        return has_leader, int(min(contact_s * 1000, _CONTACT_MS_MAX))
 
     async def _block(self, query: "StateQuery[T]", options: ReadOptions) -> tuple[QueryResult[T], Encodings]:
         """Wait until the query's index exceeds `options.index`, `options.wait_s` elapses or the permissions change.
@@ -330,16 +357,18 @@ class Reader:
         permit = options.permit
         if permit is not None and permit.topic is not None:
             topics = (*topics, permit.topic)
+        # Identical requests may join this wait, unless it has conditions on freshness that they would have to repeat.
         sharing = options.sharing if not options.min_index and options.max_stale_s is None else None
         if sharing is not None:
             sharing.begin(self, options.mode, deadline)
         try:
             while True:
-                result = self._results.find(query)
-                if result[0].index > options.index or self.stopping or (permit and not permit.is_current()):
-                    return result
-                beside = self._sibling_topic(query, result[0])
-                del result  # as in `read`
+                found, encodings = self._results.find(query)
+                have_permissions_changed = permit is not None and not permit.is_current()
+                if found.index > options.index or self.stopping or have_permissions_changed:
+                    return found, encodings
+                beside = self._sibling_topic(query, found)
+                del found, encodings  # as in `read`
                 if options.mode != "stale":
                     check_not_removed(self._consensus)
                     self.standing.check_not_cut_off()
@@ -413,13 +442,12 @@ class Reader:
         The values may be _CONTACT_AGE_S old.
         """
         now = self._clock.now()
-        seen, has_leader, contact_s = self._contact
-        if now - seen > _CONTACT_AGE_S:
+        if now - self._contact.checked_at > _CONTACT_AGE_S:
             status = self._consensus.status()
-            has_leader = status.leader_name is not None
-            contact_s = status.leader_contact_s
-            self._contact = now, has_leader, contact_s
-        return has_leader, contact_s
+            self._contact = _Contact(
+                now, has_leader=status.leader_name is not None, age_s=status.leader_contact_s
+            )
+        return self._contact.has_leader, self._contact.age_s
 
     async def _catch_up(self, confirm: bool) -> bool:
         """Wait until the local state includes every write that was acknowledged before the call.
@@ -430,7 +458,7 @@ class Reader:
             self.standing.note_caught_up()
             return True
         check_not_removed(self._consensus)
-        await self._rounds[confirm].make_sure()
+        await self._rounds[confirm].catch_up()
         return False
 
 

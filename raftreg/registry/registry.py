@@ -1,15 +1,14 @@
 """`Registry`, the interface through which the HTTP API, DNS, checks and duties read and write."""
 
 import asyncio
-import hashlib
 import logging
 from collections.abc import Callable, Collection, Hashable, Sequence
 from typing import TypeVar, cast
 
 from raftreg.clock import Clock
-from raftreg.consensus import Consensus
+from raftreg.consensus import Consensus, QuickStatus
 from raftreg.consensus.cluster_clock import ClusterClock
-from raftreg.errors import NoLeader, NotLeader, Overloaded, Refused
+from raftreg.errors import NoLeader, NotLeader, Refused
 from raftreg.registry.interfaces import RegistryReader
 from raftreg.registry.leader_rpc import MESSAGES, LeaderCall, LeaderChanges, LeaderRpc
 from raftreg.registry.member_advice import NOT_CAUGHT_UP, check_not_removed, non_member_reason
@@ -19,19 +18,27 @@ from raftreg.registry.read_cache import Freshness, ReadOptions, ReadResult
 from raftreg.registry.reads import Reader
 from raftreg.registry.replica import Replica
 from raftreg.registry.rollout_fetches import FetchReporter
-from raftreg.registry.validation import InvalidValues, ValueValidator, needs_rules, with_author, with_rules
+from raftreg.registry.validation import (
+    RuledWriter,
+    ValueValidator,
+)
 from raftreg.registry.write_timing import WriteTiming
-from raftreg.registry.writes import FORWARDED_WRITES, PendingWrite, WriteListener, Writer, check_feature_level
+from raftreg.registry.writes import (
+    FORWARDED_WRITES,
+    REQUEST_ID_BYTES,
+    PendingWrite,
+    WriteListener,
+    Writer,
+    attempt_id,
+    check_feature_level,
+)
 from raftreg.state import QueryResult, StateQuery, Topic
 from raftreg.state.cascades import cascade_effort, command_effort
 from raftreg.state.changes import Change
 from raftreg.state.commands import (
     ACLS_OFF,
     Command,
-    Failed,
-    KeyRulesChanged,
     Ok,
-    Outdated,
     PermissionsChanged,
     Precondition,
     Result,
@@ -55,8 +62,6 @@ T = TypeVar("T")
 READY_TIMEOUT_S = 1.0
 # Well below the size limit of a frame between nodes; larger commands would hold up all nodes.
 COMMAND_BYTES_MAX = 4 * 1024 * 1024
-_REQUEST_ID_BYTES = 16
-_VALIDATIONS_MAX = 8
 _DEFAULT_READ = ReadOptions()
 _CONDITIONAL_CALL = "if"  # a message to the leader that wraps another: [precondition, kind, payload]
 
@@ -86,8 +91,9 @@ class Registry:
         tracer: Tracer | None = None,
     ) -> None:
         self.consensus = consensus
-        # `RaftNode` has a fast `is_leader`; the `Consensus` protocol does not require one.
-        self.is_leader: Callable[[], bool] = getattr(consensus, "is_leader", self._has_role_of_leader)
+        self.is_leader = (
+            consensus.is_leader if isinstance(consensus, QuickStatus) else self._has_role_of_leader
+        )
         self.state = replica.state  # read-only
         self.clock = ClusterClock(clock, consensus, lambda: replica.state.times.now / 1000)
         self.node_name = node_name
@@ -117,6 +123,7 @@ class Registry:
         self._leader_rpc = LeaderRpc(self._changes, write_timeout_s)
         self.membership = Membership(consensus, self._leader_rpc, write_timeout_s)
         self._reader = Reader(consensus, replica, self._changes, clock, read_timeout_s)
+        self._ruled_writer = RuledWriter(self.state, self.validator, self._reader)
         self.standing = self._reader.standing
         self._leader_rpc.on_call(_CONDITIONAL_CALL, self._on_conditional_call)
         consensus.on_change(self.recent.notify)
@@ -148,51 +155,21 @@ class Registry:
 
         Values of keys with a rule are validated, which raises InvalidValues, and their versions get the `author`.
         """
-        state = self.state
-        for _ in range(_VALIDATIONS_MAX):
-            if request_id is not None:
-                request_id = self._current_id(request_id, KeyRulesChanged)
-            checked = with_author(command, author)
-            if needs_rules(state, command):
-                rules_index = state.kv_rules.changed
-                is_retry = request_id is not None and state.remembers(request_id)
-                if not is_retry and not await self._is_valid(command):
-                    continue
-                checked = with_rules(command, rules_index, author)
-            chunks = self._encode(checked, request_id, precondition)
+
+        async def replicate(validated: Command, attempt: bytes | None) -> Result:
+            chunks = self._encode(validated, attempt, precondition)
             if len(chunks) > 1:
-                await asyncio.sleep(0)
-            cascade = command_effort(state.catalog, checked)
-            result = await self._writer.submit(
+                await asyncio.sleep(0)  # Encoding and joining a large command each take milliseconds.
+            cascade = command_effort(self.state.catalog, validated)
+            return await self._writer.submit(
                 b"".join(chunks), once=as_leader, reads=_reads(command), timing=timing, cascade=cascade
             )
-            if not isinstance(result, Failed):
-                return result
-            if not isinstance(result.error(), KeyRulesChanged):
-                raise result.error()
-        raise Overloaded("the rules for keys kept changing: try again")
 
-    async def _is_valid(self, command: Command) -> bool:
-        """Raise InvalidValues if the current rules reject a value. Return False if outdated rules did."""
-        rules_index = self.state.kv_rules.changed
-        errors = await self.validator.errors_of(self.state, command)
-        if errors:
-            await self._reader.read(Nothing(), _DEFAULT_READ)
-            if self.state.kv_rules.changed == rules_index:
-                raise InvalidValues(errors)
-        return not errors
-
-    def _current_id(self, request_id: bytes, retry_on: type[Outdated] = Outdated) -> bytes:
-        """Return the ID for the next attempt. A rejection is stored under its ID, so each retry derives a new one."""
-        while isinstance(result := self.state.result_of(request_id), Failed) and isinstance(
-            result.error(), retry_on
-        ):
-            request_id = hashlib.sha256(request_id).digest()[:_REQUEST_ID_BYTES]
-        return request_id
+        return await self._ruled_writer.write(command, request_id, author, replicate)
 
     def first_result(self, request_id: bytes | None) -> Result | None:
         """Return the stored result if this node has applied a write with that request ID."""
-        return None if request_id is None else self.state.result_of(self._current_id(request_id))
+        return None if request_id is None else self.state.result_of(attempt_id(self.state, request_id))
 
     def begin_write(
         self,
@@ -215,9 +192,10 @@ class Registry:
     def _encode(
         self, command: Command, request_id: bytes | None, precondition: Precondition | None
     ) -> list[bytes]:
+        """Return the chunks of a write request. Raises Refused or Removed if it must not be proposed."""
         check_not_removed(self.consensus)
         check_feature_level(command, self.state.level)
-        identity = request_id if request_id is not None else self.clock.token(_REQUEST_ID_BYTES)
+        identity = request_id if request_id is not None else self.clock.token(REQUEST_ID_BYTES)
         try:
             chunks = request_chunks(WriteRequest(identity, self.state.index, command, precondition))
         except ValueError as error:
@@ -225,10 +203,12 @@ class Registry:
         if (size := sum(map(len, chunks))) > COMMAND_BYTES_MAX:
             text = f"Request too large: {size} bytes in the log, max size: {COMMAND_BYTES_MAX} bytes"
             raise Refused(413, text)
+        # The quota may replace the command, which must then be encoded again.
         admitted = self.quota.admit(command, identity, size)
         return chunks if admitted is command else self._encode(admitted, identity, precondition)
 
     def _evict_histories(self, bytes_max: int) -> None:
+        """Start a write that shrinks the keys' histories to this size, without waiting for it."""
         self._writer.begin(b"".join(self._encode(HistoryEvict(bytes_max), None, None)), _EvictionListener())
 
     def _has_role_of_leader(self) -> bool:
@@ -304,6 +284,7 @@ class Registry:
         self._leader_rpc.flush()
 
     async def _on_conditional_call(self, caller: str, message: object) -> object:
+        """On the leader: handle a message of `tell_leader_if`, once the local state is known to be current."""
         row, kind, payload = cast("tuple[object, str, object]", message)
         if self.consensus.read_index_now() is None:
             await self._reader.read(Nothing(), _DEFAULT_READ)

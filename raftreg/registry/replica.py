@@ -90,7 +90,7 @@ class Replica:
     def become(self, decoded: Decoded) -> None:
         """Replace the state, and wake all waiters."""
         self.state.become(decoded)
-        self.state.debris.append(self.recent.begin(self.state.index))
+        self.state.garbage.append(self.recent.begin(self.state.index))
         self._free_deleted()
         self.watch.notify_all()
         self._notify((EVERYTHING,))
@@ -101,13 +101,13 @@ class Replica:
 
     def _free_deleted(self) -> None:
         """Free deleted records incrementally, a few per event loop iteration."""
-        if self.state.debris and not self._clearing:
+        if self.state.garbage and not self._clearing:
             self._clearing = True
             spread(self._clear(), 1, CLEARING_PAUSE_S)
 
     def _clear(self) -> Iterator[None]:
-        while self.state.debris:
-            free_some(self.state.debris)
+        while self.state.garbage:
+            free_some(self.state.garbage)
             yield
         self._clearing = False
 

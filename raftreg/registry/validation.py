@@ -3,7 +3,7 @@
 import asyncio
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 from weakref import WeakValueDictionary
@@ -11,18 +11,34 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from raftreg.clock import SystemClock
-from raftreg.errors import Refused
+from raftreg.errors import Overloaded, Refused
 from raftreg.formats.documents import AUTO, DocumentValidator, InvalidDocument, format_of
 from raftreg.formats.validation_worker import InvalidSchema, validate
+from raftreg.registry.read_cache import ReadOptions
+from raftreg.registry.reads import Reader
+from raftreg.registry.writes import attempt_id
 from raftreg.state import State
-from raftreg.state.commands import Command, KVLock, KVSet, KVUnlock, OperationError, Transaction
+from raftreg.state.commands import (
+    Command,
+    Failed,
+    KeyRulesChanged,
+    KVLock,
+    KVSet,
+    KVUnlock,
+    Ok,
+    OperationError,
+    Result,
+    Transaction,
+)
 from raftreg.state.configuration.rollouts import KeyChange, RolloutEnd, RolloutStart
 from raftreg.state.configuration.ruled_writes import KEY_WRITES, KVRollback, RuledWrite, has_rule
 from raftreg.state.configuration.rules import Author, KeyRule, RuleDelete, RuleSet
+from raftreg.state.queries import Nothing
 from raftreg.state.tombstones import as_name
 
 RULES_INDEX_COMMANDS: Final = (KVRollback, RolloutStart, RolloutEnd)
 _RULE_CHANGES: Final = (RuleSet, RuleDelete)
+_VALIDATIONS_MAX: Final = 8  # of one write, while the rules keep changing
 _INLINE_BYTES: Final = 4096  # of JSON without a schema, which takes up to a millisecond
 _JSON: Final = DocumentValidator("json")
 # Each thread waits for one worker process, so this also limits their number.
@@ -107,6 +123,54 @@ class ValueValidator:
             for (place, key, _, _), reason in zip(candidates, reasons, strict=True)
             if reason
         ]
+
+
+class RuledWriter:
+    """Validates a command before it is replicated, and again if the rules change before it is applied."""
+
+    def __init__(self, state: State, validator: ValueValidator, reader: Reader) -> None:
+        self._state = state
+        self._validator = validator
+        self._reader = reader
+
+    async def write(
+        self,
+        command: Command,
+        request_id: bytes | None,
+        author: Author,
+        replicate: Callable[[Command, bytes | None], Awaitable[Result]],
+    ) -> Ok:
+        """Return the result of `replicate`, or raise its rejection. Raises InvalidValues if a rule rejects a value."""
+        state = self._state
+        for _ in range(_VALIDATIONS_MAX):
+            if request_id is not None:
+                request_id = attempt_id(state, request_id, KeyRulesChanged)
+            validated = with_author(command, author)
+            if needs_rules(state, command):
+                rules_index = state.kv_rules.changed
+                # A request that was applied gets its first result, whatever the rules say now.
+                is_retry = request_id is not None and state.remembers(request_id)
+                if not is_retry and not await self._is_valid(command):
+                    continue
+                validated = with_rules(command, rules_index, author)
+            result = await replicate(validated, request_id)
+            if not isinstance(result, Failed):
+                return result
+            if not isinstance(result.error(), KeyRulesChanged):
+                raise result.error()
+        raise Overloaded("the rules for keys kept changing: try again")
+
+    async def _is_valid(self, command: Command) -> bool:
+        """Raise InvalidValues if the current rules reject a value. Return False if outdated rules did."""
+        rules_index = self._state.kv_rules.changed
+        errors = await self._validator.errors_of(self._state, command)
+        if errors:
+            await self._reader.read(
+                Nothing(), ReadOptions()
+            )  # This node may lag, so catch up before rejecting.
+            if self._state.kv_rules.changed == rules_index:
+                raise InvalidValues(errors)
+        return not errors
 
 
 def _json_error(value: bytes) -> str:

@@ -9,6 +9,7 @@ write once. Whether any attempt may have reached the Raft log decides which erro
 """
 
 import asyncio
+import hashlib
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -33,7 +34,8 @@ from raftreg.registry.member_advice import REMOVAL_POLL_S
 from raftreg.registry.write_timing import BatchTiming, TimedResults, WriteTiming
 from raftreg.runtime.event_loop import WRITTEN, Wake, spread
 from raftreg.runtime.memory import LARGE_BYTES
-from raftreg.state.commands import LEVEL_OF, Command, Result
+from raftreg.state import State
+from raftreg.state.commands import LEVEL_OF, Command, Failed, Outdated, Result
 from raftreg.state.wire import (
     decode_batch,
     decode_results,
@@ -101,13 +103,18 @@ class PendingWrite:
 class ForwardedBatch:
     """Collects the outcomes of a batch that a follower forwarded. `done` is set once all writes complete."""
 
-    __slots__ = ("done", "errors", "lacking", "outcomes")
+    __slots__ = ("done", "errors", "outcomes", "remaining")
 
     def __init__(self, count: int, done: Wake) -> None:
         self.done = done
-        self.lacking = count
+        self.remaining = count
         self.errors: list[BaseException] = []
         self.outcomes: list[Outcome | None] = [None] * count
+
+    @property
+    def lacking(self) -> int:
+        """The released name of `remaining`."""
+        return self.remaining
 
 
 class ForwardedWrite(PendingWrite):
@@ -118,10 +125,14 @@ class ForwardedWrite(PendingWrite):
     def __init__(
         self, data: bytes, batch: ForwardedBatch, place: int, taken_at: float, timing: WriteTiming | None
     ) -> None:
-        may_read = getattr(kind_of(data), "may_read", False) and b"get" in data
-        super().__init__(data, effort(data) + may_read * _TXN_READ_EFFORT, True, batch.done, taken_at, timing)
+        work = effort(data)
+        command_type = kind_of(data)
+        # Every verb that returns values contains "get". This avoids decoding, and a false match only shrinks the batch.
+        if command_type is not None and command_type.may_read and b"get" in data:
+            work += _TXN_READ_EFFORT
+        super().__init__(data, work, once=True, ended=batch.done, taken_at=taken_at, timing=timing)
         self.batch = batch
-        self.place = place
+        self.place = place  # its position in the batch
 
     def succeed(self, outcome: Outcome) -> None:
         self.batch.outcomes[self.place] = outcome
@@ -132,8 +143,8 @@ class ForwardedWrite(PendingWrite):
         self._end()
 
     def _end(self) -> None:
-        self.batch.lacking -= 1
-        if not self.batch.lacking:
+        self.batch.remaining -= 1
+        if not self.batch.remaining:
             self.batch.done.end()
 
 
@@ -172,13 +183,14 @@ class Attempts:
         applied = self.open
         self.open = []
         assert len(applied) == len(results), "each write has a result"
-        own = []
+        # A forwarded write only stores its outcome. A local one sends a response, which takes much longer.
+        local = []
         for write, result in zip(applied, results, strict=True):
             if type(write) is ForwardedWrite:
                 write.succeed((index, result))
             else:
-                own.append((write, (index, result)))
-        spread(starmap(PendingWrite.succeed, own), WRITTEN)
+                local.append((write, (index, result)))
+        spread(starmap(PendingWrite.succeed, local), WRITTEN)
 
     def fail(self, error: BaseException) -> None:
         for write in self.open:
@@ -208,18 +220,35 @@ class Attempts:
         self.fail(OutcomeUnknown(why) if self.may_have_happened else NoLeader(why))
 
 
+# --- Request IDs
+
+REQUEST_ID_BYTES = 16
+
+
+def attempt_id(state: State, request_id: bytes, retry_on: type[Outdated] = Outdated) -> bytes:
+    """Return the ID under which to propose a client's request.
+
+    An `Outdated` rejection is stored under its ID like any result, so the next attempt needs another ID. That is a hash
+    of the previous one, so that a client's retry at any node finds the same attempts.
+    """
+    while True:
+        result = state.result_of(request_id)
+        if not isinstance(result, Failed) or not isinstance(result.error(), retry_on):
+            return request_id
+        request_id = hashlib.sha256(request_id).digest()[:REQUEST_ID_BYTES]
+
+
 # --- The feature level gate
 
 
 def check_feature_level(command: Command, level: int) -> None:
     """Raise Refused (409) if the command needs a feature level above `level`."""
-    if level < LEVEL_MAX:
-        for what, needed in (
-            (type(command).__name__, LEVEL_OF.get(type(command), 1)),
-            *command.needed_levels(),
-        ):
-            if needed > level:
-                raise Refused(409, level_required_text(what, needed, level))
+    if level >= LEVEL_MAX:
+        return
+    own_requirement = (type(command).__name__, LEVEL_OF.get(type(command), 1))
+    for what, needed in (own_requirement, *command.needed_levels()):
+        if needed > level:
+            raise Refused(409, level_required_text(what, needed, level))
 
 
 BATCH_COMMANDS_MAX = 256
@@ -304,7 +333,8 @@ class Writer:
         write = self.begin(data, ended, once=once, reads=reads, timing=timing, cascade=cascade)
         await ended
         assert write.outcome is not None
-        return write.outcome[1]
+        _, result = write.outcome
+        return result
 
     def begin(
         self,
@@ -337,16 +367,16 @@ class Writer:
             raise Refused(500, "a forwarded batch is empty")
         self._admit(len(requests), sum(map(len, requests)))
         timings = {place: WriteTiming(span) for place, span in spans.items()}
-        together = ForwardedBatch(len(requests), Wake())
+        forwarded = ForwardedBatch(len(requests), Wake())
         now = self._now() if timings else 0.0
         for place, data in enumerate(requests):
-            write = ForwardedWrite(data, together, place, now, timings.get(place))
+            write = ForwardedWrite(data, forwarded, place, now, timings.get(place))
             write.effort += self.cascade_effort(data)
             self._enqueue(write)
-        await together.done
-        outcomes = [outcome for outcome in together.outcomes if outcome is not None]
-        if together.errors:
-            raise _common_error(together.errors, whole=not outcomes)
+        await forwarded.done
+        outcomes = [outcome for outcome in forwarded.outcomes if outcome is not None]
+        if forwarded.errors:
+            raise _common_error(forwarded.errors, whole=not outcomes)
         raft_index = max(index for index, _ in outcomes)
         return raft_index.to_bytes(_INDEX_BYTES) + encode_results([result for _, result in outcomes])
 
@@ -405,6 +435,7 @@ class Writer:
         if self._flushing is not None or not self._queue:
             return
         loop = asyncio.get_running_loop()
+        # Group commit: wait until as many commands are queued as are in flight.
         should_flush = len(self._queue) >= self._proposed and self._batches < BATCHES_MAX
         if should_flush or self._queued_bytes >= GATHERED_BYTES_MAX:
             self._flushing = loop.call_soon(self._flush)
@@ -416,14 +447,16 @@ class Writer:
         for handle in (self._flushing, self._flush_timer):
             if handle is not None:
                 handle.cancel()
-        self._flushing = self._flush_timer = None
+        self._flushing = None
+        self._flush_timer = None
         if not self._queue:
             return
         queue = self._queue
         self._queue = []
         self._queued_bytes = 0
         batch: list[PendingWrite] = []
-        size = work = 0
+        size = 0
+        work = 0
         for write in queue:
             size += len(write.data)
             work += write.effort
@@ -438,12 +471,13 @@ class Writer:
         self._begin(Attempts(batch))
 
     def _begin(self, attempts: Attempts) -> None:
+        """Start the task that proposes and retries one batch."""
         if self._abandoned:
             attempts.give_up(STOPPING)
             return
         loop = asyncio.get_running_loop()
         task = loop.create_task(self._run(attempts))
-        # runs even if cancelled before it starts
+        # Unlike a `finally` in the task, this runs even if the task is cancelled before it starts.
         task.add_done_callback(partial(self._on_batch_done, attempts, attempts.open))
         self._batches_in_flight[attempts] = task, loop.time() + self._timeout_s
         if self._timer is None:
@@ -492,6 +526,7 @@ class Writer:
             self._schedule_flush()
 
     async def _propose(self, attempts: Attempts) -> None:
+        """Append the batch to the Raft log, or forward it if this node is not the leader."""
         attempts.pending = True
         began = self._now()
         try:
@@ -509,6 +544,7 @@ class Writer:
             if attempts.open:
                 await self._attempt_at_leader(attempts)
         except OutcomeUnknown as error:
+            # The next leader may commit this entry. A retry is safe all the same, because it has the same request IDs.
             attempts.maybe_applied = True
             attempts.fail_once(error)
         except Overloaded as error:
@@ -566,6 +602,7 @@ class Writer:
                 attempts.succeed(raft_index, results)
 
     async def _call_leader(self, call: bytes, traceparents: Mapping[int, str]) -> bytes:
+        """Send a batch to the leader, with the context of its traced writes if the leader supports that."""
         if traceparents and self._now() >= self._untraced_until:
             try:
                 return await self._changes.call_leader(pack_traced(traceparents, call))

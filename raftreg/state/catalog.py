@@ -185,7 +185,7 @@ class Catalog:
         changes.touch(NODES)
         self._touch_node(changes, name)
         del self.node_indexes[name]
-        self.nodes_gone.bury(as_name(name), changes.index)
+        self.nodes_gone.add(as_name(name), changes.index)
         changes.lost.append((name, None))
         changes.gone.append(name)
 
@@ -261,7 +261,7 @@ class Catalog:
         place = fold(node_name)
         host = self.hosts.get(place)
         if host is None:
-            self.nodes_gone.bury(as_name(place), changes.index)
+            self.nodes_gone.add(as_name(place), changes.index)
             changes.touch(("node", place))
         else:
             self._touch_node(changes, place)
@@ -271,7 +271,7 @@ class Catalog:
         elif (name := fold(service_name)) in self._instances:
             self._touch_service(changes, name)
         else:
-            self.services_gone.bury(as_name(name), changes.index)
+            self.services_gone.add(as_name(name), changes.index)
             changes.touch(("service", name))
 
     def _drop_instance(self, changes: Changes, service: Service) -> None:
@@ -281,7 +281,7 @@ class Catalog:
         _drop_id(self._instances, name, service)
         if name not in self._instances:
             del self.service_indexes[name]
-            self.services_gone.bury(as_name(name), changes.index)
+            self.services_gone.add(as_name(name), changes.index)
 
     def _touch_service_table(
         self, changes: Changes, action: str, service: Service, previous: tuple[str, ...] = ()

@@ -1,6 +1,7 @@
 """What one command changed: the topics that wake blocking queries, and the records for the event stream.
 
-A `Change` is a plain tuple, because every command creates one. It holds the kind, SET or DELETE, and then the values
+A `Change` is a plain tuple, because one command may create 100,000 of them, and a named tuple takes several times as
+long to create. Unpack it into names to read it. It holds the kind, SET or DELETE, and then the values
 named in `FIELDS`. A deletion has only the identifying fields. RESET means that a restore replaced all records.
 The change of a key with a rule ends with its `Author`. That of a renamed service, or of a check that another service
 took over, ends with the ID and the name of the previous service.

@@ -3,7 +3,8 @@
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from functools import partial
-from itertools import chain, takewhile
+from itertools import chain
+from os.path import commonprefix
 
 from msgspec.structs import replace
 
@@ -23,14 +24,22 @@ class KVTable:
 
     `held` has the locked keys by session ID, each with the index and time at which it was locked, if known. They are
     usually inserted in key order, so sorting them is cheap.
+
+    A key's `name` is its text as bytes, by which Consul sorts keys.
     """
 
     def __init__(self, gone: Tombstones, changed: int = 1, entries: Iterable[KVEntry] = ()) -> None:
-        self.changed = self.locks_changed = changed
-        self.gone = gone
+        self.changed = changed
+        self.locks_changed = changed
+        self.tombstones = gone
         self.entries: OrderedTable[KVEntry] = OrderedTable(entry_size)
         self.held: dict[str, dict[bytes, tuple[int, int] | None]] = {}
         self.restore(entries)
+
+    @property
+    def gone(self) -> Tombstones:
+        """The released name of `tombstones`."""
+        return self.tombstones
 
     def restore(self, entries: Iterable[KVEntry]) -> None:
         """Add entries of a snapshot, without touching the restored indexes."""
@@ -58,12 +67,20 @@ class KVTable:
             return False
         index = changes.index
         if old is None:
-            entry = KVEntry(command.key, command.value, command.flags, 0, None, index, index)
-            self.gone.forget(name)
-        elif (old.value, old.flags, old.lock_index) == (command.value, command.flags, 0):
-            return True
+            entry = KVEntry(
+                command.key,
+                command.value,
+                command.flags,
+                lock_index=0,
+                session=None,
+                create_index=index,
+                modify_index=index,
+            )
+            self.tombstones.forget(name)
+        elif old.value == command.value and old.flags == command.flags and old.lock_index == 0:
+            return True  # Nothing changes, so no blocking query is woken.
         else:
-            entry = KVEntry(old.key, command.value, command.flags, 0, old.session, old.create_index, index)
+            entry = replace(old, value=command.value, flags=command.flags, lock_index=0, modify_index=index)
         self._change(changes, name, entry)
         return True
 
@@ -77,12 +94,20 @@ class KVTable:
             if (old.value, old.flags) != (command.value, command.flags):
                 self._replace(changes, name, replace(old, value=command.value, flags=command.flags))
             return True
-        taken = (changes.index, changes.time) if changes.time else None
-        self.held.setdefault(command.session, {})[name] = taken
+        locked_at = (changes.index, changes.time) if changes.time else None
+        self.held.setdefault(command.session, {})[name] = locked_at
         self.locks_changed = changes.index
         if old is None:
-            self.gone.forget(name)
-            old = KVEntry(command.key, b"", 0, 0, None, changes.index, changes.index)
+            self.tombstones.forget(name)
+            old = KVEntry(
+                command.key,
+                b"",
+                flags=0,
+                lock_index=0,
+                session=None,
+                create_index=changes.index,
+                modify_index=changes.index,
+            )
         count = (old.lock_index + 1) % 2**64  # A backup may contain any 64-bit number.
         entry = replace(old, value=command.value, flags=command.flags, lock_index=count)
         self._replace(changes, name, replace(entry, session=command.session))
@@ -109,17 +134,18 @@ class KVTable:
         first = len(records)
         if delete:
             removed = self.entries.remove_all(names)
-            self.gone.bury_sorted(names, index)
+            self.tombstones.add_sorted(names, index)
             records += [("key", DELETE, old.key) for old in removed]
             changes.debris.append(removed)
         else:
             self.entries.replace(names, partial(_unlocked_entries, changes))
-        if len(names) > TOPICS_MAX:
+        if len(names) > TOPICS_MAX:  # One topic for all, because a topic for each would block the event loop.
             changes.touch((TREE, as_text(_common_prefix(names[0], names[-1]))))
         else:
-            for record in records[first:]:
-                changes.touch(("kv", str(record[2])))
-        self.changed = self.locks_changed = index
+            for _kind, _action, key, *_ in records[first:]:
+                changes.touch(("kv", key))
+        self.changed = index
+        self.locks_changed = index
         return names
 
     def delete(self, changes: Changes, command: KVDelete) -> bool:
@@ -149,7 +175,7 @@ class KVTable:
             changes.debris += [*removed.rows.lists, *removed.names.lists]
         changes.records.append(("tree", DELETE, command.prefix, len(removed.rows)))
         self.changed = changes.index
-        self.gone.bury_sorted(removed.names, changes.index)
+        self.tombstones.add_sorted(removed.names, changes.index)
         return True
 
     def _remove(self, changes: Changes, name: bytes) -> None:
@@ -157,7 +183,7 @@ class KVTable:
         if entry.session is not None:
             self._release_lock(name, entry.session)
             self.locks_changed = changes.index
-        self.gone.bury(name, changes.index)
+        self.tombstones.add(name, changes.index)
         changes.records.append(("key", DELETE, entry.key))
         changes.touch(("kv", entry.key))
         self.changed = changes.index
@@ -166,6 +192,7 @@ class KVTable:
         self._change(changes, name, replace(entry, modify_index=changes.index))
 
     def _change(self, changes: Changes, name: bytes, entry: KVEntry) -> None:
+        """Store an entry, add its change event, and wake the blocking queries on its key."""
         self.entries.put(name, entry)
         key = entry.key
         value = entry.value
@@ -187,13 +214,13 @@ class KVTable:
         count = len(removed.rows)
         if len(self.held) < count and sum(map(len, self.held.values())) < count:
             held = [(name, session_id) for session_id, names in self.held.items() for name in names]
-            gone = [(name, session_id) for name, session_id in held if name.startswith(prefix)]
+            released = [(name, session_id) for name, session_id in held if name.startswith(prefix)]
         else:
             rows = zip(removed.names, removed.rows, strict=True)
-            gone = [(name, entry.session) for name, entry in rows if entry.session is not None]
-        for name, session_id in gone:
+            released = [(name, entry.session) for name, entry in rows if entry.session is not None]
+        for name, session_id in released:
             self._release_lock(name, session_id)
-        return bool(gone)
+        return bool(released)
 
     def get(self, key: str) -> KVEntry | None:
         return self.entries.get(as_name(key))
@@ -210,13 +237,14 @@ class KVTable:
         """
         if not prefix:
             return self.changed
-        newest = max(found.newest, self.gone.newest_under(as_name(prefix)))
+        newest = max(found.newest, self.tombstones.newest_under(as_name(prefix)))
         if newest and not found.rows:
             folder = self.folder_around(prefix)
             if not folder:
                 return self.changed
-            newest = self.gone.newest_since(as_name(folder), self.under(folder).newest)
-        return max(newest, self.gone.floor) if newest else self.changed
+            newest = self.tombstones.newest_since(as_name(folder), self.under(folder).newest)
+        # A deletion whose tombstone was dropped may be as recent as the floor.
+        return max(newest, self.tombstones.floor) if newest else self.changed
 
     def folder_around(self, prefix: str) -> str:
         """Return the folder in which a write counts as beside a prefix without entries. The root is "".
@@ -229,7 +257,7 @@ class KVTable:
             (_common_prefix(name, other) for other in self.entries.neighbours(name)), key=len, default=b""
         )
         end = shared.rfind(b"/") + 1
-        if not end and self.gone.newest_under(name):
+        if not end and self.tombstones.newest_under(name):
             end = name.find(b"/") + 1 or len(name)
         return as_text(name[:end])
 
@@ -245,8 +273,7 @@ def _unlocked_entries(changes: Changes, entries: Iterable[KVEntry]) -> list[KVEn
 
 
 def _common_prefix(one: bytes, other: bytes) -> bytes:
-    same = takewhile(lambda pair: pair[0] == pair[1], zip(one, other, strict=False))
-    return one[: sum(1 for _ in same)]
+    return commonprefix((one, other))  # noqa: RUF071  # These are keys, not paths.
 
 
 class Keys(Iterable[str]):
@@ -281,15 +308,20 @@ class Keys(Iterable[str]):
         if not self._names:
             return
         # Only the first and the last list may be empty.
-        begin = int(not lists[0])
-        end = len(lists) - (not lists[-1])
+        begin = 0 if lists[0] else 1
+        end = len(lists) if lists[-1] else len(lists) - 1
         for bound in bounds:
             at = bisect_left(lists, bound, begin, end, key=lambda names: names[-1])
-            if at < end and (name := lists[at][bisect_left(lists[at], bound)]).startswith(folder):
+            if at >= end:
+                continue
+            name = lists[at][bisect_left(lists[at], bound)]
+            if name.startswith(folder):
                 yield as_text(name)
 
     def _truncated_names(self) -> Iterator[str]:
-        separator, next_name = self._separator, b""  # the least name that is not cut to the last one
+        """Yield each name, or its folder. After a folder, a binary search skips the rest of its keys."""
+        separator = self._separator
+        next_name = b""  # the least name that is not cut to the last one
         for names in self._names.lists:
             place = bisect_left(names, next_name)
             while place < len(names):

@@ -97,14 +97,20 @@ class State(StateTables):
     def __init__(self, *, results_max: int = RESULTS_MAX, tombstones_max: int = TOMBSTONES_MAX) -> None:
         self._limits = Limits(results_max, tombstones_max)
         # Removed records, which the caller frees, see `raftreg.state.deferred_free`.
-        self.debris: list[object] = []
+        self.garbage: list[object] = []
         self._begin(Decoded(empty(self._limits), None))
+
+    @property
+    def debris(self) -> list[object]:
+        """The released name of `garbage`."""
+        return self.garbage
 
     def _begin(self, decoded: "Decoded") -> None:
         self.staged = decoded.staged
         self._use_tables(decoded.tables)
 
     def _use_tables(self, tables: StateTables, keep: Container[str] = ()) -> None:
+        """Replace all tables except those named in `keep`, and update everything that refers to them."""
         self.take(tables, keep)
         self.core = Core(self.kv, self.catalog, self.sessions, self.prepared)
         self._after_command = [(one.after_command, one.table(self)) for one in FEATURES if one.after_command]
@@ -113,41 +119,51 @@ class State(StateTables):
     def apply(self, request: WriteRequest) -> Applied:
         """Apply one command at the next index. A command that cannot be applied returns a Failed result.
 
-        A repeated request returns its first result and changes nothing.
+        A repeated request returns its first result and changes nothing. A retry after a failover can put a request into
+        the Raft log twice, so this is what applies it exactly once (thesis, section 6.3). The results are part of the
+        replicated state and of its snapshots, so every node decides the same.
         """
-        index = self.index = self.index + 1
+        self.index += 1
+        index = self.index
         results = self.results
-        found = results.get(request.id)
-        if found is not None:
-            return Applied(found)
+        first_result = results.get(request.id)
+        if first_result is not None:
+            return Applied(first_result)
         changes = Changes(index, self.times.now)
         result: Result
         if results.floor > request.after:
+            # Results that are newer than this request were evicted, and its own may have been among them.
             result = Failed(index, 500, FORGOTTEN)
         elif request.precondition and not holds(request.precondition, self.acl, self.core, changes.time):
             result = Failed(index, OUTDATED_STATUS, OUTDATED)
         else:
             try:
-                command = request.command
-                if check := COMMAND_CHECKS.get(type(command)):
-                    check(self, command)
-                value = _CORE_COMMANDS.get(type(command), _apply_to_feature)(self, changes, command)
-                if changes.lost:
-                    locks.invalidate_sessions(self.core, changes)
-                for after_command, table in self._after_command:
-                    after_command(table, changes, self)
-                if removed := self.catalog.sources.removed:
-                    if self.level >= HOSTS and type(command) not in (Rehome, Move, AbsenceSet):
-                        self.departures.record(removed)
-                    removed.clear()
-                if changes.debris:
-                    self.debris.extend(changes.debris)
-                result = Ok(self.index, value)  # A restore has raised it.
+                value = self._execute(changes, request.command)
+                result = Ok(self.index, value)  # not `index`, because a restore raises the state's index
             except Refused as refused:
                 assert not changes.topics, "a command that is refused changes nothing"
                 result = Failed(index, refused.status, refused.text[:REFUSAL_MAX])
         results.remember(request.id, result)
         return Applied(result, tuple(changes.topics), tuple(changes.records))
+
+    def _execute(self, changes: Changes, command: Command) -> object:
+        """Run a command's handler, and then what follows from its changes. Return the handler's result."""
+        if check := COMMAND_CHECKS.get(type(command)):
+            check(self, command)
+        handler = _CORE_COMMANDS.get(type(command), _apply_to_feature)
+        value = handler(self, changes, command)
+        if changes.lost:
+            locks.invalidate_sessions(self.core, changes)
+        for after_command, table in self._after_command:
+            after_command(table, changes, self)
+        if removed := self.catalog.sources.removed:
+            # Remember which hosts lost instances. An instance that only moved has not departed.
+            if self.level >= HOSTS and type(command) not in (Rehome, Move, AbsenceSet):
+                self.departures.record(removed)
+            removed.clear()
+        if changes.debris:
+            self.garbage.extend(changes.debris)
+        return value
 
     def remembers(self, request_id: bytes) -> bool:
         """Return whether a request with this ID was applied and its result is still stored."""
@@ -156,6 +172,8 @@ class State(StateTables):
     def result_of(self, request_id: bytes) -> Result | None:
         """Return the stored result of a request, or None if it was not applied or has been evicted."""
         return self.results.get(request_id)
+
+    # An old Raft log must replay to the same state, so each change of behaviour applies from its feature level on.
 
     def _register(self, changes: Changes, command: Register) -> bool:
         settle = partial(
@@ -209,6 +227,7 @@ class State(StateTables):
         return self.level
 
     def _begin_restore(self, changes: Changes, command: RestoreBegin) -> bool:
+        """Start collecting a backup. Its records get an index above all that clients of either state have seen."""
         self.staged = PendingRestore(command.id, max(self.index, command.index) + RESERVE, self._limits)
         return True
 
@@ -233,9 +252,11 @@ class State(StateTables):
         return True
 
     def _commit_restore(self, changes: Changes, command: RestoreCommit) -> bool:
+        """Replace the tables by those of the collected backup, and wake all blocking queries."""
         staged = check_current(self.staged, command.id)
         self.staged = None
         restored = staged.finish(command, self.index)
+        # Such a counter stays at its default unless either state has used its feature, for the sake of older releases.
         for counter in LAYOUT.counters.values():
             if counter.on_restore == "raise if used":
                 counter.set(restored, max(counter.get(self), counter.get(restored)), restored.index)
@@ -243,7 +264,7 @@ class State(StateTables):
             if feature.on_restore is not None:
                 table = feature.on_restore(feature.table(self), feature.table(restored), command)
                 setattr(restored, feature.name, table)
-        self.debris += [self.tables(), staged]
+        self.garbage += [self.tables(), staged]
         not_in_backup = (one.name for one in FEATURES if not one.in_backup)
         self._use_tables(restored, {*_PRESERVED_ON_RESTORE, *not_in_backup})
         for feature in FEATURES:
@@ -307,6 +328,7 @@ class State(StateTables):
                 raise ValueError(level_required_text(f"what it has of {what}", level, self.level))
         index = tables.index
         garbage = [cast("object", tables)]
+        # Free the records in batches, because freeing all at once would hold the GIL for too long.
         del tables
         while garbage:
             free_some(garbage)
@@ -327,7 +349,7 @@ class State(StateTables):
 
     def become(self, decoded: "Decoded") -> None:
         """Replace the whole state with a decoded snapshot."""
-        self.debris += [self.tables(), self.staged]
+        self.garbage += [self.tables(), self.staged]
         self._begin(decoded)
 
     def load(self, data: bytes) -> None:
@@ -382,6 +404,7 @@ def apply_to_core(state: State, changes: Changes, command: Command) -> object:
 
 
 def _apply_to_feature(state: State, changes: Changes, command: Command) -> object:
+    """Call a feature's handler with its table, which is the attribute that is named after the feature."""
     if apply := CROSS_TABLE_HANDLERS.get(type(command)):
         return apply(state, changes, command)
     name, handler = HANDLERS[type(command)]

@@ -553,7 +553,7 @@ class TrafficChange(CacheableQuery, frozen=True):
 
     def index(self, state: State) -> int:
         # Not `index_under`: without faults that is the index of all keys, which grows with each write.
-        faults = max(state.kv.under(FAULTS).newest, state.kv.gone.newest_under(as_name(FAULTS)))
+        faults = max(state.kv.under(FAULTS).newest, state.kv.tombstones.newest_under(as_name(FAULTS)))
         return max(CatalogChange().index(state), state.config.changed, faults)
 
     def run(self, state: State) -> QueryResult[None]:

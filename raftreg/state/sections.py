@@ -41,7 +41,7 @@ class SnapshotSection(FrozenStruct, frozen=True):
 
 
 class HeaderCounter(FrozenStruct, frozen=True):
-    """One unsigned number in the header of a snapshot. `path` is its attribute path, such as `kv.gone.floor`."""
+    """One unsigned number in the header of a snapshot. `path` is its attribute path, such as `kv.tombstones.floor`."""
 
     number: int
     path: str

@@ -133,7 +133,7 @@ def size_of(tables: StateTables) -> int:
 def bound_tombstones(core: Core, level: int) -> None:
     """Limit the bytes of tombstones if the feature level allows it. All members must drop the same ones."""
     if level >= BOUNDED_TOMBSTONES:
-        for gone in (core.kv.gone, core.catalog.nodes_gone, core.catalog.services_gone):
+        for gone in (core.kv.tombstones, core.catalog.nodes_gone, core.catalog.services_gone):
             gone.bytes_max = TOMBSTONE_BYTES_MAX
 
 
@@ -233,7 +233,7 @@ _SECTIONS: Final = (
         count=lambda tables: len(tables.kv.entries),
         size="kv.entries.size_bytes",
     ),
-    _tombstones(1, "kv.gone"),
+    _tombstones(1, "kv.tombstones"),
     SnapshotSection(
         2,
         copy=lambda source: map(shape_of(Node).row, (host[0] for host in source.hosts)),
@@ -315,7 +315,7 @@ _SECTIONS: Final = (
 _COUNTERS: Final = (
     HeaderCounter(0, "index"),
     HeaderCounter(1, "kv.changed"),
-    HeaderCounter(2, "kv.gone.floor", default=0),
+    HeaderCounter(2, "kv.tombstones.floor", default=0),
     HeaderCounter(3, "catalog.counters.nodes"),
     HeaderCounter(4, "catalog.counters.services"),
     HeaderCounter(5, "catalog.counters.checks"),

@@ -61,7 +61,7 @@ class Tombstones:
         self._size += len(new)
         self._bytes += sum(map(len, new))
 
-    def bury(self, name: bytes, index: int) -> None:
+    def add(self, name: bytes, index: int) -> None:
         """Record the deletion of a name. The index must not decrease between calls."""
         self.forget(name)
         self._index_of[name] = index
@@ -76,13 +76,13 @@ class Tombstones:
         while self.bytes_max is not None and self._bytes > self.bytes_max:
             self._drop_oldest(1)
 
-    def bury_all(self, names: Sequence[bytes], index: int) -> None:
+    def add_all(self, names: Sequence[bytes], index: int) -> None:
         """Record that one command deleted the names."""
         for name in names:
-            self.bury(name, index)
+            self.add(name, index)
 
-    def bury_sorted(self, names: Sequence[bytes], index: int) -> None:
-        """A much faster `bury_all` for sorted names that have no tombstones yet."""
+    def add_sorted(self, names: Sequence[bytes], index: int) -> None:
+        """A much faster `add_all` for sorted names that have no tombstones yet."""
         retained = names[max(0, len(names) - self._size_max) :]
         self._drop_oldest(self._size + len(retained) - self._size_max)
         if len(retained) < len(names):
@@ -98,6 +98,11 @@ class Tombstones:
             self._runs.append(_Run(retained))
             self._index_of[self._runs[-1]] = index
         self._enforce_byte_limit()
+
+    # Their released names.
+    bury = add
+    bury_all = add_all
+    bury_sorted = add_sorted
 
     def _expand_run(self, run: _Run) -> None:
         """Replace a run with one tombstone per name, at the same position."""

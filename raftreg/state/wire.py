@@ -31,6 +31,7 @@ from raftreg.state.codec import (
 from raftreg.state.commands import (
     COMMAND_NUMBERS,
     COMMAND_TYPES,
+    Command,
     Failed,
     KVLock,
     KVSet,
@@ -103,7 +104,7 @@ def id_of(data: bytes) -> bytes:
     return data[4 : 4 + data[3]]
 
 
-def kind_of(data: bytes) -> type | None:
+def kind_of(data: bytes) -> type[Command] | None:
     """Return the command class of an encoded request without decoding it, or None if this release does not know it."""
     try:
         return COMMAND_TYPES[data[_number_at(data)]].kind

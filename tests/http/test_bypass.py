@@ -23,7 +23,7 @@ from tests.api.local_api import start_api
 from tests.asynchronous import async_test, until
 from tests.http.test_listener import Client, get, put, serve
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.real_time, pytest.mark.usefixtures("checked_transitions")]
 
 DATE = re.compile(rb"Date: [^\r]+\r\n")
 EVERYTHING = ("/",)

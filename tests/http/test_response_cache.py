@@ -29,7 +29,7 @@ from tests.fake_cluster import FakeCluster
 from tests.http.test_bypass import DATE, Wire, turns
 from tests.http.test_listener import get
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.real_time, pytest.mark.usefixtures("checked_transitions")]
 
 ADMIN = "bbbbbbbb-2222-3333-4444-555555555555"
 

@@ -17,7 +17,7 @@ from tests.http.test_bypass import DATE, Wire, turns
 from tests.http.test_listener import get
 from tests.http.test_response_cache import ADMIN, run
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.real_time, pytest.mark.usefixtures("checked_transitions")]
 
 PLAIN = get("/v1/kv/a?raw")
 

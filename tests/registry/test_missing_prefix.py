@@ -122,7 +122,7 @@ def test_a_woken_query_does_not_scan_the_tombstones_of_the_folder(change):
         for command in [KVSet("config/order/b", b""), *HISTORIES["a deleted key"]]:
             await registry.write(command)
         written = await registry.write(change)
-        gone = registry.state.kv.gone
+        gone = registry.state.kv.tombstones
         with mock.patch.object(gone, "newest_under", wraps=gone.newest_under) as scan:
             assert written.index == (await registry.read(KVList(MISSING), ReadOptions())).index
         assert {MISSING.encode()} == {call.args[0] for call in scan.call_args_list}

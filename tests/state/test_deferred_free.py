@@ -23,9 +23,9 @@ class Value(bytes):
 def steps(state: State) -> list[int]:
     """How many values each step frees, until nothing is left."""
     found = []
-    while state.debris:
+    while state.garbage:
         before = Value.freed
-        free_some(state.debris)
+        free_some(state.garbage)
         found.append(Value.freed - before)
     return found
 
@@ -63,7 +63,7 @@ def test_replaced_state_is_freed_incrementally() -> None:
 
 def test_a_nested_index_with_few_keys_is_freed_incrementally() -> None:
     state = State()
-    state.debris.append({name: {node: [Value(node)] for node in range(AT_ONCE // 2)} for name in range(12)})
+    state.garbage.append({name: {node: [Value(node)] for node in range(AT_ONCE // 2)} for name in range(12)})
     found = steps(state)
     assert max(found) <= 2 * AT_ONCE
     assert MANY == sum(found)

@@ -33,10 +33,10 @@ def test_large_tree_deletion_notifies_once_and_is_freed_later(monkeypatch: pytes
         state, *(KVSet(f"a/{number:02d}", b"v") for number in range(11)), KVSet("b/1", b""), KVSet("b/2", b"")
     )
     small = apply(state, KVDeleteTree("b/"))
-    assert ((("kv", "b/1"), ("kv", "b/2")), 0) == (small.topics, len(state.debris))
+    assert ((("kv", "b/1"), ("kv", "b/2")), 0) == (small.topics, len(state.garbage))
     large = apply(state, KVDeleteTree("a/"))
     assert ((TREE, "a/"),) == large.topics
-    assert 11 == sum(map(len, cast("list[list[object]]", state.debris))) / 2
+    assert 11 == sum(map(len, cast("list[list[object]]", state.garbage))) / 2
     assert 0 == len(state.kv.entries)
 
 
@@ -64,7 +64,7 @@ def test_session_with_delete_behavior_deletes_its_locked_keys(
     assert topics == {topic for topic in applied.topics if topic[0].startswith("kv")}
     assert [("key", "delete", key) for key in keys] == [row for row in applied.records if row[0] == "key"]
     assert ["a/1"] == [row.key for row in state.kv.under("").rows]
-    assert {state.index} == {state.kv.gone.index(key.encode()) for key in keys}
+    assert {state.index} == {state.kv.tombstones.index(key.encode()) for key in keys}
     assert ({}, set(keys)) == (state.kv.held, {name.decode() for name in state.sessions.delays})
 
 

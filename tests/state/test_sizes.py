@@ -117,7 +117,7 @@ def test_tombstones_of_long_keys_are_limited_in_bytes(level: int) -> None:
         applied(replica, KVDelete("0".ljust(length)))
         applied(replica, KVDeleteTree(""))
     expected = tombstones.TOMBSTONE_BYTES_MAX // length if level == BOUNDED_TOMBSTONES else 100
-    assert (expected, state.digest()) == (len(state.kv.gone.rows()), twin.digest())
+    assert (expected, state.digest()) == (len(state.kv.tombstones.rows()), twin.digest())
 
 
 def test_remembered_errors_are_limited_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,12 +29,12 @@ def test_bulk_deletion_equals_deleting_one_by_one(size_max, few, runs_max, steps
                 table = Tombstones(size_max, table.floor, table.rows())
             elif verb == "bury_sorted":
                 names = sorted(set(names) - dict(rows).keys())
-                table.bury_sorted(names, index)
+                table.add_sorted(names, index)
                 rows = rows + [(name, index) for name in names]
             elif names:
                 rows = [row for row in rows if row[0] != names[0]]
                 if verb == "bury":
-                    table.bury(names[0], index)
+                    table.add(names[0], index)
                     rows.append((names[0], index))
                 else:
                     table.forget(names[0])

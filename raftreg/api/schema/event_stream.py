@@ -56,7 +56,10 @@ class EventFilter(FrozenStruct, frozen=True):
     values: bool = False  # include the values of keys
 
     def wants(self, change: Change) -> bool:
-        kind = "key" if change[0] == "tree" else change[0]
+        kind, _action, *fields = change
+        is_tree = kind == "tree"
+        if is_tree:
+            kind = "key"
         if kind == "reset":
             return True
         if self.kinds and kind not in self.kinds:
@@ -64,18 +67,23 @@ class EventFilter(FrozenStruct, frozen=True):
         if not (self.services or self.nodes or self.under):
             return True
         if kind == "key":
-            name = change[2]
+            name, *_ = fields
             return any(
-                name.startswith(prefix) or (change[0] == "tree" and prefix.startswith(name))
-                for prefix in self.under
+                name.startswith(prefix) or (is_tree and prefix.startswith(name)) for prefix in self.under
             )
         if kind == "rule":
-            return any(change[2].startswith(prefix) or prefix.startswith(change[2]) for prefix in self.under)
+            ruled, *_ = fields
+            return any(ruled.startswith(prefix) or prefix.startswith(ruled) for prefix in self.under)
         if kind == "rollout":
-            return change[3].lower() in self.services or any(key.startswith(self.under) for key in change[6])
+            rollout = dict(zip(FIELDS[kind], fields, strict=False))
+            return rollout["Service"].lower() in self.services or any(
+                key.startswith(self.under) for key in rollout["Keys"]
+            )
         if kind == "intention":
+            source, destination, *_ = fields
             return any(
-                name.lower() in self.services or (name == "*" and self.services) for name in change[2:4]
+                name.lower() in self.services or (name == "*" and self.services)
+                for name in (source, destination)
             )
         node, service = _CATALOG_EVENTS.get(kind, (None, None))
         return (
@@ -158,11 +166,12 @@ def _is_purged(state: State, index: int, change: Change) -> bool:
     """Return whether the change set a value that a later purge or a shorter history has removed."""
     if state.kv_history.purged <= index or change[:2] != ("key", SET):
         return False
-    name = as_name(change[2])
+    _kind, _action, key, _flags, _size, _session, value, *_ = change
+    name = as_name(key)
     if (history := state.kv_history.get(name)) is not None:
         return history.versions[0].index > index
     entry = state.kv.entries.get(name)
-    return state.kv_rules.index.find(name) is not None and (entry is None or entry.value != change[6])
+    return state.kv_rules.index.find(name) is not None and (entry is None or entry.value != value)
 
 
 def change_json(change: Change, *, with_value: bool) -> dict[str, object]:

@@ -160,8 +160,8 @@ def _deletions_forgotten(patches: Patches) -> None:
 
     def load(chunks: Iterable[bytes], limits: Any, size_max: int | None = None) -> Any:
         tables = original(chunks, limits, size_max)
-        for name, _ in tables.kv.gone.rows():
-            tables.kv.gone.forget(name)
+        for name, _ in tables.kv.tombstones.rows():
+            tables.kv.tombstones.forget(name)
         return tables
 
     patches.put(snapshot, "load", load)

@@ -130,7 +130,7 @@ class HistoryGaps:
 
     def __init__(self, state: State, prefix: str, begin: int, end: int) -> None:
         self._prefix = name = as_name(prefix)
-        table, rules, gone = state.kv_history, state.kv_rules.index, state.kv.gone
+        table, rules, tombstones = state.kv_history, state.kv_rules.index, state.kv.tombstones
         self._begin = begin
         self._gaps = [
             gap for gap in table.gaps if gap.created <= end and begin < gap.deleted and gap.overlaps(name)
@@ -141,7 +141,7 @@ class HistoryGaps:
         self._tombstones: Iterable[tuple[bytes, int]] = ()
         self._lost_tombstones = False
         if begin < max(table.floor, rules.recorded_since(name)):
-            self._lost_tombstones, self._tombstones = gone.floor > begin, gone.hold()
+            self._lost_tombstones, self._tombstones = tombstones.floor > begin, tombstones.hold()
         self._has_rule, self._deleted = rules.find, table.deleted
 
     def covers(self, timeline: KeyTimeline) -> bool:

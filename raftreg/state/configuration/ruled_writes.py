@@ -140,7 +140,7 @@ def history_of(state: StateTables, name: bytes, entry: KVEntry | None) -> KeyHis
         return history
     if entry is not None:
         return KeyHistory(entry.key, entry.modify_index)
-    since, rule = state.kv.gone.index(name), state.kv_rules.index.find(name)
+    since, rule = state.kv.tombstones.index(name), state.kv_rules.index.find(name)
     if rule is not None:  # A later deletion would have left a history.
         since = min(since, max(state.kv_history.floor, rule.since))
     return KeyHistory(as_text(name), since)
@@ -367,10 +367,12 @@ def end_rollout(state: StateTables, changes: Changes, command: RolloutEnd) -> bo
 
 
 def set_rule(state: StateTables, changes: Changes, command: RuleSet) -> bool:
-    prefix, gone, unrecorded_index = as_name(command.rule.prefix), state.kv.gone, changes.index
+    prefix, tombstones, unrecorded_index = as_name(command.rule.prefix), state.kv.tombstones, changes.index
     if state.level >= HISTORY_GAPS and state.kv_rules.index.find(prefix) is None:
         # Tombstones and the indexes of entries do not outlast other deletions and a restore, so note what they show.
-        unrecorded_index = gone.newest_since(prefix, max(gone.floor, state.kv.entries.under(prefix).newest))
+        unrecorded_index = tombstones.newest_since(
+            prefix, max(tombstones.floor, state.kv.entries.under(prefix).newest)
+        )
     return state.kv_rules.set(changes, command, unrecorded_index)
 
 

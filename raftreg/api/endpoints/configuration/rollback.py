@@ -152,7 +152,9 @@ class _Plan:
 
     async def _skip_deleted_without_rule(self, state: State, index: int) -> None:
         prefix, rules = as_name(self.scope.key), state.kv_rules.index
-        async for name, deleted in paced(() if rules.find(prefix) else state.kv.gone.hold(), 4 * AT_ONCE):
+        async for name, deleted in paced(
+            () if rules.find(prefix) else state.kv.tombstones.hold(), 4 * AT_ONCE
+        ):
             if deleted > index and name.startswith(prefix) and not rules.find(name):
                 self.skipped.add(as_text(name), NO_RULE)
 

@@ -36,10 +36,12 @@ async def get_activity(context: ApiContext, request: Request) -> Response:
     async for index, time_ms, change in _newest_first(context.registry, event_filter, missing):
         if len(rows) == limit:
             break
-        if change[0] == "key":
-            if (change[2] != key) if key else (change[2] in listed_keys):
+        kind, _action, *fields = change
+        if kind == "key":
+            changed_key, *_ = fields
+            if (changed_key != key) if key else (changed_key in listed_keys):
                 continue
-            listed_keys.add(change[2])
+            listed_keys.add(changed_key)
         row = change_json(change, with_value=False)
         if row["Kind"] != "check" or "Status" not in row or row["Status"] != row.get("Was"):
             rows.append(row | {"Index": index, "Time": time_text(time_ms)})
