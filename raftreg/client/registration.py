@@ -86,12 +86,6 @@ class WorkerGroup(Protocol):
         """Allow new workers to join."""
 
 
-async def deregister(requests: Requests, instance_id: str) -> None:
-    """Remove an instance, if it exists."""
-    request = RegistryRequest("PUT", f"/v1/agent/service/deregister/{instance_id}", accept=(200, 404))
-    await requests.send(request, _DEREGISTER_S)
-
-
 class RegisteredProgram:
     """A service registration that lasts for the duration of an `async with` block."""
 
@@ -178,7 +172,7 @@ class RegisteredProgram:
             if self._worker is not None:
                 left = await self._worker.leave(told=is_explicit)
             if left is AfterWorkerExit.NOTHING:
-                await deregister(self._requests, self.id)
+                await self._send_deregistration()
             elif left is AfterWorkerExit.A_GAP and self._maybe_registered:
                 await self._register(max(self._spec.ttl, _STARTUP_TTL_S))
         except RaftregError as failure:
@@ -187,6 +181,20 @@ class RegisteredProgram:
             if self._worker is not None:
                 self._worker.close()
         return was_registered
+
+    async def _deregister_if_port_closes(self, within_s: float) -> None:
+        """Deregister on behalf of a process that has died, unless others keep serving its port."""
+        await self._find_address()
+        deadline = self._requests.clock.now() + within_s
+        while await self._is_listening():
+            if self._requests.clock.now() > deadline:
+                return
+            await asyncio.sleep(_RETRY_S)
+        await self._send_deregistration()
+
+    async def _send_deregistration(self) -> None:
+        request = RegistryRequest("PUT", f"/v1/agent/service/deregister/{self.id}", accept=(200, 404))
+        await self._requests.send(request, _DEREGISTER_S)
 
     async def _run(self, started: asyncio.Future[None]) -> None:
         with self._requests.watches.including(self._state):

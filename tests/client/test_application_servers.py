@@ -44,12 +44,13 @@ def running(command, folder, node, **variables):
     if command.startswith("uwsgi") and find_spec("pyuwsgi") is None:
         pytest.skip("pyuwsgi has no wheel for this platform")
     shutil.copytree(Path(__file__).parent / "applications", folder, dirs_exist_ok=True)
+    if "django" in command:
+        variables["DJANGO_SETTINGS_MODULE"] = "django_settings"
     environ = (
         os.environ
         | variables
         | {
             "RAFTREG_HTTP_ADDR": node.address,
-            "DJANGO_SETTINGS_MODULE": "django_settings",
             "PYTHONPATH": os.pathsep.join([str(folder), *sys.path]),
             "TMPDIR": str(folder),
             "HOME": str(folder),

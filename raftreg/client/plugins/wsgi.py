@@ -2,19 +2,18 @@
 
 import atexit
 import os
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import TypeVar, Unpack
 
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.loop_thread import shared_loop_thread
-from raftreg.client.plugins.instance_ids import declare, instance_id
+from raftreg.client.plugins.instance_ids import declare
 from raftreg.client.plugins.watchdog import deregistered_if_killed
 from raftreg.client.plugins.workers import Options, registered_worker
 from raftreg.client.readiness import check_synchronous
 from raftreg.client.registration import InstanceSpec
 from raftreg.client.shutdown import stopping
 from raftreg.client.sync import Client, entered_on_loop
-from raftreg.errors import RaftregError
 
 __all__ = ["registered"]
 
@@ -65,10 +64,12 @@ class _Registration:
         """Register until this process exits."""
         self._pid = os.getpid()
         atexit.register(self._stop)
-        if os.environ.get("RUN_MAIN") == "true":  # set by Django's autoreloader
-            with suppress(RaftregError):  # There is no route to a node, which the registration reports.
-                own_id = instance_id(self._service, port=self._port)
-                self._cleanup.enter_context(deregistered_if_killed(self._client, own_id))
+        is_under_django_autoreloader = os.environ.get("RUN_MAIN") == "true"
+        if is_under_django_autoreloader or uwsgi_hooks.is_active():
+            watchdog = deregistered_if_killed(
+                self._client, self._service, self._port, self._options.get("address")
+            )
+            self._cleanup.enter_context(watchdog)
         registration = registered_worker(self._client._wrapped(), self._service, self._port, self._options)
         self._worker = self._cleanup.enter_context(entered_on_loop(registration))
         if uwsgi_hooks.is_active():
