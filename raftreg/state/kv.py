@@ -273,7 +273,7 @@ def _unlocked_entries(changes: Changes, entries: Iterable[KVEntry]) -> list[KVEn
 
 
 def _common_prefix(one: bytes, other: bytes) -> bytes:
-    return commonprefix((one, other))  # noqa: RUF071  # These are keys, not paths.
+    return commonprefix((one, other)) or b""  # noqa: RUF071  # These are keys, not paths.
 
 
 class Keys(Iterable[str]):

@@ -69,8 +69,8 @@ def _apply_by_index(raft: Raft, command: bytes) -> None:
     result = raft.machine.apply(index, command[2:]) if command[:2] == APP else None
     waiting = raft.pending.pop(index, None)
     if waiting is not None and result is not None:
-        raft.pending_bytes -= waiting[1]
-        waiting[2](result, True)
+        raft.pending_bytes -= waiting.size
+        waiting.committed(result, True)
 
 
 @mutant("requests-applied-twice", "crash")
