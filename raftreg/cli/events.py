@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Any, Final
 from urllib.parse import quote, unquote, urlsplit
 
@@ -19,7 +20,8 @@ from raftreg.cli import output
 from raftreg.cli.environment import client_for
 from raftreg.cli.lock import LockTaken, SessionLock
 from raftreg.cli.options import http_address
-from raftreg.cli.transport import Client, CommandFailed, Forbidden, Unreachable
+from raftreg.cli.outages import CommandWatchState
+from raftreg.cli.transport import Client, CommandFailed, Forbidden
 from raftreg.clock import SystemClock
 from raftreg.errors import ConfigError
 
@@ -30,7 +32,7 @@ Message = tuple[str, dict[str, Any]]  # event type and data
 # Key prefix of the feeds' locks and positions. Changes under it are never delivered.
 FEEDS: Final = "raftreg/feeds/"
 # The minimum session TTL. For faster failover, senders renew every _RENEWAL_S, and a waiting sender destroys a session
-# that was not renewed for _SILENT_S.
+# that was not renewed for _HOLDER_TIMEOUT_S.
 _TTL_S: Final = 10.0
 _RENEWAL_S: Final = 0.5
 _HOLDER_TIMEOUT_S: Final = 3.0
@@ -41,6 +43,10 @@ _FEED_PAUSE_S: Final = 0.1  # initial retry backoff; doubles each time
 _PAUSE_MAX_S: Final = 5.0
 _DEBOUNCE_S: Final = 0.1  # a burst ends after this long without changes
 _BURST_S: Final = 2.0  # maximum length of a burst
+_RESET: Final = (
+    "the event stream was reset: reload all state. Changes are missing after a restore, a replaced cluster, "
+    "a change of the token's permissions, or a long outage."
+)
 _TYPES: Final = {"change": "raftreg.change", "reset": "raftreg.reset"}
 
 
@@ -86,6 +92,8 @@ class Webhook:
         while is_wanted():
             why = self._send(body)
             if not why:
+                if last_error:
+                    output.warn(f"{self.name} has recovered.")
                 return True
             # The first retry is silent, because the server may just have closed an idle connection.
             if pause_s and why != last_error:
@@ -166,7 +174,8 @@ class Feed:
     def give_back(self) -> None:
         """Save the position and release the lock, so that another sender can take over immediately."""
         if self._held is not None:
-            if self._has_changes:
+            # Without the lock, the position may be outdated, or an index of a cluster that was replaced.
+            if self._has_changes and self.is_held():
                 self._save()
             self._held.give_back()
             self._held = None
@@ -189,17 +198,25 @@ def post(
     """
     webhook, feed = Webhook(url), Feed(client, name)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    state = CommandWatchState(f"feed {name}")
     has_begun = False
+    may_retry = False  # A failure at the start is probably a mistake, and ends the command.
     while True:
         feed.is_waiting = False
         try:
             position, now = feed.take()
+            state.confirm()
             first = position if position is not None else since if since is not None else now
-            output.say(f"{name}: sending changes after index {min(first, now)} to {webhook.name}")
-            if position is None:
+            # Either the position vanished with its cluster, or it was restored from one with higher indexes.
+            has_gap = (has_begun and position is None) or first > now
+            if has_gap:
+                first = now
+            output.say(f"{name}: sending changes after index {first} to {webhook.name}")
+            if position is None and not has_gap:
                 # Save the start position, so that an early exit loses no events.
                 feed.reach(first, is_news=True)
-            for event, data in _messages_from(follow, first, now, has_position=position is not None):
+            reset: list[Message] = [("reset", {"Index": now})] if has_gap else []
+            for event, data in chain(reset, follow(first, has_gap or position is not None)):
                 has_begun = True
                 payload = _deliverable(event, data)
                 if payload is not None and not webhook.deliver(
@@ -211,22 +228,14 @@ def post(
                 if "Index" in data:
                     feed.reach(data["Index"], is_news=payload is not None)
         except CommandFailed as failed:
-            if isinstance(failed, Forbidden) or not (has_begun or feed.is_waiting):
+            is_standby = feed.is_waiting and not isinstance(failed, Forbidden)
+            may_retry = may_retry or has_begun or is_standby
+            if not may_retry:
                 raise
-            output.warn(f"{failed}; retrying")
+            state.fail(failed)
             threading.Event().wait(_PAUSE_MAX_S)
         finally:
             feed.give_back()
-
-
-def _messages_from(
-    follow: Callable[[int, bool], Iterator[Message]], first: int, now: int, *, has_position: bool
-) -> Iterator[Message]:
-    """Yield the messages after the position `first`. `now` is the cluster's current index."""
-    if first > now:  # The position was restored from a snapshot of another cluster with higher indexes.
-        yield "reset", {"Index": now}
-        first = now
-    yield from follow(first, has_position)
 
 
 def _cloud_event(name: str, event: str, data: dict[str, Any]) -> bytes:
@@ -255,6 +264,8 @@ def run_at_bursts(messages: Iterator[Message], command: str) -> None:
     lines: queue.SimpleQueue[bytes] = queue.SimpleQueue()
     threading.Thread(target=_run_commands, args=(lines, command), daemon=True).start()
     for event, data in messages:
+        if event == "reset":
+            output.warn(_RESET)
         payload = _deliverable(event, data)
         if payload is not None:
             lines.put(json.dumps(payload).encode() + b"\n")
@@ -273,8 +284,6 @@ def _run_commands(lines: "queue.SimpleQueue[bytes]", command: str) -> None:
             output.warn(f"the command exited with code {code}")
 
 
-_SILENT_S: Final = 15.0  # nodes send progress every 5 s
-_PAUSE_S: Final = 0.5  # before reconnecting
 # The first of these fields that is present identifies the record.
 _NAME_FIELDS: Final = ("Key", "Under", "CheckID", "ID", "Name", "Node", "Prefix")
 _OMITTED_FIELDS: Final = frozenset(
@@ -342,21 +351,25 @@ def events(
     chosen = {"kind": kinds, "service": services, "node": nodes, "under": under}
     filters = {name: values for name, values in chosen.items() if values}
     client = client_for(http_addr)
-    try:
+    from raftreg.cli.following import event_messages, library_requests
+
+    with library_requests(client) as requests, suppress(KeyboardInterrupt):
+        follow = partial(event_messages, requests, filters)
         if url is not None and name is not None:
-            post(client, partial(_messages, client, filters), url, name, since)
-        elif command is not None:
-            run_at_bursts(_messages(client, filters, since), command)
+            post(client, follow, url, name, since)
+            return
+        # A wrong address ends the command here. Later failures are retried.
+        client.get("/v1/status/leader")
+        if command is not None:
+            run_at_bursts(follow(since), command)
         else:
-            _print_all(_messages(client, filters, since), is_json=is_json)
-    except KeyboardInterrupt:
-        return
+            _print_all(follow(since), is_json=is_json)
 
 
 def _print_all(messages: Iterator[Message], *, is_json: bool) -> None:
     for event, data in messages:
         if event == "reset":
-            output.warn("the event stream was reset: reload all state")
+            output.warn(_RESET)
         elif event == "change" and is_json:
             click.echo(json.dumps(data))
         elif event == "change":
@@ -377,36 +390,3 @@ def _line(data: dict[str, Any], change: dict[str, Any]) -> str:
     more = [f"{field}={value}" for field, value in fields.items() if field not in _OMITTED_FIELDS and value]
     words = [str(data["Index"]), data["Time"] or "", change["Kind"], change["Action"], name, *more]
     return "  ".join(filter(None, words))
-
-
-def _messages(
-    client: Client, filters: dict[str, tuple[str, ...]], since: int | None, has_begun: bool = False
-) -> Iterator[Message]:
-    """Yield the stream's messages, resuming after the last one if the connection fails.
-
-    Only a failure before the first message is raised. `has_begun` marks a resumed stream, which always retries and may
-    get `reset`.
-    """
-    failure = ""
-    while True:
-        try:
-            event, number = "", since
-            parameters = {**filters, "since": since, "reset": has_begun}
-            for line in client.lines("/v1/raftreg/events", parameters, _SILENT_S):
-                if not line.endswith(b"\n"):
-                    continue  # The node died within this line, so the next one sends it again.
-                field, _, text = line.decode().rstrip("\n").partition(": ")
-                if field == "id":
-                    number = int(text)
-                elif field == "event":
-                    event = text
-                elif field == "data":
-                    since, has_begun, failure = number, number is not None, ""
-                    yield event, json.loads(text)
-        except CommandFailed as failed:
-            if not has_begun:
-                raise
-            if not isinstance(failed, Unreachable) or str(failed) != failure:
-                failure = str(failed)
-                output.warn(f"{failure}; retrying")
-            threading.Event().wait(_PAUSE_S)

@@ -15,7 +15,8 @@ from raftreg.cli import output, process_group
 from raftreg.cli.environment import client_for
 from raftreg.cli.lock_process import supervise
 from raftreg.cli.options import datacenter, http_address
-from raftreg.cli.transport import Client, CommandFailed, call_with_timeout
+from raftreg.cli.outages import CommandWatchState
+from raftreg.cli.transport import Client, CommandFailed, NotServing, Unreachable, call_with_timeout
 from raftreg.cli.typos import warn_about_keys
 from raftreg.client.lock_keys import (
     LOCK_FLAG,
@@ -98,7 +99,10 @@ def lock(
             raise click.NoSuchOption(word.partition("=")[0], ctx=click.get_current_context())
     key = f"{prefix.rstrip('/')}/{KEY_NAME}"
     warn_about_keys([key])
-    held = SessionLock(client_for(http_addr), key, _seconds(ttl, "--ttl"))
+    ttl_s = _seconds(ttl, "--ttl")
+    if ttl_s <= 0:
+        raise CommandFailed("--ttl must be at least 10s")
+    held = SessionLock(client_for(http_addr), key, ttl_s)
     held.create(name or f"raftreg lock {prefix}", ttl)
     try:
         held.acquire(None if timeout is None else _seconds(timeout, "--timeout"))
@@ -130,7 +134,11 @@ class SessionLock:
         self._why_lost = ""
         # When the last successful renewal was sent, and when a node last showed the key as held.
         self._renewed_at = self._seen_at = inf
-        self._has_warned = False
+        self._state = CommandWatchState(f'lock "{key}"')
+        # The steps that failed last time. Renewals and reads run in different threads, and share one outage.
+        self._failing: set[str] = set()
+        self._reporting = threading.Lock()
+        self._definition: dict[str, object] = {}
         self._session = ""
         self._environ: dict[str, str] = {}
 
@@ -156,42 +164,64 @@ class SessionLock:
 
     def create(self, name: str, ttl: str, lock_delay: str = "15s") -> None:
         """Create a session with a TTL and no checks, and start renewing it in a thread."""
-        session = {"Name": name, "TTL": ttl, "LockDelay": lock_delay, "Checks": []}
+        self._definition = {"Name": name, "TTL": ttl, "LockDelay": lock_delay, "Checks": []}
+        self._open_session()
+        threading.Thread(target=self._keep_alive, name="renewals", daemon=True).start()
+
+    def _open_session(self) -> None:
         sent_at = self._clock.now()
-        self._session = str(self._client.put("/v1/session/create", session).table("ID")["ID"])
+        self._session = str(self._client.put("/v1/session/create", self._definition).table("ID")["ID"])
         self._renewed_at = sent_at
         if self._clock.now() - sent_at > self._renewal_s:
             # The request waited for a leader, which may have used up most of the TTL.
             self._renew()
-        threading.Thread(target=self._keep_alive, name="renewals", daemon=True).start()
+        self._why_lost = ""
+        self._report("renewal", None)
 
     def acquire(self, timeout_s: float | None) -> None:
-        """Wait for the lock, then watch its key in a thread.
+        """Wait for the lock, also through an outage, then watch its key in a thread.
 
-        Raises LockTaken at the timeout, and CommandFailed if the session is lost or the key cannot be used as a lock.
+        At the timeout, raises LockTaken or the error of the outage. Raises CommandFailed if the token is rejected or
+        the key cannot be used as a lock.
         """
-        deadline = None if timeout_s is None else self._clock.now() + timeout_s
-        while not self.is_lost:
-            entry, index = self._try()
-            if entry is not None and entry.get("Session") == self._session:
-                self._environ = {
-                    "RAFTREG_LOCK_KEY": self._key,
-                    "RAFTREG_LOCK_INDEX": str(entry["LockIndex"]),
-                    "RAFTREG_FENCING_TOKEN": str(entry["ModifyIndex"]),
-                }
-                self._seen_at = self._clock.now()
-                threading.Thread(target=self._watch, args=(index,), name="lock watch", daemon=True).start()
+        deadline = inf if timeout_s is None else self._clock.now() + timeout_s
+        while not self._environ:
+            try:
+                self._acquire_or_wait(deadline)
+            except (Unreachable, NotServing) as failure:
+                if self._clock.now() >= deadline:
+                    raise
+                self._report("read", failure)
+                self._ended.wait(POLL_S)
+
+    def _acquire_or_wait(self, deadline: float) -> None:
+        if self.is_lost:
+            # Nothing has relied on the session yet, so another one can take its place.
+            self._open_session()
+        entry, index = self._try()
+        self._report("read", None)
+        if entry is not None and entry.get("Session") == self._session:
+            if self.is_lost:
+                # The request outlasted the session. A release spares the next session the lock delay.
+                self._release_key()
                 return
-            left_s = BLOCK_S if deadline is None else min(BLOCK_S, deadline - self._clock.now())
-            if left_s <= 0:
-                holder = "" if entry is None else str(entry.get("Session", ""))
-                value = "" if entry is None else f", held by session {holder or 'of an earlier holder'}"
-                raise LockTaken(f'timed out waiting for the lock "{self._key}"{value}', holder)
-            if entry is not None and "Session" in entry:
-                self._entry(index=index, wait_s=left_s)
-            else:
-                self._ended.wait(min(POLL_S, left_s))
-        raise CommandFailed("the session was lost while waiting for the lock")
+            self._environ = {
+                "RAFTREG_LOCK_KEY": self._key,
+                "RAFTREG_LOCK_INDEX": str(entry["LockIndex"]),
+                "RAFTREG_FENCING_TOKEN": str(entry["ModifyIndex"]),
+            }
+            self._seen_at = self._clock.now()
+            threading.Thread(target=self._watch, args=(index,), name="lock watch", daemon=True).start()
+            return
+        left_s = min(BLOCK_S, deadline - self._clock.now())
+        if left_s <= 0:
+            holder = "" if entry is None else str(entry.get("Session", ""))
+            value = "" if entry is None else f", held by session {holder or 'of an earlier holder'}"
+            raise LockTaken(f'timed out waiting for the lock "{self._key}"{value}', holder)
+        if entry is not None and "Session" in entry:
+            self._entry(index=index, wait_s=left_s)
+        else:
+            self._ended.wait(min(POLL_S, left_s))
 
     def _try(self) -> tuple[dict[str, Any] | None, int]:
         """Acquire the key if it is free. Return its resulting entry and index."""
@@ -235,12 +265,14 @@ class SessionLock:
     def _release(self) -> None:
         try:
             if self._environ:
-                self._client.call(
-                    "PUT", f"/v1/kv/{self._key}", {"release": self._session, "flags": LOCK_FLAG}
-                )
+                self._release_key()
             self._client.call("PUT", f"/v1/session/destroy/{self._session}")
         except CommandFailed as error:
-            output.warn(f"the lock will expire with its TTL: {error}")
+            if not self.is_lost:
+                output.warn(f"the lock will expire with its TTL: {error}")
+
+    def _release_key(self) -> None:
+        self._client.call("PUT", f"/v1/kv/{self._key}", {"release": self._session, "flags": LOCK_FLAG})
 
     def _entry(self, *, index: int = 0, wait_s: float = 0.0) -> tuple[dict[str, Any] | None, int]:
         """Return the key's entry and ModifyIndex, or (None, 0). With `index`, this is a blocking query."""
@@ -250,24 +282,34 @@ class SessionLock:
         return (rows[0], int(rows[0]["ModifyIndex"])) if rows else (None, 0)
 
     def _keep_alive(self) -> None:
-        """Renew the session until the lock is released or lost. A hung request does not delay the next one."""
+        """Renew the session unless it is lost. A hung request does not delay the next one."""
         while not self._ended.wait(max(RETRY_S, self._renewed_at + self._renewal_s - self._clock.now())):
-            if self.is_lost:
-                return
-            call_with_timeout(self._ttl_s / RENEWALS_PER_TTL, self._renew)
+            if not self.is_lost:
+                call_with_timeout(self._ttl_s / RENEWALS_PER_TTL, self._renew)
+            if (
+                self._clock.now() - self._renewed_at > self._ttl_s / 2
+                and not self._failing
+                and not self.is_lost
+            ):
+                self._report("renewal", Unreachable("no node has renewed its session for half of the TTL"))
 
     def _renew(self) -> None:
+        session = self._session
         sent_at = self._clock.now()
         try:
-            status = self._client.call("PUT", f"/v1/session/renew/{self._session}", accept=(200, 404)).status
+            status = self._client.call("PUT", f"/v1/session/renew/{session}", accept=(200, 404)).status
         except CommandFailed as error:
-            self._warn(f"renewal: {error}")
+            # A request that hung may end after a later one has succeeded.
+            if sent_at >= self._renewed_at:
+                self._report("renewal", error)
             return
-        self._has_warned = False
+        if session != self._session:
+            return
         if status == 404:
             self._mark_lost("its session has ended")
         else:
             self._renewed_at = max(self._renewed_at, sent_at)
+            self._report("renewal", None)
 
     def _watch(self, index: int) -> None:
         """Watch the key until the lock is released or lost. After an error, a non-blocking read allows failover."""
@@ -282,7 +324,7 @@ class SessionLock:
         try:
             entry, index = self._entry(index=index, wait_s=WATCH_S)
         except CommandFailed as error:
-            self._warn(f"reading the lock: {error}")
+            self._report("read", error)
             return 0
         if entry is None:
             self._mark_lost("its key was deleted")
@@ -290,13 +332,21 @@ class SessionLock:
             self._mark_lost("another session holds it" if "Session" in entry else "it was released")
         else:
             self._seen_at = self._clock.now()
+            self._report("read", None)
         return index
 
-    def _warn(self, text: str) -> None:
-        """Report the first failure since the last successful renewal."""
-        if not self._has_warned and not self._ended.is_set():
-            self._has_warned = True
-            output.warn(f"{text}")
+    def _report(self, step: str, failure: CommandFailed | None) -> None:
+        """Record the result of a step. An outage lasts until every step works again."""
+        with self._reporting:
+            if self._ended.is_set():
+                return
+            if failure is not None:
+                self._failing.add(step)
+                self._state.fail(failure)
+                return
+            self._failing.discard(step)
+            if not self._failing and not self.is_lost:
+                self._state.confirm()
 
 
 def _seconds(text: str, option: str) -> float:

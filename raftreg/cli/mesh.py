@@ -12,6 +12,7 @@ from raftreg.cli import output as table
 from raftreg.cli.certificate_directory import CertificateDirectory
 from raftreg.cli.environment import client_for
 from raftreg.cli.options import http_address, output
+from raftreg.cli.outages import CommandWatchState
 from raftreg.cli.transport import Client, CommandFailed, Timeouts
 from raftreg.errors import ConfigError, Refused
 from raftreg.mesh.names import DISABLED, check_name
@@ -20,7 +21,7 @@ _CONFIGURATION: Final = "/v1/connect/ca/configuration"
 _ROOTS: Final = "/v1/connect/ca/roots"
 # A silent node must be replaced before even the shortest-lived leaf expires.
 _WAIT: Final = "5s"
-_TIMEOUTS: Final = Timeouts(answer_s=10.0)
+_TIMEOUTS: Final = Timeouts(answer_s=10.0, tells=False)
 _PAUSE_S: Final = 1.0
 _EXEC_TIMEOUT_S: Final = 30.0
 
@@ -132,8 +133,14 @@ class _Renewal:
         """Wait for the next leaf and write the files. A leaf's index also rises when only the roots change."""
         from raftreg.mesh.certificates import normalize_key
 
-        wait = {"index": self._index, "wait": _WAIT} if self._index else {}
-        response = self._client.get(f"/v1/agent/connect/ca/leaf/{self._name}", wait)
+        path = f"/v1/agent/connect/ca/leaf/{self._name}"
+        response = self._client.wait_for_change(path, self._index, _WAIT) if self._index else None
+        # After a failure, the next fetch must not wait.
+        self._index = 0
+        if response is None:
+            # Unlike the request for a leaf, this one is hedged, so it quickly finds a node that works.
+            self._client.get(_ROOTS)
+            response = self._client.get(path)
         leaf = response.table("CertPEM", "PrivateKeyPEM", "ValidBefore")
         roots = self._client.get(_ROOTS, {"pem": "true"}).body.decode()
         # Java reads only PKCS #8.
@@ -156,16 +163,17 @@ class _Renewal:
         self._needs_reload = False
 
     def follow(self) -> None:
-        """Run both steps in turn, so that a failing command never stops the renewals. Report each error once."""
-        errors = {self.reload: "", self.fetch: ""}
+        """Run both steps in turn, so that a failing command never stops the renewals."""
+        states = {
+            self.reload: CommandWatchState("program that --exec reloads"),
+            self.fetch: CommandWatchState(f"certificate of {self._name}"),
+        }
         while True:
-            for step, previous in errors.items():
+            for step, state in states.items():
                 try:
                     step()
-                    errors[step] = ""
-                except CommandFailed as failed:
-                    # The details name the node that was tried last.
-                    errors[step] = str(failed).partition(";")[0]
-                    if errors[step] != previous:
-                        table.warn(f"{failed}; retrying")
+                except CommandFailed as failure:
+                    state.fail(failure)
                     threading.Event().wait(_PAUSE_S)
+                else:
+                    state.confirm()

@@ -5,15 +5,15 @@ import getpass
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import click
 
+from raftreg.cli.output import warn
 from raftreg.cli.transport import CommandFailed
 from raftreg.client.authors import author_headers
-from raftreg.client.environment import find_variable, tls_from
+from raftreg.client.environment import ReloadingTls, find_variable
 from raftreg.formats.durations import parse_duration
 from raftreg.formats.text_files import decode_text
 from raftreg.tls.client import ClientTls
@@ -54,9 +54,9 @@ def _remember_tls(context: click.Context, parameter: click.Parameter, value: str
 def find_tls(environ: Mapping[str, str] = os.environ) -> Callable[[], ClientTls]:
     """Return a function that builds the current command's TLS settings, and can be called from any thread.
 
-    The function raises ConfigError if a file is unusable.
+    The function reads files again when they change. It raises ConfigError if a file has never been usable.
     """
-    return partial(tls_from, environ, _options_as_env())
+    return ReloadingTls(environ, _options_as_env(), warn)
 
 
 def tls_files(environ: Mapping[str, str] = os.environ) -> dict[str, str | None]:

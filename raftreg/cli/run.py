@@ -25,12 +25,13 @@ from raftreg.cli.environment import client_for
 from raftreg.cli.envoy import listen_address, xds_addresses
 from raftreg.cli.instances import host_problem
 from raftreg.cli.options import http_address, parse_pairs, seconds
+from raftreg.cli.outages import CommandWatchState
 from raftreg.cli.process_group import ProcessGroup, exit_code
 from raftreg.cli.sidecar import Sidecar, SidecarOptions, running_sidecar
-from raftreg.cli.transport import Client, CommandFailed, Timeouts, call_with_timeout
+from raftreg.cli.transport import Client, Timeouts, call_with_timeout
 from raftreg.cli.typos import warn_about_lists, warn_about_name
 from raftreg.clock import SystemClock
-from raftreg.errors import ConfigError
+from raftreg.errors import ConfigError, RaftregError
 from raftreg.formats.addresses import LOOPBACK, Address, address_towards, is_here, likely_address
 from raftreg.model import SIDECAR_ENDING, Probe, Status
 
@@ -257,7 +258,7 @@ class Registration:
         self._is_over = False
         self._is_registered = False  # confirmed by a response
         self._maybe_registered = False  # also true if the outcome of a registration is unknown
-        self._last_error: type[CommandFailed] | None = None
+        self._state = CommandWatchState(f"registration of {instance.id}")
 
     def report(self, seen: LocalProbeResult) -> bool:
         """Report a probe result, registering the instance if its port responds. Return whether it is registered."""
@@ -266,10 +267,11 @@ class Registration:
                 return False
             try:
                 self._report(seen)
-            except CommandFailed as failure:
-                self._log_transition(failure)
+            except RaftregError as failure:
+                self._state.fail(failure)
             else:
-                self._log_transition(None)
+                if self._is_registered:
+                    self._state.confirm()
             return self._is_registered
 
     def end(self) -> bool:
@@ -282,7 +284,7 @@ class Registration:
             path = f"/v1/agent/service/deregister/{self.instance.id}"
             try:
                 self._client.call("PUT", path, accept=(200, 404))
-            except CommandFailed as failure:
+            except RaftregError as failure:
                 if was_registered:
                     say(
                         f"could not deregister {self.instance.id}, whose checks will expire in "
@@ -305,7 +307,6 @@ class Registration:
         self._maybe_registered = True
         self._client.put("/v1/agent/service/register", instance.definition(seen.status))
         self._is_registered = True
-        self._last_error = None  # The "registered" line implies recovery.
         say(f"registered {instance.id} at {instance.address}, port {instance.port}{again}")
         self._update(seen)  # Re-registering preserves the previous check status.
 
@@ -325,18 +326,6 @@ class Registration:
     def _renew(self, check_id: str, status: Status, output: str) -> bool:
         path, body = f"/v1/agent/check/update/{check_id}", {"Status": status, "Output": output}
         return self._client.put(path, body, accept=(200, 404)).status == 200
-
-    def _log_transition(self, failure: CommandFailed | None) -> None:
-        """Log when requests start failing, fail differently, or recover."""
-        error_type = None if failure is None else type(failure)
-        if error_type is self._last_error:
-            return
-        self._last_error = error_type
-        if failure is not None:
-            state = "is not renewed" if self._is_registered else "is not registered yet"
-            say(f"{self.instance.id} {state}; retrying: {failure}")
-        elif self._is_registered:
-            say(f"reconnected to the cluster at {self._client.address}")
 
 
 def say(text: str) -> None:

@@ -6,13 +6,13 @@ import socket
 import ssl
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from functools import cache, partial
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from raftreg.cli import output
-from raftreg.client.environment import masked
+from raftreg.client.environment import masked, parse_node
 from raftreg.client.failover import (
     HEDGE_S,
     KnownNode,
@@ -23,6 +23,7 @@ from raftreg.client.failover import (
     Sender,
     error_text,
     find_failure,
+    resolve_all,
 )
 from raftreg.clock import SystemClock
 from raftreg.errors import RaftregError
@@ -83,6 +84,7 @@ def call_with_timeout(seconds: float, call: Callable[[], T]) -> T | None:
 # most commands.
 
 NEXT_S: Final = 1.0  # connect timeout if there are other nodes to try
+_RESOLVE_S: Final = 10.0  # how long the addresses of a name are cached
 TokenSource = Callable[[], str]  # returns the token for the next request, or "" without one
 
 
@@ -149,18 +151,50 @@ class CommandRequests(Sender[CommandAttempt]):
         clock = SystemClock()
         super().__init__(KnownNodes(list(self._by_url), clock, in_given_order=True), clock, token)
         self._attempt_finished = threading.Condition()
-        self._timeouts, self._tls, self._explain_error = patience, cache(tls), explained
+        self._timeouts = patience
+        self._tls = tls
+        self._explain_error = explained
+        self._configured_nodes = self.nodes.in_order()
+        self._resolved_at = float("-inf")
 
     @property
     def addresses(self) -> tuple[Address, ...]:
-        """All nodes, in the order in which requests try them."""
-        return tuple(self._by_url[node.url] for node in self.nodes.in_order())
+        """The configured addresses, in the order in which requests try them."""
+        return tuple(dict.fromkeys(map(self._configured_address, self.nodes.in_order())))
 
     def address_of(self, url: str) -> Address:
-        return self._by_url[url]
+        return self._by_url.get(url) or parse_node(url)
+
+    def _configured_address(self, node: KnownNode) -> Address:
+        scheme = node.url.partition("://")[0]
+        return self._by_url[f"{scheme}://{node.name}" if node.name else node.url]
+
+    def _resolve_names(self) -> None:
+        """Add each address of a name as a node, because a connection stays with the first one that accepts it."""
+        if self.clock.now() - self._resolved_at < _RESOLVE_S:
+            return
+        self._resolved_at = self.clock.now()
+
+        def resolve(node: KnownNode) -> None:
+            # A request to the name itself reports the error.
+            with suppress(OSError, UnicodeError):
+                self.nodes.expand(node, resolve_all(self._by_url[node.url]))
+
+        for node in self._configured_nodes:
+            call_with_timeout(NEXT_S / len(self._configured_nodes), partial(resolve, node))
+
+    def send_to_preferred(self, request: RegistryRequest) -> Reply | None:
+        """Send a read to the preferred node alone. If it fails, return None and prefer another node."""
+        node = self.nodes.in_order()[0]
+        result = self._prepare(node, request, request.headers)()
+        if isinstance(result, NodeFailure):
+            self.nodes.failed(node)
+            return None
+        return result
 
     def ask(self, asked: RegistryRequest) -> Reply:
         """Return the first response, whatever its status. Raises NodesFailed if there is none."""
+        self._resolve_names()
         sending = self.send(asked, float("inf"), _hedge_s(asked), once=True)
         try:
             sending.send(None)
@@ -192,12 +226,17 @@ class CommandRequests(Sender[CommandAttempt]):
             return NodeFailure(
                 self._explain_error(error, address), is_definite=not is_sent or rejects_client(error)
             )
-        return find_failure(reply, asked) or reply
+        if failure := find_failure(reply, asked):
+            return replace(failure, why=f"{address.url} {failure.why}")
+        if _lacks_route(reply, asked):
+            return NodeFailure(f"{address.url} runs an older release", is_definite=True, reply=reply)
+        return reply
 
     @contextmanager
     def connected(self, address: Address, tls: ClientTls | None) -> Iterator[http.client.HTTPConnection]:
         """Open a connection to a node, and close it on exit."""
-        connect_s, has_others = self._timeouts.connect_s, len(self._by_url) > 1
+        connect_s = self._timeouts.connect_s
+        has_others = self.nodes.count > 1
         if has_others:
             connect_s = min(connect_s, NEXT_S)
         connection = http.client.HTTPConnection(*address, timeout=connect_s)
@@ -214,9 +253,20 @@ class CommandRequests(Sender[CommandAttempt]):
             connection.close()
 
     def _begin(self, node: KnownNode, request: RegistryRequest, headers: Mapping[str, str]) -> CommandAttempt:
-        address = self._by_url[node.url]
-        tls, sent = self.tls_for(address), {**headers, **self._credentials()}
-        return CommandAttempt(partial(self.exchange, address, tls, request, sent), self._attempt_finished)
+        return CommandAttempt(self._prepare(node, request, headers), self._attempt_finished)
+
+    def _prepare(
+        self, node: KnownNode, request: RegistryRequest, headers: Mapping[str, str]
+    ) -> Callable[[], Reply | NodeFailure]:
+        """Read the credentials, and return a function that sends the request to the node."""
+        address = self.address_of(node.url)
+        tls = self.tls_for(address)
+        all_headers = {**headers, **self._credentials()}
+        if node.name is not None:
+            all_headers["Host"] = str(node.name)
+            if tls is not None:
+                tls = replace(tls, server_name=tls.server_name or node.name.host)
+        return partial(self.exchange, address, tls, request, all_headers)
 
     async def _wait(self, attempts: Collection[CommandAttempt], seconds: float) -> Collection[CommandAttempt]:
         def done() -> list[CommandAttempt]:
@@ -234,6 +284,12 @@ class CommandRequests(Sender[CommandAttempt]):
     def _accepted(self, reply: Reply, request: RegistryRequest) -> Reply:
         """Accept any status, because commands format their own errors."""
         return reply
+
+
+def _lacks_route(reply: Reply, request: RegistryRequest) -> bool:
+    """Return whether the node is too old for a request. The 404 for a missing object has a message or an index."""
+    is_bare_404 = reply.status == 404 and not reply.body and "x-consul-index" not in reply.headers
+    return is_bare_404 and request.path.startswith("/v1/raftreg/")
 
 
 def _hedge_s(request: RegistryRequest) -> float:
@@ -268,10 +324,25 @@ def explain(error: Exception, address: Address, *, is_default: bool) -> str:
     return f"no valid response from {where}: {str(error) or 'connection closed'}; is it an HTTP port?"
 
 
+class _Headers(Mapping[str, str]):
+    """Response headers. Their names are listed in lowercase, and found in any case."""
+
+    def __init__(self, response: http.client.HTTPResponse) -> None:
+        self._values = {name.lower(): value for name, value in response.getheaders()}
+
+    def __getitem__(self, name: str) -> str:
+        return self._values[name.lower()]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+
 def received(response: http.client.HTTPResponse, address: Address) -> Reply:
     """Read the whole response, with header names in lowercase."""
-    headers = {name.lower(): value for name, value in response.getheaders()}
-    return Reply(response.status, headers, response.read(), address.url)
+    return Reply(response.status, _Headers(response), response.read(), address.url)
 
 
 class _TlsConnection(http.client.HTTPConnection):
@@ -314,6 +385,7 @@ WAITING_S = 1.0  # before reporting that there is no leader
 _ERROR_LINES_MAX = 5
 _OUTDATED_S: Final = 5  # the age at which a copy of another datacenter is reported
 NO_LEADER = b"No cluster leader"  # response body when no leader is elected in time
+_UNKNOWN: Final = b"outcome unknown"  # the leader failed during a write
 
 
 class CommandFailed(RaftregError):
@@ -322,6 +394,10 @@ class CommandFailed(RaftregError):
 
 class Unreachable(CommandFailed):
     """No node responded."""
+
+
+class NotServing(CommandFailed):
+    """The nodes that responded have no leader or are overloaded, which may pass by itself."""
 
 
 class Forbidden(CommandFailed):
@@ -393,7 +469,7 @@ class CommandClient:
     ) -> None:
         """`is_default` means that no address was configured, so errors suggest starting a node.
 
-        `tls` is called once, before the first HTTPS request. `datacenter` is sent as `?dc` with each `call`.
+        `tls` is called before each HTTPS request. `datacenter` is sent as `?dc` with each `call`.
         """
         self.datacenter = datacenter
         self._timeouts = patience or Timeouts()
@@ -479,6 +555,15 @@ class CommandClient:
 
     def get(self, path: str, parameters: Mapping[str, object] | None = None) -> CommandResponse:
         return self.call("GET", path, parameters)
+
+    def wait_for_change(self, path: str, index: int, wait: str) -> CommandResponse | None:
+        """Run a blocking query at the preferred node alone. Return None unless it succeeds.
+
+        With failover, each silent node would take the whole timeout, and an outage would be noticed late.
+        """
+        parameters = {"index": index, "wait": wait, "dc": self.datacenter or None}
+        reply = self._requests.send_to_preferred(RegistryRequest("GET", path, parameters))
+        return _command_response(reply) if reply is not None and reply.status == 200 else None
 
     def put(
         self,
@@ -591,7 +676,13 @@ class CommandClient:
             hint = f"no token exists yet: {_BOOTSTRAP}"
         reason = " ".join(map(str.strip, text[:_ERROR_LINES_MAX])) or "empty response"
         summary = f"{address} returned {response.status}: {reason}"
-        kind = Forbidden if response.status == 403 else CommandFailed
+        kind = CommandFailed
+        if response.status == 403:
+            kind = Forbidden
+        elif (
+            response.status in (429, 502, 503, 504) or NO_LEADER in response.body or _UNKNOWN in response.body
+        ):
+            kind = NotServing
         return kind(f"{summary.removesuffix('.')}; {hint}" if hint else summary)
 
     def _awaits_bootstrap(self, address: Address) -> bool:

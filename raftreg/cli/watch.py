@@ -3,21 +3,20 @@
 import json
 import os
 import subprocess
-import threading
-from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
 
 import click
 
 from raftreg.cli import output
 from raftreg.cli.environment import client_for
 from raftreg.cli.options import always_json, datacenter, http_address
-from raftreg.cli.transport import Client, CommandFailed
+from raftreg.cli.transport import CommandFailed
+from raftreg.client.failover import RegistryRequest
 from raftreg.errors import ConfigError
 
 _COMMAND: Final = "raftreg.command"
-_WAIT: Final = "20s"  # below the client's response timeout
-_PAUSE_S: Final = 1.0  # after a failure
 # Watch type -> (path with a NAME, path without one)
 _PATHS: Final[dict[str, tuple[str | None, str | None]]] = {
     "key": ("/v1/kv/", None),
@@ -59,7 +58,8 @@ def watch(
     """Print a key, a prefix, a service, all services or checks, and again on every change, until Ctrl-C.
 
     Each result is the HTTP API's response as one line of JSON; a missing key is null. With COMMAND, the result goes
-    to its standard input and the index to CONSUL_INDEX, as with consul watch.
+    to its standard input and the index to CONSUL_INDEX, as with consul watch. With --instance, a rollout counts the
+    values as fetched only once COMMAND has succeeded.
 
     \b
       raftreg watch service web
@@ -76,47 +76,41 @@ def watch(
         if what not in ("key", "prefix"):
             raise ConfigError("--instance applies only to watch key and watch prefix")
         path = f"/v1/raftreg/kv/value/{name}"
-    try:
-        for index, response in _changes(client_for(http_addr), path, what, instance):
-            _deliver(context.meta[_COMMAND], index, json.dumps(response))
-    except KeyboardInterrupt:
-        return
+    client = client_for(http_addr)
+    parameters = {
+        "dc": client.datacenter or None,
+        "recurse": what == "prefix",
+        "instance": instance,
+        "peek": instance is not None,
+    }
+    request = RegistryRequest("GET", path, parameters, accept=(200, 404))
+    with suppress(KeyboardInterrupt):
+        # A wrong address, token or name ends the command here. Later failures are retried.
+        first = client.call("GET", path, parameters, accept=request.accept)
+        if "x-consul-index" not in first.headers:
+            raise CommandFailed(
+                f"{client.address} cannot watch {path}. Upgrade that node, or use another one."
+            )
+        from raftreg.cli.following import FollowedQuery, library_requests
+
+        with library_requests(client) as requests:
+            query = FollowedQuery(requests, request, what, name or "")
+            for result in query.results():
+                code = _deliver(context.meta[_COMMAND], result.raft_index, json.dumps(result.document))
+                query.is_applied = code == 0
+                if code and instance is not None:
+                    output.warn(
+                        f"The command exited with code {code}, so a rollout of these values will not advance."
+                    )
 
 
-def _changes(client: Client, path: str, what: str, instance: str | None) -> Iterator[tuple[int, Any]]:
-    """Yield (index, value) now and whenever the value changes. Errors after the first result are retried."""
-    index, last, is_first, failure = 0, None, True, ""
-    while True:
-        wait = {"index": index, "wait": _WAIT} if index else {}
-        try:
-            parameters = {"recurse": what == "prefix", "instance": instance, **wait}
-            response = client.call("GET", path, parameters, accept=(200, 404))
-        except CommandFailed as failed:
-            if is_first:
-                raise
-            if str(failed) != failure:
-                failure = str(failed)
-                output.warn(f"{failure}; retrying")
-            threading.Event().wait(_PAUSE_S)
-            continue
-        new_index = response.index
-        # A restored cluster may have a lower index.
-        index, failure = (new_index if new_index >= index else 0), ""
-        found = response.json() if response.status == 200 else []
-        if what == "key":
-            found = response.rows()[0] if found else None
-        if is_first or found != last:
-            yield new_index, found
-        last, is_first = found, False
-
-
-def _deliver(command: Sequence[str], index: int, text: str) -> None:
-    """Print the text, or run the command with it as input. Raises CommandFailed if the command cannot run."""
+def _deliver(command: Sequence[str], index: int, text: str) -> int:
+    """Print the text, or run the command with it as input. Return the exit code, or raise CommandFailed."""
     if not command:
         click.echo(text)
-        return
+        return 0
     environ = os.environ | {"CONSUL_INDEX": str(index)}
     try:
-        subprocess.run(command, input=text.encode() + b"\n", env=environ, check=False)
+        return subprocess.run(command, input=text.encode() + b"\n", env=environ, check=False).returncode
     except OSError as error:
         raise CommandFailed(f"{command[0]} cannot be run: {error.strerror}") from None

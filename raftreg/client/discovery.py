@@ -31,7 +31,7 @@ def _identify(row: Row) -> tuple[object, ...]:
     return service["ID"], service.get("Address") or row["Node"].get("Address"), service.get("Port")
 
 
-_INSTANCES = RowKind(
+INSTANCES = RowKind(
     identify=_identify,
     name=lambda row: row["Service"]["ID"],
     permissions=lambda row: {f"service:read:{row['Service']['Service']}", f"node:read:{row['Node']['Node']}"},
@@ -53,7 +53,7 @@ class _WatchedService:
         self.watch = CachedWatch(
             requests,
             subject=f"lookup of {name} in datacenter {dc}" if dc else f"lookup of {name}",
-            rows=FollowedRows(requests, request, _INSTANCES, f"service:read:{name}"),
+            rows=FollowedRows(requests, request, INSTANCES, f"service:read:{name}"),
             apply=self._apply,
             disk_cache=disk_cache,
             cache_key=f"datacenter {dc} service {name}" if dc else f"service {name}",

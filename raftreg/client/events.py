@@ -13,6 +13,7 @@ import aiohttp
 from raftreg.client.blocking_queries import OUTAGE_S, REJECTION_GRACE_S, hidden_error, missing_permissions
 from raftreg.client.errors import TooOld, Unavailable
 from raftreg.client.failover import KnownNode, NodeFailure, RegistryRequest, Reply, Try
+from raftreg.client.supervision import WatchState
 from raftreg.client.transport import Requests
 from raftreg.errors import ConfigError, Denied, Refused
 
@@ -37,14 +38,15 @@ async def changes(
     requests: Requests, since: int | None, filters: Mapping[str, object]
 ) -> AsyncIterator[RegistryChange]:
     """Implement `AsyncClient.events`."""
-    stream = _EventStream(requests, since, filters)
-    async with aclosing(requests.watches.iterate(stream.state, stream.resume)) as batches:
-        async for batch in batches:
-            for change in batch:
-                yield change
+    stream = EventStream(requests, since, filters, requests.watches.new_state("event stream"))
+    async with aclosing(requests.watches.iterate(stream.state, stream.resume)) as messages:
+        async for message in messages:
+            if message.name == "change":
+                for row in message.data["Changes"]:
+                    yield RegistryChange(message.id, row.pop("Kind"), row.pop("Action"), row)
 
 
-class _Message(NamedTuple):
+class StreamMessage(NamedTuple):
     """A server-sent event."""
 
     id: int  # 0 if absent
@@ -52,25 +54,27 @@ class _Message(NamedTuple):
     data: Any
 
 
-class _EventStream:
+class EventStream:
     """One consumer's position in the event stream of one cluster."""
 
-    def __init__(self, requests: Requests, since: int | None, filters: Mapping[str, object]) -> None:
-        self.state = requests.watches.new_state("event stream")
+    def __init__(
+        self, requests: Requests, since: int | None, filters: Mapping[str, object], state: WatchState
+    ) -> None:
+        self.state = state
         self._requests = requests
         self._position = since
         self._filters = filters
         self._cluster_id = ""
         self._has_connected = False
 
-    async def resume(self) -> AsyncGenerator[list[RegistryChange]]:
-        """Yield the changes of each command. Raises TooOld rather than skip any."""
+    async def resume(self) -> AsyncGenerator[StreamMessage]:
+        """Yield the `change` and `progress` messages. Raises TooOld rather than skip a change."""
         requests = self._requests
         while True:
             try:
-                async with aclosing(self._read_from_one_node()) as batches:
-                    async for batch in batches:
-                        yield batch
+                async with aclosing(self._read_from_one_node()) as messages:
+                    async for message in messages:
+                        yield message
             except Unavailable as error:
                 self.state.fail(error)
             except (Refused, ConfigError) as error:
@@ -80,7 +84,7 @@ class _EventStream:
                 await requests.watches.pause()
             await asyncio.sleep(_PAUSE_S * requests.clock.uniform(0.2, 1.0))
 
-    async def _read_from_one_node(self) -> AsyncGenerator[list[RegistryChange]]:
+    async def _read_from_one_node(self) -> AsyncGenerator[StreamMessage]:
         requests = self._requests
         if self._position is None:
             # "From now on" must not wait for other requests, since changes would be missed meanwhile.
@@ -92,9 +96,9 @@ class _EventStream:
         try:
             if reply is not None:
                 await self._check_position(node, reply)
-            async with aclosing(self._batches(node)) as batches:
-                async for batch in batches:
-                    yield batch
+            async with aclosing(self._read(node)) as messages:
+                async for message in messages:
+                    yield message
         except (aiohttp.ClientError, OSError) as error:  # TimeoutError is an OSError.
             attempt = Try(node.url, f"failed: {str(error) or type(error).__name__}")
             log.debug("events at %s", attempt)
@@ -117,7 +121,7 @@ class _EventStream:
                     return
         raise aiohttp.ClientError("the stream ended before its first event")
 
-    async def _batches(self, node: KnownNode) -> AsyncGenerator[list[RegistryChange]]:
+    async def _read(self, node: KnownNode) -> AsyncGenerator[StreamMessage]:
         request = RegistryRequest("GET", _PATH, {**self._filters, "since": self._position})
         async with self._requests.streamed(node, request, _SILENT_S) as response:
             if response.status == 410:
@@ -132,13 +136,9 @@ class _EventStream:
                 if message.name == "reset":
                     raise TooOld(self._position or 0, message.id, message.id)
                 if message.name == "change":
-                    rows = message.data["Changes"]
-                    batch = [
-                        RegistryChange(message.id, row.pop("Kind"), row.pop("Action"), row) for row in rows
-                    ]
                     self._position = message.id
                     self._report(hidden)
-                    yield batch
+                    yield message
                 elif message.id:
                     self._position = message.id
                     # A node that is cut off from its leader also reports progress.
@@ -150,6 +150,7 @@ class _EventStream:
                         hidden = await self._why_hidden()
                         may_be_hidden = False
                     self._report(hidden)
+                    yield message
 
     def _report(self, hidden: Denied | None) -> None:
         if hidden is None:
@@ -159,10 +160,10 @@ class _EventStream:
 
     async def _why_hidden(self) -> Denied | None:
         """Return an error if the token may not read a service or prefix that the filters name."""
-        services: Any = self._filters.get("service") or ()
-        needed = [f"service:read:{name}" for name in ([services] if isinstance(services, str) else services)]
-        if prefix := self._filters.get("under"):
-            needed.append(f"key:read:{prefix}")
+        needed = []
+        for parameter, resource in (("service", "service"), ("under", "key")):
+            names: Any = self._filters.get(parameter) or ()
+            needed += [f"{resource}:read:{name}" for name in ([names] if isinstance(names, str) else names)]
         missing = await missing_permissions(self._requests, needed)
         return hidden_error(missing) if missing else None
 
@@ -172,7 +173,7 @@ def _barrier() -> RegistryRequest:
     return RegistryRequest("GET", "/v1/session/info/00000000-0000-0000-0000-000000000000")
 
 
-async def _messages(response: aiohttp.ClientResponse) -> AsyncIterator[_Message]:
+async def _messages(response: aiohttp.ClientResponse) -> AsyncIterator[StreamMessage]:
     rest = b""
     async for chunk in response.content.iter_any():
         *messages, rest = (rest + chunk).split(b"\n\n")
@@ -180,4 +181,6 @@ async def _messages(response: aiohttp.ClientResponse) -> AsyncIterator[_Message]
             # Not `splitlines`, which also splits at Unicode line separators inside a key.
             fields = dict(line.split(": ", 1) for line in message.decode().split("\n") if ": " in line)
             if "data" in fields:
-                yield _Message(int(fields.get("id", 0)), fields.get("event", ""), json.loads(fields["data"]))
+                yield StreamMessage(
+                    int(fields.get("id", 0)), fields.get("event", ""), json.loads(fields["data"])
+                )

@@ -51,11 +51,13 @@ class Runner:
 
 
 class Stranger(WebServer):
-    """An HTTP server with one fixed response, delayed except for the leader query. `seen` has the request headers."""
+    """A node with one fixed response, delayed except for the leader query. `seen` has the request headers."""
 
     def __init__(self, body, *, status=200, delay_s=0.0, headers=None):
         super().__init__()
-        self.seen, self._response, self._delay_s = [], (status, body, headers or {}), delay_s
+        self.seen = []
+        self._response = status, body, {"X-Consul-Default-ACL-Policy": "allow"} | (headers or {})
+        self._delay_s = delay_s
 
     def respond(self, request):
         self.seen.append(request.headers)

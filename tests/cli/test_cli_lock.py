@@ -230,6 +230,7 @@ def _children(pid: int) -> str:
     ("arguments", "said"),
     [
         (("lock", "x", "--ttl", "abc", "--", "true"), '--ttl: time: invalid duration "abc"'),
+        (("lock", "x", "--ttl", "0s", "--", "true"), "--ttl must be at least 10s"),
         (("lock", "x", "--ttl", "1s", "--", "true"), "Invalid Session TTL"),
         (("lock", "x", "--", "/nowhere/at-all"), "/nowhere/at-all cannot be run: No such file or directory"),
         (("session", "destroy", "11111111-2222-3333-4444-555555555555"), "no such session 11111111"),

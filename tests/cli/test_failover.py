@@ -14,6 +14,7 @@ from raftreg.errors import ConfigError
 from raftreg.formats.addresses import Address
 from tests.cli.test_cli import Runner, Stranger
 from tests.dev_node import DevNode
+from tests.web_server import WebServer
 
 NOBODY = "127.0.0.1:1"
 
@@ -133,3 +134,39 @@ def test_the_wait_for_a_leader_is_reported_once(capsys, monkeypatch) -> None:
         list(pool.map(client.get, ["/v1/kv/a"] * 3))
         time.sleep(1.0)
     assert 1 == capsys.readouterr().err.count("has no leader")
+
+
+def test_a_node_that_lacks_a_route_is_skipped() -> None:
+    with Stranger(b"", status=404) as old, Stranger(b"true") as new:
+        client = Client(parse_node(old.address), parse_node(new.address))
+        assert 200 == client.call("GET", "/v1/raftreg/kv/diff/a", accept=(200, 404)).status
+
+
+def test_a_missing_object_is_not_sought_at_other_nodes() -> None:
+    with Stranger(b"", status=404, headers={"X-Consul-Index": "3"}) as first, Stranger(b"true") as second:
+        client = Client(parse_node(first.address), parse_node(second.address))
+        assert 404 == client.call("GET", "/v1/raftreg/kv/value/a", accept=(200, 404)).status
+
+
+def test_a_foreign_server_is_skipped_or_named(node: DevNode) -> None:
+    with WebServer() as foreign:
+        assert "stored b\n" == Runner(f"{foreign.address},{node.address}").output("kv", "put", "b", "1")
+        assert "1\n" == Runner(node.address).output("kv", "get", "b")
+        assert f"{foreign.address} is not a registry node" in Runner(foreign.address).failure(
+            "kv", "get", "b"
+        )
+
+
+def test_each_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch) -> None:
+    resolve = socket.getaddrinfo
+    with Stranger(b"No cluster leader", status=503) as lost, Stranger(b"true") as well:
+        # Both servers listen on 127.0.0.1, so connections to the name's two addresses are redirected.
+        ports = {"127.0.0.2": lost.port, "127.0.0.3": well.port, "registry.test": lost.port}
+        monkeypatch.setattr(
+            socket, "getaddrinfo", lambda host, _, *rest: resolve("127.0.0.1", ports[host], *rest)
+        )
+        monkeypatch.setattr("raftreg.cli.transport.resolve_all", lambda _: ["127.0.0.2", "127.0.0.3"])
+        client = Client(Address("registry.test", 8500))
+        assert client.get("/v1/kv/a").json() is True
+    assert "registry.test:8500" == well.seen[0]["Host"]
+    assert (Address("registry.test", 8500),) == client.addresses

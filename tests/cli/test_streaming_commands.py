@@ -12,12 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
+from urllib.parse import parse_qs, urlsplit
 
-import pytest
-
-from raftreg.cli import events
-from raftreg.cli.transport import Client, Unreachable
-from raftreg.formats.addresses import parse_address
 from tests.cli.test_cli import Runner, Stranger
 from tests.dev_node import DevNode
 from tests.e2e.cluster import request, wait_until
@@ -123,33 +119,20 @@ def test_events_prints_each_change(cli: Runner, node: DevNode) -> None:
         assert "e/a b" == json.loads(line_of(as_json))["Changes"][0]["Key"]
 
 
-def test_events_misses_nothing_when_a_node_dies_within_a_message(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The command resumes at the next node after the last complete message."""
-    answers = [
-        [b"id: 4\n", b"event: change\n", b"data: {}\n", b"\n", b"id: 5\n", b'data: {"In'],
-        [b"data: {}\n"],
-    ]
-    asked = []
+class _DyingNode(Stranger):
+    """Its event stream ends within the message that follows the first one."""
 
-    class Dying:
-        def lines(self, path: str, parameters: dict[str, object], silent_s: float) -> Iterator[bytes]:
-            asked.append(parameters["since"])
-            yield from answers.pop(0)
-            raise Unreachable("it died")
-
-    monkeypatch.setattr(events, "_PAUSE_S", 0.0)
-    messages = events._messages(Dying(), {}, 3)
-    assert [("change", {}), ("", {})] == [next(messages), next(messages)]
-    assert [3, 4] == asked
+    def respond(self, request):
+        status, _, headers = super().respond(request)
+        index = int(parse_qs(urlsplit(request.path).query).get("since", ["1000"])[0]) + 1
+        data = json.dumps({"Index": index, "Changes": []})
+        body = f'id: {index}\nevent: change\ndata: {data}\n\nid: {index + 1}\nevent: change\ndata: {{"In'
+        return status, body.encode(), headers
 
 
-def test_events_fails_over_from_a_silent_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A host without power closes no connection."""
-    monkeypatch.setattr(events, "_SILENT_S", 0.1)
-    with Stranger(b"", delay_s=1.0) as silent:
-        messages = events._messages(Client(parse_address(silent.address)), {}, 3)
-        with pytest.raises(Unreachable, match="timed out waiting for"):
-            next(messages)
+def test_events_misses_nothing_when_a_node_dies_within_a_message() -> None:
+    with _DyingNode(b"") as dying, following(dying.address, "events", "--since", "3", "--json") as process:
+        assert [4, 5, 6] == [json.loads(line_of(process))["Index"] for _ in range(3)]
 
 
 def _has_line(process: "subprocess.Popen[str]") -> bool:

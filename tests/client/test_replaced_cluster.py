@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("short_waits")]
 
 @pytest.mark.parametrize("sends_id", [True, False])
 def test_lost_data_stays_until_the_new_cluster_has_its_own(monkeypatch, sends_id):
-    monkeypatch.setattr(discovery, "_INSTANCES", replace(discovery._INSTANCES, refill_s=0.3))
+    monkeypatch.setattr(discovery, "INSTANCES", replace(discovery.INSTANCES, refill_s=0.3))
     if not sends_id:
         monkeypatch.setattr(Reply, "cluster_id", "")
     with DevNode() as old:

@@ -90,7 +90,7 @@ async def test_commands_take_a_datacenter(tmp_path):
 async def test_the_client_looks_up_other_datacenters(tmp_path, monkeypatch):
     quick_links(monkeypatch)
     monkeypatch.setattr("raftreg.client.discovery._HEARTBEAT_S", 0.1)
-    monkeypatch.setattr(discovery, "_INSTANCES", replace(discovery._INSTANCES, refill_s=600.0))
+    monkeypatch.setattr(discovery, "INSTANCES", replace(discovery.INSTANCES, refill_s=600.0))
     async with Sites(tmp_path) as sites:
         dc2 = await sites.start("dc2")
         await dc2.register("web", address="10.2.0.1")

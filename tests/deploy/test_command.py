@@ -27,15 +27,17 @@ def test_command_runs_without_a_registry_and_is_registered_when_one_comes(tmp_pa
         wait_until("a line about the registry", lambda: running.said() or None)
         time.sleep(2.5)  # some tries
         assert 1 == len(running.said())
-        assert f"is not registered yet; retrying: cannot reach http://127.0.0.1:{port}" in running.said()[0]
+        assert f"is not up to date. cannot reach http://127.0.0.1:{port}" in running.said()[0]
         with DevNode(http=f"127.0.0.1:{port}"):
             path = "/v1/health/service/web?passing"
             wait_until("the instance", lambda: request(port, "GET", path).json() or None)
             running.process.send_signal(signal.SIGTERM)
             assert 3 == running.process.wait(60)
-    assert [f"registered {running.id} at 127.0.0.1, port {running.port}", f"deregistered {running.id}"] == [
-        line.removeprefix("raftreg: ") for line in running.said()[1:]
-    ]
+    assert [
+        f"registered {running.id} at 127.0.0.1, port {running.port}",
+        f"The registration of {running.id} has recovered.",
+        f"deregistered {running.id}",
+    ] == [line.removeprefix("raftreg: ") for line in running.said()[1:]]
 
 
 def _answers(port):

@@ -12,7 +12,7 @@ import pytest
 from raftreg.api.endpoints.mesh.ca import is_open_to_anyone
 from raftreg.cli.certificate_directory import CertificateDirectory
 from raftreg.cli.mesh import _Renewal
-from raftreg.cli.transport import CommandFailed
+from raftreg.cli.transport import CommandFailed, Unreachable
 from raftreg.model.acl import ANONYMOUS
 from tests.access.populated_node import furnish, grant
 from tests.access.test_tables import ADMIN
@@ -82,7 +82,7 @@ def test_certs_follows_a_rotation_and_repeats_a_failed_command(cli, tmp_path):
 
 
 def test_certs_reports_an_outage_once_whichever_node_was_tried_last(monkeypatch, capsys):
-    errors = [CommandFailed(f"none responds; cannot reach n{number}") for number in (1, 2, 1)]
+    errors = [Unreachable(f"none responds; cannot reach n{number}") for number in (1, 2, 1)]
     client = Mock(**{"get.side_effect": [*errors, CommandFailed("ACL not found"), KeyboardInterrupt]})
     monkeypatch.setattr("raftreg.cli.mesh._PAUSE_S", 0)
     with pytest.raises(KeyboardInterrupt):
