@@ -218,7 +218,9 @@ class RegisteredProgram:
         """Register now if the port listens. An optional registration tries each node once, to delay no startup."""
         once = not self._spec.required
         await self._find_address(once=once)
-        if await self._is_listening():
+        if stopping.missed_signal:
+            self._finished.set()  # Registering would attract callers to a server that is stopping.
+        elif await self._is_listening():
             await self._register_listening(once=once)
             if self._lookups is not None:
                 await self._lookups.refresh_if_cached(self._spec.service)

@@ -44,6 +44,13 @@ class GracefulShutdown:
         """Whether this module has intercepted a server's SIGTERM handler."""
         return self._previous_handlers.get(signal.SIGTERM, (None, signal.SIG_DFL))[1] is not signal.SIG_DFL
 
+    @property
+    def missed_signal(self) -> bool:
+        """Whether uvicorn got a stop signal while the application loaded, before this module could intercept it."""
+        _, handler = self._previous_handlers.get(signal.SIGTERM, (None, None))
+        server = getattr(handler, "__self__", None)
+        return bool(getattr(server, "should_exit", False))
+
     def add(self, registration: OwnInstance) -> None:
         self._registrations.add(registration)
 

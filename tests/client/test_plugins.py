@@ -12,6 +12,7 @@ from types import SimpleNamespace
 
 import grpc
 import pytest
+import uvicorn
 from aiohttp import web
 
 from raftreg.client import AsyncClient, Client, plugins
@@ -83,6 +84,18 @@ def test_starlette_lifespan_wraps_the_applications_own(registry, port):
     assert {"state": 1} == asyncio.run(run())
     assert ["app begins", "ends"] == order
     wait_until("the deregistration", lambda: not registry.lookup("starlette").all, 10)
+
+
+async def test_uvicorn_worker_that_was_signalled_while_loading_does_not_register(registry):
+    server = uvicorn.Server(uvicorn.Config(None, log_config=None))
+    previous_handler = signal.signal(signal.SIGTERM, server.handle_exit)
+    try:
+        signal.raise_signal(signal.SIGTERM)
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            async with plugins.starlette.registered("signalled", port=listener.getsockname()[1])(None):
+                assert () == registry.lookup("signalled").all
+    finally:
+        signal.signal(signal.SIGTERM, previous_handler)
 
 
 def test_only_the_last_worker_deregisters():
