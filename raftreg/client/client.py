@@ -111,7 +111,7 @@ class AsyncClient:
     @property
     def _sessions(self) -> ServiceSessions:
         self._requests.require_loop()
-        if self._requests.service_sessions is None:
+        if not isinstance(self._requests.service_sessions, ServiceSessions):
             self._requests.service_sessions = ServiceSessions()
         return self._requests.service_sessions
 

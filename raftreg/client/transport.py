@@ -8,7 +8,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 import aiohttp
 from yarl import URL
@@ -30,9 +30,6 @@ from raftreg.clock import Clock
 from raftreg.formats.addresses import Address, request_target
 from raftreg.runtime.redaction import redact
 from raftreg.tls.client import rejects_client, why_refused
-
-if TYPE_CHECKING:
-    from raftreg.client.http_sessions import ServiceSessions
 
 log = logging.getLogger("raftreg.client")
 
@@ -73,7 +70,7 @@ class Requests(Sender[ProgramAttempt]):
         self.urls = tuple(urls)
         self.watches = WatchSupervisor(clock)
         self.watches.before_use = self.follow_loop
-        self.service_sessions: ServiceSessions | None = None  # those of `http`, which belong to the same loop
+        self.service_sessions: _ConnectionPool | None = None  # those of `http`, which belong to the same loop
 
     @property
     def is_loop_running(self) -> bool:

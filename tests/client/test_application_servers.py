@@ -41,8 +41,8 @@ def registry(node):
 
 @contextmanager
 def running(command, folder, node, **variables):
-    if command.startswith("uwsgi") and find_spec("pyuwsgi") is None:
-        pytest.skip("pyuwsgi has no wheel for this platform")
+    if command.startswith("uwsgi"):
+        assert find_spec("pyuwsgi"), "On this platform, run `pip install pyuwsgi`, which may need a compiler."
     shutil.copytree(Path(__file__).parent / "applications", folder, dirs_exist_ok=True)
     if "django" in command:
         variables["DJANGO_SETTINGS_MODULE"] = "django_settings"

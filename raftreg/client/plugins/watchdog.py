@@ -11,7 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import IO, Final, cast
 
 from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.registration import InstanceSpec
@@ -50,7 +50,9 @@ def deregistered_if_killed(registry: Client, service: str, port: int, address: s
         start_new_session=True,  # to survive a signal to the server's process group
     ) as watchdog:
         try:
-            print(json.dumps(message, default=str), file=watchdog.stdin, flush=True)
+            pipe = cast(IO[str], watchdog.stdin)
+            json.dump(message, pipe, default=str)
+            pipe.flush()
             yield
         finally:
             watchdog.kill()
