@@ -59,6 +59,7 @@ MEMBER_CALLS = 11  # calls between any two members, for indirect probes and the 
 HEALTH_ONLY_ROLLOUTS = 11  # rollouts whose steps do not wait for fetches
 AUDIT_MODE = 11  # the field `Mode` of `service-intentions` entries, which may then have no sources
 SIDECAR_DECLARATIONS = 11  # the removal of a sidecar records in its instance that it has declared one
+RECORD_CAS = 11  # `cas` for ACL records, intentions and key rules
 
 Range = tuple[int, int]
 _DIGITS_MAX = 9

@@ -636,6 +636,7 @@ paths:
       security: [{token: ["service:write"]}]
       parameters:
         - $ref: "#/components/parameters/dc"
+        - $ref: "#/components/parameters/cas"
       requestBody:
         required: true
         content:
@@ -947,6 +948,7 @@ paths:
       parameters:
         - $ref: "#/components/parameters/prefix"
         - $ref: "#/components/parameters/dc"
+        - $ref: "#/components/parameters/cas"
         - $ref: "#/components/parameters/who"
         - $ref: "#/components/parameters/why"
       requestBody:
@@ -1664,6 +1666,11 @@ components:
   securitySchemes:
     token: {type: http, scheme: bearer, description: An ACL token's secret. The header `X-Consul-Token` works too.}
   parameters:
+    cas:
+      name: cas
+      in: query
+      description: Return 409 unless the record has this `ModifyIndex`. With 0, the record must not exist.
+      schema: {type: integer, minimum: 0}
     dc: {name: dc, in: query, description: Forward the request to this linked datacenter., schema: {type: string}}
     index:
       name: index

@@ -182,6 +182,18 @@ _FLAG_ON: Final = ("", "1", "t", "true", "y", "yes", "on")
 _FLAG_OFF: Final = ("0", "f", "false", "n", "no", "off")
 
 
+def parse_cas(request: Request) -> int | None:
+    """Return the index in `?cas`, or None without that parameter. Raises Refused (400) if it is invalid."""
+    if "cas" not in request.query:
+        return None
+    try:
+        return parse_unsigned(request.query.get("cas"))
+    except Refused:
+        raise Refused(
+            400, "Invalid cas: it must be the ModifyIndex of the record, or 0 for a new one"
+        ) from None
+
+
 def parse_flag(query: QueryString, name: str) -> bool:
     """Return whether a flag is present and not false. Raises Refused (400) if its value is not a boolean."""
     value = query.get(name, "false").lower()

@@ -6,11 +6,14 @@ from typing import Any, Final
 import click
 
 from raftreg.cli import output as table
+from raftreg.cli.conditional_writes import is_conflict, put_if_unchanged
 from raftreg.cli.environment import client_for
 from raftreg.cli.options import CommandGroup, consistency, http_address, output
+from raftreg.cli.transport import Client, CommandFailed, CommandResponse
 from raftreg.errors import ConfigError, Refused
 from raftreg.mesh.names import WILDCARD, check_name
 
+_ATTEMPTS = 50
 _PATH: Final = "/v1/connect/intentions"
 _MODE_HEADER: Final = "x-raftreg-intention-mode"  # present in audit mode
 
@@ -48,12 +51,26 @@ def intention() -> None:
     """
 
 
+def _set_action(client: Client, names: dict[str, str], action: str) -> CommandResponse:
+    """Keep the description. The intentions of a destination share one index, so a conflict is retried."""
+    for _ in range(_ATTEMPTS):
+        current = client.call("GET", f"{_PATH}/exact", names, accept=(200, 404))
+        old = current.table("Description", "ModifyIndex") if current.status == 200 else {}
+        body = {"Action": action, "Description": old.get("Description", "")}
+        try:
+            return put_if_unchanged(client, f"{_PATH}/exact", body, old.get("ModifyIndex", 0), names)
+        except CommandFailed as failed:
+            if not is_conflict(failed):
+                raise
+    raise CommandFailed(f"Other requests keep changing the intentions of {names['destination']}. Try again.")
+
+
 def _store(action: str, source: str, destination: str, description: str | None, address: str | None) -> None:
     client, names = client_for(address), {"source": source, "destination": destination}
     if description is None:
-        current = client.call("GET", f"{_PATH}/exact", names, accept=(200, 404))
-        description = current.table("Description")["Description"] if current.status == 200 else ""
-    response = client.put(f"{_PATH}/exact", {"Action": action, "Description": description}, names)
+        response = _set_action(client, names, action)
+    else:
+        response = client.put(f"{_PATH}/exact", {"Action": action, "Description": description}, names)
     table.say(f"{action} {source} => {destination}")
     if action == "deny" and _MODE_HEADER in response.headers:
         table.warn(

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from raftreg.api.context import ApiContext
 from raftreg.api.registry_calls import write
+from raftreg.api.request_options import parse_cas
 from raftreg.api.responses import json_response
 from raftreg.api.schema.catalog import Body
 from raftreg.api.schema.decode import INT, STRING, Object, decode_body
@@ -16,6 +17,7 @@ from raftreg.errors import Refused
 from raftreg.http.message import Request, Response
 from raftreg.model import Service
 from raftreg.model.instances import NACOS, WEIGHT_MAX, ZERO_WEIGHT, fair_weights
+from raftreg.state.check_and_set import check_cas
 from raftreg.state.commands import Transaction, TxnOperation
 from raftreg.state.queries import NodeChecks, NodeServices
 from raftreg.state.wire import decode_outcome
@@ -47,6 +49,8 @@ async def put_weight(context: ApiContext, request: Request) -> Response:
     checks = registry.whole.local(NodeChecks(node)).value
     if any(check.service_id == service_id and check.id.startswith(ZERO_WEIGHT) for _, check in checks):
         raise Refused(409, "This instance has the Nacos weight 0. Set its weight through the Nacos API.")
+    # The transaction checks the same index again when it is applied.
+    check_cas(parse_cas(request), service)
     step = TxnOperation("cas", service=_with_weight(service, body["Weight"]))
     written = await write(context, request, Transaction((step,)))
     if not isinstance(written.value, bytes) or not written.value or decode_outcome(written.value).errors:

@@ -119,7 +119,7 @@ def update_method(
     """Update an auth method. Fields that are not given are kept."""
     old = AUTH_METHOD.read(client, AUTH_METHOD.find(client, None, name))
     preserved = {"Name": name, "Type": old["Type"]} if no_merge else old
-    form.show(AUTH_METHOD, AUTH_METHOD.put(client, _with_keys(preserved | given(fields), key_set), name))
+    form.show(AUTH_METHOD, AUTH_METHOD.update(client, old, _with_keys(preserved | given(fields), key_set)))
 
 
 @click.group(cls=CommandGroup, name="binding-rule")
@@ -192,4 +192,4 @@ def update_rule(
     key = BINDING_RULE.find(client, begin)
     old = BINDING_RULE.read(client, key)
     preserved = {name: old[name] for name in ("ID", "AuthMethod", "BindType")} if no_merge else old
-    form.show(BINDING_RULE, BINDING_RULE.put(client, preserved | given(fields) | _bound(bind_vars), key))
+    form.show(BINDING_RULE, BINDING_RULE.update(client, old, preserved | given(fields) | _bound(bind_vars)))

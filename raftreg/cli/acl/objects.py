@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import click
 
+from raftreg.cli.conditional_writes import put_if_unchanged
 from raftreg.cli.transport import Client, CommandFailed
 from raftreg.errors import ConfigError
 
@@ -59,6 +60,11 @@ class ObjectKind:
     def put(self, client: Client, body: Mapping[str, object], key: str = "") -> dict[str, Any]:
         """Create an object, or replace the one with `key`. Return the stored object."""
         return client.put(f"/v1/acl/{self.word}/{key}".rstrip("/"), body).table(self.key)
+
+    def update(self, client: Client, old: Mapping[str, Any], body: Mapping[str, object]) -> dict[str, Any]:
+        """Replace the object `old`, and return the new one. Raises CommandFailed if it changed after it was read."""
+        path = f"/v1/acl/{self.word}/{old[self.key]}"
+        return put_if_unchanged(client, path, body, old["ModifyIndex"]).table(self.key)
 
     def delete(self, client: Client, key: str, *, force: bool = False) -> None:
         """Delete an object and print a confirmation."""

@@ -95,7 +95,7 @@ def update(client: Client, form: OutputFormat, begin: str | None, no_merge: bool
     key = POLICY.find(client, begin, fields["Name"])
     old = POLICY.read(client, key)
     preserved = {"ID": key, "Name": old["Name"]} if no_merge else old
-    form.show(POLICY, POLICY.put(client, preserved | given(fields), key))
+    form.show(POLICY, POLICY.update(client, old, preserved | given(fields)))
 
 
 @click.group(cls=CommandGroup, name="templated-policy")

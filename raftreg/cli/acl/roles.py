@@ -59,4 +59,4 @@ def update(
     key = ROLE.find(client, begin, fields["Name"])
     old = ROLE.read(client, key)
     preserved = {"ID": key, "Name": old["Name"]} if no_merge else old
-    form.show(ROLE, ROLE.put(client, preserved | merged(preserved, rights(client)) | given(fields), key))
+    form.show(ROLE, ROLE.update(client, old, preserved | merged(preserved, rights(client)) | given(fields)))

@@ -110,7 +110,7 @@ def update(
         fields = [field for name, is_set in merges.items() if is_set for field in _MERGE_FIELDS[name]]
         preserved = {name: value for name, value in old.items() if name not in FIELDS}
         old = preserved | merged(old, new, fields)
-    form.show(TOKEN, TOKEN.put(client, old | given({"Description": Description}), key))
+    form.show(TOKEN, TOKEN.update(client, old, old | given({"Description": Description})))
 
 
 @token.command()

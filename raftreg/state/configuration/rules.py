@@ -1,12 +1,13 @@
 """Rules for key prefixes: how many versions to keep, and which values are valid. `ruled_writes` enforces them."""
 
 from collections.abc import Iterable, Iterator
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 from msgspec.structs import replace
 
 from raftreg.errors import Refused
 from raftreg.state.changes import DELETE, SET, Changes, Topic
+from raftreg.state.check_and_set import check_cas, levels_of_cas
 from raftreg.state.commands import Command, command_type
 from raftreg.state.feature import Feature
 from raftreg.state.ordered_table import end_of
@@ -14,7 +15,7 @@ from raftreg.state.query_base import FeatureQuery, QueryResult
 from raftreg.state.sections import HeaderCounter, record_section
 from raftreg.state.sizes import SizedDict
 from raftreg.state.tombstones import as_name
-from raftreg.structs import TableRow
+from raftreg.structs import LATER, TableRow
 from raftreg.versions import KEY_RULES, RULE_FORMATS
 
 RULES: Final[Topic] = ("kv-rules", "")
@@ -57,9 +58,11 @@ class RuleSet(Command, frozen=True):
 
     rule: KeyRule
     author: Author = NOBODY
+    cas: Annotated[int | None, LATER] = None
 
     def needed_levels(self) -> Iterator[tuple[str, int]]:
-        return self.rule.needed_levels()
+        yield from self.rule.needed_levels()
+        yield from levels_of_cas(self.cas)
 
 
 @command_type(41, level=KEY_RULES)
@@ -131,6 +134,7 @@ class RuleTable:
     def set(self, changes: Changes, command: RuleSet, unrecorded_index: int) -> bool:
         """`unrecorded_index` is at least the index of the last change to a key under the prefix without a rule."""
         rule = command.rule
+        check_cas(command.cas, self.rules.get(as_name(rule.prefix)))
         if as_name(rule.prefix) not in self.rules and len(self.rules) >= RULES_MAX:
             raise Refused(413, f"Too many rules (limit: {RULES_MAX}). Use shorter prefixes.")
         previous = self.index.find(as_name(rule.prefix))

@@ -8,7 +8,7 @@ import hashlib
 from collections.abc import Callable, Iterable
 from copy import copy
 from operator import attrgetter
-from typing import Any, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 from msgspec.structs import replace
 
@@ -31,11 +31,13 @@ from raftreg.model.acl import (
     stricter,
 )
 from raftreg.state.changes import Changes, Topic
+from raftreg.state.check_and_set import check_cas, levels_of_cas
 from raftreg.state.commands import Command, command_type
 from raftreg.state.feature import CommandHandler, Feature
 from raftreg.state.query_base import FeatureQuery, QueryResult
 from raftreg.state.sections import HeaderCounter, SnapshotSection, record_section
 from raftreg.state.sizes import SizedDict, record_size, replacement_growth
+from raftreg.structs import LATER
 from raftreg.versions import LOGINS, TOKENS
 
 ACL: Final[Topic] = ("acl", "")
@@ -71,6 +73,10 @@ class TokenPut(Command, frozen=True):
     token: AclToken
     is_new: bool
     force: bool = False
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
 
 @command_type(28, level=TOKENS)
@@ -79,6 +85,10 @@ class TokenDelete(Command, frozen=True):
 
     accessor: str
     force: bool = False
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
 
 @command_type(29, level=TOKENS)
@@ -87,6 +97,10 @@ class PolicyPut(Command, frozen=True):
 
     policy: AclPolicy
     is_new: bool
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
 
 @command_type(30, level=TOKENS)
@@ -94,6 +108,10 @@ class PolicyDelete(Command, frozen=True):
     """Delete a policy. Result: True, even if it does not exist."""
 
     id: str
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
 
 @command_type(31, level=TOKENS)
@@ -102,6 +120,10 @@ class RolePut(Command, frozen=True):
 
     role: AclRole
     is_new: bool
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
 
 @command_type(32, level=TOKENS)
@@ -109,6 +131,10 @@ class RoleDelete(Command, frozen=True):
     """Delete a role. Result: True, even if it does not exist."""
 
     id: str
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
 
 @command_type(33, level=TOKENS)
@@ -139,6 +165,10 @@ class AuthMethodPut(Command, frozen=True):
     """Create an auth method, or replace the one with that name. Result: the name."""
 
     method: AuthMethod
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
 
 @command_type(36, level=LOGINS)
@@ -146,6 +176,10 @@ class AuthMethodDelete(Command, frozen=True):
     """Delete an auth method with its binding rules and tokens. Result: True, even if it does not exist."""
 
     name: str
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
 
 @command_type(37, level=LOGINS)
@@ -154,6 +188,10 @@ class BindingRulePut(Command, frozen=True):
 
     rule: BindingRule
     is_new: bool
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
 
 @command_type(38, level=LOGINS)
@@ -161,6 +199,10 @@ class BindingRuleDelete(Command, frozen=True):
     """Delete a binding rule. Tokens keep their permissions. Result: True, even if it does not exist."""
 
     id: str
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
 
 @command_type(39, level=LOGINS)
@@ -310,6 +352,7 @@ class AclTable:
 
     def apply(self, changes: Changes, command: AclCommand | LoginCommand) -> object:
         """Apply a command, or raise Refused."""
+        self._check_cas(command)
         match command:
             case TokenPut():
                 result: object = self._put_token(changes, command)
@@ -353,6 +396,29 @@ class AclTable:
         changes.touch(ACL)
         changes.touch(_affected_topic(command))
         return result
+
+    def _check_cas(self, command: AclCommand | LoginCommand) -> None:
+        match command:
+            case TokenPut():
+                check_cas(command.cas, self.tokens.get(command.token.accessor))
+            case TokenDelete():
+                check_cas(command.cas, self.tokens.get(command.accessor))
+            case PolicyPut():
+                check_cas(command.cas, self.policies.get(command.policy.id))
+            case PolicyDelete():
+                check_cas(command.cas, self.policies.get(command.id))
+            case RolePut():
+                check_cas(command.cas, self.roles.get(command.role.id))
+            case RoleDelete():
+                check_cas(command.cas, self.roles.get(command.id))
+            case AuthMethodPut():
+                check_cas(command.cas, self.logins.methods.get(command.method.name))
+            case AuthMethodDelete():
+                check_cas(command.cas, self.logins.methods.get(command.name))
+            case BindingRulePut():
+                check_cas(command.cas, self.logins.rules.get(command.rule.id))
+            case BindingRuleDelete():
+                check_cas(command.cas, self.logins.rules.get(command.id))
 
     def _apply_login(self, changes: Changes, command: LoginCommand) -> object:
         """Apply a command on auth methods, binding rules or logins. Return None if it changes nothing."""

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from raftreg.errors import Refused
 from raftreg.model import ConfigEntry
 from raftreg.state.changes import DELETE, SET, Changes, Topic, fold
+from raftreg.state.check_and_set import check_cas, levels_of_cas
 from raftreg.state.codec import DEPTH_MAX, free
 from raftreg.state.commands import Command, command_type
 from raftreg.state.feature import CommandHandler, Feature
@@ -66,11 +67,16 @@ class IntentionSet(Command, frozen=True):
 
     It replaces the source `replaces`, which must still exist with the same `LegacyID`, or else one with its own name.
     A source with a `LegacyID` never replaces another by name. It inherits the `Legacy` fields that it lacks.
+    `cas` is the modify_index of the destination's entry, or 0 if the source must not exist.
     """
 
     destination: str
     source: Mapping[str, object]
     replaces: str = ""
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
     def check_depth(self) -> None:
         free(self.source, DEPTH_MAX)
@@ -86,6 +92,10 @@ class IntentionDelete(Command, frozen=True):
     destination: str
     source: str
     legacy_id: str = ""
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
 
 def sources_of(entry: ConfigEntry | None) -> Sequence[Source]:
@@ -150,6 +160,7 @@ class ConfigEntries:
         entry, new = self.get(INTENTIONS, command.destination), cast("Source", command.source)
         same_name, legacy_id = find_source(entry, new["Name"]), new.get("LegacyID")
         old = find_source(entry, command.replaces) if command.replaces else None if legacy_id else same_name
+        check_cas(command.cas, None if old is None else entry)
         if command.replaces and (old is None or old.get("LegacyID") != legacy_id):
             raise Refused(500, f"Cannot modify non-existent intention: '{legacy_id or command.replaces}'")
         if same_name is not None and same_name is not old:
@@ -169,6 +180,7 @@ class ConfigEntries:
     def delete_intention(self, changes: Changes, command: IntentionDelete) -> bool:
         entry = self.get(INTENTIONS, command.destination)
         old = find_source(entry, command.source)
+        check_cas(command.cas, None if old is None else entry)
         if entry is None or old is None or command.legacy_id not in ("", old.get("LegacyID")):
             return False
         if len(sources_of(entry)) == 1 and MODE not in entry.body:

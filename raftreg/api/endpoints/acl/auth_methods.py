@@ -18,7 +18,7 @@ from raftreg.api.logins.auth_method import check_type, parse_config
 from raftreg.api.logins.binding_rules import blank, fill
 from raftreg.api.logins.jwt import check_ca, load_keys
 from raftreg.api.registry_calls import write
-from raftreg.api.request_options import parse_options
+from raftreg.api.request_options import parse_cas, parse_options
 from raftreg.api.responses import json_response, result_response, rows_response
 from raftreg.api.schema.acl import AUTH_METHOD, decoded, method_json
 from raftreg.api.schema.catalog import Body
@@ -72,7 +72,7 @@ async def put(context: ApiContext, request: Request) -> Response:
     check_type(given)
     method = _method(name, given, body)
     await _check_config(method)
-    written = await write(context, request, AuthMethodPut(method))
+    written = await write(context, request, AuthMethodPut(method, cas=parse_cas(request)))
     now = context.registry.state.acl.logins.methods.get(str(written.value))
     if now is None:
         raise Refused(403, NOT_FOUND)  # deleted concurrently
@@ -130,5 +130,5 @@ async def delete(context: ApiContext, request: Request) -> Response:
     if not request.rest:
         raise Refused(400, _MISSING_NAME)
     await begin_change(context)
-    written = await write(context, request, AuthMethodDelete(request.rest))
+    written = await write(context, request, AuthMethodDelete(request.rest, cas=parse_cas(request)))
     return json_response(written.value)

@@ -18,7 +18,7 @@ from raftreg.api.hints import quoted
 from raftreg.api.logins.auth_method import parse_config
 from raftreg.api.logins.binding_rules import LoginIdentity, blank, bound_name, is_valid_name
 from raftreg.api.registry_calls import write
-from raftreg.api.request_options import parse_options
+from raftreg.api.request_options import parse_cas, parse_options
 from raftreg.api.responses import json_response, result_response, rows_response
 from raftreg.api.schema.acl import BINDING_RULE, UUID, check_template, decoded, rule_json
 from raftreg.api.schema.catalog import Body
@@ -83,7 +83,7 @@ async def put(context: ApiContext, request: Request) -> Response:
         raise Refused(500, f'cannot find auth method with name "{method_name}"')
     login = blank(parse_config(logins.methods[method_name].config), "fake")
     rule, selector_error = _checked_rule(rule_id or context.clock.uuid(), method_name, body, login)
-    written = await write(context, request, BindingRulePut(rule, is_new=not rule_id))
+    written = await write(context, request, BindingRulePut(rule, is_new=not rule_id, cas=parse_cas(request)))
     now = context.registry.state.acl.logins.rules.get(str(written.value))
     if now is None:
         raise Refused(403, NOT_FOUND)  # deleted concurrently
@@ -138,5 +138,5 @@ async def delete(context: ApiContext, request: Request) -> Response:
     """DELETE /v1/acl/binding-rule/ID: delete a binding rule. Tokens already issued keep their permissions."""
     rule_id = _checked_id(request)
     await begin_change(context)
-    written = await write(context, request, BindingRuleDelete(rule_id))
+    written = await write(context, request, BindingRuleDelete(rule_id, cas=parse_cas(request)))
     return json_response(written.value)

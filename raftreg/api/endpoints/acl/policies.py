@@ -17,7 +17,7 @@ from raftreg.api.endpoints.acl.validation import (
 )
 from raftreg.api.hints import quoted
 from raftreg.api.registry_calls import write
-from raftreg.api.request_options import parse_options
+from raftreg.api.request_options import parse_cas, parse_options
 from raftreg.api.responses import json_response, result_response, rows_response
 from raftreg.api.schema.acl import POLICY, VARIABLES, check_template, decoded, policy_json
 from raftreg.api.schema.encode import Json
@@ -95,7 +95,7 @@ async def put(context: ApiContext, request: Request) -> Response:
         datacenters=tuple(body.get("Datacenters", ())),
     )
     _check(context, policy)
-    written = await write(context, request, PolicyPut(policy, is_new=not policy_id))
+    written = await write(context, request, PolicyPut(policy, is_new=not policy_id, cas=parse_cas(request)))
     now = context.registry.state.acl.policies.get(str(written.value))
     if now is None:
         raise Refused(403, NOT_FOUND)  # deleted concurrently
@@ -139,7 +139,7 @@ async def delete(context: ApiContext, request: Request) -> Response:
         raise Refused(500, _LOOKUP_ERROR)
     if request.rest == READ_ONLY:
         raise Refused(500, f"Delete operation not permitted on the builtin {READ_ONLY_NAME} policy")
-    written = await write(context, request, PolicyDelete(request.rest.lower()))
+    written = await write(context, request, PolicyDelete(request.rest.lower(), cas=parse_cas(request)))
     return json_response(written.value)
 
 

@@ -14,7 +14,7 @@ from raftreg.api.endpoints.acl.validation import (
     listing_options,
 )
 from raftreg.api.registry_calls import write
-from raftreg.api.request_options import parse_options
+from raftreg.api.request_options import parse_cas, parse_options
 from raftreg.api.responses import index_headers, json_response, rows_response
 from raftreg.api.schema.acl import ROLE, decoded, identities_of, linked, role_json
 from raftreg.errors import Refused
@@ -82,7 +82,7 @@ async def put(context: ApiContext, request: Request) -> Response:
         policies=linked(body, "Policies", "policy", acl.policy_ids, acl.policies),
         identities=identities_of(body, "role"),
     )
-    written = await write(context, request, RolePut(role, is_new=not role_id))
+    written = await write(context, request, RolePut(role, is_new=not role_id, cas=parse_cas(request)))
     now = acl.roles.get(str(written.value))
     if now is None:
         raise Refused(403, NOT_FOUND)  # deleted concurrently
@@ -94,5 +94,5 @@ async def delete(context: ApiContext, request: Request) -> Response:
     await begin_change(context)
     if len(request.rest) != UUID_LENGTH:
         raise Refused(500, _LOOKUP_ERROR)
-    written = await write(context, request, RoleDelete(request.rest.lower()))
+    written = await write(context, request, RoleDelete(request.rest.lower(), cas=parse_cas(request)))
     return json_response(written.value)

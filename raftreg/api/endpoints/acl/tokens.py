@@ -18,7 +18,7 @@ from raftreg.api.endpoints.acl.validation import (
     listing_options,
 )
 from raftreg.api.registry_calls import write
-from raftreg.api.request_options import parse_flag, parse_options
+from raftreg.api.request_options import parse_cas, parse_flag, parse_options
 from raftreg.api.responses import index_headers, json_response, local_rows_response
 from raftreg.api.schema.acl import (
     TOKEN,
@@ -221,7 +221,9 @@ def _refuse_changes(old: AclToken, body: Body) -> None:
 
 
 async def _write(context: ApiContext, request: Request, token: AclToken, *, is_new: bool) -> Response:
-    written = await write(context, request, TokenPut(token, is_new, parse_flag(request.query, "force")))
+    written = await write(
+        context, request, TokenPut(token, is_new, parse_flag(request.query, "force"), cas=parse_cas(request))
+    )
     acl = context.registry.state.acl
     now = acl.tokens.get(str(written.value))
     if now is None:
@@ -258,5 +260,9 @@ async def delete(context: ApiContext, request: Request) -> Response:
     _check_accessor(request.rest)
     if request.rest == context.registry.accessor:
         raise Refused(500, "Deletion of the request's authorization token is not permitted")
-    written = await write(context, request, TokenDelete(request.rest, parse_flag(request.query, "force")))
+    written = await write(
+        context,
+        request,
+        TokenDelete(request.rest, parse_flag(request.query, "force"), cas=parse_cas(request)),
+    )
     return json_response(written.value)

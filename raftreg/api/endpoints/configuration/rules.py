@@ -6,7 +6,7 @@ from typing import Any, Final
 from raftreg.api.context import ApiContext
 from raftreg.api.endpoints.txn import OPERATIONS_MAX
 from raftreg.api.registry_calls import parse_author, read, write
-from raftreg.api.request_options import check_datacenter, parse_options
+from raftreg.api.request_options import check_datacenter, parse_cas, parse_options
 from raftreg.api.responses import json_response, rows_response, written_response
 from raftreg.api.schema.decode import ANY, BASE64, BOOL, INT, STRING, ListOf, Object, decode_body
 from raftreg.errors import Refused
@@ -52,7 +52,9 @@ async def put_rule(context: ApiContext, request: Request) -> Response:
     check_datacenter(context, request.query.get("dc"))
     # Versions that an interrupted request left hidden must not return with a longer history.
     await trim_histories(context.registry, rule.prefix)
-    written = await write(context, request, RuleSet(rule), author=parse_author(request))
+    written = await write(
+        context, request, RuleSet(rule, cas=parse_cas(request)), author=parse_author(request)
+    )
     await trim_histories(context.registry, rule.prefix)
     failing = await _invalid_values(context.registry, rule) if rule.format else []
     response = json_response({"Failing": failing}, pretty="pretty" in request.query)

@@ -9,7 +9,7 @@ from raftreg.access.authorizer import HIDDEN, VERDICT
 from raftreg.api.context import ApiContext, Handler
 from raftreg.api.endpoints import catalog
 from raftreg.api.registry_calls import read, write
-from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options
+from raftreg.api.request_options import RequestOptions, check_datacenter, parse_cas, parse_options
 from raftreg.api.responses import FOUND, index_headers, json_response, rows_response
 from raftreg.api.schema.decode import STRING, Object, decode, decode_body
 from raftreg.api.schema.event_stream import time_text
@@ -303,7 +303,9 @@ async def put_by_id(context: ApiContext, request: Request) -> Response:
         raise Refused(
             400, "The ID of this intention depends on its SourceName. Create a new one, and delete this one."
         )
-    await _store(context, request, IntentionSet(rule.destination, source, rule.source))
+    await _store(
+        context, request, IntentionSet(rule.destination, source, rule.source, cas=parse_cas(request))
+    )
     return json_response({"ID": rule.id})
 
 
@@ -311,7 +313,7 @@ async def put_exact(context: ApiContext, request: Request) -> Response:
     """Create or replace an intention. As in Consul, the parameters override the names in the body."""
     source, destination = _parse_pair(request)
     record = decode_record(request.body) | {"SourceName": source, "DestinationName": destination}
-    await _store(context, request, IntentionSet(destination, source_of(record)))
+    await _store(context, request, IntentionSet(destination, source_of(record), cas=parse_cas(request)))
     return _with_mode(context, destination, json_response(True))
 
 
@@ -325,13 +327,15 @@ async def _delete(context: ApiContext, request: Request, command: IntentionDelet
 
 async def delete_by_id(context: ApiContext, request: Request) -> Response:
     rule = await _existing(context, request, "delete")
-    command = IntentionDelete(rule.destination, rule.source, rule.fields.get("LegacyID", ""))
+    command = IntentionDelete(
+        rule.destination, rule.source, rule.fields.get("LegacyID", ""), cas=parse_cas(request)
+    )
     return await _delete(context, request, command)
 
 
 async def delete_exact(context: ApiContext, request: Request) -> Response:
     source, destination = _parse_pair(request)
-    return await _delete(context, request, IntentionDelete(destination, source))
+    return await _delete(context, request, IntentionDelete(destination, source, cas=parse_cas(request)))
 
 
 async def post_authorize(context: ApiContext, request: Request) -> Response:
