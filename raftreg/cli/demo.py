@@ -249,8 +249,9 @@ class _Demo:
         following = self._wait_for_leader(leader, _START_S)
         gap_ms = round((self._clock.now() - begun) * 1000)
         click.echo(
-            f"killed the leader {leader}; {following} was elected after {gap_ms} ms; {self._calls} "
-            f"calls so far, {self._failures} failed"
+            f"killed the leader {leader}; this client saw {following} as the leader {gap_ms} ms after the kill "
+            f"(the web UI shows the time between the two leaders, as a node measured it); "
+            f"{self._calls} calls so far, {self._failures} failed"
         )
         self._call_for(_RESTART_DELAY_S)
         self._nodes.start(leader)

@@ -1,5 +1,7 @@
 """The sample data of `raftreg demo`: the services, settings and steady activity of a small online shop."""
 
+import base64
+import itertools
 import json
 import math
 from collections.abc import Callable
@@ -52,11 +54,29 @@ _RULES: Final = {
 }
 _PAYMENT_KEY: Final = "config/payment/settings.json"
 _LOCK: Final = "locks/mailer/leader"
+_PAYMENT_IDS: Final = ("payment-1", "payment-2", "payment-3", "payment-4")
+_STEP_WAIT: Final = "8s"
+_PROVIDER_LATENCY_MS: Final = 800  # A payment instance with a shorter timeout fails its check.
+# (timeout in milliseconds, reason), repeated in this order. The second rollout aborts itself.
+_ROLLOUTS: Final = (
+    (1500, "try a shorter timeout"),
+    (200, "try a much shorter timeout"),
+    (2500, "allow for the weekend's peak"),
+)
 
 
 def _payment(timeout_ms: int, retries: int) -> str:
     settings = {"timeout_ms": timeout_ms, "retries": retries, "currencies": ["EUR", "USD", "CNY"]}
     return json.dumps(settings, indent=2) + "\n"
+
+
+def _payment_problem(settings: bytes) -> str:
+    """Return why an instance fails with these settings, or "". A visitor may have edited them."""
+    try:
+        is_too_short = json.loads(settings)["timeout_ms"] < _PROVIDER_LATENCY_MS
+    except (ValueError, KeyError, TypeError):
+        return "the settings have no valid timeout_ms"
+    return "requests to the card provider time out" if is_too_short else ""
 
 
 # (key, value, who, why), oldest first
@@ -85,6 +105,7 @@ class Shop:
         self._sessions: list[str] = []  # of the two instances that compete for the lock
         self._heartbeat_ids: list[str] = []  # the instances with steady heartbeats
         self._rounds: dict[Callable[[int], None], int] = {}
+        self._rollouts = itertools.cycle(_ROLLOUTS)
 
     def fill(self) -> None:
         self._register()
@@ -97,7 +118,14 @@ class Shop:
 
     def step(self, elapsed_s: float) -> None:
         """Make the writes that are due. Their rate rises and falls, so that the charts show a curve."""
-        for period_s, action in ((2, self._heartbeat), (12, self._flap), (25, self._pass_lock)):
+        schedule = (
+            (2, self._heartbeat),
+            (2, self._run_payment),
+            (12, self._flap),
+            (15, self._roll_out),
+            (25, self._pass_lock),
+        )
+        for period_s, action in schedule:
             number = int(elapsed_s // period_s)
             if self._rounds.get(action) != number:
                 action(number)
@@ -121,27 +149,46 @@ class Shop:
                     "Check": {"Name": "Heartbeat", "TTL": "10m", "Status": "passing"},
                 }
                 self._client.put("/v1/agent/service/register", instance)
-                if name != _FLAPPING_ID:
+                if name not in (_FLAPPING_ID, *_PAYMENT_IDS):
                     self._heartbeat_ids.append(name)
         maintenance = {"enable": "true", "reason": "kernel upgrade"}
         self._client.call("PUT", f"/v1/agent/service/maintenance/{_IN_MAINTENANCE}", maintenance)
 
     def _configure(self) -> None:
-        """Write settings with a history: a few changes, a rollback, and a rollout that waits for a decision."""
+        """Write settings with a history: a few changes, a rollback, and the first rollout."""
         for prefix, rule in _RULES.items():
             self._client.put(f"/v1/raftreg/kv/rules/{prefix}", rule)
         for key, value, who, why in _WRITES:
             self._client.call("PUT", f"/v1/kv/{key}", body=value.encode(), headers=author_headers(who, why))
         rollback = {"Key": _PAYMENT_KEY, "Who": "on-call", "Why": "payments time out"}
         self._client.post("/v1/raftreg/kv/rollback", rollback)
+        self._roll_out(0)
+        self._run_payment(0)
+
+    def _roll_out(self, _round: int) -> None:
+        """Start the next rollout, unless one is running."""
+        if any(one["Status"] == "running" for one in self._client.get("/v1/raftreg/kv/rollouts").rows()):
+            return
+        timeout_ms, why = next(self._rollouts)
         rollout = {
             "Service": "payment",
-            "Changes": [{"Key": _PAYMENT_KEY, "Value": _payment(1500, 3)}],
-            "Instances": ["payment-4"],
+            "Changes": [{"Key": _PAYMENT_KEY, "Value": _payment(timeout_ms, 3)}],
+            "Steps": [25, 50, 100],
+            "Wait": _STEP_WAIT,
+            "Grace": "3s",
             "Who": "payments-team",
-            "Why": "try a shorter timeout on the canary first",
+            "Why": why,
         }
         self._client.post("/v1/raftreg/kv/rollouts", rollout)
+
+    def _run_payment(self, _round: int) -> None:
+        """Act as the payment instances: each fetches its settings, and reports whether they work."""
+        for instance in _PAYMENT_IDS:
+            (entry,) = self._client.get(f"/v1/raftreg/kv/value/{_PAYMENT_KEY}", {"instance": instance}).rows()
+            if problem := _payment_problem(base64.b64decode(entry["Value"] or "")):
+                self._report(instance, "critical", problem)
+            else:
+                self._report(instance, "passing", "ready")
 
     def _heartbeat(self, number: int) -> None:
         self._report(self._heartbeat_ids[number % len(self._heartbeat_ids)], "passing", "ready")

@@ -1,5 +1,6 @@
 """`raftreg demo` runs nodes and services, survives the loss of its leader, and leaves nothing behind."""
 
+import itertools
 import json
 import os
 import signal
@@ -9,13 +10,16 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
 
+from raftreg.cli import demo_shop
 from raftreg.cli.root import raftreg
+from raftreg.cli.transport import Client
 from raftreg.errors import StartRefused
 from raftreg.formats.addresses import Address
 from raftreg.runtime.startup import check_free
-from tests.e2e.cluster import free_ports, request
+from tests.e2e.cluster import free_ports, request, wait_until
 
 
 def free_base() -> int:
@@ -39,10 +43,9 @@ def check_shop(port: int) -> None:
     assert [90, 10] == [split["Weight"] for split in get("config/service-splitter/payment")["Splits"]]
     assert get("kv/locks/mailer/leader")[0]["LockIndex"] >= 1
     assert get("kv/stats/orders")
-    assert ["rollback", "set", "set", "set"] == [
-        one["Kind"] for one in get("raftreg/kv/history/config/payment/settings.json")
-    ]
-    assert ["running"] == [one["Status"] for one in get("raftreg/kv/rollouts")]
+    versions = get("raftreg/kv/history/config/payment/settings.json")
+    assert ["rollback", "set", "set", "set"] == [one["Kind"] for one in versions[-4:]]
+    assert get("raftreg/kv/rollouts")
 
 
 def test_the_demo_shows_services_and_a_new_leader(tmp_path: Path) -> None:
@@ -67,6 +70,24 @@ def test_the_demo_shows_services_and_a_new_leader(tmp_path: Path) -> None:
     assert [] == list(tmp_path.iterdir())
     for number in range(24):
         check_free(Address("127.0.0.1", base + number), "")
+
+
+@pytest.mark.slow
+def test_the_first_rollout_is_promoted_and_the_second_aborts_itself(node, monkeypatch) -> None:
+    monkeypatch.setattr(demo_shop, "_STEP_WAIT", "1s")
+    client = Client(Address("127.0.0.1", node.port))
+    shop = demo_shop.Shop(client)
+    shop.fill()
+    elapsed_s = itertools.count(step=5)
+
+    def outcomes() -> list[str]:
+        shop.step(next(elapsed_s))
+        rollouts = reversed(client.get("/v1/raftreg/kv/rollouts").rows())
+        return [one["Status"] for one in rollouts if one["Status"] != "running"]
+
+    wait_until("the first rollout has ended", outcomes)
+    wait_until("the second rollout has ended", lambda: len(outcomes()) >= 2)
+    assert ["promoted", "aborted"] == outcomes()[:2]
 
 
 def test_the_demo_touches_no_node_that_runs_already() -> None:
