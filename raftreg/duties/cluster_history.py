@@ -148,7 +148,9 @@ class ClusterDuty:
         members = []
         for peer in status.peers:
             contact_s = peer.last_contact_s
-            is_alive = peer.id == status.id or (contact_s is not None and contact_s < _SILENT_S)
+            is_heard = contact_s is not None and contact_s < _SILENT_S
+            # A killed member was heard a moment ago, but its connection closes at once.
+            is_alive = peer.id == status.id or (peer.connected and is_heard)
             # The lag of a member that is down and has never responded to this leader is unknown.
             match = peer.match_index if is_alive else peer.match_index or None
             members.append(

@@ -116,5 +116,7 @@ class LevelDuty:
         if common <= level or not status.members_committed:
             return _POLL_S
         result = await self._registry.write(LevelRaise(common), as_leader=True)
-        log.info("the feature level is %s: every member supports it", result.value)
+        # A single node has no rolling upgrade whose end an operator would wait for.
+        severity = logging.INFO if len(status.peers) > 1 else logging.DEBUG
+        log.log(severity, "the feature level is %s: every member supports it", result.value)
         return 0.0

@@ -346,6 +346,9 @@ def _log_listeners(config: Config, ports: tuple[int, int], dns: Address | None) 
     where = "not served" if dns is None else f"on {dns}"
     if config.data_dir is None:
         log.info("raftreg %s in memory: %s, DNS %s; all data is lost when it stops", __version__, http, where)
+        for scheme, at, port in served:
+            if at is not None:
+                log.info("the web UI is at %s://%s/ui/", scheme.lower(), Address(at.host, port))
         return
     log.info(
         "raftreg %s, node %s: %s, DNS %s, Raft on %s, data in %s",

@@ -130,7 +130,7 @@ export const optional = (pending, fallback = null) =>
 const encode = encodeURIComponent;
 const query = (parameters) => {
   const parts = Object.entries(parameters).flatMap(([name, value]) =>
-    [value].flat().map((one) => (one === "" ? name : `${name}=${encode(one)}`)),
+    [value ?? []].flat().map((one) => (one === "" ? name : `${name}=${encode(one)}`)),
   );
   return parts.length ? `?${parts.join("&")}` : "";
 };
@@ -144,6 +144,11 @@ function path(prefix, name, parameters = {}) {
 const put = (url, value) => request(url, { method: "PUT", body: toJson(value) });
 const post = (url, value) => request(url, { method: "POST", body: toJson(value) });
 const del = (url) => request(url, { method: "DELETE" });
+
+/** Some routes report a failed `cas` as `false`. Turn that into the 409 of the others. */
+function requireWritten({ value }) {
+  if (value === false) throw new ApiError(409, "The record was changed in the meantime. Try again.");
+}
 
 export const bytesOf = (base64) => Uint8Array.from(atob(base64 ?? ""), (character) => character.charCodeAt(0));
 
@@ -193,7 +198,7 @@ export const nodeServices = (name) => lookup(path("catalog/node-services", name)
 export const nodeChecks = (name) => lookup(path("health/node", name));
 export const deregister = (node, id) => writeCatalog("deregister", { Node: node, ServiceID: id });
 
-export const setWeight = (Node, Service, ID, Weight) => put("/v1/raftreg/weight", { Node, Service, ID, Weight });
+export const setWeight = (Node, Service, ID, Weight, cas) => put(`/v1/raftreg/weight${query({ cas })}`, { Node, Service, ID, Weight });
 
 /** Enable or disable maintenance mode for an instance on any node, with the same check as the agent API. */
 export function setMaintenance(node, id, isEnabled, reason) {
@@ -207,23 +212,25 @@ export function setMaintenance(node, id, isEnabled, reason) {
 
 export const configEntry = (kind, name) => request(path(`config/${kind}`, name));
 export const configEntries = (kind) => request(`/v1/config/${kind}`);
-export const saveConfigEntry = (entry, cas) => put(`/v1/config${query({ cas })}`, entry);
-export const deleteConfigEntry = (kind, name) => del(path(`config/${kind}`, name));
+export const saveConfigEntry = (entry, cas) => put(`/v1/config${query({ cas })}`, entry).then(requireWritten);
+export const deleteConfigEntry = (kind, name, cas) => del(path(`config/${kind}`, name, { cas })).then(requireWritten);
 
-/** Inject a fault as `raftreg fault set` does: its key is held by a session, which deletes it on expiry. */
-export async function injectFault(service, fault, seconds) {
+/** Inject a fault as `raftreg fault set` does: its key is held by a session, which deletes it on expiry. It replaces only the entry `previous`. */
+export async function injectFault(service, fault, seconds, previous) {
+  const Key = FAULTS + service.toLowerCase();
+  const vacate = previous ? { Verb: "delete-cas", Key, Index: previous.ModifyIndex } : { Verb: "check-not-exists", Key };
   const TTL = `${Math.max(seconds, FAULT_TTL_MIN_S)}s`;
   const options = { Name: `raftreg fault ${service}`, TTL, Behavior: "delete", LockDelay: "0s", Checks: [] };
   const Session = (await put("/v1/session/create", options)).value.ID;
   const Value = btoa(JSON.stringify({ ...fault, Until: new Date(now() + seconds * 1000).toISOString() }));
   try {
-    await clearFault(service);
-    const errors = await transact([{ KV: { Verb: "lock", Key: FAULTS + service.toLowerCase(), Value, Session } }]);
+    const errors = await transact([{ KV: vacate }, { KV: { Verb: "lock", Key, Value, Session } }]);
     if (errors) throw new ApiError(409, errors[0].What);
   } catch (error) {
     await destroySession(Session);
     throw error;
   }
+  if (previous?.Session) await destroySession(previous.Session);
 }
 
 export async function clearFault(service) {
@@ -234,13 +241,14 @@ export async function clearFault(service) {
 
 // Intentions.
 
-const exactIntention = (rule) => `/v1/connect/intentions/exact${query({ source: rule.SourceName, destination: rule.DestinationName })}`;
+const exactIntention = (rule, cas) => `/v1/connect/intentions/exact${query({ source: rule.SourceName, destination: rule.DestinationName, cas })}`;
 
 export const intentions = () => request("/v1/connect/intentions");
 export const auditedDestinations = () => request(`/v1/config/service-intentions${query({ filter: 'Mode == "audit"' })}`);
+export const intention = (rule) => request(exactIntention(rule));
 export const createIntention = (values) => post("/v1/connect/intentions", values);
-export const saveIntention = (rule, values) => put(exactIntention(rule), values);
-export const deleteIntention = (rule) => del(exactIntention(rule));
+export const saveIntention = (rule, values, cas) => put(exactIntention(rule, cas), values);
+export const deleteIntention = (rule, cas) => del(exactIntention(rule, cas));
 
 // Locks and sessions.
 
@@ -287,11 +295,11 @@ export async function transact(operations) {
 }
 
 export const rules = () => request("/v1/raftreg/kv/rules");
-export const saveRule = (prefix, rule) => put(path("raftreg/kv/rules", prefix), rule);
+export const saveRule = (prefix, rule, cas) => put(path("raftreg/kv/rules", prefix, { cas }), rule);
 export const history = (name) => request(path("raftreg/kv/history", name));
 /** Read a key as an instance sees it, with the values of a running rollout. It does not count as a fetch. */
 export const stagedKey = (name, instance) => request(path("raftreg/kv/value", name, { instance, peek: "" })).then(({ value }) => ({ value: value?.[0] }));
-export const rollback = (Key, To, Why) => post("/v1/raftreg/kv/rollback", { Key, To, Why });
+export const rollback = (Key, To, Why, UnchangedSince) => post("/v1/raftreg/kv/rollback", { Key, To, Why, UnchangedSince });
 export const folderHistory = (prefix, limit) => request(path("raftreg/kv/history", prefix, { recurse: "", limit }));
 export const folderDiff = (prefix, from, to) => request(path("raftreg/kv/diff", prefix, { recurse: "", from, to }));
 export const previewRollback = (body) => post("/v1/raftreg/kv/rollback/preview", body);
@@ -308,7 +316,7 @@ export const ownToken = () => request("/v1/acl/token/self?stale");
 export const allowed = (permissions) => request(`/v1/raftreg/acl/allowed${query({ permission: permissions })}`);
 export const aclList = (plural) => request(`/v1/acl/${plural}`);
 export const aclRead = (kind, id) => request(path(`acl/${kind}`, id));
-export const aclSave = (kind, id, record) => put(id ? path(`acl/${kind}`, id) : `/v1/acl/${kind}`, record);
-export const aclDelete = (kind, id) => del(path(`acl/${kind}`, id));
+export const aclSave = (kind, id, record, cas) => put(id ? path(`acl/${kind}`, id, { cas }) : `/v1/acl/${kind}`, record);
+export const aclDelete = (kind, id, cas) => del(path(`acl/${kind}`, id, { cas }));
 export const missingPermissions = () => request("/v1/raftreg/acl/missing");
 export const clearMissingPermissions = () => del("/v1/raftreg/acl/missing");

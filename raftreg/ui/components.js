@@ -77,6 +77,9 @@ export const metadata = (meta, layout = "meta") =>
 export const button = (id, text, onclick, { kind = null, disabled = false } = {}) =>
   html`<button type="button" name=${id} class=${kind} disabled=${disabled} .onclick=${onclick}>${text}</button>`;
 
+/** Show the parts of a node's message that are in backticks as code. */
+export const withCode = (text) => (text ?? "").split(/`([^`]+)`/).map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+
 export const errorNotice = (content) => Boolean(content) && html`<p class="notice critical" role="alert">${content}</p>`;
 
 export const auditNotice = (t, service) => html`

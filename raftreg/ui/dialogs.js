@@ -1,15 +1,18 @@
 // Modal dialogs, and the sign-in form. A dialog is a function that takes `close` and returns a template.
 
 import * as api from "./api.js";
-import { button, errorNotice, errorText } from "./components.js";
+import { button, errorNotice, errorText, withCode } from "./components.js";
 import { LANGUAGES, setLanguage } from "./locales/index.js";
 import { html } from "./render.js";
 
 export const modal = (title, body, close, { isWide = false, oncancel = null, isUnsaved = () => false } = {}) => html`
   <dialog class=${isWide ? "wide" : null} .onclose=${close} .oncancel=${oncancel} .isUnsaved=${isUnsaved} aria-labelledby="dialog-title"><h2 id="dialog-title">${title} <bdi class="chip">${api.datacenter.name}</bdi></h2>${body}</dialog>`;
 
-/** Open a form. If `submit()` throws ApiError, the form stays open with the input and shows the error. Escape asks before it discards input. */
-export function openForm({ t, open, refresh }, { title, body, submit, label = t.save, kind = "primary", isWide, isAllowed = () => true }) {
+/**
+ * Open a form. If `submit()` throws ApiError, the form stays open with the input and shows the error. Escape asks before it discards input.
+ * A form that changes a record needs a `guard` from `conflictGuard`, which calls `submit(cas, record)`.
+ */
+export function openForm({ t, open, refresh }, { title, body, submit, guard, label = t.save, kind = "primary", isWide, isAllowed = () => true }) {
   let error = "";
   let isPending = false;
   let isEdited = false;
@@ -28,18 +31,20 @@ export function openForm({ t, open, refresh }, { title, body, submit, label = t.
     isPending = true;
     api.warnings.clear();
     try {
-      await submit();
+      error = "";
+      if (!guard) await submit();
+      else if (!(await guard.save(submit))) return;
       close();
     } catch (failure) {
       if (!(failure instanceof api.ApiError)) throw failure;
-      error = errorText(t, failure);
+      error = withCode(errorText(t, failure));
     } finally {
       isPending = false;
       refresh();
     }
   }
   open((close) => modal(title, html`
-    <form .onsubmit=${(event) => onSubmit(event, close)} .oninput=${onInput}>${body()} ${errorNotice(error)}
+    <form .onsubmit=${(event) => onSubmit(event, close)} .oninput=${onInput}>${body()} ${guard?.draw()} ${errorNotice(error)}
       ${isLeaving && html`<p class="notice warning" role="alert">${t.unsavedChanges}
         ${button("keep", t.keepEditing, () => setLeaving(false), { kind: "small" })}${button("discard", t.discard, close, { kind: "small" })}</p>`}
       <div class="actions">${button("cancel", t.cancel, close)}<button name="confirm" class=${kind} disabled=${!isAllowed()}>${label}</button></div>
@@ -53,8 +58,8 @@ export const hasUnsavedForm = () => Boolean(unsavedForm());
 export const askToDiscard = () => unsavedForm()?.dispatchEvent(new Event("cancel", { cancelable: true })) === false;
 
 /** Ask for confirmation of a destructive action. */
-export const confirm = (app, label, question, submit) =>
-  openForm(app, { title: label, body: () => html`<p>${question}</p>`, submit, label, kind: "danger" });
+export const confirm = (app, label, question, submit, guard) =>
+  openForm(app, { title: label, body: () => html`<p>${question}</p>`, submit, guard, label, kind: "danger" });
 
 export const helpDialog = (t) => (close) => modal(t.help, html`
   <div>

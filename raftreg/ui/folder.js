@@ -72,15 +72,22 @@ export function parseExport(text) {
   }
 }
 
-/** Write the entries, and call `onProgress(count)` after each batch. Throws ApiError at the first batch that fails. */
-export async function storeAll(entries, onProgress) {
-  let count = 0;
+/**
+ * Write the entries over `previous`, and call `onStored(batch)` after each batch.
+ * Throws ApiError at the first batch that fails, with the status 409 if a key is no longer as in `previous`.
+ */
+export async function storeAll(entries, previous, onStored) {
+  const indexes = new Map(previous.map((entry) => [entry.Key, entry.ModifyIndex]));
+  const indexOf = (entry) => indexes.get(entry.Key) ?? 0;
   for (const batch of batches(entries)) {
-    if (batch.length === 1) await api.store(batch[0].Key, api.bytesOf(batch[0].Value), { flags: batch[0].Flags });
-    else {
-      const errors = await api.transact(batch.map((entry) => ({ KV: { Verb: "set", ...entry } })));
+    if (batch.length === 1) {
+      const [entry] = batch;
+      const { isStored } = await api.store(entry.Key, api.bytesOf(entry.Value), { cas: indexOf(entry), flags: entry.Flags });
+      if (!isStored) throw new api.ApiError(409, `The key ${entry.Key} was changed in the meantime. Try again.`);
+    } else {
+      const errors = await api.transact(batch.map((entry) => ({ KV: { Verb: "cas", ...entry, Index: indexOf(entry) } })));
       if (errors) throw new api.ApiError(409, errors[0].What);
     }
-    onProgress((count += batch.length));
+    onStored(batch);
   }
 }

@@ -2,6 +2,7 @@
 
 import * as api from "./api.js";
 import { BUILT_IN_CHECK, RANK, SYNC_SERVICE, age, badge, button, checkItem, field, hostPort, worstStatus } from "./components.js";
+import { conflictGuard } from "./conflicts.js";
 import { confirm, openForm } from "./dialogs.js";
 import { isMaintenance, stateOf } from "./health.js";
 import { html } from "./render.js";
@@ -137,8 +138,10 @@ export function instanceList(app, serviceName, onLoad) {
           field(t.weight, values, "weight", { type: "number", min: 1, max: WEIGHT_MAX, required: true }),
           html`<p class="muted">${t.weightHint} ${!list.explanation(instance)?.Protocol && t.weightUntilRegistration}</p>`,
         ];
-        const submit = () => api.setWeight(Node.Node, Service.Service, Service.ID, Number(values.weight)).then(list.load);
-        openForm(app, { title: Service.ID, body, submit });
+        const read = async () => (await api.instances(serviceName)).value?.find((one) => keyOf(one) === keyOf(instance))?.Service;
+        const guard = conflictGuard(t, { loaded: Service, read, describe: (one) => `${t.weight}: ${one.Weights?.Passing}`, merge: () => [t.weight] });
+        const submit = (cas) => api.setWeight(Node.Node, Service.Service, Service.ID, Number(values.weight), cas).then(list.load);
+        openForm(app, { title: Service.ID, body, submit, guard });
       }
       return button("weight", t.edit, edit, options(instance));
     },

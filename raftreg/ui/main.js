@@ -5,7 +5,7 @@
 
 import * as api from "./api.js";
 import { createAuth } from "./auth.js";
-import { button, errorNotice, errorText, infoNotice, name, viewUrl } from "./components.js";
+import { button, errorNotice, errorText, infoNotice, name, viewUrl, withCode } from "./components.js";
 import { datacenterNotice, datacenterSelector, loadDatacenters } from "./datacenters.js";
 import { askToDiscard, confirm, hasUnsavedForm, helpDialog, modal, signInForm } from "./dialogs.js";
 import { icon, logo } from "./icons.js";
@@ -115,18 +115,18 @@ function failureNotice() {
   if (outage) return viewName !== "cluster" && html`<p class="notice critical" role="alert" data-outage>${outage} <a href=${viewUrl("cluster")}>${t.seeWhy}</a></p>`;
   // The notice of the link says more.
   if (error?.isNoPath && api.datacenter.isLinkDown()) return infoNotice([t.onlyCopy, " ", error.hint]);
-  return error?.status > 0 && !error.isDenied && errorNotice(t.requestFailed(errorText(t, error)));
+  return error?.status > 0 && !error.isDenied && errorNotice(withCode(t.requestFailed(errorText(t, error))));
 }
 
 function holdNotice() {
   const hold = membership.cluster.RemovalsHeld;
   // The cluster view lists it with the node's other advice.
   if (!hold || viewName === "cluster") return null;
-  return html`<p class="notice warning" role="status" data-removals-held>${t.note({ ID: "removals-held", Text: hold.Text, Values: hold })}</p>`;
+  return html`<p class="notice warning" role="status" data-removals-held>${withCode(t.note({ ID: "removals-held", Text: hold.Text, Values: hold }))}</p>`;
 }
 
 const warningNotices = () => [...api.warnings].map((text) => html`
-  <p class="notice warning" role="alert" data-warning><b>${t.serverWarning}</b> <span lang="en">${text}</span>
+  <p class="notice warning" role="alert" data-warning><b>${t.serverWarning}</b> <span lang="en">${withCode(text)}</span>
     ${button("dismiss", t.dismiss, () => (api.warnings.delete(text), refresh()), { kind: "small" })}</p>`);
 
 /** Open a dialog in place of the current one. */

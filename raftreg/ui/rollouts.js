@@ -1,7 +1,7 @@
 // The banner of a running rollout, which the views of its service and of its keys show.
 
 import * as api from "./api.js";
-import { button, chip, infoNotice, link, name, viewUrl } from "./components.js";
+import { button, chip, infoNotice, link, name, viewUrl, withCode } from "./components.js";
 import { openForm } from "./dialogs.js";
 import { diffView, displayed } from "./editor.js";
 import { html, keyed } from "./render.js";
@@ -27,7 +27,7 @@ export function pollRollouts(filter, current, update) {
 export function rolloutBanner(app, rollout, reload, { hasLink = true } = {}) {
   const { t, auth } = app;
   const disabled = rollout.Keys.filter((key) => !auth.mayWrite("key", key)).length > 0;
-  const progress = rollout.Waiting && t.rolloutProgress(rollout.Waiting);
+  const progress = rollout.Waiting && withCode(t.rolloutProgress(rollout.Waiting));
 
   /** Ask for confirmation, and show what changes for the instances that the action affects. */
   const end = (action) => () => app.run(async () => {

@@ -73,6 +73,12 @@ export const tableHeader = (labels) => html`<thead><tr>${labels.map((label) => h
 export const table = (label, header, rows) => html`
   <div class="scroll" tabindex="0" role="group" aria-label=${label}><table>${header}<tbody>${rows}</tbody></table></div>`;
 
+/** A table whose last column has buttons. On narrow screens, each row becomes a list of labelled cells. */
+export function stackingTable(label, columns, rows) {
+  const labels = columns.map((column, index) => `--column-${index + 1}:${JSON.stringify(column)}`).join(";");
+  return html`<div class="stacking" style=${labels}>${table(label, tableHeader(columns), rows)}</div>`;
+}
+
 /** A table of any length with rows of equal height. `draw(item)` returns a <tr>. */
 export function virtualTable(id, header, items, keyOf, draw) {
   const style = getComputedStyle(document.documentElement);

@@ -2,9 +2,10 @@
 
 import * as api from "./api.js";
 import { button, card, chip, clock, field } from "./components.js";
+import { conflictGuard } from "./conflicts.js";
 import { confirm, openForm } from "./dialogs.js";
-import { editor } from "./editor.js";
-import { parseJson, toJson } from "./json.js";
+import { displayed } from "./editor.js";
+import { entryEditor } from "./entry_editor.js";
 import { html } from "./render.js";
 
 // The entry kinds in the order in which a request passes them, with the initial content of a new entry.
@@ -17,6 +18,8 @@ const TEMPLATES = {
 /** Flatten an object to "Name=value" pairs. */
 const pairs = (object) =>
   Object.entries(object ?? {}).flatMap(([key, value]) => (value && typeof value === "object" ? pairs(value) : value ? [`${key}=${value}`] : []));
+
+const contentOf = ({ Kind, Name, CreateIndex, ModifyIndex, ...content }) => content;
 
 export function trafficCard(app, service, reload) {
   const { t, auth } = app;
@@ -36,25 +39,27 @@ export function trafficCard(app, service, reload) {
     ],
   };
 
-  function edit(kind) {
-    const { Kind, Name, CreateIndex, ModifyIndex = 0, ...body } = entries[kind] ?? TEMPLATES[kind];
-    let text = toJson(body, 2);
-    async function submit() {
-      let parsed;
-      try {
-        parsed = parseJson(text);
-      } catch (error) {
-        throw new api.ApiError(400, error.message);
-      }
-      const { value: isStored } = await api.saveConfigEntry({ ...parsed, Kind: kind, Name: service }, ModifyIndex);
-      await reload();
-      if (!isStored) throw new api.ApiError(409, t.entryChanged);
-    }
-    const draw = () => editor({ label: kind, text, format: "json", oninput: (typed) => ((text = typed), app.refresh()) });
-    openForm(app, { title: `${kind}: ${service}`, body: draw, submit, isWide: true });
+  const guardOf = (kind, merge) => conflictGuard(t, { loaded: entries[kind], read: async () => (await api.configEntry(kind, service)).value, merge });
+
+  /** A new splitter offers the resolver's subsets, and leaves all traffic where it goes now. */
+  function template(kind) {
+    const { Subsets, DefaultSubset } = entries["service-resolver"] ?? {};
+    if (kind !== "service-splitter" || !Subsets) return TEMPLATES[kind];
+    const others = Object.keys(Subsets).filter((subset) => subset !== DefaultSubset);
+    return { Splits: [{ Weight: 100, ServiceSubset: DefaultSubset }, ...others.map((ServiceSubset) => ({ Weight: 0, ServiceSubset }))] };
   }
 
-  function inject() {
+  function edit(kind) {
+    const input = entryEditor(app, kind, contentOf(entries[kind] ?? template(kind)), targetOf);
+    const guard = guardOf(kind, (base, theirs) => input.merge(contentOf(base ?? {}), contentOf(theirs)));
+    const submit = (cas) => api.saveConfigEntry({ ...input.value(), Kind: kind, Name: service }, cas).then(reload);
+    openForm(app, { title: `${kind}: ${service}`, body: input.draw, submit, guard, isWide: true });
+  }
+
+  async function inject() {
+    // The key of an expired fault stays until its session ends.
+    const read = async () => (await api.key(api.FAULTS + service.toLowerCase())).value;
+    const guard = conflictGuard(t, { loaded: await read(), read, describe: displayed });
     const values = { delay: "", abort: "", percent: 100, minutes: 5 };
     const body = () => [
       field(t.faultDelay, values, "delay", { type: "number", min: 1, max: 3_600_000 }),
@@ -62,13 +67,13 @@ export function trafficCard(app, service, reload) {
       field(t.faultPercent, values, "percent", { type: "number", min: 1, max: 100, required: true }),
       field(t.faultMinutes, values, "minutes", { type: "number", min: 1, max: 60, required: true }),
     ];
-    async function submit() {
+    async function submit(_, previous) {
       if (!values.delay && !values.abort) throw new api.ApiError(400, t.faultNeedsEffect);
       const fault = { Delay: values.delay && `${Number(values.delay)}ms`, Abort: Number(values.abort), Percent: Number(values.percent) };
-      await api.injectFault(service, fault, values.minutes * 60);
+      await api.injectFault(service, fault, values.minutes * 60, previous);
       await reload();
     }
-    openForm(app, { title: t.injectFault, body, submit, label: t.inject });
+    openForm(app, { title: t.injectFault, body, submit, guard, label: t.inject });
   }
 
   const section = (id, title, content, actions) => html`
@@ -76,7 +81,7 @@ export function trafficCard(app, service, reload) {
 
   function entrySection(kind) {
     const options = { kind: "small", disabled: !auth.mayWrite("service", service) };
-    const remove = () => confirm(app, t.delete, t.confirmDelete(`${kind} ${service}`), () => api.deleteConfigEntry(kind, service).then(reload));
+    const remove = () => confirm(app, t.delete, t.confirmDelete(`${kind} ${service}`), (cas) => api.deleteConfigEntry(kind, service, cas).then(reload), guardOf(kind));
     const entry = entries[kind];
     return section(kind, t.entryKinds[kind], entry && summaries[kind](entry), [
       button("edit", entry ? t.edit : t.add, () => edit(kind), options),
@@ -88,7 +93,7 @@ export function trafficCard(app, service, reload) {
     const options = { kind: "small", disabled: !auth.mayWrite("key", api.FAULTS + service.toLowerCase()) };
     const isActive = fault && Date.parse(fault.Until) > api.now();
     return section("fault", t.faultInjection, isActive && html`<p class="text-critical" data-fault>${t.fault(fault, clock(t, fault.Until))}</p>`,
-      isActive ? button("clear", t.clear, () => app.run(() => api.clearFault(service).then(reload)), options) : button("inject", t.add, inject, options));
+      isActive ? button("clear", t.clear, () => app.run(() => api.clearFault(service).then(reload)), options) : button("inject", t.add, () => app.run(inject), options));
   }
 
   return {

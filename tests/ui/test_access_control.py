@@ -167,7 +167,6 @@ def test_a_token_creates_the_first_key_of_its_prefix(page: Page, node: DevNode):
     _submit(page, name="other/a")
     expect(page.locator("dialog [role=alert]")).to_contain_text("may not write the key other/a")
     _submit(page, name="team/a")
-    page.click("button[name=edit]")
     page.fill("textarea[name=value]", "x")
     page.click("button[name=review]")
     page.click("button[name=save]")

@@ -2,10 +2,11 @@
 
 import * as api from "../api.js";
 import { age, badge, button, chip, dateTime, empty, field, infoNotice, name, pageHeader, searchField, viewUrl } from "../components.js";
+import { conflictGuard, mergeFields, mergeLists, recordText } from "../conflicts.js";
 import { confirm, modal, openForm } from "../dialogs.js";
 import { editor } from "../editor.js";
 import { html, keyed } from "../render.js";
-import { compare, table, tableHeader } from "../tables.js";
+import { compare, stackingTable } from "../tables.js";
 import { inHours } from "../text.js";
 
 const KINDS = { tokens: "token", policies: "policy", roles: "role" };
@@ -36,6 +37,24 @@ const parseIdentities = ({ services, nodes }, record) => ({
     return { NodeName, Datacenter: datacenter.join(":") || api.datacenter.name };
   }),
 });
+
+const LINK_LISTS = ["Policies", "Roles"];
+
+/** Bring a concurrent change into a form. Grants are merged one by one, so that adding one does not restore a revoked one. */
+function mergeRecord(values, identities, base, { SecretID, Hash, ...theirs }) {
+  const contested = mergeFields(values, base, { ...theirs, ...Object.fromEntries(LINK_LISTS.map((list) => [list, base[list]])) });
+  for (const list of LINK_LISTS.filter((one) => base[one] || theirs[one])) {
+    const ids = (record) => (record[list] ?? []).map((link) => link.ID);
+    values[list] = mergeLists(ids(values), ids(base), ids(theirs)).map((ID) => ({ ID }));
+  }
+  for (const list of Object.keys(identities)) {
+    const words = (record) => wordsOf(identityTexts(record)[list]);
+    identities[list] = mergeLists(wordsOf(identities[list]), words(base), words(theirs)).join(", ");
+  }
+  return contested;
+}
+
+const describe = (record) => recordText({ ...record, Policies: record.Policies?.map((link) => link.Name), Roles: record.Roles?.map((link) => link.Name) });
 
 /** Copy the text of an element. The clipboard API exists only with HTTPS and on localhost. */
 async function copyText(element) {
@@ -74,10 +93,29 @@ export function access(app) {
     return choices.length > 0 && html`<fieldset><legend>${label}</legend>${choices.map(choice)}</fieldset>`;
   }
 
+  /** Return the complete record, or null if it was deleted. */
+  async function read(id) {
+    try {
+      return (await api.aclRead(kind, id)).value ?? null;
+    } catch (error) {
+      if (!error.isDenied) throw error;
+      // A missing record and an invalid token both get 403. With an invalid token, listing fails too.
+      await api.aclList(tab);
+      return null;
+    }
+  }
+
+  async function remove(record) {
+    const id = idOf(record);
+    const guard = conflictGuard(t, { loaded: await read(id), read: () => read(id), describe });
+    confirm(app, t.delete, t.confirmDelete(labelOf(record)), (cas) => api.aclDelete(kind, id, cas).then(load), guard);
+  }
+
   async function edit(record) {
     const id = record && idOf(record);
+    const loaded = record && ((await read(id)) ?? record);
     // Fields that the form does not show, such as templated policies, are sent back unchanged.
-    const { SecretID, Hash, ...values } = record ? ((await api.aclRead(kind, id)).value ?? record) : kind === "policy" ? { Rules: NEW_RULES } : {};
+    const { SecretID, Hash, ...values } = loaded ?? (kind === "policy" ? { Rules: NEW_RULES } : {});
     const [policies, roles] = await Promise.all(["policies", "roles"].map((plural) => api.optional(api.aclList(plural), [])));
     const identities = identityTexts(values);
     const oninput = (typed) => ((values.Rules = typed), refresh());
@@ -94,13 +132,15 @@ export function access(app) {
         : picker(t.accessTabs.policies, policies, values, "Policies"),
       kind === "token" && picker(t.accessTabs.roles, roles, values, "Roles"),
     ];
-    async function submit() {
+    async function submit(cas) {
       const ExpirationTTL = inHours(values.ExpirationTTL ?? "") || undefined;
-      const { value } = await api.aclSave(kind, id, { ...values, ...(kind !== "policy" && parseIdentities(identities, values)), ExpirationTTL });
+      const { value } = await api.aclSave(kind, id, { ...values, ...(kind !== "policy" && parseIdentities(identities, values)), ExpirationTTL }, cas);
       if (kind === "token" && !record) showSecret(value.SecretID);
       await load();
     }
-    openForm(app, { title: record ? labelOf(record) : t.newRecord[kind], body, submit, isWide: kind === "policy", isAllowed: () => auth.mayWrite("acl") });
+    const merge = (base, theirs) => mergeRecord(values, identities, base, theirs);
+    const guard = loaded && conflictGuard(t, { loaded, read: () => read(id), describe, merge });
+    openForm(app, { title: record ? labelOf(record) : t.newRecord[kind], body, submit, guard, isWide: kind === "policy", isAllowed: () => auth.mayWrite("acl") });
   }
 
   function showSecret(secret) {
@@ -117,9 +157,8 @@ export function access(app) {
   function actions(record) {
     const isDenied = !auth.mayWrite("acl");
     const isProtected = BUILT_IN.test(idOf(record)) || idOf(record) === auth.identity?.AccessorID;
-    const remove = () => confirm(app, t.delete, t.confirmDelete(labelOf(record)), () => api.aclDelete(kind, idOf(record)).then(load));
     return html`<div class="actions">${button("edit", isDenied ? t.view : t.edit, () => run(() => edit(record)), { kind: "small" })}
-      ${button("delete", t.delete, remove, { kind: "small", disabled: isDenied || isProtected })}</div>`;
+      ${button("delete", t.delete, () => run(() => remove(record)), { kind: "small", disabled: isDenied || isProtected })}</div>`;
   }
 
   const grants = (record) => [
@@ -146,7 +185,7 @@ export function access(app) {
     const shown = records.filter(matches);
     if (!shown.length) return empty(text ? t.noMatches : t.noRecords);
     return [
-      table(t.accessTabs[tab], tableHeader(t.accessColumns[tab]), shown.slice(0, limit).map(row)),
+      stackingTable(t.accessTabs[tab], t.accessColumns[tab], shown.slice(0, limit).map(row)),
       shown.length > limit && html`<p class="card-body">${button("more", t.more(shown.length - limit), () => ((limit += PAGE_SIZE), refresh()))}</p>`,
     ];
   }

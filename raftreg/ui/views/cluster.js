@@ -2,7 +2,7 @@
 
 import * as api from "../api.js";
 import { lineChart, timeAxis } from "../chart.js";
-import { age, badge, card, clock, empty, name, pageHeader } from "../components.js";
+import { age, badge, card, clock, empty, name, pageHeader, withCode } from "../components.js";
 import { memberStatus } from "../membership.js";
 import { raftDiagram } from "../raft_diagram.js";
 import { html, keyed } from "../render.js";
@@ -150,7 +150,7 @@ export function cluster(app) {
     draw() {
       if (!status) return html`<div class="view">${pageHeader(t.cluster)}</div>`;
       const { Leader, Term } = membership.cluster;
-      const notices = [...status.Notes.map((note) => html`<li class="notice warning">${t.note(note)}</li>`), ...linkErrors()];
+      const notices = [...status.Notes.map((note) => html`<li class="notice warning">${withCode(t.note(note))}</li>`), ...linkErrors()];
       return html`
         <div class="view">
           ${pageHeader(t.cluster, Leader ? badge(t, "passing", t.ledBy(Leader, Term)) : badge(t, "critical", t.noLeader), html`<span class="muted">${t.servedBy(status.Node, status.Version)}</span>`)}

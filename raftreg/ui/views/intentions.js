@@ -2,9 +2,10 @@
 
 import * as api from "../api.js";
 import { auditNotice, badge, button, empty, emptyList, field, infoNotice, name, pageHeader, searchField } from "../components.js";
+import { conflictGuard, mergeFields, recordText } from "../conflicts.js";
 import { confirm, openForm } from "../dialogs.js";
 import { html, keyed } from "../render.js";
-import { table, tableHeader } from "../tables.js";
+import { stackingTable } from "../tables.js";
 
 const PAGE_SIZE = 100;
 const MESH_DISABLED = "Connect must be enabled";
@@ -12,6 +13,7 @@ const MESH_DISABLED = "Connect must be enabled";
 const POLL_MS = 5000;
 
 const labelOf = (rule) => `${rule.SourceName} → ${rule.DestinationName}`;
+const valuesOf = (rule) => ({ Action: rule?.Action ?? "allow", Description: rule?.Description ?? "" });
 
 export function intentions(app) {
   const { t, auth, query, refresh } = app;
@@ -33,23 +35,27 @@ export function intentions(app) {
     }
   }
 
+  const guardOf = (rule, merge) =>
+    conflictGuard(t, { loaded: rule, read: async () => (await api.intention(rule)).value, describe: (one) => recordText(valuesOf(one)), merge });
+
   function edit(rule) {
-    const values = { Action: rule?.Action ?? "allow", Description: rule?.Description ?? "" };
+    const values = valuesOf(rule);
+    const guard = rule && guardOf(rule, (base, theirs) => mergeFields(values, valuesOf(base), valuesOf(theirs)));
     const choice = (action) => html`
-      <label><input type="radio" name="Action" value=${action} .checked=${values.Action === action} .onchange=${() => (values.Action = action)}> ${t.intentionActions[action]}</label>`;
+      <label><input type="radio" name="Action" value=${action} .checked=${values.Action === action} .oninput=${() => (values.Action = action)}> ${t.intentionActions[action]}</label>`;
     const body = () => [
       !rule && ["SourceName", "DestinationName"].map((id, column) => field(t.intentionColumns[column], values, id, { placeholder: t.nameOrWildcard, required: true })),
       html`<fieldset><legend>${t.intentionColumns[2]}</legend>${["allow", "deny"].map(choice)}</fieldset>`,
       field(t.description, values, "Description"),
     ];
     // Creating fails if the intention exists, so that it cannot replace a deny rule by accident.
-    const submit = () => (rule ? api.saveIntention(rule, values) : api.createIntention(values)).then(load);
-    openForm(app, { title: rule ? labelOf(rule) : t.newIntention, body, submit });
+    const submit = (cas) => (rule ? api.saveIntention(rule, values, cas) : api.createIntention(values)).then(load);
+    openForm(app, { title: rule ? labelOf(rule) : t.newIntention, body, submit, guard });
   }
 
   function row(rule) {
     const options = { kind: "small", disabled: !auth.mayWrite("intention", rule.DestinationName) };
-    const remove = () => confirm(app, t.delete, t.confirmDelete(labelOf(rule)), () => api.deleteIntention(rule).then(load));
+    const remove = () => confirm(app, t.delete, t.confirmDelete(labelOf(rule)), (cas) => api.deleteIntention(rule, cas).then(load), guardOf(rule));
     return keyed(labelOf(rule), html`
       <tr data-intention=${labelOf(rule)}>
         <td class="wrap">${name(rule.SourceName)}</td><td class="wrap">${name(rule.DestinationName)}</td>
@@ -65,7 +71,7 @@ export function intentions(app) {
     const matching = rules.filter((rule) => `${labelOf(rule)}\n${rule.Description}`.toLowerCase().includes(text.toLowerCase()));
     if (!matching.length) return text ? empty(t.noMatches) : emptyList(app, t.noIntentions, "raftreg intention allow web db");
     return [
-      table(t.intentions, tableHeader(t.intentionColumns), matching.slice(0, limit).map(row)),
+      stackingTable(t.intentions, t.intentionColumns, matching.slice(0, limit).map(row)),
       matching.length > limit && html`<p class="card-body">${button("more", t.more(matching.length - limit), () => ((limit += PAGE_SIZE), refresh()))}</p>`,
     ];
   }

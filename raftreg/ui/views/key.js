@@ -3,6 +3,7 @@
 import { activityFeed, timeline } from "../activity_feed.js";
 import * as api from "../api.js";
 import { age, button, card, chip, dateTime, emptyList, errorNotice, errorText, field, infoNotice, pageHeader, viewUrl } from "../components.js";
+import { conflictGuard } from "../conflicts.js";
 import { confirm, openForm } from "../dialogs.js";
 import { diffView, displayed, editor, textOf } from "../editor.js";
 import { html, keyed } from "../render.js";
@@ -15,6 +16,7 @@ const EVENTS_SHOWN = 8;
 
 // A <textarea> normalizes line endings to LF. A value that used CR LF throughout gets it back when it is saved.
 const usesCrLf = (text) => /\r\n/.test(text) && !/(^|[^\r])\n|\r(?!\n)/.test(text);
+const losesLineEndings = (text) => text.includes("\r") && !usesCrLf(text);
 const withLf = (text) => text.replace(/\r\n?/g, "\n");
 
 export function key(app) {
@@ -26,11 +28,13 @@ export function key(app) {
   let text = "";
   // "read", "edit" or "review".
   let mode = "read";
+  let isCreating = query.has("create");
   let draft = "";
   const input = { reason: "" };
   let isOutdated = false;
   // After a conflict: the value that someone else saved.
   let theirs = null;
+  let beforeConflict = "";
   let rejection = "";
   let holder = null;
   let undo = null;
@@ -57,6 +61,12 @@ export function key(app) {
     rule = ownRule;
     if (mode === "read") await setEntry(value);
     else isOutdated = (value?.ModifyIndex ?? 0) !== (entry?.ModifyIndex ?? 0);
+    if (isCreating) {
+      isCreating = false;
+      app.replace(viewUrl("key", { name: keyName }));
+      if (entry) message = t.keyExists;
+      else edit();
+    }
     refresh();
     [versions, rollouts] = await Promise.all([api.optional(api.history(keyName), []), runningRollouts({ key: keyName }), feed.events || feed.load()]);
   }
@@ -93,6 +103,7 @@ export function key(app) {
     }
     if (result.isStored) return finish(t.saved, () => (old ? writeBack(old, result.index) : api.remove(keyName, result.index)));
     await setEntry((await api.key(keyName)).value);
+    beforeConflict = displayed(old);
     theirs = entry ? displayed(entry) : t.noSuchKey;
     mode = "edit";
   }
@@ -106,8 +117,10 @@ export function key(app) {
   function restore(version) {
     const values = { reason: "" };
     const body = () => [diffView(t, displayed(entry), displayed(version)), field(t.reason, values, "reason")];
-    const submit = () => api.rollback(keyName, version.Index, values.reason).then(() => finish(t.restored));
-    openForm(app, { title: t.restoreVersion(version.Index), body, submit, label: t.restore, isWide: true });
+    const read = async () => (await api.history(keyName)).value?.[0];
+    const guard = conflictGuard(t, { loaded: versions[0], read, describe: (latest) => `#${latest.Index}\n${displayed(latest)}` });
+    const submit = (_, latest) => api.rollback(keyName, version.Index, values.reason, latest?.Index).then(() => finish(t.restored));
+    openForm(app, { title: t.restoreVersion(version.Index), body, submit, guard, label: t.restore, isWide: true });
   }
 
   function notices() {
@@ -116,10 +129,12 @@ export function key(app) {
       errorNotice(rejection && html`<span data-rejection>${t.notSaved} ${rejection}</span>`),
       errorNotice(error && !rejection && t.syntaxErrors[error.why](error.line)),
       errorNotice(mode !== "read" && hasHiddenCharacters(draft) && t.hiddenCharacters),
+      errorNotice(mode !== "read" && losesLineEndings(text ?? "") && t.mixedLineEndings),
       errorNotice(isOutdated && mode !== "read" && t.changedWhileEditing),
       infoNotice(holder && [t.lockedBy(holder.Name || holder.ID), html`<a href=${viewUrl("locks")}>${t.locks}</a>`]),
       infoNotice(text === null && t.binaryValue),
-      theirs !== null && html`<div role="alert"><p class="notice critical">${t.conflict}</p><h3>${t.currentValue}</h3><pre class="theirs" tabindex="0">${theirs}</pre><h3>${t.yourValue}</h3></div>`,
+      theirs !== null && html`<div role="alert" data-conflict><p class="notice critical">${t.conflict}</p><h3>${t.currentValue}</h3><pre class="theirs" tabindex="0">${theirs}</pre>
+        ${mode === "edit" && [html`<h3>${t.theirChanges}</h3>`, diffView(t, beforeConflict, displayed(entry))]}<h3>${t.yourValue}</h3></div>`,
     ];
   }
 

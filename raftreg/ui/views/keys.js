@@ -2,7 +2,9 @@
 
 import * as api from "../api.js";
 import { button, chip, empty, emptyList, field, infoNotice, name, pageHeader, searchField, viewUrl } from "../components.js";
+import { conflictGuard } from "../conflicts.js";
 import { confirm, openForm } from "../dialogs.js";
+import { displayed } from "../editor.js";
 import { UNDO_MAX, exportText, parseExport, removeAll, restoreAll, storeAll } from "../folder.js";
 import { icon } from "../icons.js";
 import { html } from "../render.js";
@@ -51,7 +53,7 @@ export function keys(app) {
     async function submit() {
       const permission = `key:write:${values.name}`;
       if (!(await api.allowed([permission])).value[permission]) throw new api.ApiError(403, t.mayNotWrite(values.name));
-      go(viewUrl("key", values));
+      go(viewUrl("key", { ...values, create: "true" }));
     }
     openForm(app, { title: t.newKey, body: () => field(t.name, values, "name", { required: true }), submit, label: t.create });
   }
@@ -80,29 +82,47 @@ export function keys(app) {
     URL.revokeObjectURL(anchor.href);
   }
 
-  function importFile() {
+  async function importFile() {
     let file;
+    let total = 0;
+    // The entries of the file that are not stored yet, by key.
+    let pending = new Map();
+    const read = async () => (await api.tree(prefix)).value ?? [];
+    const describe = (stored) => stored.filter((entry) => pending.has(entry.Key)).map((entry) => `${entry.Key} (#${entry.ModifyIndex})\n${displayed(entry)}`).join("\n");
+    const folderGuard = conflictGuard(t, { loaded: await read(), read, describe });
     const body = () => [
       html`<p>${t.importHint}</p>`,
       html`<label class="field">${t.file}<input type="file" name="file" required .onchange=${(event) => ([file] = event.target.files)}></label>`,
     ];
-    async function submit() {
+    async function readFile() {
       const entries = parseExport(await file.text());
       if (!entries) throw new api.ApiError(400, t.invalidExport);
       const outside = entries.find((entry) => !entry.Key.startsWith(prefix));
       if (outside) throw new api.ApiError(400, t.outsideFolder(outside.Key, prefix));
-      await storeAll(entries, (count) => (message = t.importedKeys(count, entries.length)));
+      pending = new Map(entries.map((entry) => [entry.Key, entry]));
+      total = pending.size;
     }
-    openForm(app, { title: t.import, body, submit, label: t.import });
+    const submit = (_, stored) => storeAll([...pending.values()], stored, (batch) => {
+      for (const entry of batch) pending.delete(entry.Key);
+      message = t.importedKeys(total - pending.size, total);
+    });
+    // The file is read first, because only its keys can conflict.
+    const guard = { ...folderGuard, save: (write) => readFile().then(() => folderGuard.save(write)) };
+    openForm(app, { title: t.import, body, submit, guard, label: t.import });
   }
 
   function enableHistory() {
     const values = { versions: 10 };
     const body = () => [html`<p>${t.historyHint}</p>`, field(t.versionsToKeep, values, "versions", { type: "number", min: 1, max: 100, required: true })];
-    // The new rule takes precedence over an inherited one, so it must keep that rule's validation.
-    const validation = { ...(rule?.Format && { Format: rule.Format }), ...(rule && rule.Schema !== null && { Schema: rule.Schema }) };
-    const submit = () => api.saveRule(prefix, { ...validation, History: Number(values.versions) }).then(load);
-    openForm(app, { title: t.enableHistory, body, submit, label: t.enableHistory });
+    async function submit(cas, current) {
+      // The new rule takes precedence over an inherited one, so it must keep that rule's validation.
+      const validation = { Format: current?.Format || undefined, Schema: current?.Schema ?? undefined };
+      const isInherited = Boolean(cas) && current.Prefix !== prefix;
+      await api.saveRule(prefix, { ...validation, History: Number(values.versions) }, isInherited ? 0 : cas);
+      await load();
+    }
+    const guard = conflictGuard(t, { loaded: rule, read: () => ruleFor(prefix) });
+    openForm(app, { title: t.enableHistory, body, submit, guard, label: t.enableHistory });
   }
 
   const labelOf = (key) => (key === prefix ? key : key.slice(prefix.length));
@@ -124,7 +144,7 @@ export function keys(app) {
       searchField(t.searchKeys, text, search),
       button("changes", t.changes, () => go(viewUrl("changes", { under: prefix }))),
       !rule?.History && button("history", t.enableHistory, enableHistory, { disabled: !auth.mayWrite("operator") }),
-      button("import", t.import, importFile, { disabled }),
+      button("import", t.import, () => run(importFile), { disabled }),
       button("export", t.export, () => run(exportFolder), { disabled: !names?.length }),
       prefix && button("delete", t.delete, () => run(removeFolder), { disabled: !auth.mayWrite("key", prefix) || !names?.length }),
       button("new", t.newKey, create, { kind: "primary", disabled }),

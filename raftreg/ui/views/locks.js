@@ -4,7 +4,7 @@ import * as api from "../api.js";
 import { age, button, card, emptyList, link, name, pageHeader } from "../components.js";
 import { confirm } from "../dialogs.js";
 import { html, keyed } from "../render.js";
-import { table, tableHeader } from "../tables.js";
+import { stackingTable } from "../tables.js";
 
 // Session renewals do not appear in the event stream.
 const POLL_MS = 5000;
@@ -26,7 +26,7 @@ export function locks(app) {
   const lockRow = (lock) => keyed(lock.Key, html`
     <tr data-lock=${lock.Key} data-session=${lock.Session}>
       <td class="wrap">${link("key", lock.Key)}</td><td>${name(lock.Name || lock.Session)}</td><td>${link("node", lock.Node)}</td>
-      <td>${lock.Since && age(t, lock.Since)}</td><td>${t.number(lock.Token)}</td>
+      <td>${lock.Since && age(t, lock.Since)}</td><td>${lock.Token}</td>
       <td>${action("release", t.release, t.confirmRelease, () => api.release(lock), auth.mayWrite("key", lock.Key))}</td>
     </tr>`);
 
@@ -54,8 +54,8 @@ export function locks(app) {
       <div class="view">
         ${pageHeader(t.locks)}
         ${held && [
-          card(t.heldLocks, held.length ? table(t.heldLocks, tableHeader(t.lockColumns), held.map(lockRow)) : emptyList(app, t.noLocks, "raftreg lock jobs/nightly ./job.sh")),
-          card(t.sessions, sessions.length ? table(t.sessions, tableHeader(t.sessionColumns), sessions.map(sessionRow)) : emptyList(app, t.noSessions)),
+          card(t.heldLocks, held.length ? stackingTable(t.heldLocks, t.lockColumns, held.map(lockRow)) : emptyList(app, t.noLocks, "raftreg lock jobs/nightly ./job.sh")),
+          card(t.sessions, sessions.length ? stackingTable(t.sessions, t.sessionColumns, sessions.map(sessionRow)) : emptyList(app, t.noSessions)),
         ]}
       </div>`,
   };

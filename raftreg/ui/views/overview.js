@@ -2,7 +2,7 @@
 
 import { activityFeed, timeline, withElections } from "../activity_feed.js";
 import * as api from "../api.js";
-import { age, badge, card, empty, emptyList, healthBar, mark, pageHeader, statusOf, viewUrl } from "../components.js";
+import { age, badge, card, empty, emptyList, healthBar, mark, pageHeader, statusOf, viewUrl, withCode } from "../components.js";
 import { failingChecks } from "../failing_checks.js";
 import { HEALTHS, STATES, availableCount, countsOf, healthOf, instanceCount, severity } from "../health.js";
 import { icon } from "../icons.js";
@@ -96,7 +96,7 @@ export function overview(app) {
 
   const finding = (one) => html`
     <li data-finding=${one.ID}>${mark(LEVELS[one.Level], t.levels[one.Level])}
-      <div lang="en"><b>${one.Node && `${one.Node}: `}${one.What}</b><p class="muted">${one.Why}</p><p><span lang=${t.language}>${t.fix}</span> ${one.Fix}</p></div>
+      <div lang="en"><b>${one.Node && `${one.Node}: `}${withCode(one.What)}</b><p class="muted">${withCode(one.Why)}</p><p><span lang=${t.language}>${t.fix}</span> ${withCode(one.Fix)}</p></div>
     </li>`;
 
   function findings() {
