@@ -132,13 +132,14 @@ class HotRoutes:
         precondition, timing = self._permit(request, "write"), WriteTiming()
         if precondition is None or not (request.rest or request.path == _REGISTER):
             return None
+        state = self._registry.state
         command: Command
         if request.rest:
             command = kv.parse_write(self._context, request)
-            needs_handler = needs_rules(self._registry.state, command)
+            needs_handler = needs_rules(state, command)
         else:
             command, skips_node = catalog.parse_registration(self._context, request)
-            needs_handler = skips_node or may_be_redirected(self._registry.state.catalog, command)
+            needs_handler = skips_node or may_be_redirected(state.catalog, command)
         if needs_handler:
             return None
 

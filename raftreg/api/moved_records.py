@@ -35,9 +35,10 @@ def may_be_redirected(catalog: Catalog, command: Register) -> bool:
 
 async def current_catalog(registry: Registry, nodes: Iterable[str]) -> Catalog:
     """Return the catalog. If one of the nodes is a member, first wait until it shows all moves so far."""
-    if any(_is_member(registry.state.catalog, node) for node in nodes):
+    state = registry.state
+    if any(_is_member(state.catalog, node) for node in nodes):
         await registry.whole.read(Nothing())
-    return registry.state.catalog
+    return state.catalog
 
 
 def redirect_deregistration(catalog: Catalog, command: Deregister) -> Deregister:

@@ -152,18 +152,18 @@ class ProbeFailed(Exception):
 
     def reworded(self, text: str) -> "ProbeFailed":
         """Return an error with another message that still shows whether the target was reached."""
-        return Unreachable(text) if isinstance(self, Unreachable) else ProbeFailed(text)
+        return TargetUnreachable(text) if isinstance(self, TargetUnreachable) else ProbeFailed(text)
 
 
 class NotProbed(Exception):
     """This node lacks the resources to probe now. That says nothing about the target."""
 
 
-class Unreachable(ProbeFailed):
+class TargetUnreachable(ProbeFailed):
     """No response came from the target. Another member may still reach it."""
 
 
-class DialTimedOut(Unreachable):
+class DialTimedOut(TargetUnreachable):
     """The connection was not established in time."""
 
 
@@ -223,14 +223,14 @@ async def dial(
                 async with asyncio.timeout(share_s):
                     return await connect(address)
             except TimeoutError as error:
-                failed = DialTimedOut if error.errno is None else Unreachable
+                failed = DialTimedOut if error.errno is None else TargetUnreachable
                 first = first or failed(f"{attempt.where}: {_reason(error)}")
             except ssl.SSLError:
                 raise
             except OSError as error:
                 if error.errno in RESOURCE_ERRNOS:
                     raise NotProbed(system_text(error)) from None
-                failure = ProbeFailed if isinstance(error, ConnectionError) else Unreachable
+                failure = ProbeFailed if isinstance(error, ConnectionError) else TargetUnreachable
                 first = first or failure(f"{attempt.where}: {_reason(error)}")
     except TimeoutError:
         raise first or DialTimedOut(f"{attempt.where}: {TIMED_OUT}") from None
@@ -244,7 +244,7 @@ async def _addresses(resolver: HostResolver, network: str, host: str) -> list[st
         raise
     except OSError:
         check_files()
-        raise Unreachable(f"dial {network}: lookup {host}: no such host") from None
+        raise TargetUnreachable(f"dial {network}: lookup {host}: no such host") from None
 
 
 def check_files() -> None:

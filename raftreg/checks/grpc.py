@@ -16,9 +16,9 @@ from raftreg.checks.dial import (
     DialTimedOut,
     HostResolver,
     ProbeFailed,
+    TargetUnreachable,
     TLSContexts,
     TLSFailed,
-    Unreachable,
     split_target,
 )
 from raftreg.checks.result import CheckOutcome
@@ -101,7 +101,7 @@ class GRPCProbe:
         try:
             await exchange(self._connector, target, self._timeout_s, call, request, tls=self._uses_tls)
         except (TimeoutError, DialTimedOut):
-            raise Unreachable(str(_rpc_error(4, "context deadline exceeded"))) from None
+            raise TargetUnreachable(str(_rpc_error(4, "context deadline exceeded"))) from None
         except TLSFailed as error:
             raise _unavailable(f"authentication handshake failed: {error}") from None
         except ProbeFailed as error:
@@ -213,7 +213,7 @@ class H2PingProbe:
             await exchange(self._connector, target, self._timeout_s, call, None, tls=self._uses_tls)
         except TimeoutError:
             text = f"{self._text} did not answer a PING within {format_duration(self._timeout_s)}"
-            raise Unreachable(f"HTTP/2 ping failed: {text}") from None
+            raise TargetUnreachable(f"HTTP/2 ping failed: {text}") from None
         except ProbeFailed as error:
             raise error.reworded(f"HTTP/2 ping failed: {error}") from None
         if call.code:

@@ -14,9 +14,9 @@ from raftreg.checks.dial import (
     DialTimedOut,
     HostResolver,
     ProbeFailed,
+    TargetUnreachable,
     TLSContexts,
     TLSFailed,
-    Unreachable,
     system_text,
 )
 from raftreg.checks.result import CheckOutcome, Tail, output_max
@@ -361,9 +361,9 @@ class HTTPProbe:
                 await done
         except TimeoutError:
             if not reader.has_head:
-                raise Unreachable(_TIMEOUT_ERROR) from None
+                raise TargetUnreachable(_TIMEOUT_ERROR) from None
         except DialTimedOut:
-            raise Unreachable(_TIMEOUT_ERROR) from None
+            raise TargetUnreachable(_TIMEOUT_ERROR) from None
         except TLSFailed as error:
             raise ProbeFailed(_NO_HTTPS if str(error) == NOT_TLS else str(error)) from None
         finally:

@@ -10,7 +10,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from raftreg.checks.assignment import Assignment, is_on_wrong_machine
-from raftreg.checks.dial import RESOURCE_ERRNOS, NotProbed, ProbeFailed, Unreachable
+from raftreg.checks.dial import RESOURCE_ERRNOS, NotProbed, ProbeFailed, TargetUnreachable
 from raftreg.checks.factory import KINDS, Ask
 from raftreg.checks.indirect import IndirectProbes
 from raftreg.checks.reports import NoteOutput, Reports
@@ -463,7 +463,7 @@ class Prober:
         try:
             return await ask()
         except ProbeFailed as error:
-            return CheckOutcome("critical", str(error), is_unreachable=isinstance(error, Unreachable))
+            return CheckOutcome("critical", str(error), is_unreachable=isinstance(error, TargetUnreachable))
         except Exception as error:
             if isinstance(error, NotProbed) or (
                 isinstance(error, OSError) and error.errno in RESOURCE_ERRNOS

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from raftreg.clock import Clock
-from raftreg.consensus import messages
+from raftreg.consensus.messages import MEMBER_CALL, MEMBER_RESPONSE
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +35,7 @@ class MemberCalls:
         call_id = self._clock.token(_CALL_ID_BYTES)
         response = self._pending[member_id, call_id] = asyncio.get_running_loop().create_future()
         try:
-            if not self._send(member_id, [messages.MEMBER_CALL, call_id, kind, payload]):
+            if not self._send(member_id, [MEMBER_CALL, call_id, kind, payload]):
                 return None
             async with asyncio.timeout(timeout_s):
                 return await response
@@ -46,11 +46,11 @@ class MemberCalls:
 
     def receive(self, member_id: str, message: list[Any]) -> None:
         match message:
-            case [messages.MEMBER_CALL, bytes(call_id), str(kind), payload]:
+            case [letter, bytes(call_id), str(kind), payload] if letter == MEMBER_CALL:
                 task = asyncio.create_task(self._respond(member_id, call_id, kind, payload))
                 self._serving[task] = None
                 task.add_done_callback(self._serving.pop)
-            case [messages.MEMBER_RESPONSE, bytes(call_id), result]:
+            case [letter, bytes(call_id), result] if letter == MEMBER_RESPONSE:
                 response = self._pending.get((member_id, call_id))
                 if response is not None and not response.done():
                     response.set_result(result)
@@ -64,7 +64,7 @@ class MemberCalls:
         except Exception:
             log.exception("a call of kind %r from %s failed unexpectedly", kind, member_id)
             result = None
-        self._send(member_id, [messages.MEMBER_RESPONSE, call_id, result])
+        self._send(member_id, [MEMBER_RESPONSE, call_id, result])
 
     async def stop(self) -> None:
         for task in self._serving:

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from raftreg.checks.dial import HostResolver, ProbeFailed, Unreachable, dial
+from raftreg.checks.dial import HostResolver, ProbeFailed, TargetUnreachable, dial
 from raftreg.checks.factory import ProbeFactory, ProbeSettings
 from raftreg.checks.indirect import HELPERS_MAX
 from raftreg.checks.prober import INDIRECT_PAUSE_S
@@ -18,7 +18,7 @@ from tests.asynchronous import async_test
 from tests.checks.fake_prober import http_check, run
 from tests.checks.test_takeover import form_cluster
 
-TIMED_OUT = Unreachable("timed out")
+TIMED_OUT = TargetUnreachable("timed out")
 
 
 class Helpers:
@@ -107,12 +107,12 @@ async def test_only_a_refusal_shows_that_the_host_was_reached(code):
 
     with pytest.raises(ProbeFailed) as failed:
         await dial(HostResolver(), "tcp", Address("127.0.0.1", 1), 60, connect)
-    assert (code != errno.ECONNREFUSED) == isinstance(failed.value, Unreachable)
+    assert (code != errno.ECONNREFUSED) == isinstance(failed.value, TargetUnreachable)
 
 
 @pytest.mark.parametrize(("option", "scheme"), [("HTTP", "http://"), ("GRPC", ""), ("H2PING", "")])
 async def test_silent_target_is_unreachable(option, scheme):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         options = {option: f"{scheme}127.0.0.1:{silent.getsockname()[1]}", "H2PingUseTLS": False}
-        with pytest.raises(Unreachable):
+        with pytest.raises(TargetUnreachable):
             await ProbeFactory(ProbeSettings()).make(Probe(option.lower(), timeout_s=0.05, options=options))()

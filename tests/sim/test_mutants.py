@@ -97,7 +97,9 @@ def test_each_rule_catches_a_mutant_on_its_own(rule: str) -> None:
     if profile in SCHEDULES:
         found = iter([run_schedule(profile, mutant, rules=only).rule])
     else:
-        found = (run(seed, of(profile), 12.0, mutant=mutant, rules=only).rule for seed in range(SEEDS))
+        # A dead holder may keep its lock for about as long as a short run lasts.
+        seconds = SECONDS if rule == "dead holder" else 12.0
+        found = (run(seed, of(profile), seconds, mutant=mutant, rules=only).rule for seed in range(SEEDS))
     assert rule in found
 
 

@@ -79,7 +79,6 @@ async def _deregister_wherever_stored(context: ApiContext, request: Request, nam
     catalog = await current_catalog(context.registry, [named.node])
     first = redirect_deregistration(catalog, named)
     written = await write_in_body_datacenter(context, request, first)
-    catalog = context.registry.state.catalog
     second = redirect_deregistration(catalog, named)
     host = catalog.host(second.node)
     if host is None or second == first:

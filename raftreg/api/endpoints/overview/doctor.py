@@ -103,7 +103,7 @@ def _unreachable(context: ApiContext) -> dict[str, object]:
     registry = context.registry
     services = set()
     for node, check_id in islice(context.unreachable_checks, _LISTED_MAX):
-        check = CheckById(node, check_id).run(registry.state).value
+        check = registry.whole.local(CheckById(node, check_id)).value
         if check is not None and check.service_id and registry.may("service", "read", check.service_name):
             services.add(check.service_name)
     return {"Checks": len(context.unreachable_checks), "Services": sorted(services)}
