@@ -48,9 +48,6 @@ class FollowedSettings(Generic[T]):
             # Instances that share a cache must not load each other's staged values.
             cache_key=f"config {prefix}" if instance is None else f"staged {instance} {prefix}",
         )
-        if self._settings.has_value:
-            self._watch.state.consequence = "The settings use their defaults."
-        self._watches.start(self._watch.state, self._watch.follow)
 
     @property
     def value(self) -> T:
@@ -79,7 +76,12 @@ class FollowedSettings(Generic[T]):
         return self._watch.subscribe(lambda: self._settings.value, operator.is_, callback)
 
     async def begin(self, timeout_s: float) -> None:
-        """Wait for the first values. Raises InvalidSettings if a required one is missing."""
+        """Start watching, and wait for the first values. Raises InvalidSettings if a required one is missing."""
+        # This builds the defaults. The model's constructor may block, or use the synchronous client.
+        await run_blocking(self._settings.update, [])
+        if self._settings.has_value:
+            self._watch.state.consequence = "The settings use their defaults."
+        self._watches.start(self._watch.state, self._watch.follow)
         try:
             await self._load(timeout_s)
             self._settings.require_value()

@@ -1,5 +1,6 @@
 """Finds the fields of an application's settings class, and builds the class from their values."""
 
+import copy
 import dataclasses
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -50,7 +51,9 @@ class SettingsModel(Generic[T]):
         self._model: Any = model
         self._is_pydantic = _pydantic_fields(model) is not None
         self._accepts_any_name = False
-        self._ignores_case = _pydantic_config(model).get("case_sensitive") is False
+        self._ignores_case = any(
+            _pydantic_config(one).get("case_sensitive") is False for one in (*outer, model)
+        )
         if not callable(model):
             raise _unsupported(f"this is an instance of {type(model).__name__}")
         self.name = type_name(model)
@@ -65,7 +68,12 @@ class SettingsModel(Generic[T]):
             nested = _nested_model(field.hint)
             # A recursive model would have no end of folders, so its inner levels are stored as JSON.
             if nested is not None and nested not in (*outer, model):
-                self._folders[field.argument] = SettingsModel(nested, (*outer, model))
+                try:
+                    self._folders[field.argument] = SettingsModel(nested, (*outer, model))
+                except TypeError:
+                    # Without a folder, a field can still have its default, or JSON that pydantic converts.
+                    if field.is_required and not self._is_pydantic:
+                        raise
             elif field.convert is None and field.is_required:
                 raise TypeError(f"`model` is not supported: {unsupported_type_text(field)}")
 
@@ -81,11 +89,13 @@ class SettingsModel(Generic[T]):
         name = self._normalized(relative_key)
         if name in self._by_key:  # an alias with a slash
             return (self._by_key[name],)
-        return (SettingsField(name, name, untyped),) if self._accepts_any_name else ()
+        extra = relative_key.replace("-", "_")
+        return (SettingsField(extra, extra, untyped),) if self._accepts_any_name else ()
 
     def build(self, values: Mapping[FieldPath, Any]) -> T:
         """Return the model with these values. Raises MissingFields, or whatever the model's validation raises."""
-        return self._construct(self.arguments(values))
+        # A model may change its arguments, which must not affect the instance in use or the next one.
+        return self._construct(self.arguments(copy.deepcopy(values)))
 
     def arguments(self, values: Mapping[FieldPath, Any], base: Any = None) -> dict[str, Any]:
         """Return the constructor's arguments, with a dictionary for each folder.
@@ -166,7 +176,10 @@ class SettingsModel(Generic[T]):
         return name.lower() if self._ignores_case else name
 
     def _read_pydantic(self) -> Iterator[SettingsField]:
+        if hasattr(self._model, "model_rebuild"):
+            self._model.model_rebuild(raise_errors=False)  # resolves types that are defined below the model
         config = _pydantic_config(self._model)
+        is_dataclass = dataclasses.is_dataclass(self._model)
         self._accepts_any_name = config.get("extra") == "allow"
         for name, info in (_pydantic_fields(self._model) or {}).items():
             alias = info.validation_alias or name
@@ -176,8 +189,8 @@ class SettingsModel(Generic[T]):
                 self._accepts_any_name = True  # pydantic resolves an AliasPath itself
             yield SettingsField(
                 name=name,
-                argument=aliases[0] if aliases else name,
-                convert=pydantic_converter(info.rebuild_annotation(), is_strict=bool(config.get("strict"))),
+                argument=aliases[0] if aliases and config.get("validate_by_alias", True) else name,
+                convert=pydantic_converter(info.rebuild_annotation(), config, prefers_none=is_dataclass),
                 hint=info.annotation,
                 is_required=info.is_required(),
                 aliases=aliases,
@@ -190,10 +203,17 @@ class SettingsModel(Generic[T]):
             raise _unsupported(f"{self.name} has no named arguments") from None
         hints = _hints(self._model)
         for name, parameter in parameters.items():
-            if parameter.kind is parameter.VAR_KEYWORD:
+            if parameter.kind is parameter.VAR_KEYWORD and dataclasses.is_dataclass(self._model):
+                for field in dataclasses.fields(self._model):
+                    if field.name not in parameters:
+                        hint = hints[field.name]
+                        yield SettingsField(field.name, field.name, msgspec_converter(hint), hint)
+            elif parameter.kind is parameter.VAR_KEYWORD:
                 self._accepts_any_name = True
             elif parameter.kind in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
                 hint = hints.get(name, Any)
+                if isinstance(hint, dataclasses.InitVar):
+                    hint = hint.type
                 convert = msgspec_converter(hint)
                 if not _is_record(self._model) and (hint is Any or convert is None):
                     convert = untyped  # A hand-written constructor may parse its arguments itself.
@@ -232,7 +252,10 @@ def contains_secret(hint: Any, outer: tuple[object, ...] = ()) -> bool:
     if (fields := _pydantic_fields(hint)) is not None:
         inner = [field.annotation for field in fields.values()]
     elif _is_record(hint):
-        inner = _hints(hint).values()
+        try:
+            inner = _hints(hint).values()
+        except TypeError:
+            return True  # An annotation that cannot be resolved may be a secret type.
     return any(contains_secret(one, (*outer, hint)) for one in inner)
 
 
@@ -279,4 +302,6 @@ def _pydantic_fields(model: Any) -> dict[str, Any] | None:
 
 
 def _pydantic_config(model: Any) -> Mapping[str, Any]:
-    return getattr(model, "model_config", {}) if _pydantic_fields(model) is not None else {}
+    if _pydantic_fields(model) is None:
+        return {}
+    return getattr(model, "model_config", getattr(model, "__pydantic_config__", {}))

@@ -7,7 +7,7 @@ import contextlib
 import ipaddress
 import json
 import types
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import PurePath
 from typing import Annotated, Any, Final, Union, get_args, get_origin
 
@@ -18,6 +18,7 @@ Converter = Callable[[bytes], Any]  # raises ValueError for an invalid value
 
 _BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 _NONE: Final = ("", "null")
+_CONTAINERS: Final = (list, tuple, set, frozenset, dict)
 # Types that msgspec does not know, and whose constructors parse a string.
 _BUILT_FROM_TEXT: Final = (
     PurePath,
@@ -39,37 +40,36 @@ def untyped(stored: bytes) -> Any:
 
 def msgspec_converter(hint: Any) -> Converter | None:
     """Return the converter for a field with this annotation, or None if the type is not supported."""
-    is_optional = types.NoneType in union_members(hint)
-    members = [member for member in union_members(hint) if member is not types.NoneType]
-    members = [member for member in members if _is_supported(member)]
-    if not members:
+    members = _supported_members(hint)
+    if members in ([], [types.NoneType]):
         return None
-    # Every value is a valid string, so `int | str` must try `int` first.
-    members.sort(key=lambda member: member in (str, bytes))
+    binary = next((one for one in map(without_metadata, members) if one in (bytes, bytearray)), None)
 
     def convert(stored: bytes) -> Any:
-        if is_optional and stored.decode("utf-8-sig", "replace").strip() in _NONE:
-            return None
-        for member in members:
-            # msgspec would expect Base64 for these.
-            if (binary := without_metadata(member)) in (bytes, bytearray):
-                return binary(stored)
-            for reading in _readings(stored):
-                with contextlib.suppress(msgspec.ValidationError):
-                    return msgspec.convert(reading, member, strict=False, dec_hook=_convert_custom)
-        raise ValueError(f"expected {type_name(hint)}")
+        if binary is None:
+            return _convert(_text(stored), members)
+        with contextlib.suppress(ValueError):
+            value = _convert(_text(stored), members)
+            if not isinstance(value, binary):
+                return value
+        return binary(stored)  # unchanged, even if it is not text
 
     return convert
 
 
-def pydantic_converter(hint: Any, *, is_strict: bool) -> Converter:
+def pydantic_converter(hint: Any, model_config: Mapping[str, Any], *, prefers_none: bool) -> Converter:
     """Return the converter for a field of a pydantic model.
 
     It only chooses between text and JSON. The model itself converts, so that its validators see the original input.
+    With `prefers_none`, `null` and an empty value mean None even if the field also accepts a string.
     """
     import pydantic
 
-    config = pydantic.ConfigDict(arbitrary_types_allowed=True, strict=is_strict)
+    config = pydantic.ConfigDict(
+        arbitrary_types_allowed=True,
+        strict=bool(model_config.get("strict")),
+        regex_engine=model_config.get("regex_engine", "rust-regex"),
+    )
     # pydantic rejects a `config` for a type that has its own, but accepts it for a list of that type.
     list_type: Any = types.GenericAlias(list, hint)
     adapter: Any = pydantic.TypeAdapter(list_type, config=config)
@@ -80,11 +80,14 @@ def pydantic_converter(hint: Any, *, is_strict: bool) -> Converter:
         if is_binary:
             return stored
         usual = untyped(stored)
-        for reading in (usual, *_readings(stored)):
+        if prefers_none and usual in _NONE and types.NoneType in members:
+            return None
+        for reading in (usual, *_readings(_text(stored))):
             # pydantic would take True for the number 1.
             if isinstance(reading, bool) and bool not in members:
                 continue
-            with contextlib.suppress(ValueError, TypeError, AttributeError):
+            # Outside its model, a validator that needs other fields may raise anything.
+            with contextlib.suppress(Exception):
                 adapter.validate_python([reading])
                 return reading
         if usual == "" and types.NoneType in members:
@@ -105,6 +108,8 @@ def without_metadata(hint: Any) -> Any:
 
 
 def type_name(hint: Any) -> str:
+    if hint is types.NoneType:
+        return "None"
     return hint.__name__ if isinstance(hint, type) else repr(hint).replace("typing.", "")
 
 
@@ -117,9 +122,38 @@ def _text(stored: bytes) -> str:
     return text.removesuffix("\n").removesuffix("\r")
 
 
-def _readings(stored: bytes) -> Iterator[Any]:
+def _convert(value: Any, members: list[Any]) -> Any:
+    """Convert a text or a part of a JSON value to the first of these types that accepts it."""
+    for member in members:
+        if member is types.NoneType:
+            if value is None or value in _NONE:
+                return None
+            continue
+        for reading in _readings(value) if isinstance(value, str) else [value]:
+            with contextlib.suppress(ValueError, msgspec.ValidationError):
+                return _convert_reading(reading, member)
+    raise ValueError(f"expected {' or '.join(map(type_name, members))}")
+
+
+def _convert_reading(value: Any, hint: Any) -> Any:
+    """Convert with msgspec. Containers are taken apart here, so that an item may be spelled like a whole value."""
+    container = get_origin(hint)
+    if hint in (bytes, bytearray) and isinstance(value, str):
+        return hint(value, "utf-8")  # msgspec would expect Base64.
+    if container not in _CONTAINERS or not get_args(hint):
+        return msgspec.convert(value, hint, strict=False, dec_hook=_convert_custom)
+    item_types = [_supported_members(item) for item in get_args(hint) if item is not ...]
+    if container is dict:
+        pairs = msgspec.convert(value, dict).items()
+        return {_convert(key, item_types[0]): _convert(item, item_types[1]) for key, item in pairs}
+    items = msgspec.convert(value, list)
+    if len(item_types) == 1:  # also `tuple[int]`, which is often written for `tuple[int, ...]`
+        item_types *= len(items)
+    return container(_convert(item, members) for item, members in zip(items, item_types, strict=True))
+
+
+def _readings(text: str) -> Iterator[Any]:
     """Yield what a value may mean, the most literal meaning first."""
-    text = _text(stored)
     yield text
     text = text.strip()
     yield text
@@ -132,7 +166,23 @@ def _readings(stored: bytes) -> Iterator[Any]:
             yield parse(text)
 
 
+def _supported_members(hint: Any) -> list[Any]:
+    """Return the alternatives of a type that a value can be converted to, in the order in which to try them."""
+    if not any(isinstance(one, msgspec.Meta) for one in get_args(hint)):
+        hint = without_metadata(hint)
+    if hint is object:
+        return [Any]
+    members = union_members(hint)
+    if len(members) == 1:
+        return [hint] if _is_supported(hint) else []
+    # Every value is a valid string, so `int | str` must try `int` first.
+    supported = [one for member in members for one in _supported_members(member)]
+    return sorted(supported, key=lambda one: (one is not types.NoneType, one is bytes, one is str))
+
+
 def _is_supported(hint: Any) -> bool:
+    if get_origin(hint) in _CONTAINERS:
+        return all(_supported_members(item) for item in get_args(hint) if item is not ...)
     try:
         info = msgspec.inspect.type_info(without_metadata(hint))
     except (TypeError, NameError):

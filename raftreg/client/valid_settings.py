@@ -52,7 +52,7 @@ class ValidSettings(Generic[T]):
         self._unsupported: list[str] = []  # keys whose fields have a type that cannot be converted
         self.rejected: dict[str, str] = {}  # the keys whose current values are not in use, with the reasons
         self.has_value = False  # false while required fields lack a valid value
-        self._why_no_value = self._try({})
+        self._why_no_value = ""
 
     def require_value(self) -> None:
         """Raise InvalidSettings if a program must not start with the keys that it has."""

@@ -1,10 +1,11 @@
 """The registry as a source of pydantic-settings."""
 
 import pytest
-from pydantic import BaseModel, SecretStr, ValidationError
+from pydantic import BaseModel, Field, SecretStr, ValidationError
 from pydantic_settings import BaseSettings
 
 from raftreg.client import Client, Unavailable, plugins
+from raftreg.client.loop_thread import shared_loop_thread
 
 pytestmark = pytest.mark.quick
 
@@ -46,6 +47,21 @@ def test_a_validation_error_does_not_quote_a_secret(node):
         with pytest.raises(ValidationError, match=r"db\.host") as raised:
             load("source-secret/", registry)
     assert "hunter2" not in str(raised.value)
+
+
+def test_a_model_may_use_the_synchronous_client_for_its_defaults(node):
+    def region():
+        on_client_loop.append(shared_loop_thread().is_current)
+        return registry.kv.get("source-region").text
+
+    class Settings(BaseModel):
+        zone: str = Field(default_factory=region)
+
+    on_client_loop = []
+    with Client(node.address) as registry:
+        registry.kv.put("source-region", "eu")
+        assert "eu" == registry.config("source-empty/", Settings).value.zone
+    assert not any(on_client_loop)
 
 
 def test_an_outage_is_an_error():

@@ -2,17 +2,19 @@
 
 import dataclasses
 import enum
+import re
 import socket
 from dataclasses import dataclass, field
 from datetime import date, timedelta
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 import pydantic
 import pytest
+from pydantic_settings import BaseSettings
 
 from raftreg.client import Entry, InvalidSettings
 from raftreg.client.valid_settings import ValidSettings
@@ -81,6 +83,15 @@ def load(model, keys):
         (dict[int, str], '{"1": "a"}', {1: "a"}),
         (int | None, "null\n", None),
         (int | None, "", None),
+        (Annotated[int | None, "a comment"], "", None),
+        (str | None, " ", " "),
+        (bytes | str, "a", "a"),
+        (bytes | None, b"\xff\n", b"\xff\n"),
+        (list[bytes], '["abcd"]', [b"abcd"]),
+        (list[int], '["007"]', [7]),
+        (dict[str, bool], '{"a": "on", "b": "no"}', {"a": True, "b": False}),
+        (dict[str, object], '{"a": 1}', {"a": 1}),
+        (dict[str, list[int] | set[int]], '{"a": [1]}', {"a": [1]}),
         (pydantic.SecretStr, "123\n", pydantic.SecretStr("123")),
     ],
 )
@@ -141,6 +152,75 @@ def test_aliases_and_validators_of_pydantic_apply():
 
     value = load(Model, {"max-size": "3", "zones": "a,b"}).value
     assert {"size": 3, "zones": ["a", "b"]} == value.model_dump()
+
+
+class WithLaterType(pydantic.BaseModel):
+    pool: "LaterType | None" = None
+
+
+class LaterType(pydantic.BaseModel):
+    size: int = 0
+
+
+def test_a_nested_model_may_be_defined_below_its_parent():
+    assert 1 == load(WithLaterType, {"pool/size": "1"}).value.pool.size
+    assert 2 == load(WithLaterType, {"pool": '{"size": 2}'}).value.pool.size
+
+
+def test_the_configuration_of_a_pydantic_model_applies():
+    class Model(pydantic.BaseModel, regex_engine="python-re", validate_by_alias=False, validate_by_name=True):
+        zone: str = pydantic.Field("", pattern="(?=a)ab", alias="Zone")
+
+    assert "ab" == load(Model, {"zone": "ab"}).value.zone
+
+
+def test_case_insensitive_settings_include_their_folders_and_keep_extra_names():
+    class Model(BaseSettings, extra="allow"):
+        pool: LaterType
+
+    value = load(Model, {"POOL/SIZE": "1", "Other": "a"}).value
+    assert {"pool": {"size": 1}, "Other": "a"} == value.model_dump()
+
+
+def test_a_pydantic_dataclass_reads_null_like_other_dataclasses():
+    @pydantic.dataclasses.dataclass
+    class Model:
+        proxy: str | None = "a"
+
+    assert load(Model, {"proxy": "null"}).value.proxy is None
+
+
+def test_a_dataclass_with_its_own_constructor_gets_its_types():
+    @dataclass
+    class Model:
+        ports: tuple[int] = ()
+        size: dataclasses.InitVar[int] = 0
+
+        def __init__(self, size=0, **values):
+            vars(self).update(values, size=size)
+
+    assert {"ports": (1, 2), "size": 3} == vars(load(Model, {"ports": "[1, 2]", "size": "3"}).value)
+
+
+def test_a_rejected_model_does_not_change_the_one_in_use():
+    @dataclass
+    class Model:
+        hosts: list[str]
+        size: int = 1
+
+        def __post_init__(self):
+            self.hosts.append("localhost")
+            self.share = 1 / self.size
+
+    assert ["a", "localhost"] == load(Model, {"hosts": '["a"]', "size": "0"}).value.hosts
+
+
+def test_an_unsupported_nested_model_with_a_default_does_not_prevent_the_start(define):
+    @dataclass
+    class Filter:
+        pattern: re.Pattern
+
+    assert 2 == load(define(("size", int), ("filter", Filter | None, None)), {"size": "2"}).value.size
 
 
 def test_a_named_tuple_gets_its_types():
