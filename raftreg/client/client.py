@@ -88,7 +88,14 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Stop all watches and close the connections."""
+        """Stop all watches and close the connections.
+
+        A call that waits for a lock raises RuntimeError. A lock that is held stays so until its block ends.
+        """
+        await self._requests.lock_waiters.interrupt()
+        await self._disconnect()
+
+    async def _disconnect(self) -> None:
         self._requests.follow_loop()
         await asyncio.sleep(0)  # lets the connections of a previous event loop close
         for settings in self._config_watches:

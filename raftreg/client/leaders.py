@@ -1,7 +1,7 @@
 """Leader election: decorates a function so that it runs in one program at a time."""
 
 import functools
-import inspect
+import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -9,8 +9,10 @@ from typing import Any, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from raftreg.client.errors import LockLost, Unavailable, Unknown
 from raftreg.client.locks import Lock
-from raftreg.client.sync_locks import BlockingLock
+from raftreg.client.sync_locks import BlockingLock, check_runs_when_called
 from raftreg.errors import Refused
+
+log = logging.getLogger("raftreg.client")
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -105,18 +107,16 @@ def async_leader(
                 async with lock:
                     with leadership._holding(lock):
                         return await function(*arguments, **named)
-            except LockLost:
-                continue  # The lock has logged its loss.
+            except LockLost as error:
+                if error.key != key:  # The leader's own lock has logged its loss.
+                    log.warning("The leader function of %r starts again, because %s.", key, error)
 
     return _with_lock(lead, leadership)
 
 
 def blocking_leader(function: Callable[P, T], key: str, new_lock: Callable[[], Lock]) -> LeaderFunction[P, T]:
     """Return the decorated function for `Client.leader`."""
-    if inspect.iscoroutinefunction(function):
-        raise TypeError(
-            "an `async def` function would run after the lock is released: use `AsyncClient.leader`"
-        )
+    check_runs_when_called(function)
     leadership = Leadership(key)
 
     @functools.wraps(function)

@@ -101,6 +101,11 @@ class Lock:
 
     async def __aenter__(self) -> Self:
         self._requests.watches.before_use()
+        async with self._requests.lock_waiters.waiting(self.key):
+            await self._enter()
+        return self
+
+    async def _enter(self) -> None:
         deadline = None if self._wait_s is None else asyncio.get_running_loop().time() + self._wait_s
         await self._lock_mutex(deadline)
         try:
@@ -111,7 +116,6 @@ class Lock:
         except BaseException:
             await self._exit(_RELEASE_S)
             raise
-        return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -159,7 +163,7 @@ class Lock:
         """Wait for the lock, also through outages. Raises Busy at the deadline."""
         try:
             async with asyncio.timeout_at(deadline):
-                while not self.held:
+                while self._token is None:
                     await self._wait_until_free()
                     # A lock delay may block a lock that has no holder, so do not spin.
                     await asyncio.sleep(_PAUSE_S * self._clock.uniform(0.0, 1.0))

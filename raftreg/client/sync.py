@@ -280,7 +280,7 @@ class Client(Blocking):
         return self._wrapped().health()
 
     def close(self) -> None:
-        """Stop all watches and close the connections."""
+        """Stop all watches and close the connections. See `AsyncClient.close`."""
         self._handle.close()
 
     lookup = called_here(AsyncClient.lookup)

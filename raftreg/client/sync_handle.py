@@ -36,7 +36,8 @@ class ClientHandle:
         loop_thread = shared_loop_thread()
         if self._loop_thread is not loop_thread:
             was_forked = self._loop_thread is not None
-            loop_thread.at_exit(self._client.close)
+            # `close` would print a traceback for each daemon thread that still waits for a lock.
+            loop_thread.at_exit(self._client._disconnect)
             # This is queued before the next line lets other threads queue their calls.
             loop_thread.call_soon(self._client._requests.follow_loop)
             self._loop_thread = loop_thread
@@ -65,7 +66,7 @@ class ClientHandle:
         # The garbage collector may run in any thread, so this must not wait.
         if self._loop_thread is not None and self._loop_thread.is_usable:
             self._loop_thread.submit(self._client.close())
-            self._loop_thread.not_at_exit(self._client.close)
+            self._loop_thread.not_at_exit(self._client._disconnect)
 
     async def _catch_up(self) -> None:
         """Wait briefly for the restarted watches, because the fork may have been hours ago."""

@@ -1,13 +1,25 @@
 """The context manager for locks of the synchronous client."""
 
+import inspect
 import os
 import threading
 from collections.abc import Callable
 from contextlib import ContextDecorator
 from types import TracebackType
+from typing import Any, TypeVar
 
 from raftreg.client.locks import Lock, reentry_error
 from raftreg.client.loop_thread import shared_loop_thread
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+
+def check_runs_when_called(function: Callable[..., object]) -> None:
+    """Raise TypeError for a function whose body a lock around the call would not protect."""
+    if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError("An `async def` function would run after the lock is released. Use `AsyncClient`.")
+    if inspect.isgeneratorfunction(function):
+        raise TypeError("A generator would run after the lock is released. Take the lock in its body.")
 
 
 class BlockingLock(ContextDecorator):
@@ -16,6 +28,11 @@ class BlockingLock(ContextDecorator):
     def __init__(self, new_lock: Callable[[], Lock]) -> None:
         self._new_lock = new_lock
         self._locks: dict[tuple[int, int], Lock] = {}  # by process and thread
+
+    def __call__(self, function: Function) -> Function:
+        """Decorate a function, so that each call holds the lock."""
+        check_runs_when_called(function)
+        return super().__call__(function)
 
     def __enter__(self) -> Lock:
         lock = self._new_lock()

@@ -25,6 +25,7 @@ from raftreg.client.failover import (
     find_failure,
     resolve_all,
 )
+from raftreg.client.lock_waiters import LockWaiters
 from raftreg.client.watch import WatchSupervisor, run_blocking
 from raftreg.clock import Clock
 from raftreg.formats.addresses import Address, request_target
@@ -68,6 +69,7 @@ class Requests(Sender[ProgramAttempt]):
         self._background: set[asyncio.Task[None]] = set()
         self._connect_s = _TLS_CONNECT_S if any(url.startswith("https:") for url in urls) else _CONNECT_S
         self.urls = tuple(urls)
+        self.lock_waiters = LockWaiters()
         self.watches = WatchSupervisor(clock)
         self.watches.before_use = self.follow_loop
         self.service_sessions: _ConnectionPool | None = None  # those of `http`, which belong to the same loop
@@ -127,6 +129,7 @@ class Requests(Sender[ProgramAttempt]):
         await self.watches.close()
         for task in self._background:
             task.cancel()
+        self._loop = None  # Any event loop may use the client next.
         for pool in self._take_pools():
             await pool.close()
 

@@ -32,6 +32,10 @@ SERVERS = {
     "runserver": "-m django runserver 127.0.0.1:{port}",
 }
 
+needs_uwsgi = pytest.mark.skipif(
+    find_spec("pyuwsgi") is None, reason="pyuwsgi is not installed, and may need a compiler on this platform"
+)
+
 
 @pytest.fixture
 def registry(node):
@@ -41,8 +45,6 @@ def registry(node):
 
 @contextmanager
 def running(command, folder, node, **variables):
-    if command.startswith("uwsgi"):
-        assert find_spec("pyuwsgi"), "On this platform, run `pip install pyuwsgi`, which may need a compiler."
     shutil.copytree(Path(__file__).parent / "applications", folder, dirs_exist_ok=True)
     if "django" in command:
         variables["DJANGO_SETTINGS_MODULE"] = "django_settings"
@@ -96,7 +98,9 @@ def is_alive(pid):
     return True
 
 
-@pytest.mark.parametrize("name", SERVERS)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[needs_uwsgi] if "uwsgi" in name else []) for name in SERVERS]
+)
 def test_application_is_registered_and_current_from_start_to_sigterm(name, node, registry, tmp_path, capfd):
     port = free_port()
     instance_id = f"{name}-127.0.0.1-{port}"
@@ -131,6 +135,7 @@ def test_application_is_registered_and_current_from_start_to_sigterm(name, node,
     assert "Traceback" not in capfd.readouterr().err
 
 
+@needs_uwsgi
 @pytest.mark.parametrize("processes", ["--master -p1", "-p1"])
 def test_uwsgi_deregisters_while_its_only_worker_is_busy(processes, node, registry, tmp_path):
     port = free_port()

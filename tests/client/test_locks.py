@@ -374,3 +374,52 @@ async def test_a_candidate_waits_through_an_outage():
 def test_a_short_ttl_is_rejected_at_the_call(client, method):
     with pytest.raises(ValueError, match="`ttl` must be between 10 and 86400 seconds, not 5"):
         getattr(client("127.0.0.1:1"), method)("key", ttl=5)
+
+
+def sessions_for(node, key):
+    return [session for session in json.loads(node.get("/v1/session/list")) if session["Name"] == key]
+
+
+def test_close_interrupts_a_candidate_and_leaves_the_holder_its_lock(node):
+    key = "lock/closed"
+    with Client(node.address) as registry, ThreadPoolExecutor() as pool, registry.lock(key) as lock:
+        candidate = pool.submit(registry.leader(key)(lambda: "led"))
+        wait_until("the candidate", lambda: len(sessions_for(node, key)) == 2)
+        registry.close()
+        with pytest.raises(RuntimeError, match="closed while it waited"):
+            candidate.result(30)
+        assert lock.session == registry.kv.get(key).session
+
+
+async def test_close_ends_the_sessions_of_waiting_tasks(node):
+    key = "lock/closed-tasks"
+    async with AsyncClient(node.address) as holder, holder.lock(key), asyncio.timeout(30):
+        async with AsyncClient(node.address) as registry:
+            lock = registry.lock(key)
+            waiters = asyncio.gather(_token(lock), _token(lock), return_exceptions=True)
+            await asyncio.to_thread(wait_until, "the first attempt", lambda: bool(lock._holder))
+        assert 1 == len(sessions_for(node, key))
+        assert [RuntimeError, RuntimeError] == [type(error) for error in await waiters]
+
+
+def _generator():
+    yield
+
+
+@pytest.mark.parametrize("function", [_token, _generator])
+@pytest.mark.parametrize("method", ["lock", "leader"])
+def test_a_function_that_would_run_after_the_release_is_rejected(method, function):
+    with pytest.raises(TypeError, match="after the lock is released"):
+        getattr(Client("127.0.0.1:1"), method)("key")(function)
+
+
+async def test_a_leader_says_so_when_another_lost_lock_restarts_it(node, caplog):
+    errors = [LockLost("lock/other")]
+
+    async def work():
+        if errors:
+            raise errors.pop()
+
+    async with AsyncClient(node.address) as registry:
+        await registry.leader("lead/restarted")(work)()
+    assert 'starts again, because the lock "lock/other" is lost' in caplog.text

@@ -187,6 +187,28 @@ async def test_async_client_rejects_two_event_loops_at_once(node):
             await asyncio.to_thread(asyncio.run, registry.config("a/", Pool))
 
 
+async def test_closed_async_client_is_free_for_another_running_loop(node):
+    registry = AsyncClient(node.address)
+
+    async def read():
+        async with registry:
+            return await registry.kv.get("absent")
+
+    await read()
+    assert await asyncio.to_thread(asyncio.run, read()) is None
+
+
+def test_program_exits_quietly_while_daemon_threads_lead_and_wait(run):
+    program = """
+        registry = Client()
+        lead = registry.leader(KEY)(lambda: time.sleep(60))
+        for _ in range(2):
+            threading.Thread(target=lead, daemon=True).start()
+        wait_for(lambda: lead.lock.held and len(registry.health().watches) == 2)
+    """
+    assert "" == run(program)
+
+
 def test_dropped_client_is_closed_and_freed(node):
     registry = Client(node.address)
     registry.lookup("consul")
