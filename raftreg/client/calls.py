@@ -61,9 +61,13 @@ def balancers_by_host(
     return {service.lower(): Balancer(service, tag, by, prefer or {}) for service in services}
 
 
-def mutual_tls_context(identity: MeshIdentity, service: str) -> ssl.SSLContext:
-    if not isinstance(identity, MeshIdentity):
+def check_identity(identity: object) -> None:
+    if not isinstance(identity, MeshIdentity | None):
         raise TypeError(f"identity must be the result of the client's identity(), not {identity!r}")
+
+
+def mutual_tls_context(identity: MeshIdentity, service: str) -> ssl.SSLContext:
+    check_identity(identity)
     return identity.client_context(service)
 
 

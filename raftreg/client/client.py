@@ -209,7 +209,10 @@ class AsyncClient:
         A failed request is retried at another instance if that is safe. With `identity`, requests use mutual TLS.
         The session is closed with this client.
         """
-        return self._sessions.get(self._lookups, Balancer(service, tag, by, prefer or {}), identity)
+        return self._http(Balancer(service, tag, by, prefer or {}), identity)
+
+    def _http(self, balancer: Balancer, identity: MeshIdentity | None) -> aiohttp.ClientSession:
+        return self._sessions.get(self._lookups, balancer, identity)
 
     async def _choose(self, balancer: Balancer, tried: Sequence[ServiceInstance]) -> ChosenInstance:
         found = await self.lookup(balancer.service)
@@ -249,8 +252,10 @@ class AsyncClient:
     ) -> FollowedSettings[T]:
         """Return live settings, whose `value` is a `model` built from the keys under the prefix.
 
-        The model is a dataclass or pydantic model with defaults. An invalid value is logged, and the field keeps its
-        last valid one. If no node is reachable, the disk cache is used, or else the defaults. With `instance`, the
+        The model is a dataclass, msgspec struct or pydantic model. Raises InvalidSettings if a field without a default
+        has no valid key. Otherwise an invalid value is logged, and the field keeps its last valid one.
+
+        If no node is reachable, the disk cache is used, or else the defaults. With `instance`, the
         ID of this program's service instance, the settings also follow the rollouts that choose it.
         """
         self._requests.require_loop()

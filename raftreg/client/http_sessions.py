@@ -80,7 +80,9 @@ class _BalancingMiddleware:
 
 
 def _classify(error: Exception) -> AttemptFailure:
-    if isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError):
+    if isinstance(error, aiohttp.ConnectionTimeoutError):
+        return AttemptFailure.SLOW_TO_CONNECT
+    if isinstance(error, aiohttp.ClientConnectorError):
         return AttemptFailure.NOT_SENT
     # This includes a `sock_read` timeout. The caller's limit for the whole request is `total`.
     if isinstance(error, aiohttp.ClientError):
@@ -114,7 +116,7 @@ def _keep_redirect_in_service(response: ClientResponse, instance_url: URL) -> No
             return
     except ValueError:
         return  # aiohttp reports the invalid location when it follows the redirect.
-    path = target.raw_path_qs
+    path = target.raw_path_qs + (f"#{target.raw_fragment}" if target.raw_fragment else "")
     headers = response.headers.copy()
     # On its own, a path that begins with two slashes would name a host.
     headers["Location"] = f"{response.url.origin()}{path}" if path.startswith("//") else path

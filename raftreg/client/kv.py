@@ -102,7 +102,9 @@ class AsyncKeyValues:
         Raises Conflict if a `cas` does not match. With `lock`, raises LockLost unless that lock is still held at the
         moment when the registry applies the transaction.
         """
-        transaction = KeyTransaction(operations, lock)
+        return await self._commit(KeyTransaction(operations, lock), why)
+
+    async def _commit(self, transaction: KeyTransaction, why: str | None) -> TxnResult:
         request = RegistryRequest(
             "PUT", "/v1/txn", body=transaction.body, accept=(200, 409), headers=author_headers(None, why)
         )

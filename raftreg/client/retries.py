@@ -21,6 +21,8 @@ class AttemptFailure(Enum):
     """What an exception of an HTTP library means."""
 
     NOT_SENT = auto()
+    # Not sent either. One lost packet exceeds the short connect timeout of `http()`, so the same instance may do.
+    SLOW_TO_CONNECT = auto()
     # The instance may have acted on the request.
     SENT = auto()
     # The caller has waited for a response as long as it wanted to.
@@ -71,7 +73,12 @@ class HttpAttempts:
         log.debug("%s at %s failed with %s", instance.name, instance, type(error).__name__)
         failure = self._classify(error)
         self._calls.end(instance, self._began, succeeded=None if failure is AttemptFailure.LOCAL else False)
-        if failure is AttemptFailure.NOT_SENT and self._may_connect_elsewhere():
+        if failure is AttemptFailure.SLOW_TO_CONNECT and len(self.tried) < _ATTEMPTS_MAX:
+            return True
+        if (
+            failure in (AttemptFailure.NOT_SENT, AttemptFailure.SLOW_TO_CONNECT)
+            and self._may_connect_elsewhere()
+        ):
             return True
         if failure is AttemptFailure.SENT and self._may_send_again():
             return True

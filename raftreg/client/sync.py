@@ -7,7 +7,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
-from raftreg.client.calls import Balancer, InstanceCall
+from raftreg.client.calls import Balancer, InstanceCall, check_identity
 from raftreg.client.client import AsyncClient
 from raftreg.client.config import FollowedSettings
 from raftreg.client.failover import Stats
@@ -26,6 +26,7 @@ from raftreg.client.supervision import Health
 from raftreg.client.sync_handle import ClientHandle
 from raftreg.client.sync_http import HttpSession
 from raftreg.client.sync_locks import BlockingLock
+from raftreg.client.transactions import Fence, KeyOperation, KeyTransaction, TxnResult
 
 T = TypeVar("T")
 
@@ -214,10 +215,17 @@ class KeyValues(Blocking):
     list = called(AsyncKeyValues.list)
     put = called(AsyncKeyValues.put)
     delete = called(AsyncKeyValues.delete)
-    txn = called(AsyncKeyValues.txn)
     history = called(AsyncKeyValues.history)
     rollback = called(AsyncKeyValues.rollback)
     watch = iterated(AsyncKeyValues.watch)
+
+    def txn(
+        self, operations: Iterable[KeyOperation], *, lock: Fence | None = None, why: str | None = None
+    ) -> TxnResult:
+        """Apply all of the operations, or none. See `AsyncKeyValues.txn`."""
+        # A generator of operations is the application's code, which must not run on the background loop.
+        transaction = KeyTransaction(operations, lock)
+        return shared_loop_thread().run(self._wrapped()._commit(transaction, why))
 
     def update(self, key: str, change: Callable[[bytes | None], bytes], *, why: str | None = None) -> bytes:
         """Atomically replace the value with `change(value)`. See `AsyncKeyValues.update`."""
@@ -371,8 +379,10 @@ class Client(Blocking):
         A failed request is retried at another instance if that is safe. With `identity`, requests use mutual TLS.
         The session is closed with this client.
         """
+        balancer = Balancer(service, tag, by, prefer or {})
+        check_identity(identity)
         return HttpSession(
-            lambda: self._client.http(service, tag=tag, by=by, prefer=prefer, identity=identity),
+            lambda: self._client._http(balancer, identity),
             prepare=self._wrapped,
         )
 

@@ -8,6 +8,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import threading
 import weakref
 from collections import Counter
 from contextlib import ExitStack
@@ -246,6 +247,63 @@ def test_mutual_tls_skips_an_address_that_belongs_to_another_service(service, li
         assert [] == other.connections
 
 
+@each_library
+@pytest.mark.parametrize("answer", [b"HTTP/1.1 400 Bad Request\r\n\r\n", b""])
+def test_a_failed_handshake_has_sent_nothing(service, library, mesh, answer):
+    def speaks_no_tls():
+        with listener.accept()[0] as connection:
+            connection.recv(65536)
+            connection.sendall(answer)
+
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        MeshServer(mesh.identity(service.name)) as server,
+    ):
+        threading.Thread(target=speaks_no_tls, daemon=True).start()
+        service.register(listener.getsockname()[1])
+        service.register(server.port)
+        caller = service.caller(library, identity=mesh.identity("web"), by=first)
+        assert (200, "web") == caller.send("POST", "/")
+
+
+@pytest.mark.slow
+def test_requests_retries_a_handshake_that_times_out(service, mesh):
+    with socket.create_server(("127.0.0.1", 0)) as silent, MeshServer(mesh.identity(service.name)) as server:
+        service.register(silent.getsockname()[1])
+        service.register(server.port)
+        caller = service.caller("requests", identity=mesh.identity("web"), by=first)
+        assert (200, "web") == caller.send("POST", "/", timeout=(2, 30))
+
+
+async def test_aiohttp_connects_again_to_the_only_instance_after_a_lost_packet(service, node, monkeypatch):
+    async def times_out_once(*arguments, **options):
+        monkeypatch.undo()
+        raise TimeoutError
+
+    service.add(echoes)
+    async with AsyncClient(node.address) as registry:
+        http = registry.http(service.name)
+        monkeypatch.setattr(http.connector, "connect", times_out_once)
+        async with http.get("/") as response:
+            assert 200 == response.status
+
+
+def test_a_redirect_that_is_not_followed_keeps_its_fragment(service, node):
+    async def redirects(request):
+        return web.Response(status=302, headers={"Location": f"http://{request.host}/a%2Fb?c=d#e"})
+
+    service.add(redirects)
+    with Client(node.address) as registry:
+        response = registry.http(service.name).get("/", allow_redirects=False)
+    assert "/a%2Fb?c=d#e" == response.headers["Location"]
+
+
+def test_a_version_of_requests_that_would_bypass_the_registry_is_rejected(node, monkeypatch):
+    monkeypatch.delattr(requests.adapters.HTTPAdapter, "build_connection_pool_key_attributes")
+    with Client(node.address) as registry, pytest.raises(ImportError, match=r"2\.32\.3"):
+        plugins.requests.ServiceAdapter(registry, "a")
+
+
 def test_ordinary_tls_verifies_the_name_of_the_service(service, node, tmp_path):
     certificate = str(tmp_path / "certificate.pem")
     key = tmp_path / "key.pem"
@@ -329,6 +387,8 @@ def test_a_bad_argument_is_named(node, create):
         for name, value in {"by": consistent_hash, "tag": ["a"], "prefer": "a", "identity": "web"}.items():
             with pytest.raises(TypeError, match=f"^{name} "):
                 create(registry, "a", **{name: value})
+            with pytest.raises(TypeError, match=f"^{name} "):
+                registry.http("a", **{name: value})
     with pytest.raises(TypeError, match=r"^registry "):
         create(AsyncClient(node.address), "a")
 

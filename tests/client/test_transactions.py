@@ -59,6 +59,12 @@ def test_the_registry_rejects_a_holder_that_has_not_noticed_its_loss(registry):
     assert "first" == registry.kv.get("txn/a").text
 
 
+def test_a_generator_of_operations_may_use_the_client(registry):
+    registry.kv.put("txn/a", "1")
+    registry.kv.txn(Put(key, "2", cas=registry.kv.get(key).modify_index) for key in ["txn/a"])
+    assert "2" == registry.kv.get("txn/a").text
+
+
 def test_rules_apply_and_record_the_reason(registry, node):
     request(node.port, "PUT", "/v1/raftreg/kv/rules/txn-ruled/", b'{"Format": "json"}')
     with pytest.raises(Refused, match="txn-ruled/a"):
@@ -75,6 +81,7 @@ def test_rules_apply_and_record_the_reason(registry, node):
         (Get("a"), "operations"),
         ({"a": "1"}, "operations"),
         ([Put("a", 1)], "value"),
+        ([Put("a", "", flags=-1)], "flags"),
         ([Get("")], "key"),
         ([Expect("a", None)], "cas"),
     ],

@@ -148,7 +148,9 @@ class _Pools(Generic[_Pool]):
         trust_env = options.get("trust_env", True)
         proxy = options.pop("proxy", None)
         # Loading the CAs is slow, so the pools share one context.
-        tls = httpx.create_ssl_context(options.pop("verify", True), options.pop("cert", None), trust_env)
+        tls = httpx.create_ssl_context(
+            verify=options.pop("verify", True), cert=options.pop("cert", None), trust_env=trust_env
+        )
         self._services: dict[str, tuple[_Pool, Balancer]] = {}
         for host, balancer in balancers.items():
             verify = tls if identity is None else mutual_tls_context(identity, balancer.service)

@@ -11,6 +11,8 @@ from urllib.parse import urlsplit
 import requests
 import urllib3
 from requests.adapters import HTTPAdapter
+from urllib3.connection import HTTPSConnection
+from urllib3.util.ssl_match_hostname import CertificateError
 
 from raftreg.client.calls import Balancer, balancers_by_host, mutual_tls_context
 from raftreg.client.identity import MeshIdentity
@@ -46,6 +48,11 @@ class ServiceAdapter(HTTPAdapter):
     ) -> None:
         if not isinstance(registry, Client):
             raise TypeError(f"registry must be a raftreg Client, not {type(registry).__name__}")
+        # Without this hook, requests would ignore the chosen instance, and look up the service's name in DNS.
+        if not hasattr(HTTPAdapter, "build_connection_pool_key_attributes"):
+            raise ImportError(
+                f"ServiceAdapter needs requests 2.32.3 or later. Upgrade it from {requests.__version__}."
+            )
         super().__init__(**options)
         self._registry = registry
         # Each service has its own pool, since an address may later belong to another.
@@ -109,11 +116,37 @@ class _InstanceRequest(requests.PreparedRequest):
         self.headers.pop("Proxy-Authorization", None)
 
 
+class _HandshakeError(ssl.SSLError):
+    """A TLS error before any part of the request was sent."""
+
+
+class _TlsConnection(HTTPSConnection):
+    """Tells a failed handshake from a failed response, for which urllib3 raises the same exceptions."""
+
+    def connect(self) -> None:
+        try:
+            super().connect()
+        except (ssl.SSLError, CertificateError) as error:
+            raise _HandshakeError(*error.args) from error
+        except TimeoutError as error:
+            raise urllib3.exceptions.ConnectTimeoutError(self, "The TLS handshake timed out.") from error
+        except OSError as error:
+            raise urllib3.exceptions.NewConnectionError(self, f"The TLS handshake failed: {error}") from error
+
+
+class _TlsConnectionPool(urllib3.HTTPSConnectionPool):
+    ConnectionCls = _TlsConnection
+
+
 class _ServicePool(HTTPAdapter):
     """The connections to the instances of one service."""
 
     def __init__(self, balancer: Balancer, identity: MeshIdentity | None, options: Mapping[str, Any]) -> None:
         super().__init__(**{"pool_connections": _POOLED_INSTANCES, **options, "max_retries": 0})
+        self.poolmanager.pool_classes_by_scheme = {
+            "http": urllib3.HTTPConnectionPool,
+            "https": _TlsConnectionPool,
+        }
         self.balancer = balancer
         self._tls = None if identity is None else mutual_tls_context(identity, balancer.service)
 
@@ -139,9 +172,7 @@ def _classify(error: Exception) -> AttemptFailure:
         cause = cause.args[0]
     if isinstance(
         cause,
-        urllib3.exceptions.NewConnectionError
-        | urllib3.exceptions.ConnectTimeoutError
-        | ssl.SSLCertVerificationError,
+        urllib3.exceptions.NewConnectionError | urllib3.exceptions.ConnectTimeoutError | _HandshakeError,
     ):
         return AttemptFailure.NOT_SENT
     if isinstance(cause, urllib3.exceptions.ReadTimeoutError):
