@@ -49,6 +49,16 @@ async def test_view_reports_samples_elections_and_members(node: Node, *, monkeyp
     assert ("n2", "n2", 7, 4000) == (again["Leader"], again["Before"], again["Term"], again["GapMs"])
 
 
+@async_test(run)
+async def test_a_member_whose_connection_has_just_closed_is_not_alive(node: Node, *, monkeypatch):
+    status = node.registry.consensus.status()
+    killed = replace(status.peers[0], id="n2", name="n2", connected=False, last_contact_s=0.1)
+    monkeypatch.setattr(
+        node.registry.consensus, "status", lambda: replace(status, peers=(*status.peers, killed))
+    )
+    assert [True, False] == [member["Alive"] for member in ClusterDuty(node.registry).view()["Members"]]
+
+
 LAGS = {"n2": 1, "n3": 0}
 
 

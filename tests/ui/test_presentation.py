@@ -2,10 +2,18 @@
 
 from playwright.sync_api import Page, expect
 
+from tests.dev_node import DevNode
 from tests.ui.chromium import needs_chromium
 from tests.ui.registry_client import RegistryClient
 
 pytestmark = needs_chromium
+
+
+def test_a_development_node_logs_the_address_of_the_ui(caplog):
+    with caplog.at_level("INFO", logger="raftreg"), DevNode() as running:
+        RegistryClient(running.address).put("/v1/raftreg/kv/rules/a/", {})
+    assert f"the web UI is at http://{running.address}/ui/" in caplog.text
+    assert "feature level" not in caplog.text
 
 
 def test_the_page_says_that_it_is_loading(page: Page):

@@ -237,7 +237,11 @@ export default {
   faultMinutes: "Duration in minutes",
   faultNeedsEffect: "Enter a delay, an HTTP status, or both.",
   fault: ({ Delay, Abort, Percent }, until) => `${number(Percent)}% of requests ${[Delay && `wait ${Delay}`, Abort && `get ${Abort}`].filter(Boolean).join(" and ")} until ${until}.`,
-  rolloutProgress: (text) => `Waiting, because ${text.replace(/ with instance=\S+,/, " yet,").replace(/\.$/, "")}.`,
+  rolloutProgress: (text) => text
+    .replace(/^the instance/, "This step is waiting, because the instance")
+    .replace(/^all instances/, "The chosen instances")
+    .replace(/ with instance=\S+,/, " yet,")
+    .replace(/\.?$/, "."),
   rolloutRunning: (percent) => `Rollout in progress${percent ? ` (${percent}%)` : ""}`,
   promote: "Promote",
   abort: "Abort",
