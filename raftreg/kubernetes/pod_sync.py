@@ -11,7 +11,7 @@ from raftreg.client.transport import Requests
 from raftreg.kubernetes import plan
 from raftreg.kubernetes.api_server import KubernetesApi
 from raftreg.kubernetes.catalog import CatalogNode
-from raftreg.kubernetes.plan import Changes, InstanceWrite, Json, PodInstance, SyncScope
+from raftreg.kubernetes.plan import Changes, InstanceWrite, Json, PodInstance, SideUnreachable, SyncScope
 from raftreg.kubernetes.reconciler import Reconciler, SyncProblem
 
 _RETAIN_S: Final = 30.0  # for a pod with an operator's edits to reappear in another slice
@@ -50,8 +50,13 @@ class PodSync(Reconciler):
             return False
         planned = self._plan()
         for phase in plan.PHASES:
-            for service, changes in planned.items():
-                await self._write_phase(lock, phase, service, changes)
+            try:
+                for service, changes in planned.items():
+                    await self._write_phase(lock, phase, service, changes)
+            except SideUnreachable:
+                # Nothing may hold back the withdrawals. A later phase repeats this write, and reports its failure.
+                if phase is not plan.successor:
+                    raise
         return True
 
     async def _write_phase(self, lock: Lock, phase: plan.Phase, service: str, changes: Changes) -> None:

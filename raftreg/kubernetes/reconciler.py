@@ -116,13 +116,16 @@ class Reconciler(ABC):
 
     def _begin_plan(self) -> dict[str, Json]:
         """Forget the previous plan's problems, and return the Services with this direction's label, by name."""
-        services = {
-            name: service
-            for name, service in self._api.services.items.items()
-            if plan.labels_of(service).get(self._label) == "true"
-            and not service["metadata"].get("deletionTimestamp")
-        }
         self._plan_problems = []
+        services = {}
+        for name, service in self._api.services.items.items():
+            value = plan.labels_of(service).get(self._label, "false")
+            if value not in ("true", "false"):
+                self._warn(
+                    f'Service {name} is ignored, because {self._label} is "{value}". Use "true" or "false".'
+                )
+            elif value == "true" and not service["metadata"].get("deletionTimestamp"):
+                services[name] = service
         self._valid_options = {name: one for name, one in self._valid_options.items() if name in services}
         return services
 

@@ -7,6 +7,8 @@ CLUSTER_META: Final = "kubernetes-cluster"
 NAMESPACE_META: Final = "kubernetes-namespace"
 SERVICE_META: Final = "kubernetes-service"
 
+LOCK_PREFIX: Final = "raftreg/kubernetes/"
+
 
 def node_name(cluster: str, namespace: str) -> str:
     """Return the catalog node of the pods."""
@@ -15,4 +17,4 @@ def node_name(cluster: str, namespace: str) -> str:
 
 def lock_key(cluster: str, namespace: str) -> str:
     """Return the lock that the active replica holds."""
-    return f"raftreg/kubernetes/{cluster}/{namespace}"
+    return f"{LOCK_PREFIX}{cluster}/{namespace}"

@@ -1,11 +1,13 @@
 """The sync goes on, or says why it cannot, when something changes around it."""
 
 import itertools
+import json
 from functools import partial
 
 import pytest
 
 from raftreg.kubernetes import pod_sync
+from raftreg.kubernetes.plan import SideUnreachable
 from tests.asynchronous import until
 from tests.dev_node import DevNode
 from tests.e2e.cluster import request
@@ -31,6 +33,13 @@ def sync(kubernetes, catalog, tmp_path):
     return partial(running_sync, kubernetes.kubeconfig(tmp_path), catalog.address)
 
 
+def fill_quota(catalog):
+    numbers = itertools.count()
+    for size in (100_000, 5000, 100):
+        while request(catalog.port, "PUT", f"/v1/kv/fill/{next(numbers)}", b"x" * size).status == 200:
+            pass
+
+
 async def test_the_sync_goes_on_after_a_restore(kubernetes, catalog, sync):
     async with sync():
         await until(lambda: catalog.has_health("passing"))
@@ -44,10 +53,7 @@ async def test_the_sync_goes_on_after_a_restore(kubernetes, catalog, sync):
 async def test_a_full_quota_holds_back_only_new_pods_and_is_logged_once(kubernetes, catalog, sync, caplog):
     async with sync():
         await until(lambda: catalog.has_health("passing"))
-        numbers = itertools.count()
-        for size in (100_000, 5000, 100):
-            while request(catalog.port, "PUT", f"/v1/kv/fill/{next(numbers)}", b"x" * size).status == 200:
-                pass
+        fill_quota(catalog)
         kubernetes.pods("web", {A: False, B: True, C: True})
         await until(lambda: catalog.has_health("critical", "507"))
         assert {A: "critical", B: "passing"} == catalog.statuses("web")
@@ -147,3 +153,35 @@ async def test_an_empty_new_cluster_removes_no_imported_endpoint(kubernetes, cat
         await until(lambda: catalog.has_health("passing"))
         catalog.call("PUT", "catalog/deregister", {"Node": "vm"})
         await until(lambda: not kubernetes.imported("db"))
+
+
+async def test_a_sync_that_starts_at_a_full_quota_still_removes_pods_and_reports(kubernetes, catalog, sync):
+    async with sync():
+        await until(lambda: catalog.has_health("passing"))
+    catalog.call("PUT", "agent/service/deregister/raftreg-sync-prod-shop")
+    fill_quota(catalog)
+    # Only the lock of an existing sync may exceed the quota.
+    other = json.dumps({"Name": "raftreg/kubernetes/prod/other", "TTL": "10s"}).encode()
+    assert 507 == request(catalog.port, "PUT", "/v1/session/create", other).status
+    kubernetes.pods("web", {A: False, C: True})
+    async with sync():
+        await until(lambda: catalog.statuses("web") == {A: "critical"})
+        await until(lambda: catalog.has_health("critical", "507"))
+
+
+async def test_a_new_pod_whose_write_times_out_does_not_keep_the_old_ones(kubernetes, catalog, sync):
+    def time_out(sent):
+        return SideUnreachable("timeout") if C.encode() in (sent.body or b"") else None
+
+    async with sync(time_out):
+        await until(lambda: catalog.has_health("passing"))
+        kubernetes.pods("web", {C: True})
+        await until(lambda: not catalog.rows("web"))
+        await until(lambda: catalog.has_health("critical", "timeout"))
+
+
+async def test_a_label_that_is_neither_true_nor_false_gets_a_warning(kubernetes, catalog, sync):
+    metadata = {"name": "db", "uid": "db", "labels": {"raftreg/import": "yes"}}
+    kubernetes.put("services", {"metadata": metadata, "spec": {}})
+    async with sync():
+        await until(lambda: catalog.has_health("warning", 'raftreg/import is "yes"'))

@@ -21,6 +21,7 @@ from raftreg.model import SERF_HEALTH, SERVER_SERVICE
 from raftreg.registry.quota.disk import INODE_RESERVE, DiskSpace, measure_disk
 from raftreg.registry.quota.growth import NEVER_GROW, growth_of
 from raftreg.registry.quota.member_quotas import MemberQuotas
+from raftreg.registry.quota.sync_writes import resumes_sync
 from raftreg.registry.quota.usage import SpaceUsage
 from raftreg.registry.quota.work import MAINTENANCE, check_limits
 from raftreg.runtime.measurement import BlockingMeasurement
@@ -319,7 +320,9 @@ class Quota:
 
 
 def _is_maintenance_write(state: State, command: Command) -> bool:
-    """Return whether the command reports health, registers a known instance again, changes permissions or logs in."""
+    """Return whether the command keeps known instances or their health current, changes permissions or logs in."""
+    if resumes_sync(state, command):
+        return True
     match command:
         case CheckUpdate() | Login():
             return True
