@@ -9,6 +9,9 @@ info:
     With ACLs enabled, an operation needs the permissions in its `security` list, for the keys, services or nodes that it
     concerns. Lists omit what the token may not read.
 
+    Responses have the header `X-Raftreg-Cluster-ID` once the node belongs to a cluster. If its value changes, the cluster
+    was replaced, and earlier indexes no longer apply.
+
     Later releases may add response fields, so ignore those that you do not know. Durations are strings such as `90s`.
     Most JSON responses are indented with `?pretty`. The manual's page `http-api.md` lists the common headers and the limits.
   license: {name: Apache-2.0, identifier: Apache-2.0}

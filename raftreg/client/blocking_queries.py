@@ -108,7 +108,6 @@ class RowKind:
     permissions: Callable[[Row], set[str]]  # what a token needs to see the row
     refill_s: float  # how long lost rows are retained once a new cluster has any row
     remedy: str  # for lost rows
-    must_see_all: bool = False  # whether it is a problem if ACLs hide a row that was never visible
 
 
 class FollowedRows:
@@ -124,6 +123,7 @@ class FollowedRows:
         self._permission = permission
         self._cluster = ClusterTracker()
         self._body: bytes | None = None
+        self._last_visible: Row | None = None
         self._lost: set[Hashable] = set()
         self._refilling_since: float | None = None
 
@@ -146,13 +146,11 @@ class FollowedRows:
             return reply
         previous = {self._kind.identify(row): row for row in self.rows}
         reply, current, hidden = await self._find_hidden(reply, previous)
+        if current:
+            self._last_visible = current[0]
         denied = hidden_error(set().union(*hidden.values())) if hidden else None
-        if not current and denied is None:
-            denied = await why_empty(self._requests, reply, self._permission)
-        if denied is None and reply.is_filtered and self._kind.must_see_all:
-            denied = Denied(
-                "key:read", text="ACLs hide some keys under the prefix, for which the token lacks key:read"
-            )
+        if denied is None and may_be_filtered(self._requests, reply):
+            denied = await self._why_incomplete(reply, current)
         # The index of all datacenters is a sum, which decreases when a link fails.
         compare_index = denied is None and self.request.parameters.get("dc") != "*"
         if self._cluster.is_replaced(reply, compare_index=compare_index):
@@ -181,6 +179,16 @@ class FollowedRows:
             )
         else:
             state.confirm(self._copy_age_s)
+
+    async def _why_incomplete(self, reply: Reply, current: list[Row]) -> Denied | None:
+        """Return an error if a filtered response is unusable, although ACLs hide none of the previous rows."""
+        if current:
+            return None
+        if self._last_visible is None:
+            return await why_empty(self._requests, reply, self._permission)
+        # The token may read only a part of the result. While it still may, that part is really empty.
+        missing = await missing_permissions(self._requests, self._kind.permissions(self._last_visible))
+        return hidden_error(missing) if missing else None
 
     async def _find_hidden(
         self, reply: Reply, previous: dict[Hashable, Row]

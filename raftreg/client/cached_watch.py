@@ -40,6 +40,7 @@ class CachedWatch:
         # A program with other addresses expects another cluster, and must not take that for a replacement.
         self._cluster_key = f"cluster {cache_key} {','.join(sorted(requests.urls))}"
         self._applied: list[Row] | None = None
+        self._stored: list[Row] | None = None
         self._latest: Reply | None = None
         self._updating = asyncio.Lock()
         self._wakeup = Wakeup()
@@ -172,11 +173,17 @@ class CachedWatch:
         if not self._rows.assume(body, json.loads(cluster[0]) if cluster else ""):
             self._disk_cache.report_damage(self._cache_key)
             return False
+        self._stored = self._rows.rows
         self.state.confirmed_at = self._requests.clock.now() - age_s
         return True
 
     async def _store(self) -> None:
         reply = self._latest
+        rows = self._rows.rows
         if reply is not None and self._rows.problem is None:
             await self._disk_cache.store(self._cache_key, reply.body if reply.status == 200 else b"[]")
             await self._disk_cache.store(self._cluster_key, json.dumps(reply.cluster_id).encode())
+        elif rows and rows is not self._stored:
+            # While some rows are hidden or lost, the others still change, and a restart must not undo that.
+            await self._disk_cache.store(self._cache_key, json.dumps(rows).encode())
+        self._stored = rows

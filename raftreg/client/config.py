@@ -5,13 +5,14 @@ import math
 import operator
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
-from raftreg.client.blocking_queries import FollowedRows, Row
+from raftreg.client.blocking_queries import FollowedRows, Row, hidden_error, missing_permissions
 from raftreg.client.cached_watch import CachedWatch
 from raftreg.client.disk_cache import DiskCache
-from raftreg.client.failover import RegistryRequest
+from raftreg.client.failover import RegistryRequest, Reply
 from raftreg.client.kv import KEYS, entry_of
+from raftreg.client.settings_model import SettingsModel, relative_key
 from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.transport import Requests
 from raftreg.client.valid_settings import ValidSettings
@@ -22,9 +23,32 @@ log = logging.getLogger("raftreg.client")
 
 T = TypeVar("T")
 
-# A field must never get its default just because its key is lost or hidden.
-_SETTINGS: Final = replace(KEYS, refill_s=math.inf, must_see_all=True)
 _REJECTED_MAX: Final = 500  # characters of keys in a URL
+
+
+class _SettingsRows(FollowedRows):
+    """The keys of settings. A field must not silently get its default because its key is lost or hidden."""
+
+    def __init__(
+        self, requests: Requests, request: RegistryRequest, prefix: str, model: SettingsModel[Any]
+    ) -> None:
+        super().__init__(requests, request, replace(KEYS, refill_s=math.inf), f"key:read:{prefix}")
+        self._prefix = prefix
+        self._model = model
+
+    async def _why_incomplete(self, reply: Reply, current: list[Row]) -> Denied | None:
+        model = self._model
+        if reply.is_filtered and not model.has_fixed_keys:
+            return Denied(
+                "key:read", text="ACLs hide some keys under the prefix, for which the token lacks key:read"
+            )
+        visible = [model.find(relative_key(entry_of(row), self._prefix)) for row in current]
+        unset_keys = [key for key in model.field_keys() if model.find(key) not in visible]
+        folder = f"{self._prefix}/" if self._prefix[-1:].isalnum() else self._prefix
+        missing = await missing_permissions(self._requests, [f"key:read:{folder}{key}" for key in unset_keys])
+        if missing:
+            return hidden_error(missing)
+        return None if model.has_fixed_keys else await super()._why_incomplete(reply, current)
 
 
 class FollowedSettings(Generic[T]):
@@ -42,7 +66,7 @@ class FollowedSettings(Generic[T]):
         self._watch = CachedWatch(
             requests,
             subject=f'configuration under "{prefix}"',
-            rows=FollowedRows(requests, request, _SETTINGS, f"key:read:{prefix}"),
+            rows=_SettingsRows(requests, request, prefix, SettingsModel(model)),
             apply=self._apply,
             disk_cache=kept,
             # Instances that share a cache must not load each other's staged values.

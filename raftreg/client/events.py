@@ -15,7 +15,7 @@ from raftreg.client.errors import TooOld, Unavailable
 from raftreg.client.failover import KnownNode, NodeFailure, RegistryRequest, Reply, Try
 from raftreg.client.supervision import WatchState
 from raftreg.client.transport import Requests
-from raftreg.errors import ConfigError, Denied, Refused
+from raftreg.errors import ConfigError, Refused
 
 log = logging.getLogger("raftreg.client")
 
@@ -66,6 +66,7 @@ class EventStream:
         self._filters = filters
         self._cluster_id = ""
         self._has_connected = False
+        self._visible_keys: dict[str, str] = {}  # for each prefix of the filters, a key that was delivered
 
     async def resume(self) -> AsyncGenerator[StreamMessage]:
         """Yield the `change` and `progress` messages. Raises TooOld rather than skip a change."""
@@ -76,7 +77,8 @@ class EventStream:
                     async for message in messages:
                         yield message
             except Unavailable as error:
-                self.state.fail(error)
+                # The request that failed is only a probe, whose path would confuse the reader.
+                self.state.fail(Unavailable(f"GET {_PATH}", error.timeout, error.tries))
             except (Refused, ConfigError) as error:
                 if not self._has_connected:
                     raise
@@ -130,14 +132,15 @@ class EventStream:
             head = Reply(response.status, response.headers, b"", node.url)
             self._cluster_id = head.cluster_id or self._cluster_id
             self._has_connected = True
-            hidden: Denied | None = None
+            missing: set[str] = set()
             may_be_hidden = head.denies_by_default
             async for message in _messages(response):
                 if message.name == "reset":
                     raise TooOld(self._position or 0, message.id, message.id)
                 if message.name == "change":
                     self._position = message.id
-                    self._report(hidden)
+                    self._note_visible(message)
+                    self._report(missing)
                     yield message
                 elif message.id:
                     self._position = message.id
@@ -147,25 +150,38 @@ class EventStream:
                         raise aiohttp.ClientError(result.why)
                     if may_be_hidden:
                         # Once is enough, because the node sends `reset` when the permissions change.
-                        hidden = await self._why_hidden()
+                        missing = await self._missing_permissions()
                         may_be_hidden = False
-                    self._report(hidden)
+                    self._report(missing)
                     yield message
 
-    def _report(self, hidden: Denied | None) -> None:
-        if hidden is None:
-            self.state.confirm()
+    def _report(self, missing: set[str]) -> None:
+        missing = missing - {
+            f"key:read:{prefix}" for prefix, key in self._visible_keys.items() if key != prefix
+        }
+        if missing:
+            self.state.fail(hidden_error(missing))
         else:
-            self.state.fail(hidden)
+            self.state.confirm()
 
-    async def _why_hidden(self) -> Denied | None:
-        """Return an error if the token may not read a service or prefix that the filters name."""
-        needed = []
-        for parameter, resource in (("service", "service"), ("under", "key")):
-            names: Any = self._filters.get(parameter) or ()
-            needed += [f"{resource}:read:{name}" for name in ([names] if isinstance(names, str) else names)]
-        missing = await missing_permissions(self._requests, needed)
-        return hidden_error(missing) if missing else None
+    def _note_visible(self, message: StreamMessage) -> None:
+        """Remember delivered keys. A token that may read a part of a prefix needs no permission for all of it."""
+        for prefix in self._filter_values("under"):
+            for change in message.data["Changes"]:
+                if "Key" in change and change["Key"].startswith(prefix):
+                    self._visible_keys[prefix] = change["Key"]
+
+    async def _missing_permissions(self) -> set[str]:
+        """Return what the token lacks to read the services and prefixes that the filters name."""
+        needed = [f"service:read:{name}" for name in self._filter_values("service")]
+        needed += [
+            f"key:read:{self._visible_keys.get(prefix, prefix)}" for prefix in self._filter_values("under")
+        ]
+        return await missing_permissions(self._requests, needed)
+
+    def _filter_values(self, parameter: str) -> list[str]:
+        values: Any = self._filters.get(parameter) or ()
+        return [values] if isinstance(values, str) else list(values)
 
 
 def _barrier() -> RegistryRequest:

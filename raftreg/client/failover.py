@@ -279,10 +279,10 @@ class Sender(ABC, Generic[A]):
                 for node in self.nodes.in_order():
                     if node in running.values() or (once and node.url in asked.tries):
                         continue
-                    if running and self.clock.now() >= deadline:
-                        break  # The other nodes would be blamed without having had time to respond.
                     if running and (reply := await self._before_hedge(running, asked, deadline)) is not None:
                         return reply
+                    if running and self.clock.now() >= deadline:
+                        break  # The other nodes would be blamed without having had time to respond.
                     self._counts["tries"] += 1
                     running[self._begin(node, asked, headers)] = node
                     reply = await self._first(running, asked, min(deadline, self.clock.now() + hedge_s))
@@ -310,8 +310,9 @@ class Sender(ABC, Generic[A]):
             reply = await self._first(running, request, min(deadline, self.clock.now() + _LATE_HEDGE_S))
             if reply is not None:
                 return reply
-        self._counts["hedges"] += 1
-        self._hedges_left = max(0.0, self._hedges_left - 1)
+        if self.clock.now() < deadline:
+            self._counts["hedges"] += 1
+            self._hedges_left = max(0.0, self._hedges_left - 1)
         return None
 
     async def _first(
@@ -350,7 +351,8 @@ class Sender(ABC, Generic[A]):
     ) -> NoReturn:
         for node in running.values():
             self.nodes.failed(node)
-            request.tries[node.url] = Try(node.url, "did not respond in time")
+            # A retry that the deadline cuts short must not hide a known cause, such as "No cluster leader".
+            request.tries.setdefault(node.url, Try(node.url, "did not respond in time"))
         request.may_have_happened |= bool(running)
         raise self._timeout_error(request, timeout_s)
 

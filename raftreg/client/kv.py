@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from raftreg.client.authors import author_headers
-from raftreg.client.blocking_queries import FollowedRows, Row, RowKind, hidden_error, responses
+from raftreg.client.blocking_queries import FollowedRows, Row, RowKind, responses, why_empty
 from raftreg.client.errors import Conflict, StaleRollback
 from raftreg.client.failover import RegistryRequest, error_text
 from raftreg.client.lock_keys import is_only_a_lock
@@ -37,7 +37,9 @@ class AsyncKeyValues:
     """The key-value store, available as `AsyncClient.kv`."""
 
     def __init__(self, requests: Requests, timeout_s: float) -> None:
-        self._requests, self._timeout_s = requests, timeout_s
+        self._requests = requests
+        self._timeout_s = timeout_s
+        self._has_reported_hidden_keys = False
 
     async def get(self, key: str) -> Entry | None:
         """Return the entry, or None if the key does not exist."""
@@ -46,11 +48,18 @@ class AsyncKeyValues:
         return entry_of(reply.json()[0]) if reply.status == 200 else None
 
     async def list(self, prefix: str = "") -> tuple[Entry, ...]:
-        """Return all entries under the prefix, sorted by key. Raises Denied if ACLs hide them all."""
+        """Return the entries under the prefix that the token may read, sorted by key."""
         request = RegistryRequest("GET", f"/v1/kv/{prefix}", {"recurse": True}, accept=(200, 404))
         reply = await self._requests.send(request, self._timeout_s)
-        if reply.status == 404 and reply.is_filtered:
-            raise hidden_error([f"key:read:{prefix}"])
+        if reply.status == 404 and not self._has_reported_hidden_keys:
+            # This is not an error, because the token may be meant to read only a part of the prefix.
+            denied = await why_empty(self._requests, reply, f"key:read:{prefix}")
+            if denied is not None:
+                self._has_reported_hidden_keys = True
+                log.warning(
+                    "ACLs may hide the keys under %r. To list them, give the token key:read for that prefix.",
+                    prefix,
+                )
         return tuple(map(entry_of, reply.json())) if reply.status == 200 else ()
 
     async def put(

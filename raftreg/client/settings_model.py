@@ -92,6 +92,21 @@ class SettingsModel(Generic[T]):
         extra = relative_key.replace("-", "_")
         return (SettingsField(extra, extra, untyped),) if self._accepts_any_name else ()
 
+    @property
+    def has_fixed_keys(self) -> bool:
+        """Whether the names of the fields determine the keys that the model reads."""
+        if self._accepts_any_name or self._ignores_case:
+            return False
+        return all(folder.has_fixed_keys for folder in self._folders.values())
+
+    def field_keys(self) -> Iterator[str]:
+        """Yield the relative key of each field and alias, with underscores and with hyphens."""
+        for name, field in self._by_key.items():
+            for spelling in {name, name.replace("_", "-")}:
+                yield spelling
+                if field.argument in self._folders:
+                    yield from (f"{spelling}/{key}" for key in self._folders[field.argument].field_keys())
+
     def build(self, values: Mapping[FieldPath, Any]) -> T:
         """Return the model with these values. Raises MissingFields, or whatever the model's validation raises."""
         # A model may change its arguments, which must not affect the instance in use or the next one.

@@ -47,6 +47,11 @@ class Health:
         return self.ok
 
 
+def log_recovery(message: str) -> None:
+    """Log the end of a problem. Without a handler, Python prints only warnings, and the problem would seem to last."""
+    log.log(logging.INFO if log.hasHandlers() else logging.WARNING, "%s", message)
+
+
 class WatchState:
     """Tracks the age of one watch's data, and logs the beginning and the end of each outage."""
 
@@ -57,7 +62,7 @@ class WatchState:
         *,
         stale_s: float | None = None,
         warn: Callable[[str], object] = log.warning,
-        inform: Callable[[str], object] = log.info,
+        inform: Callable[[str], object] = log_recovery,
     ) -> None:
         """`subject` is a singular noun without an article. Data older than `stale_s` is unhealthy even without a
         failure, as when the event loop has stopped.

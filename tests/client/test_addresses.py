@@ -2,11 +2,11 @@
 
 import asyncio
 import socket
-from contextlib import closing
+from contextlib import aclosing, closing
 
 import pytest
 
-from raftreg.client import AsyncClient
+from raftreg.client import AsyncClient, Unavailable
 from raftreg.client.environment import node_urls
 from raftreg.client.failover import RegistryRequest
 from raftreg.errors import ConfigError
@@ -61,3 +61,34 @@ def test_path_in_an_address_is_reported(caplog):
     node_urls("http://127.0.0.1:1/,http://127.0.0.1:2/registry")
     (warning,) = logged(caplog, "WARNING")
     assert "127.0.0.1:2 is ignored" in warning
+
+
+async def test_unfinished_retry_does_not_hide_the_cause():
+    responses = asyncio.Queue()
+    responses.put_nowait(await answering(500, "No cluster leader")(None))
+    async with nodes(lambda seen: responses.get()) as found:
+        requests = found.requests()
+        with pytest.raises(Unavailable, match="No cluster leader"):
+            await requests.send(RegistryRequest("GET", "/v1/kv/a"), 2)
+        await requests.close()
+
+
+async def test_proxy_may_rewrite_the_server_header(node):
+    async def copy(reader, writer):
+        with closing(writer):
+            while data := await reader.read(65536):
+                writer.write(data.replace(b"Server: raftreg", b"Server: nginx"))
+
+    async def proxy(reader, writer):
+        node_reader, node_writer = await asyncio.open_connection("127.0.0.1", node.port)
+        await asyncio.gather(copy(reader, node_writer), copy(node_reader, writer), return_exceptions=True)
+
+    async with (
+        await asyncio.start_server(proxy, "127.0.0.1", 0) as server,
+        AsyncClient(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", timeout=30) as registry,
+    ):
+        assert await registry.kv.get("proxied") is None
+        index = await registry.kv.put("proxied", "1")
+        assert 0 == len(await registry.lookup("proxied"))
+        async with registry.lock("proxied"), aclosing(registry.events(since=index - 1)) as events:
+            assert index == (await anext(events)).index

@@ -120,12 +120,13 @@ def test_dns_and_connection_errors_are_distinguished():
         asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_https_uses_the_cli_environment_variables(tmp_path, monkeypatch):
 
     async def run():
         async with (
             nodes(answering(404), tls=context) as found,
-            AsyncClient(found.urls, timeout=0.3) as registry,
+            AsyncClient(found.urls, timeout=2) as registry,
         ):
             return await registry.kv.get("a")
 

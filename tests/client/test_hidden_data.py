@@ -85,8 +85,8 @@ def test_first_read_does_not_take_hidden_for_empty(secured, caplog):
     with secured.client() as registry:
         with pytest.raises(Denied, match='service:read "db"'):
             registry.lookup("db")
-        with pytest.raises(Denied, match='key:read "pool/"'):
-            registry.kv.list("pool/")
+        assert () == registry.kv.list("pool/") == registry.kv.list("pool/")
+        assert 1 == len(logged(caplog, "WARNING", "may hide the keys"))
         assert Pool() == registry.config("pool/", Pool).value
         assert 1 == len(logged(caplog, "WARNING", "use their defaults"))
         with pytest.raises(Denied):
@@ -95,11 +95,12 @@ def test_first_read_does_not_take_hidden_for_empty(secured, caplog):
         eventually(lambda: logged(caplog, "WARNING", "event stream"))
 
 
-def test_settings_report_a_key_that_was_never_visible(secured):
+@pytest.mark.parametrize("is_anonymous", [False, True])
+def test_settings_report_a_key_that_was_never_visible(secured, is_anonymous):
     secured.allow('key "pool/size" { policy = "read" }')
-    with secured.client() as registry:
+    with Client(secured.node.address) if is_anonymous else secured.client() as registry:
         assert Pool(5) == registry.config("pool/", Pool).value
-        assert "ACLs hide some keys" in registry.health().watches[0].error
+        assert 'key:read "pool/name"' in registry.health().watches[0].error
 
 
 def test_watches_recover_once_a_deleted_token_is_replaced(secured, tmp_path, monkeypatch):
@@ -117,3 +118,39 @@ def test_watches_recover_once_a_deleted_token_is_replaced(secured, tmp_path, mon
         eventually(lambda: registry.health().ok)
         assert 6 == program.settings.value.size
         eventually(lambda: events.values[-1].fields["Key"] == "pool/size")
+
+
+@pytest.mark.parametrize("prefix", ["pool/", "pool"])
+def test_hidden_key_that_is_not_a_setting_is_no_problem(secured, caplog, prefix):
+    secured.call("PUT", "kv/pool/secret", 1)
+    secured.allow(KEYS + 'key "pool/secret" { policy = "deny" }')
+    with secured.client() as registry:
+        settings = registry.config(prefix, Pool)
+        secured.call("DELETE", "kv/pool/size")
+        secured.call("DELETE", "kv/pool/name")
+        eventually(lambda: settings.value == Pool())
+        assert () == registry.kv.list(prefix)
+        assert registry.health().ok
+    assert [] == logged(caplog, "WARNING")
+
+
+def test_token_for_a_part_of_a_prefix_is_healthy_until_it_loses_that_part(secured):
+    secured.allow('key "pool/size" { policy = "read" }')
+    with secured.client() as registry:
+        keys = Consumer(registry.kv.watch("pool/"))
+        Consumer(registry.events(under="pool/"))
+        eventually(lambda: keys.values and not registry.health().ok)  # The stream has seen no key yet.
+        secured.call("DELETE", "kv/pool/size")
+        eventually(lambda: keys.values[-1].deleted and registry.health().ok)
+        assert () == registry.kv.list("pool/")
+        secured.allow(NODES)
+        eventually(lambda: not registry.health().ok)
+
+
+def test_visible_settings_are_cached_beside_a_hidden_one(secured, tmp_path):
+    secured.allow('key "pool/size" { policy = "read" }')
+    with Client(secured.node.address, token=secured.token["SecretID"], cache_dir=tmp_path) as registry:
+        registry.config("pool/", Pool)
+        eventually(lambda: list(tmp_path.glob("config*.json")))
+    with Client(secured.node.address, token="unknown", cache_dir=tmp_path) as registry:
+        assert Pool(5) == registry.config("pool/", Pool).value

@@ -1,6 +1,7 @@
 """Watches survive exceptions and outages, report them once, and end with their client."""
 
 import asyncio
+import logging
 
 import pytest
 
@@ -97,3 +98,21 @@ async def test_cancelling_a_consumer_ends_its_watch(node):
             async with asyncio.timeout(0.1):
                 await anext(registry.kv.watch("nothing/"))
         assert () == registry.health().watches
+
+
+def test_program_without_log_handlers_shows_the_end_of_an_outage(monkeypatch, capsys):
+    monkeypatch.setattr(logging.getLogger("raftreg.client"), "propagate", False)
+    state = WatchSupervisor(SystemClock()).new_state("watch")
+    state.fail("It broke")
+    state.confirm()
+    assert "The watch is not up to date. It broke.\nThe watch has recovered.\n" == capsys.readouterr().err
+
+
+def test_outage_of_the_event_stream_names_its_route(monkeypatch, caplog):
+    monkeypatch.setattr("raftreg.client.events.OUTAGE_S", 0.1)
+    with DevNode() as node:
+        registry = Client(node.address)
+    with registry:
+        Consumer(registry.events(since=1))
+        eventually(lambda: logged(caplog, "WARNING"))
+    assert logged(caplog, "WARNING", "GET /v1/raftreg/events")
