@@ -84,6 +84,7 @@ def call_with_timeout(seconds: float, call: Callable[[], T]) -> T | None:
 # most commands.
 
 NEXT_S: Final = 1.0  # connect timeout if there are other nodes to try
+_NEXT_TLS_S: Final = 4.0  # the same with a TLS handshake, for which a busy node needs time
 _RESOLVE_S: Final = 10.0  # how long the addresses of a name are cached
 TokenSource = Callable[[], str]  # returns the token for the next request, or "" without one
 
@@ -92,7 +93,7 @@ TokenSource = Callable[[], str]  # returns the token for the next request, or ""
 class Timeouts:
     """Per-node timeouts. The default response timeout exceeds the 10 s for which a node retries a write."""
 
-    connect_s: float = 5.0  # capped at NEXT_S with several nodes
+    connect_s: float = 5.0  # capped with several nodes
     answer_s: float = 30.0
     tells: bool = True  # whether to warn after WAITING_S if there is no leader
 
@@ -238,7 +239,7 @@ class CommandRequests(Sender[CommandAttempt]):
         connect_s = self._timeouts.connect_s
         has_others = self.nodes.count > 1
         if has_others:
-            connect_s = min(connect_s, NEXT_S)
+            connect_s = min(connect_s, NEXT_S if tls is None else _NEXT_TLS_S)
         connection = http.client.HTTPConnection(*address, timeout=connect_s)
         if tls is not None:
             connection = _TlsConnection(address, connect_s, tls)
