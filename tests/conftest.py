@@ -22,6 +22,7 @@ DIRECTORY_MARKERS = {
     "crash": ("slow",),
     "deploy": ("slow", "real_time"),
     "e2e": ("slow", "real_time"),
+    "matrix": ("slow",),
     "sim": ("slow",),
     "ui": ("slow", "real_time"),
 }

@@ -35,7 +35,7 @@ case ${1:-} in
 --all)
     shift
     # Tests that inject faults into real processes run after the others, which keep every core busy.
-    processes=(tests/{e2e,verify,bench_command,clients,ui})
+    processes=(tests/{matrix,e2e,verify,bench_command,clients,ui})
     suite=("${processes[@]/#/--ignore=}")
     ;;
 --clients)
