@@ -91,12 +91,16 @@ class NoInstance(ClientError):
         if not self.instances:
             return f'the registry has no service "{self.service}"'
         count = len(self.instances)
-        subject = f"none of {count} instances" if count > 1 else "the only instance"
+        if count > 1:
+            summary = f'none of {count} instances of "{self.service}" is healthy'
+            summary += f" and has {self.wanted}" if self.wanted else ""
+        elif self.instances[0].healthy:
+            summary = f'the only instance of "{self.service}" does not have {self.wanted}'
+        else:
+            summary = f'the only instance of "{self.service}" is not healthy'
         why = "".join(f"; {one.id}: {one.why}" for one in self.instances[:_LISTED_MAX])
         more = f"; and {count - _LISTED_MAX} others" if count > _LISTED_MAX else ""
-        return (
-            f'{subject} of "{self.service}" is healthy{self.wanted and f" and has {self.wanted}"}{why}{more}'
-        )
+        return summary + why + more
 
 
 @dataclass(eq=False)

@@ -221,7 +221,7 @@ def test_only_other_hosts_use_the_proxy_of_the_environment(service, library, mon
 def test_no_healthy_instance_is_a_connection_error_with_the_reason(service, library):
     service.register(service.serve(echoes), status="critical")
     caller = service.caller(library)
-    with pytest.raises(caller.connect_error, match="the port is critical"):
+    with pytest.raises(caller.connect_error, match=r"is not healthy.*the port is critical"):
         caller.send("GET", "/")
 
 
@@ -302,6 +302,39 @@ def test_a_version_of_requests_that_would_bypass_the_registry_is_rejected(node, 
     monkeypatch.delattr(requests.adapters.HTTPAdapter, "build_connection_pool_key_attributes")
     with Client(node.address) as registry, pytest.raises(ImportError, match=r"2\.32\.3"):
         plugins.requests.ServiceAdapter(registry, "a")
+
+
+def test_an_instance_is_ejected_behind_a_transport_that_rebuilds_responses(service, node):
+    class Wrapper(plugins.httpx.ServiceTransport):
+        def handle_request(self, request):
+            response = super().handle_request(request)
+            return httpx.Response(response.status_code, headers=response.headers, stream=response.stream)
+
+    service.add(unavailable, echoes)
+    with (
+        Client(node.address) as registry,
+        httpx.Client(transport=Wrapper(registry, service.name, by=first)) as http,
+    ):
+        assert [503] * 5 + [200] == [http.post(f"http://{service.name}/").status_code for _ in range(6)]
+
+
+def test_an_open_stream_does_not_make_its_instance_look_slow(service, node):
+    def records_load(instances, calls):
+        loads.append(calls.load(instances[0]))
+        return instances[0]
+
+    loads = []
+    service.add(hangs_in_the_body)
+    with (
+        Client(node.address) as registry,
+        httpx.Client(transport=plugins.httpx.ServiceTransport(registry, service.name)) as http,
+        http.stream("GET", f"http://{service.name}/") as response,
+    ):
+        chunks = response.iter_bytes()
+        next(chunks)
+        for _ in range(2):
+            registry.pick(service.name, by=records_load)
+    assert loads[1] <= loads[0]
 
 
 def test_ordinary_tls_verifies_the_name_of_the_service(service, node, tmp_path):

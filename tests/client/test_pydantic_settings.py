@@ -1,7 +1,9 @@
 """The registry as a source of pydantic-settings."""
 
+from functools import partial
+
 import pytest
-from pydantic import BaseModel, Field, SecretStr, ValidationError
+from pydantic import AliasChoices, BaseModel, Field, SecretStr, ValidationError
 from pydantic_settings import BaseSettings
 
 from raftreg.client import Client, Unavailable, plugins
@@ -39,6 +41,30 @@ def test_the_environment_overrides_the_registry(node, monkeypatch):
     assert "b" == settings.db.host
     assert "'123'" == repr(settings.db.password.get_secret_value())
     assert [1] == settings.max_sizes
+
+
+def test_earlier_sources_win_under_any_alias_and_defaults_come_last(node, monkeypatch):
+    class Pool(BaseModel):
+        size: int = Field(0, validation_alias=AliasChoices("max_size", "size"))
+        host: str
+
+    class Settings(BaseSettings, env_nested_delimiter="__", populate_by_name=True):
+        shop_zone: str = Field(alias="SHOP_AREA")
+        shop_pool: Pool = Pool(host="default")
+
+        @classmethod
+        def settings_customise_sources(cls, settings_cls, env_settings, **others):
+            source = partial(plugins.pydantic_settings.RegistrySource, settings_cls, registry=registry)
+            return env_settings, source("source-own/"), source("source-common/")
+
+    monkeypatch.setenv("SHOP_ZONE", "environment")
+    monkeypatch.setenv("SHOP_POOL__SIZE", "2")
+    with Client(node.address) as registry:
+        registry.kv.put("source-own/shop_zone", "registry")
+        registry.kv.put("source-own/shop_pool/size", "1")
+        registry.kv.put("source-common/shop_pool/host", "common")
+        settings = Settings()
+    assert {"shop_zone": "environment", "shop_pool": {"size": 2, "host": "common"}} == settings.model_dump()
 
 
 def test_a_validation_error_does_not_quote_a_secret(node):

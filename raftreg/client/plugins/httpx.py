@@ -3,7 +3,7 @@
 httpx sees only the URL with the service's name, so redirects, cookies and authentication work as for any host.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import aclosing, closing
 from dataclasses import dataclass
 from functools import partial
@@ -275,6 +275,18 @@ class _Response(httpx.Response):
             attempt.attempts.finish(self.status_code)
         return self.content
 
+    def iter_raw(self, chunk_size: int | None = None) -> Iterator[bytes]:
+        self._finish_stream()
+        return super().iter_raw(chunk_size)
+
+    def aiter_raw(self, chunk_size: int | None = None) -> AsyncIterator[bytes]:
+        self._finish_stream()
+        return super().aiter_raw(chunk_size)
+
+    def __del__(self) -> None:
+        # A transport that wraps this one may keep only the stream, and never close the response.
+        self._finish_stream()
+
     def close(self) -> None:
         self._finish_stream()
         super().close()
@@ -290,6 +302,7 @@ class _Response(httpx.Response):
         return attempt
 
     def _finish_stream(self) -> None:
+        """End the attempt, unless `read` has taken it. The duration of a stream is not the instance's latency."""
         attempt = self._take_attempt()
         if attempt is not None:
             attempt.attempts.finish(self.status_code)

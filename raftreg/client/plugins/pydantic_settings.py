@@ -1,6 +1,7 @@
 """A source for pydantic-settings, which reads the keys under a prefix when the settings are created."""
 
 import logging
+from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import Any
 
@@ -14,7 +15,7 @@ from raftreg.client.failover import RegistryRequest
 from raftreg.client.kv import entry_of
 from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.records import Entry
-from raftreg.client.settings_model import FieldPath, SettingsModel, contains_secret, relative_key
+from raftreg.client.settings_model import SettingsField, SettingsModel, contains_secret, relative_key
 from raftreg.client.settings_values import untyped
 from raftreg.client.sync import Client
 
@@ -40,7 +41,7 @@ class RegistrySource(PydanticBaseSettingsSource):
     def __call__(self) -> dict[str, Any]:
         with Client() if self._registry is None else nullcontext(self._registry) as registry:
             entries = shared_loop_thread().run(_read(registry._wrapped(), self._prefix))
-        values: dict[FieldPath, Any] = {}
+        values: dict[str, Any] = {}
         for entry in entries:
             name = relative_key(entry, self._prefix)
             if not name:
@@ -54,14 +55,32 @@ class RegistrySource(PydanticBaseSettingsSource):
                 value = convert(entry.value)
             except ValueError as error:
                 raise InvalidSettings(self._prefix, self._model.name, (f"{entry.key}: {error}",)) from None
-            path = tuple(field.argument for field in fields)
-            values[path] = _masked(value) if contains_secret(fields[-1].hint) else value
-        return self._model.arguments(values)
+            if contains_secret(fields[-1].hint):
+                value = _masked(value)
+            _insert(values, fields, value, self.current_state)
+        return values
 
     def get_field_value(self, field: FieldInfo, field_name: str) -> tuple[Any, str, bool]:
         """Return the value, its name, and whether it still needs decoding. The base class requires this method."""
         name = self._model.find(field_name)[0].argument
         return self().get(name), name, False
+
+
+def _insert(values: dict[str, Any], fields: Sequence[SettingsField], value: Any, earlier: Any) -> None:
+    """Store a value in nested dictionaries, under the names that the earlier sources have used for these fields.
+
+    pydantic-settings merges sources by name, so they could not override a value that is under another alias.
+    """
+    field, *inner = fields
+    if not isinstance(earlier, dict):
+        earlier = {}
+    name = next((one for one in (*field.aliases, field.name) if one in earlier), field.argument)
+    if not inner:
+        values[name] = value
+        return
+    if not isinstance(values.get(name), dict):
+        values[name] = {}
+    _insert(values[name], inner, value, earlier.get(name))
 
 
 async def _read(registry: AsyncClient, prefix: str) -> list[Entry]:
