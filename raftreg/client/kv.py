@@ -114,6 +114,9 @@ class AsyncKeyValues:
         return await self._commit(KeyTransaction(operations, lock), why)
 
     async def _commit(self, transaction: KeyTransaction, why: str | None) -> TxnResult:
+        # Like Consul, a node applies the writes and then omits the forbidden reads. Denied must come before the writes.
+        if reads := transaction.reads_beside_writes():
+            await self.txn(reads)
         request = RegistryRequest(
             "PUT", "/v1/txn", body=transaction.body, accept=(200, 409), headers=author_headers(None, why)
         )

@@ -15,6 +15,7 @@ OPERATIONS_MAX: Final = 128
 BODY_MAX: Final = 512 * 1024
 
 _VERBS_WITHOUT_RESULT: Final = ("delete", "check-not-exists")
+_WRITE_VERBS: Final = ("set", "cas", "delete")
 _CONFLICTS: Final = ("failed to set key", "failed to check index", "failed index check", "key ")
 
 
@@ -101,6 +102,12 @@ class KeyTransaction:
                 "Split the transaction."
             )
 
+    def reads_beside_writes(self) -> list[Get]:
+        """Return the reads of keys that are not written, or nothing if the transaction only reads."""
+        written = {step["Key"] for step in self._steps if step["Verb"] in _WRITE_VERBS}
+        read = [step["Key"] for step in self._steps if step["Verb"] == "get-or-empty"]
+        return [Get(key) for key in read if written and key not in written]
+
     def rows(self, results: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Return the keys that were read or stored, in the format of `/v1/kv`."""
         rows: dict[str, dict[str, Any]] = {}
@@ -111,7 +118,9 @@ class KeyTransaction:
                 continue
             row = next(remaining, {}).get("KV")
             if row is None or row["Key"] != step["Key"]:
-                raise Denied("", text=f'the token may not read the key "{step["Key"]}"')
+                # With writes, this means that the permission was revoked just after it was checked.
+                applied = "the transaction was applied, but " if self.reads_beside_writes() else ""
+                raise Denied("", text=f'{applied}the token may not read the key "{step["Key"]}"')
             if "Value" in step:  # The result of a write omits the value.
                 rows[step["Key"]] = row | {"Value": step["Value"]}
             elif step["Verb"] == "get-or-empty" and row["ModifyIndex"]:

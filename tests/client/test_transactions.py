@@ -4,7 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftreg.client import Client, Conflict, Delete, Expect, Get, LockLost, Put, Refused
+from raftreg.client import Client, Conflict, Delete, Denied, Expect, Get, LockLost, Put, Refused
+from tests.client.test_hidden_data import Secured
+from tests.dev_node import DevNode
 from tests.e2e.cluster import request
 
 pytestmark = pytest.mark.quick
@@ -63,6 +65,17 @@ def test_a_generator_of_operations_may_use_the_client(registry):
     registry.kv.put("txn/a", "1")
     registry.kv.txn(Put(key, "2", cas=registry.kv.get(key).modify_index) for key in ["txn/a"])
     assert "2" == registry.kv.get("txn/a").text
+
+
+@pytest.mark.slow
+def test_a_denied_read_changes_nothing():
+    with DevNode(acl="allow") as node:
+        secured = Secured(node)
+        secured.allow('key_prefix "txn/" { policy = "write" }')
+        with secured.client() as registry:
+            with pytest.raises(Denied, match="pool/size"):
+                registry.kv.txn([Put("txn/a", "1"), Get("pool/size")])
+            assert registry.kv.get("txn/a") is None
 
 
 def test_rules_apply_and_record_the_reason(registry, node):
