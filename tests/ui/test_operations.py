@@ -147,7 +147,7 @@ def test_a_rollout_shows_what_it_waits_for(page: Page, registry: RegistryClient)
     page.keyboard.press("Escape")
     (instance,) = page.request.get("/v1/raftreg/kv/rollouts?service=held").json()[0]["Instances"]
     assert page.request.get(f"/v1/raftreg/kv/value/held/a.json?instance={instance}").ok
-    expect(page.locator("[data-progress]")).to_contain_text("all instances have the new values")
+    expect(page.locator("[data-progress]")).to_contain_text("The chosen instances have the new values")
 
 
 def test_a_folder_is_exported_and_imported(page: Page, registry: RegistryClient, tmp_path: Path):
