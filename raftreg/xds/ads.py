@@ -24,6 +24,7 @@ from raftreg.structs import MutableStruct
 from raftreg.xds import steps
 from raftreg.xds.cache import Discovery
 from raftreg.xds.caches import SizedCache, size_of
+from raftreg.xds.consul_proxy import REQUIRED_EXTENSION
 from raftreg.xds.envoy import ALL_TYPE_URLS, ROUTES, WILDCARD, Kind
 from raftreg.xds.identity import IDENTITY_FIELDS, ClientIdentity, parse_identity, wait_for_mesh_change
 from raftreg.xds.mutual_tls import INBOUND
@@ -164,7 +165,7 @@ class Subscriptions(MutableStruct):
     warming_until: float = math.inf
     listeners: ListenerWarming = field(default_factory=ListenerWarming)
     inbound: Address | None = None
-    service: str = ""  # of a sidecar with `inbound`
+    detects_consul_proxy: bool = False
 
     @property
     def due(self) -> float:
@@ -221,8 +222,9 @@ class Subscriptions(MutableStruct):
             subscription.seen is whole and (kind != "listeners" or self.due == math.inf)
         ):
             return None
-        service = self.service if kind == "listeners" else ""
-        resource_request = ResourceRequest(kind, self.names(kind), self.listen, self.inbound, service)
+        resource_request = ResourceRequest(
+            kind, self.names(kind), self.listen, self.inbound, self.detects_consul_proxy
+        )
         is_unsubscribed = not resource_request.names and (subscription.has_named or kind == "endpoints")
         found = NOTHING if is_unsubscribed else (yield from resources.selecting(resource_request))
         if kind == "listeners":
@@ -405,6 +407,7 @@ class _Client:
         self._id, self.is_envoy = node.id[:_ID_MAX], node.user_agent_name == "envoy"
         if node.user_agent_name.lower().startswith("grpc"):
             self.form = PROXYLESS
+        self.wanted.detects_consul_proxy = any(one.name == REQUIRED_EXTENSION for one in node.extensions)
         listen = node.metadata.fields["listen"].string_value
         if listen:
             try:
@@ -497,7 +500,6 @@ class AdsServer:
         tasks = [asyncio.create_task(client.read(stream))]
         if client.identity is not None:
             subscriptions.inbound = client.identity.inbound
-            subscriptions.service = client.identity.service if subscriptions.inbound else ""
             tasks.append(asyncio.create_task(client.watch_mesh(find)))
         for task in tasks:
             task.add_done_callback(lambda _: changed.set())

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from raftreg.formats.addresses import LOOPBACK, Address
 from raftreg.mesh.names import spiffe_id
-from raftreg.xds import envoy
+from raftreg.xds import consul_proxy, envoy
 from raftreg.xds.envoy import SOURCES, Action, Json, Source, typed
 
 LEAF, ROOTS = "leaf", "roots"  # names of the secrets
@@ -120,7 +120,7 @@ def outbound_listener(address: Address, source: Source) -> Json:
 
 
 def inbound_listener(
-    name: str, address: Address, source: Source, trust_domain: str, *, speaks_http2: bool
+    name: str, address: Address, source: Source, trust_domain: str, *, detects_consul_proxy: bool
 ) -> Json:
     """Return the listener for callers. It denies all requests, unless its routes have other rules."""
     listener: Json = {
@@ -135,38 +135,13 @@ def inbound_listener(
         chain = {"name": INBOUND, "filters": [_inbound_manager(source)], "transport_socket": socket}
         return listener | {"filter_chains": [chain]}
     usual = _inbound_chain(INBOUND, source, trust_domain, alpn=("h2", "http/1.1"))
-    if speaks_http2:
+    if not detects_consul_proxy:
         return listener | {"filter_chains": [usual]}
-    inspector = typed("filters.listener.tls_inspector.v3.TlsInspector")
     return listener | {
-        "listener_filters": [{"name": "envoy.filters.listener.tls_inspector", "typed_config": inspector}],
+        "listener_filters": consul_proxy.listener_filters(),
         "listener_filters_timeout": _HANDSHAKE_TIMEOUT,
         "filter_chains": [usual, _inbound_chain(_WITHOUT_ALPN, source, trust_domain, alpn=())],
-        "filter_chain_matcher": _chain_matcher(),
-    }
-
-
-def _chain_matcher() -> Json:
-    """Select the chain without ALPN for `consul connect proxy`, so that Envoy detects the protocol from the data.
-
-    That proxy offers only h2, whatever its program sends. gRPC clients offer the same and insist on it, but they
-    also send a server name.
-    """
-
-    def matches(kind: str, value: Json) -> Json:
-        source = {"name": kind, "typed_config": typed(f"matching.common_inputs.network.v3.{kind}")}
-        return {"single_predicate": {"input": source, "value_match": value}}
-
-    def select(chain: str) -> Json:
-        value = {"@type": "type.googleapis.com/google.protobuf.StringValue", "value": chain}
-        return {"action": {"name": chain, "typed_config": value}}
-
-    offers_only_h2 = matches("ApplicationProtocolInput", {"exact": "'h2'"})
-    has_server_name = matches("ServerNameInput", {"safe_regex": {"google_re2": {}, "regex": ".+"}})
-    predicate = {"and_matcher": {"predicate": [offers_only_h2, {"not_matcher": has_server_name}]}}
-    return {
-        "matcher_list": {"matchers": [{"predicate": predicate, "on_match": select(_WITHOUT_ALPN)}]},
-        "on_no_match": select(INBOUND),
+        "filter_chain_matcher": consul_proxy.chain_matcher(for_proxy=_WITHOUT_ALPN, for_others=INBOUND),
     }
 
 

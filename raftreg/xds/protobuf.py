@@ -29,6 +29,7 @@ from envoy.extensions.transport_sockets.tls.v3 import tls_pb2 as tls_pb2
 from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2 as http_protocol_options_pb2
 from envoy.service.discovery.v3 import discovery_pb2
 from google.protobuf import descriptor_pool, message_factory, struct_pb2
+from xds.type.v3 import typed_struct_pb2 as typed_struct_pb2
 
 from raftreg.xds.encoding import Repeated, ResourceEncoding
 from raftreg.xds.envoy import ALL_TYPE_URLS, Json, Kind, Source

@@ -133,7 +133,7 @@ class ResourceRequest(NamedTuple):
     names: tuple[str, ...] = ()
     listen: Address = LISTEN
     inbound: Address | None = None
-    service: str = ""  # only in requests for listeners, so that all services share the other types
+    detects_consul_proxy: bool = False  # whether it has `consul_proxy.REQUIRED_EXTENSION`
 
 
 def parse_listen(text: str) -> Address:
@@ -207,10 +207,6 @@ class Resources:
         self.draining: dict[Target, tuple[Rules, float]] = {}  # deleted subsets: their rules and expiry time
         self.cluster_added_at = 0.0  # when a cluster was last added
         self._encoding, self._trust_domain = traffic.form, traffic.trust_domain
-        # These entries set the protocols, on which the inbound listeners depend.
-        self._defaults = [
-            one for one in traffic.entries if traffic.trust_domain and one.kind.endswith("-defaults")
-        ]
         # Weak, so that a selection lives only while a client refers to it.
         self._selections: WeakValueDictionary[ResourceRequest, Selection] = WeakValueDictionary()
         self._previous_selections: WeakValueDictionary[ResourceRequest, Selection] = self._selections
@@ -219,8 +215,7 @@ class Resources:
         """Reuse the previous resources' objects and cached responses for each unchanged resource type."""
         same = {kind for kind, found in self.encoded.items() if found == former.encoded[kind]}
         self.encoded |= {kind: former.encoded[kind] for kind in same}
-        # A comparison of tuples skips the elements that are the same object.
-        if (self.hosts, self._defaults) == (former.hosts, former._defaults):
+        if self.hosts is former.hosts or self.hosts == former.hosts:
             same.add("listeners")
             self.hosts = former.hosts
         self.serial = former.serial + (len(same) < len(envoy.TYPE_URLS))
@@ -314,14 +309,21 @@ class Resources:
             sidecar = build(resource_request.listen, self._encoding.source)
             found[envoy.ROUTES] = self._encoding.resource("listeners", sidecar)
             if resource_request.inbound is not None:
-                found[INBOUND] = self._inbound(INBOUND, resource_request.inbound, resource_request.service)
+                found[INBOUND] = self._inbound(
+                    INBOUND,
+                    resource_request.inbound,
+                    detects_consul_proxy=resource_request.detects_consul_proxy,
+                )
         return found
 
-    def _inbound(self, name: str, address: Address, service: str = "") -> bytes:
+    def _inbound(self, name: str, address: Address, *, detects_consul_proxy: bool = False) -> bytes:
         """Encode a listener for callers. It holds nothing private, because the rules are in its routes."""
-        speaks_http2 = self.routing is not None and self.routing.rules.options(service).speaks_http2
         listener = mutual_tls.inbound_listener(
-            name, address, self._encoding.source, self._trust_domain, speaks_http2=speaks_http2
+            name,
+            address,
+            self._encoding.source,
+            self._trust_domain,
+            detects_consul_proxy=detects_consul_proxy,
         )
         return self._encoding.resource("listeners", listener)
 

@@ -241,21 +241,14 @@ def test_consul_connect_proxy_calls_envoy_with_http1(mesh, db):
         assert f"{db[0].port} {mesh.id_of('web')}" == wait_until("a call", call, 60)
 
 
-def test_a_grpc_client_gets_h2_if_it_sends_a_server_name_or_the_service_speaks_grpc(mesh, db):
+@pytest.mark.parametrize("server_name", ["db", None])
+def test_a_client_that_offers_only_h2_gets_it(mesh, db, server_name):
+    """gRPC clients insist on it, and send no server name to an IP address."""
     context = _context(mesh, "web")
     context.set_alpn_protocols(["h2"])
-
-    def negotiated(server_name):
-        connection = socket.create_connection(("127.0.0.1", db[1].inbound), 30)
-        with context.wrap_socket(connection, server_hostname=server_name) as secured:
-            return secured.selected_alpn_protocol()
-
-    assert "h2" == negotiated("db")
-    assert negotiated(None) is None
-    mesh.configure("defaults", "db", Protocol="grpc")
-    wait_until("the listener for gRPC", lambda: negotiated(None) == "h2")
-    mesh.configure("defaults", "db", Protocol="http")
-    wait_until("the listener for HTTP", lambda: negotiated(None) is None)
+    connection = socket.create_connection(("127.0.0.1", db[1].inbound), 30)
+    with context.wrap_socket(connection, server_hostname=server_name) as secured:
+        assert "h2" == secured.selected_alpn_protocol()
 
 
 @pytest.mark.parametrize(

@@ -289,3 +289,10 @@ async def test_a_poll_for_intentions_gives_up_on_a_frozen_node_within_seconds(no
     for chain in inbound["filter_chains"]:
         source = chain["filters"][0]["typed_config"]["rds"]["config_source"]
         assert "4s" == source["api_config_source"]["request_timeout"]
+
+
+@async_test(run)
+async def test_an_older_envoy_gets_no_listener_filter_that_it_lacks(node):
+    await enable(node)
+    _, inbound = (await poll(node, "listeners")).json["resources"]
+    assert "listener_filters" not in inbound

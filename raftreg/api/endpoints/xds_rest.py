@@ -20,6 +20,7 @@ from raftreg.state.queries import TrafficChange
 from raftreg.structs import MutableStruct
 from raftreg.xds import steps
 from raftreg.xds.cache import check_connected
+from raftreg.xds.consul_proxy import REQUIRED_EXTENSION
 from raftreg.xds.envoy import ALL_TYPE_URLS, Kind
 from raftreg.xds.identity import parse_identity, poll_private
 from raftreg.xds.mutual_tls import INBOUND
@@ -71,7 +72,11 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
     names = tuple(dict.fromkeys(discovery_request.resource_names or ()))
     resource_request = ResourceRequest(kind, names, _listen_address(metadata))
     if kind == "listeners" and identity is not None:
-        resource_request = resource_request._replace(inbound=identity.inbound, service=identity.service)
+        # Each poll lists hundreds of extensions, which are not worth decoding.
+        has_extension = f'"{REQUIRED_EXTENSION}"'.encode() in request.body
+        resource_request = resource_request._replace(
+            inbound=identity.inbound, detects_consul_proxy=has_extension
+        )
     registry, loop = context.registry, asyncio.get_running_loop()
     deadline = loop.time() + wait_s
     await registry.check_complete()
