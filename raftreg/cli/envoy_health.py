@@ -16,6 +16,7 @@ _LISTENERS: Final = "listener_manager.total_listeners_active"
 _EXPIRY: Final = (
     "ssl.certificate.leaf.expiration_unix_time_seconds"  # follows the name of a listener or cluster
 )
+ENDPOINTS: Final = ".membership_total"  # follows the name of a cluster
 _STREAM_CONNECTED: Final = "control_plane.connected_state"  # only with ADS
 _HEALTHY_NODES: Final = "cluster.xds.membership_healthy"
 _SUCCESSFUL_POLLS: Final = ("cluster.xds.upstream_rq_2xx", "cluster.xds.upstream_rq_3xx")
@@ -37,6 +38,7 @@ PATTERNS: Final = (
     _STREAM_CONNECTED,
     _HEALTHY_NODES,
     *_SUCCESSFUL_POLLS,
+    f"cluster.*{ENDPOINTS}",
     f"(listener|cluster).*{_EXPIRY}",
     f"({'|'.join(SUBSCRIPTIONS)}).update_(success|failure|rejected)",
 )

@@ -12,6 +12,7 @@ from typing import Final
 from urllib.parse import quote
 
 from raftreg.cli.process_group import ProcessGroup
+from raftreg.formats.addresses import Address
 
 _OPTIONS: Final = (
     "--disable-hot-restart",
@@ -28,8 +29,8 @@ _ADMIN_TIMEOUT_S: Final = 8.0  # A timeout fails the check, which a busy host al
 class EnvoyProcess:
     """All methods but `stop` and `has_exited` raise OSError if Envoy cannot be started, or does not respond."""
 
-    def __init__(self, program: str, bootstrap: Mapping[str, object], admin: Path) -> None:
-        """`admin` is the Unix socket of the admin interface in `bootstrap`."""
+    def __init__(self, program: str, bootstrap: Mapping[str, object], admin: Path | Address) -> None:
+        """`admin` is the Unix socket or the address of the admin interface in `bootstrap`."""
         self._command = (program, "--config-yaml", json.dumps(bootstrap), *_OPTIONS)
         self._admin = admin
         self._lock = threading.Lock()
@@ -65,9 +66,12 @@ class EnvoyProcess:
 
     def _get(self, path: str) -> list[str]:
         with closing(http.client.HTTPConnection("localhost")) as connection:
-            connection.sock = socket.socket(socket.AF_UNIX)
-            connection.sock.settimeout(_ADMIN_TIMEOUT_S)
-            connection.sock.connect(str(self._admin))
+            if isinstance(self._admin, Address):
+                connection.sock = socket.create_connection(self._admin, _ADMIN_TIMEOUT_S)
+            else:
+                connection.sock = socket.socket(socket.AF_UNIX)
+                connection.sock.settimeout(_ADMIN_TIMEOUT_S)
+                connection.sock.connect(str(self._admin))
             try:
                 connection.request("GET", path)
                 return connection.getresponse().read().decode(errors="replace").splitlines()

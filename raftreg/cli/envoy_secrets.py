@@ -7,38 +7,55 @@ rename, so the credentials are copied into such files.
 import fcntl
 import json
 import os
+import socket
 import tempfile
 from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from raftreg.cli.transport import CommandFailed, TokenSource
-from raftreg.errors import ConfigError
 from raftreg.xds.bootstrap import CLIENT_CERTIFICATE, NODE_CA, TOKEN, ClientTlsFiles, secret_file
 from raftreg.xds.envoy import ALL_TYPE_URLS, Json
 
-_PARENT_BYTES_MAX: Final = 60  # The whole path of a Unix socket may have about 100 bytes.
+ADMIN_SOCKET: Final = "admin.sock"
+_USUAL_PARENTS: Final = ("/tmp", "/dev/shm")
+
+
+def private_directory(cleanup: ExitStack) -> Path | None:
+    """Create a directory that only this user can enter, for Envoy's secrets and its admin socket.
+
+    Return None if no temporary directory is usable, as on a read-only file system.
+    """
+    for parent in filter(None, (os.environ.get("TMPDIR"), *_USUAL_PARENTS)):
+        with suppress(OSError):
+            return cleanup.enter_context(_directory_in(Path(parent).absolute()))
+    return None
 
 
 @contextmanager
-def private_directory() -> Iterator[Path]:
-    """Create a temporary directory that only this user can enter, for Envoy's secrets and its admin socket."""
-    for parent in (os.environ.get("TMPDIR", ""), "/tmp", "/dev/shm"):
-        if len(os.fsencode(parent)) <= _PARENT_BYTES_MAX and os.access(parent, os.W_OK):
-            break
-    else:
-        raise ConfigError("--mesh needs a writable temporary directory. Set TMPDIR to one with a short path.")
-    with tempfile.TemporaryDirectory(prefix="raftreg-envoy-", dir=parent) as directory:
+def _directory_in(parent: Path) -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="raftreg-envoy-", dir=parent) as name:
+        directory = Path(name)
+        _check_usable(directory / ADMIN_SOCKET)
         descriptor = os.open(directory, os.O_RDONLY)
         try:
             # systemd-tmpfiles deletes old files, unless their directory is locked. Not all file systems have locks.
             with suppress(OSError):
                 fcntl.flock(descriptor, fcntl.LOCK_SH)
-            yield Path(directory).absolute()
+            yield directory
         finally:
             os.close(descriptor)
+
+
+def _check_usable(path: Path) -> None:
+    """Raise OSError if the file system is full or has no sockets, or if the path is too long for a socket."""
+    path.write_text("probe")
+    path.unlink()
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.bind(str(path))
+    path.unlink()
 
 
 class EnvoySecrets:

@@ -22,7 +22,8 @@ from raftreg.cli.envoy import (
     sidecar_bootstrap,
 )
 from raftreg.cli.envoy_process import EnvoyProcess
-from raftreg.cli.envoy_secrets import EnvoySecrets, private_directory
+from raftreg.cli.envoy_secrets import ADMIN_SOCKET, EnvoySecrets, private_directory
+from raftreg.cli.hidden_upstreams import acls_hide
 from raftreg.cli.sidecar_ports import accepts_connections, in_use_error, reserve
 from raftreg.cli.sidecar_supervisor import SidecarSupervisor
 from raftreg.cli.transport import Client, CommandFailed, Forbidden
@@ -111,19 +112,20 @@ def running_sidecar(client: Client, options: SidecarOptions) -> Iterator[Sidecar
             inbound = reserve(_inbound_address(options, options.instance.host), "--inbound", cleanup)
             identity = SidecarIdentity(options.service, inbound, options.instance.port)
         _exit_on_signals()
-        directory = cleanup.enter_context(private_directory())
-        admin = directory / "admin.sock"
+        directory = private_directory(cleanup)
+        admin = _admin_address(directory, cleanup)
         bootstrap = sidecar_bootstrap(
             listen, admin, nodes, identity, by_grpc=bool(options.xds), secrets=directory
         )
-        secrets = _first_secrets(directory, nodes)
+        secrets = _first_secrets(directory, nodes) if directory else None
         try:
             envoy = EnvoyProcess(program, bootstrap, admin)
         except OSError as error:
             raise ConfigError(f"{program} cannot be run: {error.strerror}") from None
         cleanup.callback(envoy.stop)
         request_update = partial(_request_update, client, options.service)
-        supervisor = SidecarSupervisor(envoy, secrets, identity, request_update, SystemClock())
+        is_hidden = partial(acls_hide, client)
+        supervisor = SidecarSupervisor(envoy, secrets, identity, request_update, is_hidden, SystemClock())
         _wait_until_ready(supervisor, listen)
         if identity.inbound is not None:
             cleanup.callback(_drain, envoy)
@@ -148,6 +150,17 @@ def _inbound_address(options: SidecarOptions, registered: str) -> Address:
     if inbound.host not in (host, "0.0.0.0", "::") and is_here(registered):
         raise ConfigError(f"callers connect to {registered}: use --inbound {Address(host, inbound.port)}")
     return inbound
+
+
+def _admin_address(directory: Path | None, reservations: ExitStack) -> Path | Address:
+    if directory is not None:
+        return directory / ADMIN_SOCKET
+    address = reserve(Address(LOOPBACK, 0), "TMPDIR", reservations)
+    output.warn(
+        "No temporary directory is writable, so Envoy reads the token file and the TLS files only once, and "
+        f"its admin interface is open to this host at {address}. Set TMPDIR to a writable directory."
+    )
+    return address
 
 
 def _first_secrets(directory: Path, nodes: Sequence[Address]) -> EnvoySecrets:

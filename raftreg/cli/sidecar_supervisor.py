@@ -14,6 +14,7 @@ from raftreg.cli.envoy_health import (
 )
 from raftreg.cli.envoy_process import EnvoyProcess
 from raftreg.cli.envoy_secrets import EnvoySecrets
+from raftreg.cli.hidden_upstreams import HiddenUpstreams
 from raftreg.cli.sidecar_ports import accepts_connections
 from raftreg.cli.transport import CommandFailed, Forbidden
 from raftreg.clock import Clock
@@ -52,9 +53,10 @@ class SidecarSupervisor:
     def __init__(
         self,
         envoy: EnvoyProcess,
-        secrets: EnvoySecrets,
+        secrets: EnvoySecrets | None,
         identity: SidecarIdentity,
         request_update: Callable[[], None],
+        is_hidden: Callable[[str], bool],
         clock: Clock,
     ) -> None:
         """`request_update` sends a request like Envoy's, which keeps no error text. It raises CommandFailed."""
@@ -63,6 +65,7 @@ class SidecarSupervisor:
         self._secrets = secrets
         self._has_inbound = identity.inbound is not None
         self._request_update = request_update
+        self._upstreams = HiddenUpstreams(identity.service, is_hidden)
         self._clock = clock
         self._monitor = UpdateMonitor()
         self._started_at = clock.now()
@@ -79,7 +82,8 @@ class SidecarSupervisor:
 
     def step(self) -> None:
         try:
-            self._secrets.refresh()
+            if self._secrets is not None:
+                self._secrets.refresh()
         except CommandFailed as failure:
             self._credentials.update(str(failure))
         else:
@@ -98,6 +102,8 @@ class SidecarSupervisor:
         self._has_served = True
         self._serving.update("")
         self.problem = update_problem
+        if not self._monitor.is_stalled:
+            self._upstreams.observe(statistics)
 
     def fail(self, problem: str) -> None:
         self.problem = problem

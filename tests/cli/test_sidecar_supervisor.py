@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from raftreg.cli.envoy_secrets import EnvoySecrets
+from raftreg.cli.envoy_secrets import EnvoySecrets, private_directory
 from raftreg.cli.sidecar_ports import reserve
 from raftreg.cli.sidecar_supervisor import SidecarSupervisor
 from raftreg.cli.transport import Forbidden, Unreachable
@@ -39,7 +39,9 @@ class FakeEnvoy:
         self.token.write_text("secret")
         secrets = EnvoySecrets(directory, self.token.read_text, None)
         identity = SidecarIdentity("db", Address("127.0.0.1", 21000), 80)
-        self.supervisor = SidecarSupervisor(self, secrets, identity, self.request_update, self.clock)
+        self.supervisor = SidecarSupervisor(
+            self, secrets, identity, self.request_update, self.is_hidden, self.clock
+        )
 
     def has_exited(self):
         return False
@@ -50,6 +52,10 @@ class FakeEnvoy:
     def request_update(self):
         if self.failure:
             raise self.failure
+
+    def is_hidden(self, upstream):
+        self.request_update()
+        return upstream == "secret"
 
     def run(self, seconds, *growing):
         """Let these counters grow each second, and return the problem at the end."""
@@ -108,6 +114,28 @@ def test_envoy_keeps_its_token_while_the_file_is_missing(envoy, tmp_path, capsys
     assert "" == envoy.run(5)
     assert '"inline_string": "secret"' in (tmp_path / "token.json").read_text()
     assert 1 == capsys.readouterr().err.count("keeps its last credentials")
+
+
+def test_only_a_hidden_upstream_is_reported_and_also_after_a_failed_request(envoy, capsys):
+    gauges = ["cluster.secret.membership_total", "cluster.stopped.membership_total"]
+    envoy.run(1, *gauges)
+    envoy.values.subtract(gauges)
+    envoy.failure = Unreachable("no node responds")
+    envoy.run(2)
+    envoy.failure = None
+    assert "" == envoy.run(5)
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert "lost its route to secret, which" in warning
+
+
+def test_a_tmpdir_that_is_no_directory_is_skipped(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("TMPDIR", "file")
+    with ExitStack() as cleanup:
+        directory = private_directory(cleanup)
+        assert [] == list(directory.iterdir())
+    assert not directory.exists()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs abstract sockets")

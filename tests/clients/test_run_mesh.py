@@ -16,7 +16,7 @@ from raftreg.formats.addresses import Address
 from tests.clients.installed import ENVOY, needs
 from tests.clients.sidecars import MeshCluster, program, running
 from tests.clients.test_envoy_mesh import _call, _children, _context
-from tests.e2e.cluster import Cluster, free_ports, wait_until
+from tests.e2e.cluster import Cluster, free_ports, request, wait_until
 
 pytestmark = [needs("envoy"), pytest.mark.timeout(300)]
 
@@ -35,8 +35,8 @@ def mesh(tmp_path_factory):
         yield MeshCluster(nodes, folder, by_ads=True, leaf_ttl="30s")
 
 
-def _run(mesh, service, options, program=_PROGRAM, port=80, **variables):
-    command = [sys.executable, "-m", "raftreg", "run", "--mesh", *options, "--service", service]
+def _run(mesh, service, options, program=_PROGRAM, port=80, *, main=("-m", "raftreg"), **variables):
+    command = [sys.executable, *main, "run", "--mesh", *options, "--service", service]
     if port:
         command += [
             "--id",
@@ -77,6 +77,47 @@ def test_envoy_follows_a_rotated_token_file(mesh, tmp_path, by_ads):
         mesh.intentions("vault", {"web": "deny"})
         # A restart of Envoy would have closed this connection.
         wait_until("the deny", lambda: _call(caller)[0] == 403, 60)
+
+
+def test_a_sidecar_works_without_a_temporary_directory(mesh, tmp_path):
+    main = "from raftreg.cli import envoy_secrets, root; envoy_secrets._USUAL_PARENTS = (); root.raftreg()"
+    file = tmp_path / "token"
+    file.write_text(mesh.token("sealed") + "\n")
+    mesh.intentions("sealed", {"web": "allow"})
+    with (
+        program() as app,
+        _run(mesh, "sealed", ["--token-file", str(file)], port=app.port, main=("-c", main), TMPDIR=""),
+        _connection(mesh, "sealed") as caller,
+    ):
+        assert 200 == _call(caller)[0]
+    assert "Set TMPDIR" in (mesh.folder / "sealed.log").read_text()
+
+
+@pytest.mark.parametrize(("lost", "by_ads"), [("service", False), ("node", True)])
+def test_an_upstream_that_the_token_may_no_longer_read_is_reported(mesh, lost, by_ads):
+    def policy(readable):
+        rules = [f'{resource}_prefix "" {{ policy = "read" }}' for resource in readable]
+        return {"Name": lost, "Rules": "\n".join(['service_prefix "shop" { policy = "write" }', *rules])}
+
+    needed = {"service", "node"}
+    policy_id = mesh.put("/v1/acl/policy", policy(needed)).json()["ID"]
+    token = mesh.put("/v1/acl/token", {"Policies": [{"ID": policy_id}]}).json()["SecretID"]
+    (listen,) = free_ports(1)
+    options = ["--listen", str(listen), *(mesh.xds if by_ads else ())]
+    upstream = f"stock-{lost}"
+
+    def is_logged(text):
+        lines = (mesh.folder / "shop.log").read_text().splitlines()
+        return any(text in line and upstream in line for line in lines)
+
+    with program() as app:
+        mesh.register(upstream, app.port)
+        with _run(mesh, "shop", options, RAFTREG_HTTP_TOKEN=token), _connection(mesh, "shop"):
+            mesh.put(f"/v1/acl/policy/{policy_id}", policy(needed - {lost}))
+            wait_until("the warning", lambda: is_logged("has lost its route"), 60)
+            mesh.put(f"/v1/acl/policy/{policy_id}", policy(needed))
+            wait_until("the recovery", lambda: is_logged("has recovered its route"), 60)
+            wait_until("a call", lambda: request(listen, "GET", "/", Host=upstream).status == 200)
 
 
 def test_a_job_calls_others_without_a_port_and_logs_nothing(mesh):
