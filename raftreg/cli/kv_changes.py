@@ -260,7 +260,9 @@ class BatchWriter:
             return f"the result could not be read back ({failed})"
         # A write after the last batch is an ordinary later change. A sync that made it reports the mixture.
         keys = [change.key for change in remaining if change.cas <= self.indexes[-1]]
-        return f"another client changed {format_keys(keys)} in the meantime" if keys else ""
+        if not keys:
+            return ""
+        return f"another client changed {format_keys(keys)} in the meantime, so the keys are a mixture of both changes"
 
     def revert_commands(self, prefix: str, options: Sequence[str]) -> list[str]:
         """Return the commands that revert what was applied: one if it fits, and else one for each batch."""

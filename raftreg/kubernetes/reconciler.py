@@ -37,6 +37,7 @@ class _Rejection:
     problem: SyncProblem
     delays: Iterator[float]
     retry_at: float
+    is_urgent: bool
 
 
 class Reconciler(ABC):
@@ -67,6 +68,13 @@ class Reconciler(ABC):
     def problems(self) -> list[SyncProblem]:
         rejected = [one.problem for one in self._rejections.values()]
         return self._pass_problems + rejected + self._plan_problems
+
+    @property
+    def withdrawals_work(self) -> bool:
+        """Whether the last pass saw everything, and made all the writes that take traffic away."""
+        lacks_input = any(problem.status == "critical" for problem in self._plan_problems)
+        is_rejected = any(one.is_urgent for one in self._rejections.values())
+        return self.is_complete and not lacks_input and not is_rejected
 
     async def run(self, lock: Lock, after_pass: Callable[[], None]) -> None:
         """Reconcile after every change. Never returns."""
@@ -112,7 +120,8 @@ class Reconciler(ABC):
         prefix = f"Cannot {self._label.removeprefix('raftreg/')} the Service {service}. "
         delays = plan.retry_delays() if previous is None else previous.delays
         problem = SyncProblem.of_error(prefix, error, prefix)
-        self._rejections[subject] = _Rejection(problem, delays, retry_at=self._clock.now() + next(delays))
+        retry_at = self._clock.now() + next(delays)
+        self._rejections[subject] = _Rejection(problem, delays, retry_at, is_urgent)
 
     def _begin_plan(self) -> dict[str, Json]:
         """Forget the previous plan's problems, and return the Services with this direction's label, by name."""

@@ -2,9 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftreg.client.errors import LockLost
 from raftreg.client.locks import Lock
@@ -16,7 +15,7 @@ from raftreg.kubernetes.import_sync import ImportSync
 from raftreg.kubernetes.plan import SideUnreachable, SyncScope, retry_delays
 from raftreg.kubernetes.pod_sync import PodSync
 from raftreg.kubernetes.reconciler import Reconciler, SyncProblem
-from raftreg.model.kubernetes import lock_key
+from raftreg.model.kubernetes import WITHDRAWALS_WORK, lock_key
 
 log = logging.getLogger("raftreg.kubernetes")
 
@@ -25,6 +24,11 @@ _HEARTBEAT_S: Final = 5.0
 _STEP_DOWN_S: Final = 30.0  # without the API server, which another replica may be able to reach
 _OUTPUT_MAX: Final = 2000  # characters of the check's output
 _IN_SYNC: Final = "Both sides are in sync."
+
+
+class _Directions(NamedTuple):
+    pods: Reconciler
+    imports: Reconciler
 
 
 class NamespaceSync:
@@ -82,11 +86,11 @@ class NamespaceSync:
         await self._api.services.load()
         await self._api.slices.load()
 
-    def _new_directions(self) -> list[Reconciler]:
-        return [
-            PodSync(self._api, self._requests, self._scope),
-            ImportSync(self._api, self._requests, self._scope),
-        ]
+    def _new_directions(self) -> _Directions:
+        return _Directions(
+            pods=PodSync(self._api, self._requests, self._scope),
+            imports=ImportSync(self._api, self._requests, self._scope),
+        )
 
     async def _lead(self, lock: Lock) -> None:
         """Run the watches and both directions, and report their health. Raises RaftregError to give up the lock."""
@@ -121,7 +125,7 @@ class NamespaceSync:
                 task.cancel()
             await asyncio.wait(tasks)
 
-    def _problems(self, directions: Sequence[Reconciler]) -> list[SyncProblem]:
+    def _problems(self, directions: _Directions) -> list[SyncProblem]:
         """Return one problem per key, the critical ones first."""
         caches = (self._api.services, self._api.slices)
         problems = [SyncProblem.of_error("API server", cache.error) for cache in caches if cache.error]
@@ -129,13 +133,13 @@ class NamespaceSync:
         distinct = {problem.key: problem for problem in problems}
         return sorted(distinct.values(), key=lambda problem: problem.status != "critical")
 
-    async def _report(self, directions: Sequence[Reconciler]) -> None:
+    async def _report(self, directions: _Directions) -> None:
         """Log what changed, and update the check. An incomplete pass never counts as healthy, so the TTL may expire."""
         problems = self._problems(directions)
         is_complete = all(one.is_complete for one in directions)
         self._log_once(problems)
         if is_complete or _status_of(problems) == "critical":
-            await self._update_check(problems)
+            await self._update_check(problems, directions.pods)
         problems = self._report_problems + problems
         status = _status_of(problems)
         if not is_complete and status != "critical":
@@ -148,9 +152,13 @@ class NamespaceSync:
             log.info("The sync works, apart from the warnings about single Services.")
         self._logged_status = status
 
-    async def _update_check(self, problems: list[SyncProblem]) -> None:
+    async def _update_check(self, problems: list[SyncProblem], pods: Reconciler) -> None:
         status = _status_of(problems)
         output = "\n".join(problem.text for problem in problems)[:_OUTPUT_MAX] or _IN_SYNC
+        has_watch_failed = self._api.services.error or self._api.slices.error
+        if status == "critical" and pods.withdrawals_work and not has_watch_failed:
+            # Otherwise, one rejected Service would hold the rollouts of all others.
+            output = f"{WITHDRAWALS_WORK}\n{output}"
         if (status, output) == self._reported and self._clock.now() < self._heartbeat_at:
             return
         self._reported = (status, output)

@@ -8,6 +8,8 @@ NAMESPACE_META: Final = "kubernetes-namespace"
 SERVICE_META: Final = "kubernetes-service"
 
 LOCK_PREFIX: Final = "raftreg/kubernetes/"
+# Begins the output of a critical sync whose passing pods can still be trusted. Nodes compare it, so never reword it.
+WITHDRAWALS_WORK: Final = "Failed pods are still removed from lookups."
 
 
 def node_name(cluster: str, namespace: str) -> str:

@@ -1,7 +1,14 @@
 """Whether the health of a pod is known. Its check keeps the last status when the Kubernetes sync stops."""
 
-from raftreg.model import Service
-from raftreg.model.kubernetes import CLUSTER_META, NAMESPACE_META, SERVICE_META, lock_key, node_name
+from raftreg.model import Check, Service
+from raftreg.model.kubernetes import (
+    CLUSTER_META,
+    NAMESPACE_META,
+    SERVICE_META,
+    WITHDRAWALS_WORK,
+    lock_key,
+    node_name,
+)
 from raftreg.runtime import SYNC_SERVICE
 from raftreg.state.catalog import Catalog
 from raftreg.state.changes import fold
@@ -10,15 +17,20 @@ from raftreg.state.tables import StateTables
 
 
 def has_failed_sync(catalog: Catalog, service: Service) -> bool:
-    """Return whether the instance is a pod, and the check of its sync is critical or missing."""
+    """Return whether the instance is a pod, and its sync may be unable to report its failure."""
     if _scope_of(service) is None:
         return False
     for _, sync in services_called(catalog, f"{SYNC_SERVICE}-{service.node}"):
         checks = catalog.hosts[fold(sync.node)].checks_of(sync.id)
         # Other checks, such as a member's absence, say nothing about the sync.
-        if any(check.probe is not None and check.status != "critical" for check in checks):
+        if any(check.probe is not None and _withdraws_pods(check) for check in checks):
             return False
     return True
+
+
+def _withdraws_pods(check: Check) -> bool:
+    # When the TTL expires, the output begins with that fact instead.
+    return check.status != "critical" or check.output.startswith(WITHDRAWALS_WORK)
 
 
 def has_stopped_sync(state: StateTables, service: Service) -> bool:

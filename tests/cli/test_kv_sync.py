@@ -421,6 +421,7 @@ def test_a_key_that_was_created_concurrently_fails_a_run_that_deletes(
         result = cli.run("kv", "import", "-", "--prune", prefix, given=exported({f"{prefix}mine": b"1"}))
     assert 1 == result.exit_code
     assert f'another client changed "{prefix}theirs"' in result.stderr
+    assert "a mixture of both changes" in result.stderr
 
 
 def test_the_second_of_two_simultaneous_rollouts_is_aborted(cli, node, tmp_path, monkeypatch):

@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from raftreg.errors import Refused
 from raftreg.kubernetes import pod_sync
 from raftreg.kubernetes.plan import SideUnreachable
 from tests.asynchronous import until
@@ -185,3 +186,29 @@ async def test_a_label_that_is_neither_true_nor_false_gets_a_warning(kubernetes,
     kubernetes.put("services", {"metadata": metadata, "spec": {}})
     async with sync():
         await until(lambda: catalog.has_health("warning", 'raftreg/import is "yes"'))
+
+
+async def test_a_rejection_makes_pods_unknown_only_if_it_keeps_one_passing(kubernetes, catalog, sync):
+    denied = [C]
+
+    def deny(sent):
+        return Refused(403, "denied") if any(address.encode() in sent.body for address in denied) else None
+
+    def verdicts():
+        return {one["Verdict"] for one in catalog.call("GET", "raftreg/explain/web")["Instances"]}
+
+    kubernetes.service("db", "register")
+    kubernetes.pods("db", {C: True})
+    async with sync(deny):
+        await until(lambda: catalog.has_health("critical", "Service db"))
+        await until(lambda: verdicts() == {"in"})
+        denied.append(B)
+        kubernetes.pods("web", {A: True})
+        await until(lambda: verdicts() == {"unknown"})
+        denied.remove(B)
+        await until(lambda: verdicts() == {"in"})
+        kubernetes.intercept = lambda request: request.reject(503)
+        # The open watches end with the next event.
+        kubernetes.is_closed = True
+        kubernetes.service("other")
+        await until(lambda: verdicts() == {"unknown"})

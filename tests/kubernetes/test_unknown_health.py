@@ -2,6 +2,8 @@
 
 import pytest
 
+from raftreg.model.kubernetes import WITHDRAWALS_WORK
+from tests.asynchronous import until
 from tests.dev_node import DevNode
 from tests.kubernetes.catalog_client import Catalog
 
@@ -72,3 +74,16 @@ def test_an_instance_that_strict_mutual_tls_omits_is_not_in(catalog):
     assert {"pod": ["in"], "vm": ["in"]} == verdicts(catalog)
     catalog.call("PUT", "config", {"Kind": "service-defaults", "Name": "web", "MutualTLSMode": "strict"})
     assert {"pod": ["warning", "no-sidecar"], "vm": ["in"]} == verdicts(catalog)
+
+
+@pytest.mark.slow
+async def test_the_report_that_withdrawals_work_expires_with_the_ttl(catalog):
+    catalog.call("PUT", "agent/service/register", SYNC | {"Check": SYNC["Check"] | {"TTL": "300ms"}})
+    catalog.call("PUT", "agent/check/update/sync", {"Status": "critical", "Output": WITHDRAWALS_WORK})
+    await until(lambda: verdicts(catalog) == {"pod": ["unknown", "sync-failed"]})
+
+
+def test_explain_does_not_advise_passing_the_check_of_a_sync_by_hand(catalog):
+    catalog.call("PUT", "agent/check/fail/sync")
+    (instance,) = catalog.call("GET", "raftreg/explain/raftreg-sync")["Instances"]
+    assert "the sync recovers by itself" in instance["Reasons"][0]["Back"]

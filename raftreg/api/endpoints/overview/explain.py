@@ -242,6 +242,10 @@ def _reason(check: Check, time: int | None, protocol: str) -> Json:
     cause, back = _cause(check)
     if protocol and check.service_id and check.id.startswith(protocol.lower() + ":"):
         cause, back = _protocol_cause(check, protocol)
+    if check.service_name == SYNC_SERVICE and cause == "heartbeat":
+        back = "correct what the output names, and the sync recovers by itself"
+    if check.service_name == SYNC_SERVICE and cause == "missed-heartbeat":
+        back = "start the sync, or read in its log why it cannot report"
     return {
         "CheckID": check.id,
         "Name": check.name,
