@@ -70,7 +70,8 @@ class KnownNodes:
 
     def answered(self, node: KnownNode) -> None:
         """Reset the node's backoff, and prefer it if the currently preferred node is in backoff."""
-        node.failures, node.skipped_until = 0, 0.0
+        node.failures = 0
+        node.skipped_until = 0.0
         if self._nodes[0].skipped_until > self._clock.now():
             # Build a new list, because another thread may be iterating over the old one.
             self._nodes = [node, *(other for other in self._nodes if other is not node)]
@@ -330,7 +331,8 @@ class Sender(ABC, Generic[A]):
                 return None
             done = await self._wait(running, left_s)
             for task in done:
-                node, result = running.pop(task), task.result()
+                node = running.pop(task)
+                result = task.result()
                 if isinstance(result, Reply):
                     for slow in running.values():
                         self.nodes.failed(slow)

@@ -65,7 +65,8 @@ class _FollowingContext(ssl.SSLContext):
     def _current(self) -> ssl.SSLContext:
         if self._owner is not None:
             return self._owner._current()
-        credentials, delegate = self.credentials(), self._delegate
+        credentials = self.credentials()
+        delegate = self._delegate
         if delegate is None or delegate[0] != credentials:
             from raftreg.tls.derived_ca import private_file
 
@@ -154,13 +155,15 @@ class MeshIdentity:
     def allows(self, connection: Any) -> bool:
         """Return whether the intentions allow the peer to call this service. An outage keeps the last intentions."""
         self._before_use()
-        name, rules = self.peer_name(connection), self._rules
+        name = self.peer_name(connection)
+        rules = self._rules
         return name is not None and is_allowed(rules, name)
 
     def _context(self, protocol: int, server_name: str | None) -> ssl.SSLContext:
         """Return a new context, because callers and HTTP libraries change its settings."""
         context = _FollowingContext(protocol)
-        context.credentials, context.server_name = self._credentials, server_name
+        context.credentials = self._credentials
+        context.server_name = server_name
         context.verify_mode = ssl.CERT_REQUIRED
         return context
 

@@ -127,7 +127,9 @@ def instances_from_rows(rows: list[dict[str, Any]]) -> tuple[ServiceInstance, ..
 
 
 def _instance(row: dict[str, Any]) -> ServiceInstance:
-    service, node, checks = row["Service"], row["Node"], row.get("Checks") or []
+    service = row["Service"]
+    node = row["Node"]
+    checks = row.get("Checks") or []
     statuses = {str(check["Status"]) for check in checks}
     status = next((one for one in ("critical", "warning") if one in statuses), "passing")
     weights = service.get("Weights") or {}

@@ -162,7 +162,8 @@ class RegisteredProgram:
             # Let a pending registration finish, or it could arrive after the deregistration.
             await asyncio.wait({self._heartbeat_task}, timeout=_DEREGISTER_S)
             self._heartbeat_task.cancel()
-        was_registered, self.registered = self.registered, False
+        was_registered = self.registered
+        self.registered = False
         try:
             if self.id is None or not (self._maybe_registered or self._worker):
                 return False  # Another worker may have registered the instance.

@@ -76,7 +76,8 @@ class GracefulShutdown:
             return
         loop = asyncio._get_running_loop()
         for number in _SIGNALS:
-            handler, loop_handler = signal.getsignal(number), _loop_handler(loop, number)
+            handler = signal.getsignal(number)
+            loop_handler = _loop_handler(loop, number)
             if loop_handler is not None and loop is not None:
                 if loop_handler._callback != self._on_signal:
                     self._previous_handlers[number] = loop, loop_handler

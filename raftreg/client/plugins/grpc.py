@@ -57,8 +57,11 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         registry: AsyncClient | None,
         open_channel: Callable[[str], Any],
     ) -> None:
-        self._service, self._pick_options, self._open = service, choice, open_channel
-        self._registry, self._owns_registry = registry or AsyncClient(), registry is None
+        self._service = service
+        self._pick_options = choice
+        self._open = open_channel
+        self._registry = registry or AsyncClient()
+        self._owns_registry = registry is None
         self._channels: dict[str, Any] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._codecs: dict[str, tuple[Any, Any]] = {}
