@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftreg.errors import NewerFormat
-from raftreg.state import codec, commands
+from raftreg.state import codec, wire
 from raftreg.state.commands import Command, WriteRequest
 from raftreg.state.wire import decode_request, encode_request
 from tests.state.test_commands import all_commands
@@ -32,7 +32,7 @@ VALUES = st.recursive(
 
 def field_by_field(data: bytes) -> object:
     """The decoded request, or a marker that it was rejected."""
-    with patch.object(commands, "_READERS", {}):
+    with patch.object(wire, "_fast_reader", side_effect=KeyError):
         return outcome(data)
 
 
@@ -48,7 +48,7 @@ def outcome(data: bytes) -> object:
 def test_both_codecs_encode_the_same_bytes(command: Command) -> None:
     """These bytes are stored in Raft logs and sent to other nodes."""
     request = WriteRequest(bytes(16), 7, command)
-    with patch.object(commands, "_WRITERS", dict.fromkeys(commands.COMMAND_TYPES)):
+    with patch.object(wire, "_encode", side_effect=TypeError):
         expected = encode_request(request)
     assert expected == encode_request(request)
     assert field_by_field(expected) == outcome(expected)
