@@ -49,7 +49,7 @@ COMPACTION = 8  # `raftreg operator compact`
 ROLLOUT_EVIDENCE = 9
 RULE_FORMATS = 9  # the formats `properties` and `auto` in rules for keys
 MESH = 10  # the certificate authority and intentions
-# Instances that run on a member's machine are marked when it is absent, and never move.
+# Instances that only their member can vouch for are marked when it is absent, and never move.
 LOCAL_INSTANCES = 11
 MOVED_NAMES = (
     11  # A moved instance remembers its previous ID, and its checks get the suffix of its own address.

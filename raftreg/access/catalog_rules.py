@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from raftreg.access.authorizer import Authorizer, RequiredPermission
 from raftreg.errors import Refused
-from raftreg.model import SERF_HEALTH, SERVER_SERVICE, Check, Node, Service
+from raftreg.model import REGISTERED_AT, SERF_HEALTH, SERVER_SERVICE, Check, Node, Service
+from raftreg.model.acl_rules import WRITE
 from raftreg.model.instances import SERVICE_MAINTENANCE, SOURCE, ZERO_WEIGHT, fold_address, service_source
 from raftreg.state import State
 from raftreg.state.aliases import HIDES_NODE, allowed_services, option
@@ -56,14 +57,21 @@ def register(authorizer: Authorizer, state: State, command: Register) -> None:
 
 def deregister(authorizer: Authorizer, state: State, command: Deregister) -> None:
     """Require write on the node, or on the service that is removed or owns the check."""
-    host, node = state.catalog.host(command.node), RequiredPermission("node", "write", command.node)
+    host = state.catalog.host(command.node)
+    service = None
     names = []
     if host is not None and command.service_id:
         service = host.services.get(command.service_id)
         names = [] if service is None else _names(service)
     elif host is not None and command.check_id:
         check = host.checks.get(command.check_id)
+        service = None if check is None else host.services.get(check.service_id)
         names = [check.service_name] if check is not None and check.service_id else []
+    node = RequiredPermission("node", "write", command.node)
+    # A moved instance still belongs to the node that it will return to.
+    origin = (service.extra or {}).get(REGISTERED_AT) if service else None
+    if origin and authorizer.rights.level("node", str(origin)) >= WRITE:
+        node = RequiredPermission("node", "write", str(origin))
     if not names:
         authorizer.require(*node)
     for name in names:

@@ -41,6 +41,12 @@ async def current_catalog(registry: Registry, nodes: Iterable[str]) -> Catalog:
     return state.catalog
 
 
+def stored_service(catalog: Catalog, command: Register) -> Service | None:
+    """Return the record that the service of a registration would replace on the registration's node."""
+    host = catalog.host(command.node_name)
+    return None if host is None or command.service is None else host.services.get(command.service.id)
+
+
 def redirect_deregistration(catalog: Catalog, command: Deregister) -> Deregister:
     if command.service_id:
         if service := moved_service(catalog, command.node, command.service_id):

@@ -2,14 +2,17 @@
 
 from zlib import crc32
 
+from raftreg.checks.localhost import aimed_at
 from raftreg.model import SERVER_SERVICE, Check
 from raftreg.model.probe_targets import is_local_check
 from raftreg.registry import Registry
+from raftreg.state import State
 from raftreg.state.catalog import Catalog
 from raftreg.state.changes import fold
 from raftreg.state.member_machine import has_own_machine, needs_member
 from raftreg.state.outages import outage_of, registration_node
 from raftreg.structs import FrozenStruct
+from raftreg.versions import LOCAL_INSTANCES
 
 
 class Assignment(FrozenStruct, frozen=True):
@@ -18,6 +21,8 @@ class Assignment(FrozenStruct, frozen=True):
     node: str
     present: tuple[str, ...] = ()
     absent: tuple[str, ...] = ()
+    # Below the level LOCAL_INSTANCES, no instance with an address is marked absent, so only a probe shows its death.
+    takes_local_checks: bool = False
 
     @classmethod
     def of(cls, registry: Registry) -> "Assignment":
@@ -26,7 +31,8 @@ class Assignment(FrozenStruct, frozen=True):
         names = [fold(host.node.name) for host, _ in catalog.instances(SERVER_SERVICE)]
         absent = tuple(name for name in names if outage_of(catalog, name) is not None)
         present = tuple(name for name in names if name in members and name not in absent)
-        return cls(fold(registry.node_name), present, absent)
+        takes_local_checks = bool(absent) and registry.state.level < LOCAL_INSTANCES
+        return cls(fold(registry.node_name), present, absent, takes_local_checks)
 
     def includes(self, catalog: Catalog, check: Check) -> bool:
         """Return whether this node probes the check. What only its member can vouch for is not taken over."""
@@ -37,15 +43,33 @@ class Assignment(FrozenStruct, frozen=True):
             return False
         host = catalog.host(owner)
         service = None if host is None else host.services.get(check.service_id)
-        if host is None or service is None or needs_member(host, service):
+        if host is None or service is None or not service.address:
+            return False
+        if needs_member(host, service) and not self.takes_local_checks:
             return False
         slot = crc32(service.id.encode("utf-8", "surrogateescape")) % len(self.present)
         return self.present[slot] == self.node
 
 
-def is_on_wrong_machine(catalog: Catalog, check: Check) -> bool:
-    """Return whether a script or a probe of localhost was moved away from its member, as earlier releases did."""
+# A local check leaves its member only below the level LOCAL_INSTANCES, but may still be away after the upgrade.
+
+
+def aimed_at_origin(catalog: Catalog, node: str, check: Check) -> Check:
+    """Return the check as `node` runs it: `localhost` means the member that it was registered through."""
     host = catalog.host(check.node)
+    own = catalog.host(node)
+    origin = None if host is None else catalog.host(registration_node(host, check.service_id))
+    if origin is None or own is None or not has_own_machine(origin):
+        return check
+    return check if origin.node.address == own.node.address else aimed_at(check, origin.node.address)
+
+
+def is_on_wrong_machine(state: State, check: Check) -> bool:
+    """Return whether a local check was moved away from its member, and cannot test that machine from here."""
+    host = state.catalog.host(check.node)
     if host is None or not is_local_check(check) or not has_own_machine(host):
         return False
-    return registration_node(host, check.service_id) != fold(check.node)
+    origin = state.catalog.host(registration_node(host, check.service_id))
+    if origin is None:
+        return True
+    return origin is not host and check.type == "script" and state.level >= LOCAL_INSTANCES

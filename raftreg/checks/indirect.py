@@ -8,9 +8,9 @@ from zlib import crc32
 from raftreg.checks.result import CheckOutcome
 from raftreg.checks.tcp import TIMEOUT_S
 from raftreg.model import Check
-from raftreg.model.probe_targets import is_local_check, is_probed
+from raftreg.model.probe_targets import is_probed
 from raftreg.registry import PeerStatus, Registry
-from raftreg.state.member_machine import has_own_machine
+from raftreg.state.member_machine import has_own_machine, needs_member
 from raftreg.state.outages import outage_of
 from raftreg.state.queries import CheckById
 from raftreg.versions import MEMBER_CALLS
@@ -18,6 +18,7 @@ from raftreg.versions import MEMBER_CALLS
 PROBE_CALL: Final = "probe"
 HELPERS_MAX: Final = 2  # One of them may have failed, or lack the same route.
 _ROUND_TRIP_S: Final = 0.5
+_OVERTIME_S: Final = 0.2  # A UDP probe without a reply passes only when its timeout has ended.
 
 # Probes a check once. Returns None if this node lacks the resources.
 ProbeOnce = Callable[[Check], Awaitable[CheckOutcome | None]]
@@ -89,7 +90,7 @@ class IndirectProbes:
         began = self._registry.clock.now()
         try:
             # The wait for a slot counts too, so that a mass failure builds no backlog.
-            async with asyncio.timeout(_timeout_s(check)), self._slots:
+            async with asyncio.timeout(_timeout_s(check) + _OVERTIME_S), self._slots:
                 outcome = await self._probe_once(check)
         except TimeoutError:
             outcome = None
@@ -101,7 +102,10 @@ class IndirectProbes:
         host = self._registry.state.catalog.host(check.node)
         if host is None or not is_probed(check):
             return False
-        return not (is_local_check(check) and has_own_machine(host))
+        if not has_own_machine(host):
+            return True
+        service = host.services.get(check.service_id)
+        return service is not None and not needs_member(host, service)
 
 
 def _timeout_s(check: Check) -> float:

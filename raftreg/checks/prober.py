@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from raftreg.checks.assignment import Assignment, is_on_wrong_machine
+from raftreg.checks.assignment import Assignment, aimed_at_origin, is_on_wrong_machine
 from raftreg.checks.dial import RESOURCE_ERRNOS, NotProbed, ProbeFailed, TargetUnreachable
 from raftreg.checks.factory import KINDS, Ask
 from raftreg.checks.indirect import IndirectProbes
@@ -266,7 +266,8 @@ class Prober:
         if watched is not None:
             self._drop(watched)
         if check is not None and check.probe and check.probe.kind in KINDS and self._is_assigned(check):
-            self._watch(check, check.probe, now, changed=watched is not None)
+            aimed = aimed_at_origin(self._registry.state.catalog, self._assignment.node, check)
+            self._watch(check, aimed.probe or check.probe, now, changed=watched is not None)
 
     def _probe_again(self, key: Key) -> None:
         """Probe a check again soon, or when its running probe has ended."""
@@ -458,7 +459,7 @@ class Prober:
 
     async def _outcome(self, check: Check, ask: Ask) -> CheckOutcome | None:
         """Return the result of a probe; None if this node lacks the resources for one."""
-        if is_on_wrong_machine(self._registry.state.catalog, check):
+        if is_on_wrong_machine(self._registry.state, check):
             return CheckOutcome("critical", _WRONG_MACHINE)
         try:
             return await ask()

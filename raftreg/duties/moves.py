@@ -8,7 +8,7 @@ from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog import Catalog, Host
 from raftreg.state.changes import fold
 from raftreg.state.commands import Move
-from raftreg.state.member_machine import runs_on_member
+from raftreg.state.member_machine import stays_on_member
 from raftreg.state.outages import outage_of, registration_node
 from raftreg.state.placement import MOVED_MAX
 
@@ -44,7 +44,7 @@ async def plan(sources: Iterable[Host], registered_at: str | None = None) -> Pla
     for host in sources:
         async for service in paced(host.listed_services.copy(), _SCANNED_AT_ONCE):
             if registered_at is None:
-                is_moving = not runs_on_member(host, service)
+                is_moving = not stays_on_member(host, service)
             else:
                 is_moving = registration_node(host, service.id) == fold(registered_at)
             if is_moving:

@@ -4,8 +4,8 @@ A new leader gives every check a full TTL. It shortens that to the time that was
 
 1. The previous leader gave the check a full TTL too, and got no heartbeat for it. So one election is always forgiven.
 2. That leader led the term just before this one, and has stepped down. So no other leader acknowledged a heartbeat.
-3. It still had its lease at most GAP_S_MAX ago. Nodes hold heartbeats and retry them for longer than that, so the
-   election has delayed them but lost none. The time without a lease is not counted.
+3. It still had its lease at most GAP_S_MAX before the new leader began to serve. Nodes hold heartbeats and retry them
+   for longer than that, so the election has delayed them but lost none. The time in between is not counted.
 4. The check has not changed, and the new leader has had no heartbeat for it either.
 
 A check therefore expires only after leaders have waited a whole TTL for it, in time during which they were serving.
@@ -16,7 +16,9 @@ import math
 from typing import Final
 
 from raftreg.duties.ttl import RemainingTTL, TTLChecks
+from raftreg.errors import NotApplied
 from raftreg.registry import Registry
+from raftreg.state.queries import Nothing
 from raftreg.versions import MEMBER_CALLS
 
 HANDOVER_CALL: Final = "ttl-handover"
@@ -52,6 +54,11 @@ class TTLHandover:
         registry = self._registry
         if registry.state.level < MEMBER_CALLS or not self._checks.has_silent:
             return
+        try:
+            # A new leader accepts no heartbeat until it has committed an entry, which a slow disk can delay.
+            await registry.read(Nothing())
+        except NotApplied:
+            return  # The full TTLs stay.
         calls = [
             registry.consensus.member_calls.call(peer.id, HANDOVER_CALL, term - 1, _CALL_TIMEOUT_S)
             for peer in registry.consensus.status().peers

@@ -28,7 +28,7 @@ from raftreg.http.go_compat import Activity, close_after_response, is_blocking
 from raftreg.http.head_cache import HeadCache, RawRequest
 from raftreg.http.message import TEXT_TYPE
 from raftreg.http.origins import is_loopback
-from raftreg.http.priorities import kind_of, may_shed
+from raftreg.http.priorities import kind_of, may_monitor_lock, may_shed
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import ResponseCache
 from raftreg.http.shared_waits import SharedWait
@@ -271,6 +271,8 @@ class HttpConnection(asyncio.Protocol):
         self._server.budgets.connections.note_request(self._transport)
         method, _, rest = data.partition(b"\r\n")[0].decode("latin-1").partition(" ")
         if method != "GET" or not is_blocking(rest):
+            return False
+        if may_monitor_lock(data, self._server.budgets.queues.is_locked):
             return False
         self._transport.write(encode_response(503, _OVERLOAD_HEADERS, FULL.encode(), keeps=False))
         self._close()

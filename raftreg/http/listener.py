@@ -35,7 +35,7 @@ from raftreg.http.message import (
     decode_percent,
     text_response,
 )
-from raftreg.http.priorities import may_shed
+from raftreg.http.priorities import may_monitor_lock, may_shed
 from raftreg.http.proxies import TrustedProxies
 from raftreg.http.response_cache import CachedResponse, ResponseCache
 from raftreg.http.tls_listener import TlsListener
@@ -349,6 +349,9 @@ class Listener:
             )
             response = text_response(429, text)
         elif _is_in_reserve(incoming) and request.is_read and is_blocking(incoming.raw_path):
+            line = f"{request.method} {incoming.raw_path}".encode(errors="replace")
+            if may_monitor_lock(line, self._budgets.queues.is_locked):
+                return None
             response = text_response(503, FULL)
         else:
             return None

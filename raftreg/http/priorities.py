@@ -17,6 +17,7 @@ _LOCK_READS: Final = (
     r"/v1/session/info/|/v1/kv/(?:[^ ?]*\.lock[ ?]|[^ ?]*+(?:\?|\?[^ ]*?&)(?:consistent|wait=))"
 )
 _KEY_READ: Final = re.compile(rb"GET /v1/kv/([^ ?]+)")
+_SEMAPHORE_MONITOR: Final = re.compile(rb"GET /v1/kv/[^ ?]*\?(?=[^ ]*consistent)[^ ]*recurse")
 _KINDS: Final = {
     "heartbeat": r"PUT /(?:v1/agent/check/(?:pass|warn|fail|update)/|v1/session/renew/|eureka/"
     r"|nacos/v[12]/ns/instance/beat)|POST /nacos/v3/client/ns/instance|GET /(?:livez|readyz)",
@@ -38,7 +39,14 @@ def kind_of(data: bytes) -> str | None:
 
 def may_shed(data: bytes, is_locked: Callable[[str], bool]) -> bool:
     """Return whether the request that `data` begins may be rejected. Any read of a locked key may be its holder's."""
-    if kind_of(data) not in SHEDDABLE:
-        return False
+    return kind_of(data) in SHEDDABLE and not _reads_locked_key(data, is_locked)
+
+
+def may_monitor_lock(data: bytes, is_locked: Callable[[str], bool]) -> bool:
+    """Return whether the blocking query that `data` begins may come from the holder of a lock or a semaphore."""
+    return _SEMAPHORE_MONITOR.match(data, 0, 8192) is not None or _reads_locked_key(data, is_locked)
+
+
+def _reads_locked_key(data: bytes, is_locked: Callable[[str], bool]) -> bool:
     key_read = _KEY_READ.match(data, 0, 8192)
-    return key_read is None or not is_locked(decode_percent(key_read[1].decode("utf-8", "surrogateescape")))
+    return key_read is not None and is_locked(decode_percent(key_read[1].decode("utf-8", "surrogateescape")))

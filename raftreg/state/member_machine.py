@@ -1,14 +1,14 @@
 """Defines which instances run on a member's machine. Absences, takeovers of probes and moves all follow it."""
 
-from raftreg.model import Service
+from raftreg.model import SERF_HEALTH, Service
 from raftreg.model.instances import fold_address
 from raftreg.model.probe_targets import is_loopback
-from raftreg.state.host import Host
+from raftreg.state.host import NODE_LEVEL, Host
 from raftreg.state.silence import is_monitored
 
 
-def runs_on_member(host: Host, service: Service) -> bool:
-    """Return whether an instance belongs to the machine of its member. Such an instance is never moved."""
+def _runs_on_member(host: Host, service: Service) -> bool:
+    """Return whether an instance belongs to the machine of its member."""
     if not service.address:
         return True
     is_at_member = fold_address(service.address) == fold_address(host.node.address)
@@ -20,11 +20,23 @@ def needs_member(host: Host, service: Service) -> bool:
 
     That holds for all that runs on the member's machine, unless heartbeats or probes over the network show its health.
     """
-    if not runs_on_member(host, service):
+    if not _runs_on_member(host, service):
         return False
     if not service.address or _has_local_check(host, service):
         return True
     return not any(is_monitored(check) for check in host.checks_of(service.id))
+
+
+def stays_on_member(host: Host, service: Service) -> bool:
+    """Return whether an instance is left behind when its member is lost.
+
+    That includes one that would escape the maintenance of its machine, or a failed check of that machine.
+    """
+    if needs_member(host, service):
+        return True
+    return _runs_on_member(host, service) and any(
+        check.status == "critical" and check.id != SERF_HEALTH for check in host.checks_of(NODE_LEVEL)
+    )
 
 
 def has_own_machine(host: Host) -> bool:

@@ -36,7 +36,7 @@ from raftreg.state.instance_lookup import (
     services_called,
 )
 from raftreg.state.locks import fail_session_checks
-from raftreg.state.member_machine import has_own_machine, runs_on_member
+from raftreg.state.member_machine import has_own_machine, stays_on_member
 from raftreg.state.outages import registration_node
 from raftreg.state.tables import Core
 from raftreg.versions import LOCAL_INSTANCES, MOVED_NAMES
@@ -169,7 +169,7 @@ def move(core: Core, changes: Changes, command: Move, level: int = 0) -> int:
         )
     services = _with_session_peers(core, source, named)
     if level >= LOCAL_INSTANCES and not command.returns:
-        services = [service for service in services if not runs_on_member(source, service)]
+        services = [service for service in services if not stays_on_member(source, service)]
     if level >= MOVED_NAMES:
         services = [_with_original_id(source, service) for service in services]
     count = _move_services(core, changes, services, target, marks=True)

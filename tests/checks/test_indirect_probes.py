@@ -8,10 +8,11 @@ import pytest
 
 from raftreg.checks.dial import HostResolver, ProbeFailed, TargetUnreachable, dial
 from raftreg.checks.factory import ProbeFactory, ProbeSettings
-from raftreg.checks.indirect import HELPERS_MAX
+from raftreg.checks.indirect import HELPERS_MAX, IndirectProbes
 from raftreg.checks.prober import INDIRECT_PAUSE_S
+from raftreg.checks.result import CheckOutcome
 from raftreg.formats.addresses import Address
-from raftreg.model import Probe
+from raftreg.model import Check, Probe, Service
 from raftreg.state.commands import LevelRaise
 from raftreg.versions import MEMBER_CALLS
 from tests.asynchronous import async_test
@@ -116,3 +117,31 @@ async def test_silent_target_is_unreachable(option, scheme):
         options = {option: f"{scheme}127.0.0.1:{silent.getsockname()[1]}", "H2PingUseTLS": False}
         with pytest.raises(TargetUnreachable):
             await ProbeFactory(ProbeSettings()).make(Probe(option.lower(), timeout_s=0.05, options=options))()
+
+
+@pytest.mark.parametrize("service_id", ["", "without-address"])
+@async_test(run)
+async def test_no_other_member_vouches_for_what_belongs_to_this_machine(scene, *, service_id):
+    """The address of a container, for example, means another container on each machine."""
+    helpers = await fail_once(scene, error=ProbeFailed("refused"))
+    probe = Probe("http", interval_s=1, options={"HTTP": "container"})
+    check = Check("n1", "own", "own", "passing", service_id=service_id, probe=probe)
+    await scene.register("n1", check, service=Service("n1", "without-address", "app"))
+    scene.answers["container"] = TIMED_OUT
+    await scene.at(3)
+    await scene.at(4)
+    assert 0 == helpers.calls
+    assert "critical" == scene.check("n1", "own").status
+
+
+@async_test(run)
+async def test_helper_waits_for_a_probe_that_passes_at_its_timeout(scene):
+    """A UDP check does so if its target sends no reply."""
+
+    async def probe_once(check):
+        await asyncio.sleep(check.probe.timeout_s)
+        return CheckOutcome("passing", "no refusal")
+
+    await scene.web(http_check("web", timeout_s=0.01))
+    helper = IndirectProbes(scene.registry, probe_once, concurrency=1)
+    assert ["passing", "no refusal"] == await helper._serve(["n1", "web", 0])

@@ -9,9 +9,9 @@ from raftreg.checks import reports
 from raftreg.checks.assignment import Assignment
 from raftreg.checks.result import CheckOutcome
 from raftreg.errors import NoLeader
-from raftreg.model import SERVER_SERVICE, Check, Service
+from raftreg.model import SERVER_SERVICE, Check, Node, Service
 from raftreg.runtime.pauses import PauseDetector
-from raftreg.state.commands import AbsenceSet, LevelRaise, Move
+from raftreg.state.commands import AbsenceSet, Deregister, LevelRaise, Move, Register
 from raftreg.versions import LOCAL_INSTANCES, MEMBER_GRACE
 from tests.asynchronous import async_test
 from tests.checks.fake_prober import http_check, run
@@ -133,9 +133,20 @@ async def test_instance_returns_with_its_member_only_after_its_probes_succeed(sc
 
 
 @async_test(run)
-async def test_localhost_check_that_an_earlier_release_moved_is_not_probed(scene):
+async def test_localhost_check_of_a_removed_member_is_not_probed(scene):
     await form_cluster(scene, "n1", "n2")
     await scene.web(http_check("http://localhost/", status="passing"), node="n2")
     await scene.registry.write(Move("n2", "n1", ("web",)))
+    await scene.registry.write(Deregister("n2"))
     assert [] == await scene.at(1) + await scene.at(20)
     assert "Register the instance again" in scene.check("n1", "http://localhost/").output
+
+
+@pytest.mark.parametrize("event", [AbsenceSet("n2", True), Move("n2", "n1", ("web",))])
+@async_test(run)
+async def test_localhost_means_the_members_address_until_the_upgrade_is_complete(scene, *, event):
+    await form_cluster(scene, "n1", "n2")
+    await scene.registry.write(Register("n2", Node("n2", "", "10.0.0.2")))
+    await scene.web(http_check("http://localhost/", status="passing"), node="n2")
+    await scene.registry.write(event)
+    assert ["http://10.0.0.2/"] == await scene.at(1) + await scene.at(20)

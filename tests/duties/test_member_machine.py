@@ -36,9 +36,7 @@ async def fail_n2(scene):
     ],
 )
 @async_test(run)
-async def test_instance_stays_only_with_other_evidence_and_never_moves(
-    scene, *, address, probe, stays_in_lookups
-):
+async def test_instance_stays_and_moves_only_with_other_evidence(scene, *, address, probe, stays_in_lookups):
     await scene.add("n2", "a", address=address, probe=probe)
     await fail_n2(scene)
     assert stays_in_lookups == bool(scene.passing())
@@ -46,7 +44,17 @@ async def test_instance_stays_only_with_other_evidence_and_never_moves(
     assert stays_in_lookups == survivor.includes(scene.registry.state.catalog, scene.check("n2", "c-a"))
     await scene.at(GRACE_S + 1, steps=3)
     await scene.registry.write(Move("n2", "n1", ("a",)))
-    assert ["n2"] == [node.name for node, _, _ in scene.lookup().value]
+    [(node, _, _)] = scene.lookup().value
+    assert stays_in_lookups == (node.name != "n2")
+    assert stays_in_lookups == bool(scene.passing())
+
+
+@async_test(run)
+async def test_instance_does_not_escape_the_maintenance_of_its_machine(scene):
+    await scene.add("n2", "a", address="n2", probe=NETWORK)
+    await scene.registry.write(Register("n2", checks=(Check("n2", "_node_maintenance", "m", "critical"),)))
+    await fail_n2(scene)
+    await scene.at(GRACE_S + 1, steps=3)
     assert not scene.passing()
 
 

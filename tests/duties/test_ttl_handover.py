@@ -5,6 +5,8 @@ from msgspec.structs import replace
 
 from raftreg.duties.ttl import TTLChecks
 from raftreg.duties.ttl_handover import GAP_S_MAX, TTLHandover
+from raftreg.state.commands import LevelRaise
+from raftreg.versions import MEMBER_CALLS
 from tests.duties.in_memory import Stage, ttl_check
 
 CHECK = ttl_check("web", 10)
@@ -38,3 +40,30 @@ async def test_deadline_continues_only_if_no_heartbeat_can_have_been_missed(obst
         successor.shorten(remaining, 0)
     # The previous leader has served for 6 s of the TTL of 10 s.
     assert (10 if obstacle else 4) == successor.next_due()
+
+
+@pytest.mark.parametrize(("first_commit_s", "due_s"), [(0, 1), (3, 10)])
+async def test_time_until_the_new_leader_serves_counts_as_an_outage(monkeypatch, first_commit_s, due_s):
+    stage = Stage()
+    await stage.consensus.start()
+    await stage.registry.write(LevelRaise(MEMBER_CALLS))
+    stage.consensus.peers = (stage.peer("n2", 0),)
+    elected_at = stage.clock.time
+    previous = TTLChecks()
+    previous.inherit(CHECK, elected_at - 9)
+    handover = TTLHandover(stage.registry, previous)
+    handover.note_lease()
+    handover.step_down(TERM)
+
+    async def read(query):
+        stage.clock.time += first_commit_s
+
+    async def call(member_id, kind, term, timeout_s):
+        return handover.remaining_of(term)
+
+    monkeypatch.setattr(stage.registry, "read", read)
+    monkeypatch.setattr(stage.consensus.member_calls, "call", call)
+    successor = TTLChecks()
+    successor.inherit(CHECK, elected_at)
+    await TTLHandover(stage.registry, successor).take_over(TERM + 1)
+    assert elected_at + due_s == successor.next_due()

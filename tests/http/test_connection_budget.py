@@ -1,6 +1,7 @@
 """The limit on client connections over all listeners."""
 
 import asyncio
+import json
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
@@ -101,3 +102,12 @@ async def test_forwarded_requests_count_too():
     budget.borrowed = LIMIT
     with pytest.raises(Overloaded, match="open file limit"):
         await Forwarder(lambda: False, budget).send(None, None)
+
+
+async def test_monitors_of_locks_and_semaphores_are_served_above_the_limit():
+    async with full_node() as (_, connect, [holder, *_]):
+        _, _, session = await holder.ask(put("/v1/session/create", b"{}"))
+        await holder.ask(put(f"/v1/kv/a?acquire={json.loads(session)['ID']}", b""))
+        for target in ("/v1/kv/a?index=1", "/v1/kv/?consistent=&index=1&recurse="):
+            monitor = await connect()
+            assert 200 == (await monitor.ask(get(target)))[0]

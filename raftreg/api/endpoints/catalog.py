@@ -13,7 +13,13 @@ from raftreg.api.context import ApiContext, LookupContext
 from raftreg.api.endpoints.agent.records import foreign_instance
 from raftreg.api.endpoints.near import near_parameter, near_variant, nearest
 from raftreg.api.filter import Filter, Struct, compile_filter, selectors
-from raftreg.api.moved_records import current_catalog, redirect_deregistration, redirect_registration
+from raftreg.api.moved_records import (
+    current_catalog,
+    may_be_redirected,
+    redirect_deregistration,
+    redirect_registration,
+    stored_service,
+)
 from raftreg.api.registry_calls import read, read_cached, write_in_body_datacenter
 from raftreg.api.request_options import RequestOptions, check_datacenter, parse_options
 from raftreg.api.responses import json_response, result_response, rows_response, written_response
@@ -28,7 +34,7 @@ from raftreg.http.message import Request, Response
 from raftreg.model import Node, Service
 from raftreg.model.instances import has_pairs, has_tags
 from raftreg.state.cascades import removal_batches
-from raftreg.state.commands import Deregister, Ok, Register
+from raftreg.state.commands import Deregister, Ok, Register, Transaction, TxnOperation
 from raftreg.state.queries import AllInstances, ConnectNodes, Nodes, NodeServices, ServiceNodes, ServiceTags
 
 _ROW_COST = 4000  # filter cost that takes about as long as encoding one row
@@ -40,13 +46,39 @@ async def register(context: ApiContext, request: Request) -> Response:
     if skips_node and await _is_registered(context, command.node_name):
         command = replace(command, node=None)
     catalog = await current_catalog(context.registry, [command.node_name])
-    command, *redirected = redirect_registration(catalog, command)
-    for registration in redirected:
-        await context.registry.authorize(registration)
-    written = await write_in_body_datacenter(context, request, command)
-    for registration in redirected:
-        written = await write_in_body_datacenter(context, request, registration, scope=registration.node_name)
-    return written_response(written)
+    if not may_be_redirected(catalog, command):
+        return written_response(await write_in_body_datacenter(context, request, command))
+    return written_response(await _register_wherever_stored(context, request, command))
+
+
+async def _register_wherever_stored(context: ApiContext, request: Request, named: Register) -> Ok:
+    """Update the instance on the node that stores it, and once more if a move has overtaken that write."""
+    state = context.registry.state
+    parts = redirect_registration(state.catalog, named)
+    service_part = next((part for part in parts if part.service is not None), named)
+    before = stored_service(state.catalog, service_part)
+    written = await _write_parts(context, request, parts)
+    after = stored_service(state.catalog, service_part)
+    if before is None or after is None:
+        return written
+    was_created_again = after.create_index != before.create_index and after.create_index == written.index
+    if not was_created_again:
+        return written
+    # The record had left, so the write made a duplicate. Unlike Deregister, a transaction leaves sidecars alone.
+    removal = Transaction((TxnOperation("delete-cas", service=after),))
+    await write_in_body_datacenter(context, request, removal)
+    return await _write_parts(context, request, redirect_registration(state.catalog, named), scope="again")
+
+
+async def _write_parts(context: ApiContext, request: Request, parts: list[Register], scope: str = "") -> Ok:
+    """Write the registration of each node, or none of them if the token lacks a permission."""
+    first, *redirected = parts
+    for part in redirected:
+        await context.registry.authorize(part)
+    written = await write_in_body_datacenter(context, request, first, scope=scope)
+    for part in redirected:
+        written = await write_in_body_datacenter(context, request, part, scope=f"{scope}/{part.node_name}")
+    return written
 
 
 def parse_registration(context: ApiContext, request: Request) -> tuple[Register, bool]:

@@ -106,6 +106,7 @@ def _instances_stay_away(patches: Patches) -> None:
 def _local_checks_taken_over(patches: Patches) -> None:
     """A survivor probes its own localhost for an absent member."""
     patches.put(assignment, "needs_member", lambda host, service: not service.address)
+    patches.put(assignment, "aimed_at", lambda check, address: check)
 
 
 @mutant("local-instances-unmarked", "losses")
@@ -118,7 +119,7 @@ def _local_instances_unmarked(patches: Patches) -> None:
 def _local_instances_move(patches: Patches) -> None:
     """Instances on the machine of a lost member move to the survivors."""
     for module in (moves, placement):
-        patches.put(module, "runs_on_member", lambda host, service: not service.address)
+        patches.put(module, "stays_on_member", lambda host, service: not service.address)
 
 
 @mutant("return-revives-instances", "absences")

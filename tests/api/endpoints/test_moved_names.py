@@ -4,7 +4,7 @@ import pytest
 
 from raftreg.model import Check, Probe
 from raftreg.state.aliases import target_of
-from raftreg.state.commands import Move
+from raftreg.state.commands import Move, Register
 from tests.api.trio import run
 from tests.asynchronous import async_test
 
@@ -94,3 +94,25 @@ async def test_failover_from_a_members_machine_leaves_no_orphan_check(trio):
     assert {"service:db", "service:db~10.0.0.3"} == set(await statuses(trio))
     await trio.put("c", "/v1/agent/service/register", body)
     assert {"service:db"} == set(await statuses(trio))
+
+
+@pytest.mark.parametrize("returns", [False, True])
+@async_test(run)
+async def test_registration_that_a_move_overtakes_leaves_no_duplicate(trio, *, monkeypatch, returns):
+    await register(trio, "c", "10.0.0.11")
+    registry = trio.contexts["b"].registry
+    write = registry.write
+    moves = [Move("c", "a", ("db",))]
+    if returns:
+        await write(moves.pop())
+        moves.append(Move("a", "c", ("db",), returns=True))
+
+    async def write_after_move(command, **options):
+        if moves and isinstance(command, Register):
+            await write(moves.pop())
+        return await write(command, **options)
+
+    monkeypatch.setattr(registry, "write", write_after_move)
+    assert 200 == (await register(trio, "c", "10.0.0.11", port=2)).status
+    assert not moves
+    assert [("db", "10.0.0.11", 2)] == await trio.instances("db")
