@@ -22,6 +22,11 @@ def is_worker() -> bool:
     return is_active() and sys.modules["uwsgi"].worker_id() > 0
 
 
+def starts_workers_on_demand() -> bool:
+    """Return whether the server may have no worker until the next request arrives."""
+    return is_active() and any(option in sys.modules["uwsgi"].opt for option in ("cheap", "idle"))
+
+
 def is_stopping() -> bool:
     """In an exit hook, tell a shutdown from a reload or a recycled worker.
 

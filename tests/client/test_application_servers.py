@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import shutil
 import signal
 import socket
@@ -58,7 +59,7 @@ def running(command, folder, node, **variables):
             "HOME": str(folder),
         }
     )
-    arguments = [sys.executable, *command.split()]
+    arguments = [sys.executable, *shlex.split(command)]
     with subprocess.Popen(arguments, cwd=folder, env=environ, start_new_session=True) as process:
         try:
             yield process
@@ -150,6 +151,34 @@ def test_uwsgi_deregisters_while_its_only_worker_is_busy(processes, node, regist
             server.wait(60)
         eventually(lambda: not registry.lookup(service).all)
         assert not registry.lookup(service)
+
+
+@needs_uwsgi
+def test_uwsgi_is_registered_while_it_has_no_workers(node, registry, tmp_path, capfd):
+    port = free_port()
+    command = UWSGI.replace("-p2", "-p1 --cheap --idle 1").format(port=port)
+    with running(command, tmp_path, node, SERVICE="idle", PORT=str(port)) as server:
+        eventually(lambda: registry.lookup("idle"))
+        worker = describe(port)["pid"]
+        eventually(lambda: not is_alive(worker))
+        assert registry.lookup("idle", max_age=0)
+        server.terminate()
+        server.wait(60)
+        eventually(lambda: not registry.lookup("idle").all)
+    assert "Traceback" not in capfd.readouterr().err
+
+
+@needs_uwsgi
+def test_uwsgi_deregisters_after_a_graceful_shutdown(node, registry, tmp_path):
+    port = free_port()
+    command = UWSGI.format(port=port) + " --hook-master-start 'unix_signal:15 gracefully_kill_them_all'"
+    with running(command, tmp_path, node, SERVICE="graceful", PORT=str(port)) as server:
+        workers_that_see(0, port, 2)
+        eventually(lambda: registry.lookup("graceful"))
+        server.terminate()
+        server.wait(60)
+        eventually(lambda: not registry.lookup("graceful").all)
+        assert not registry.lookup("graceful")
 
 
 def test_celery_prefork_worker_follows_a_setting_and_takes_a_lock(node, registry, tmp_path):

@@ -7,10 +7,9 @@ import json
 import logging
 import os
 import shutil
+import signal
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import IO, Final, cast
 
 from raftreg.client.loop_thread import shared_loop_thread
@@ -22,40 +21,52 @@ log = logging.getLogger("raftreg.client")
 
 # The standard input ends when the parent dies. Importing only then keeps the waiting process small.
 _PROGRAM: Final = f"import sys; message = sys.stdin.read(); from {__name__} import main; main(message)"
+_STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 _PORT_CLOSE_S: Final = 10.0  # If the port stays open for this long, only one worker has died.
 
 
-@contextmanager
-def deregistered_if_killed(registry: Client, service: str, port: int, address: str | None) -> Iterator[None]:
-    """Run the watchdog for the duration of the block."""
+class Watchdog:
+    """Waits until this process and its forked children have ended, and then deregisters if the port closes."""
+
+    def __init__(self, registry: Client, service: str, port: int, address: str | None) -> None:
+        self._process: subprocess.Popen[bytes] | None = None
+        # This may contain a token, so it must not be on the command line.
+        message = {
+            "client": registry._arguments | {"addresses": registry._client._requests.urls},
+            "instance": {"service": service, "port": port, "address": address},
+        }
+        try:
+            self._process = _start_process()
+            cast(IO[bytes], self._process.stdin).write(json.dumps(message, default=str).encode())
+        except OSError as error:
+            log.warning("%s may stay registered for its TTL after SIGTERM: %s", service, error)
+
+    def cancel(self) -> None:
+        """End the watchdog without a deregistration."""
+        if self._process is not None:
+            with self._process:  # closes the pipe, and waits so that no zombie remains
+                self._process.kill()
+
+
+def _start_process() -> "subprocess.Popen[bytes]":
     # Under uWSGI, `sys.executable` is the server.
     name = f"python{sys.version_info.major}.{sys.version_info.minor}"
     python = shutil.which(name, path=f"{sys.prefix}/bin:{sys.base_prefix}/bin")
     if python is None:
-        log.warning(
-            "%s may stay registered for its TTL after SIGTERM: %s/bin has no %s.", service, sys.prefix, name
+        raise FileNotFoundError(f"{sys.prefix}/bin has no {name}")
+    # systemd sends its stop signal to every process of a service. The watchdog inherits this mask, and so survives.
+    previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)
+    try:
+        return subprocess.Popen(
+            [python, "-P", "-c", _PROGRAM],
+            bufsize=0,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            env=os.environ | {"PYTHONPATH": os.pathsep.join(map(str, sys.path))},
+            start_new_session=True,  # to survive SIGKILL to the server's process group
         )
-        yield
-        return
-    # This may contain a token, so it must not be on the command line.
-    message = {
-        "client": registry._arguments,
-        "instance": {"service": service, "port": port, "address": address},
-    }
-    with subprocess.Popen(
-        [python, "-P", "-c", _PROGRAM],
-        stdin=subprocess.PIPE,
-        text=True,
-        env=os.environ | {"PYTHONPATH": os.pathsep.join(map(str, sys.path))},
-        start_new_session=True,  # to survive a signal to the server's process group
-    ) as watchdog:
-        try:
-            pipe = cast(IO[str], watchdog.stdin)
-            json.dump(message, pipe, default=str)
-            pipe.flush()
-            yield
-        finally:
-            watchdog.kill()
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, previous_mask)
 
 
 def main(message: str) -> None:

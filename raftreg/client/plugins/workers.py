@@ -49,6 +49,7 @@ class Worker:
         if folder.stat().st_uid != os.getuid():
             raise PermissionError(f"{folder} belongs to another user: remove it, or set TMPDIR")
         self.is_server_stopping = False  # set where the server reveals it
+        self.has_left_gap = False  # whether this worker left the instance registered for a successor
         self._port = port
         self._file = (folder / f"{quote(service, safe='')[:100]}-{port}.lock").open("w")
 
@@ -58,6 +59,11 @@ class Worker:
 
     async def leave(self, *, told: bool) -> AfterWorkerExit:
         """Leave the workers and report what remains. If this was the last one, none can join until `close`."""
+        remaining = await self._find_remaining(told)
+        self.has_left_gap = remaining is AfterWorkerExit.A_GAP
+        return remaining
+
+    async def _find_remaining(self, told: bool) -> AfterWorkerExit:
         clock = SystemClock()
         deadline = clock.now() + _SUCCESSOR_WAIT_S
         while self._is_alone():

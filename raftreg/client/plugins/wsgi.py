@@ -8,8 +8,8 @@ from typing import TypeVar, Unpack
 import raftreg.client.uwsgi_hooks as uwsgi_hooks
 from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.plugins.instance_ids import declare
-from raftreg.client.plugins.watchdog import deregistered_if_killed
-from raftreg.client.plugins.workers import Options, registered_worker
+from raftreg.client.plugins.watchdog import Watchdog
+from raftreg.client.plugins.workers import Options, Worker, registered_worker
 from raftreg.client.readiness import check_synchronous
 from raftreg.client.registration import InstanceSpec
 from raftreg.client.shutdown import stopping
@@ -35,6 +35,9 @@ def registered(
     registration = _Registration(client, service, port, options)
     if uwsgi_hooks.is_worker():
         registration.start()
+    elif uwsgi_hooks.starts_workers_on_demand():
+        # No request would reach an unregistered server, so the master registers and its watchdog deregisters.
+        registration.start()
     elif uwsgi_hooks.is_active():
         # uWSGI's master runs no exit hooks, so it could not deregister.
         if options.get("required"):
@@ -59,6 +62,7 @@ class _Registration:
         self._port = port
         self._options = options
         self._cleanup = ExitStack()
+        self._worker: Worker | None = None
 
     def start(self) -> None:
         """Register until this process exits."""
@@ -66,16 +70,20 @@ class _Registration:
         atexit.register(self._stop)
         is_under_django_autoreloader = os.environ.get("RUN_MAIN") == "true"
         if is_under_django_autoreloader or uwsgi_hooks.is_active():
-            watchdog = deregistered_if_killed(
-                self._client, self._service, self._port, self._options.get("address")
-            )
-            self._cleanup.enter_context(watchdog)
+            watchdog = Watchdog(self._client, self._service, self._port, self._options.get("address"))
+            self._cleanup.callback(self._cancel_unless_needed, watchdog)
         registration = registered_worker(self._client._wrapped(), self._service, self._port, self._options)
         self._worker = self._cleanup.enter_context(entered_on_loop(registration))
-        if uwsgi_hooks.is_active():
+        if uwsgi_hooks.is_worker():
             uwsgi_hooks.at_worker_exit(self._stop_uwsgi_worker)
 
+    def _cancel_unless_needed(self, watchdog: Watchdog) -> None:
+        # To uWSGI's last worker, a graceful shutdown looks like a reload. Only the watchdog sees the port close.
+        if self._worker is None or not self._worker.has_left_gap:
+            watchdog.cancel()
+
     def _stop_uwsgi_worker(self) -> None:
+        assert self._worker is not None
         self._worker.is_server_stopping = uwsgi_hooks.is_stopping()
         self._stop()
 
