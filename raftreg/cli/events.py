@@ -129,6 +129,8 @@ class Feed:
         self._position, self._saved_position, self._saved_at = 0, 0, float("-inf")
         self._has_changes = False
         self.is_waiting = False  # for the lock
+        self.has_stood_by = False  # while another sender had the lock
+        self.state = CommandWatchState(f"feed {name}")
 
     def take(self) -> tuple[int | None, int]:
         """Wait for the feed's lock. Return the stored position (None for a new feed) and the current index."""
@@ -142,6 +144,8 @@ class Feed:
                 break
             except LockTaken as taken:
                 self._end_if_silent(taken.holder)
+                self.has_stood_by = True
+                self.state.confirm()
         self.is_waiting = False
         response = self._client.call("GET", self._path, {"raw": True}, accept=(200, 404))
         if response.status == 404:
@@ -198,14 +202,13 @@ def post(
     """
     webhook, feed = Webhook(url), Feed(client, name)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    state = CommandWatchState(f"feed {name}")
     has_begun = False
     may_retry = False  # A failure at the start is probably a mistake, and ends the command.
     while True:
         feed.is_waiting = False
         try:
             position, now = feed.take()
-            state.confirm()
+            feed.state.confirm()
             first = position if position is not None else since if since is not None else now
             # Either the position vanished with its cluster, or it was restored from one with higher indexes.
             has_gap = (has_begun and position is None) or first > now
@@ -228,11 +231,11 @@ def post(
                 if "Index" in data:
                     feed.reach(data["Index"], is_news=payload is not None)
         except CommandFailed as failed:
-            is_standby = feed.is_waiting and not isinstance(failed, Forbidden)
+            is_standby = feed.has_stood_by or (feed.is_waiting and not isinstance(failed, Forbidden))
             may_retry = may_retry or has_begun or is_standby
             if not may_retry:
                 raise
-            state.fail(failed)
+            feed.state.fail(failed)
             threading.Event().wait(_PAUSE_MAX_S)
         finally:
             feed.give_back()

@@ -112,6 +112,10 @@ def lock(
     sys.exit(code)
 
 
+class _UnusableKey(CommandFailed):
+    """The key cannot be locked, so waiting would not help."""
+
+
 class LockTaken(CommandFailed):
     """Another session holds the lock."""
 
@@ -139,6 +143,7 @@ class SessionLock:
         self._failing: set[str] = set()
         self._reporting = threading.Lock()
         self._definition: dict[str, object] = {}
+        self._has_read_key = False  # From then on, a rejection may only be the rotation of the token.
         self._session = ""
         self._environ: dict[str, str] = {}
 
@@ -166,6 +171,7 @@ class SessionLock:
         """Create a session with a TTL and no checks, and start renewing it in a thread."""
         self._definition = {"Name": name, "TTL": ttl, "LockDelay": lock_delay, "Checks": []}
         self._open_session()
+        self._client.stop_reporting_elections()
         threading.Thread(target=self._keep_alive, name="renewals", daemon=True).start()
 
     def _open_session(self) -> None:
@@ -181,15 +187,18 @@ class SessionLock:
     def acquire(self, timeout_s: float | None) -> None:
         """Wait for the lock, also through an outage, then watch its key in a thread.
 
-        At the timeout, raises LockTaken or the error of the outage. Raises CommandFailed if the token is rejected or
-        the key cannot be used as a lock.
+        At the timeout, raises LockTaken or the error of the outage. Raises CommandFailed if the first attempt is
+        rejected, or if the key cannot be used as a lock.
         """
         deadline = inf if timeout_s is None else self._clock.now() + timeout_s
         while not self._environ:
             try:
                 self._acquire_or_wait(deadline)
-            except (Unreachable, NotServing) as failure:
-                if self._clock.now() >= deadline:
+            except (LockTaken, _UnusableKey):
+                raise
+            except CommandFailed as failure:
+                may_pass = self._has_read_key or isinstance(failure, Unreachable | NotServing)
+                if not may_pass or self._clock.now() >= deadline:
                     raise
                 self._report("read", failure)
                 self._ended.wait(POLL_S)
@@ -199,6 +208,7 @@ class SessionLock:
             # Nothing has relied on the session yet, so another one can take its place.
             self._open_session()
         entry, index = self._try()
+        self._has_read_key = True
         self._report("read", None)
         if entry is not None and entry.get("Session") == self._session:
             if self.is_lost:
@@ -227,7 +237,7 @@ class SessionLock:
         """Acquire the key if it is free. Return its resulting entry and index."""
         entry, index = self._entry()
         if entry is not None and entry["Flags"] == SEMAPHORE_FLAG:
-            raise CommandFailed(semaphore_conflict(self._key))
+            raise _UnusableKey(semaphore_conflict(self._key))
         if entry is not None and "Session" in entry:
             return entry, index
         operations = acquire_operations(self._key, self._session, index)
@@ -235,7 +245,7 @@ class SessionLock:
         if response.status == 409 and (
             problem := acquire_error(self._key, response.table("Errors")["Errors"])
         ):
-            raise CommandFailed(problem)
+            raise _UnusableKey(problem)
         return self._entry()
 
     def run(self, command: Sequence[str]) -> int:
@@ -268,7 +278,7 @@ class SessionLock:
                 self._release_key()
             self._client.call("PUT", f"/v1/session/destroy/{self._session}")
         except CommandFailed as error:
-            if not self.is_lost:
+            if self._environ and not self.is_lost:
                 output.warn(f"the lock will expire with its TTL: {error}")
 
     def _release_key(self) -> None:
@@ -291,7 +301,7 @@ class SessionLock:
                 and not self._failing
                 and not self.is_lost
             ):
-                self._report("renewal", Unreachable("no node has renewed its session for half of the TTL"))
+                self._report("renewal", Unreachable("No node has renewed its session for half of the TTL"))
 
     def _renew(self) -> None:
         session = self._session

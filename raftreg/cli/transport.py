@@ -499,6 +499,10 @@ class CommandClient:
         timeouts = replace(self._timeouts, tells=False)
         return CommandClient(address, patience=timeouts, token=self._token, tls=self._tls)
 
+    def stop_reporting_elections(self) -> None:
+        """Do not warn about a missing leader any more, because the command reports outages itself."""
+        self._timeouts = replace(self._timeouts, tells=False)
+
     def without_token(self) -> "Client":
         """Return a client for the same nodes that sends no token."""
         return self._with_token(str)

@@ -11,6 +11,7 @@ import pytest
 from tests.cli.receiver import Receiver
 from tests.cli.test_cli import Runner
 from tests.cli.test_kv_history import register, write
+from tests.client.test_hidden_data import NODES, Secured
 from tests.dev_node import DevNode
 from tests.e2e.cluster import free_ports, request, wait_until
 
@@ -116,3 +117,49 @@ def test_only_a_command_that_succeeded_is_evidence_for_a_rollout(start, cli, nod
         return [target["ID"] for target in targets if target["Version"]] or None
 
     assert ["shop-2"] == wait_until("the evidence", fetched)
+
+
+def test_watch_prints_the_deletion_of_all_that_its_token_may_read(start, monkeypatch):
+    with DevNode(acl="allow") as node:
+        secured = Secured(node)
+        secured.allow(NODES + 'key "pool/size" { policy = "read" }\nservice "db" { policy = "read" }')
+        monkeypatch.setenv("RAFTREG_HTTP_TOKEN", secured.token["SecretID"])
+        keys = start(node.address, "watch", "prefix", "pool/")
+        services = start(node.address, "watch", "services")
+        keys.prints("pool/size")
+        services.prints("db")
+        secured.call("DELETE", "kv/pool/size")
+        secured.call("PUT", "agent/service/deregister/db-1")
+        assert keys.prints("[]")
+        assert services.prints("{}")
+
+
+def test_waiting_commands_outlast_a_deleted_token(start, tmp_path_factory, monkeypatch):
+    file = tmp_path_factory.mktemp("credentials") / "token"
+    monkeypatch.setenv("RAFTREG_HTTP_TOKEN_FILE", str(file))
+    with DevNode(acl="allow") as node, Receiver() as receiver:
+        secured = Secured(node)
+        secured.allow(NODES + 'key_prefix "" { policy = "write" }\nsession_prefix "" { policy = "write" }')
+        file.write_text(secured.token["SecretID"])
+        holder = secured.call("PUT", "session/create", {"LockDelay": "0s"})["ID"]
+        for prefix in ("job", "raftreg/feeds/feed"):
+            secured.call("PUT", f"kv/{prefix}/.lock?acquire={holder}")
+        standby = start(node.address, "events", "--post", receiver.url, "--name", "feed")
+        wait_until("its session", lambda: len(secured.call("GET", "session/list")) == 2)
+        waiter = start(node.address, "lock", "job", "--ttl", "1000s", "--", "echo", "acquired")
+
+        def seconds_left():
+            sessions = secured.call("GET", "raftreg/sessions")
+            return next((row["Left"] for row in sessions if row["Name"] == "raftreg lock job"), None)
+
+        # Nothing shows that a command has begun to wait, so let its session age.
+        at_first = wait_until("its session", seconds_left)
+        wait_until("it waits", lambda: seconds_left() < at_first - 3)
+        secured.call("DELETE", f"acl/token/{secured.token['AccessorID']}")
+        assert waiter.logs("valid token")
+        assert standby.logs("feed feed is not up to date")
+        file.write_text(secured.new_token()["SecretID"])
+        assert standby.logs("feed feed has recovered")
+        secured.call("PUT", f"session/destroy/{holder}")
+        assert waiter.prints("acquired")
+        assert standby.prints("sending changes")
