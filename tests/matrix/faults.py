@@ -13,6 +13,8 @@ from tests.matrix.programs import TTL_S
 
 # Longer than the interval of all heartbeats and renewals.
 _HEARTBEATS_S = 4.5
+# The reset of an event stream stands for all changes until it is sent, so the next version must come later.
+_RESET_S = 4.0
 
 
 @dataclass(frozen=True)
@@ -98,6 +100,7 @@ def backup_restored(deployment, programs):
     programs.publish()
     programs.wait_until_current()
     deployment.call("PUT", "/v1/snapshot", backup)
+    time.sleep(_RESET_S)
     yield Fault("reset")
 
 
@@ -112,6 +115,7 @@ def cluster_replaced(deployment, programs):
         node.kill()
     yield Fault("cluster|mesh enable", accepts_writes=False)
     deployment.call("PUT", "/v1/snapshot", backup)
+    time.sleep(_RESET_S)
 
 
 def quota_full(deployment, programs):
@@ -147,6 +151,7 @@ def permission_removed(deployment, programs):
     deployment.permit('key "unrelated" { policy = "read" }')
     yield Fault("token|permission")
     deployment.permit(PERMISSIONS)
+    time.sleep(_RESET_S)
 
 
 def certificates_renewed(deployment, programs):
