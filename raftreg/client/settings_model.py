@@ -110,9 +110,9 @@ class SettingsModel(Generic[T]):
     def build(self, values: Mapping[FieldPath, Any]) -> T:
         """Return the model with these values. Raises MissingFields, or whatever the model's validation raises."""
         # A model may change its arguments, which must not affect the instance in use or the next one.
-        return self._construct(self.arguments(copy.deepcopy(values)))
+        return self._construct(self._arguments(copy.deepcopy(values)))
 
-    def arguments(self, values: Mapping[FieldPath, Any], base: Any = None) -> dict[str, Any]:
+    def _arguments(self, values: Mapping[FieldPath, Any], base: Any = None) -> dict[str, Any]:
         """Return the constructor's arguments, with a dictionary for each folder.
 
         Fields without a value take theirs from `base`, an instance of the model or a dictionary.
@@ -127,7 +127,7 @@ class SettingsModel(Generic[T]):
             }
             if inner or (field.is_required and field.argument not in arguments):
                 inner_base = arguments.get(field.argument) or self._default(field)
-                arguments[field.argument] = self._folders[field.argument].arguments(inner, inner_base)
+                arguments[field.argument] = self._folders[field.argument]._arguments(inner, inner_base)
         return arguments
 
     def _construct(self, arguments: dict[str, Any]) -> T:

@@ -129,6 +129,11 @@ def _convert(value: Any, members: list[Any]) -> Any:
             if value is None or value in _NONE:
                 return None
             continue
+        if member is int and isinstance(value, str) and (str in members or float in members):
+            # msgspec takes "1.0" and "12e3" for integers, but the other member keeps a version or a hash intact.
+            with contextlib.suppress(ValueError):
+                return int(value)
+            continue
         for reading in _readings(value) if isinstance(value, str) else [value]:
             with contextlib.suppress(ValueError, msgspec.ValidationError):
                 return _convert_reading(reading, member)

@@ -85,6 +85,7 @@ def load(model, keys):
         (int | None, "", None),
         (Annotated[int | None, "a comment"], "", None),
         (str | None, " ", " "),
+        (int | str, "1.0", "1.0"),
         (bytes | str, "a", "a"),
         (bytes | None, b"\xff\n", b"\xff\n"),
         (list[bytes], '["abcd"]', [b"abcd"]),
