@@ -81,3 +81,17 @@ class SystemClock:
 
     def uuid(self) -> str:
         return str(uuid.uuid4())
+
+
+class ForkSafeClock(SystemClock):
+    """A clock without random state in memory, for the client library.
+
+    Forked workers would otherwise draw the same idempotency keys, and a node would take their writes for retries.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._random = random.SystemRandom()
+
+    def token(self, size: int) -> bytes:
+        return os.urandom(size)

@@ -40,7 +40,7 @@ from raftreg.client.registration import InstanceSpec, RegisteredProgram, WorkerG
 from raftreg.client.subscriptions import ChangeSubscription
 from raftreg.client.supervision import Health
 from raftreg.client.transport import Requests
-from raftreg.clock import SystemClock
+from raftreg.clock import ForkSafeClock
 
 log = logging.getLogger("raftreg.client")
 
@@ -68,7 +68,7 @@ class AsyncClient:
         seconds. `cache_dir` caches results on disk, so that a program can start while no node is reachable. `token`
         and the PEM files for HTTPS default to the same environment variables as in the CLI.
         """
-        clock = SystemClock()
+        clock = ForkSafeClock()
         self._timeout_s = timeout
         urls = node_urls(addresses)
         tls = tls_source(urls, ca_file, client_cert, client_key)

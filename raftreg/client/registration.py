@@ -52,6 +52,8 @@ class InstanceSpec:
     ready: ReadyFunction | None = None
 
     def __post_init__(self) -> None:
+        if not isinstance(self.port, int):
+            raise TypeError(f"`port` must be an integer, not {self.port!r}")
         if not self.service or not 0 < self.port < 65536:
             raise ValueError(
                 f'"{self.service}" at port {self.port}: a service has a name, and a port from 1 to 65535'

@@ -18,6 +18,8 @@ from raftreg.errors import Damaged, Overloaded
 from tests.client.following import Pool, eventually
 from tests.client.listening import Program
 
+# Python 3.13 counts the threads after a fork, when the client has already restarted the one that it had stopped.
+IGNORE_FORK_WARNING = "-Wignore:This process:DeprecationWarning"
 PRELUDE = """
 import asyncio, dataclasses, os, queue, signal, socket, sys, threading, time
 from raftreg.client import AsyncClient, Client
@@ -42,7 +44,7 @@ def run(node):
 
     def run_program(program, *, first="", exit_code=0):
         done = subprocess.run(
-            [sys.executable, "-c", first + PRELUDE + textwrap.dedent(program)],
+            [sys.executable, IGNORE_FORK_WARNING, "-c", first + PRELUDE + textwrap.dedent(program)],
             env=os.environ | {"RAFTREG_HTTP_ADDR": node.address},
             capture_output=True,
             text=True,
@@ -73,6 +75,26 @@ def test_settings_follow_in_both_processes_after_a_fork(run, fork):
     assert "current\ncurrent" == run(program)
 
 
+def test_forked_workers_lose_no_writes_and_exclude_each_other(run):
+    """A node takes a write with another worker's idempotency key for a retry, and does not apply it."""
+    program = """
+        import multiprocessing
+        registry = Client()
+        registry.kv.put(KEY, "0")
+
+        def increment(number):
+            registry.kv.put(f"{PREFIX}done/{number}", "")
+            with registry.lock(KEY) as lock:
+                registry.kv.put(KEY, str(int(registry.kv.get(KEY).text) + 1))
+                return lock.session
+
+        with multiprocessing.get_context("fork").Pool(3, maxtasksperchild=1) as pool:
+            sessions = set(pool.map(increment, range(6), chunksize=1))
+        print(len(sessions), registry.kv.get(KEY).text, len(registry.kv.list(f"{PREFIX}done/")))
+    """
+    assert "6 6 6" == run(program)
+
+
 def test_callback_continues_in_a_child_that_never_uses_the_client(run):
     program = """
         seen = []
@@ -85,7 +107,7 @@ def test_callback_continues_in_a_child_that_never_uses_the_client(run):
             wait_for(lambda: seen[-1].size == 2)
             print("called")
     """
-    assert "called" == run(program, first="import warnings; warnings.filterwarnings('ignore', '.*fork')")
+    assert "called" == run(program)
 
 
 def test_child_that_exits_leaves_its_parent_registered(run):

@@ -171,6 +171,14 @@ def test_instance_is_in_lookups_when_the_block_begins(registry, port, is_cached)
         assert [me.id] == [instance.id for instance in registry.lookup("immediate")]
 
 
+def test_a_port_that_is_a_string_gets_a_clear_error(registry):
+    with (
+        pytest.raises(TypeError, match="`port` must be an integer, not '80'"),
+        registry.registered("a", port="80"),
+    ):
+        raise AssertionError("it must not be registered")
+
+
 def test_a_string_is_one_tag(registry, port):
     with registry.registered("tagged", port=port, tags="v2", drain=0):
         assert ("v2",) == registry.pick("tagged").tags

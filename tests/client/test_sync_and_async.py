@@ -24,6 +24,7 @@ from raftreg.client.kv import AsyncKeyValues
 from raftreg.client.loop_thread import shared_loop_thread
 from raftreg.client.sync import KeyValues
 from tests.client.following import Pool
+from tests.client.test_process_models import IGNORE_FORK_WARNING
 
 pytestmark = pytest.mark.quick
 
@@ -222,7 +223,7 @@ def test_sync_client_works_inside_a_running_loop(node):
     assert 1 == asyncio.run(cell())
 
 
-def test_blocking_call_from_a_callback_raises(node):
+def test_blocking_call_on_the_clients_own_loop_raises(node):
     """It would deadlock."""
 
     async def call_on_the_loop():
@@ -267,6 +268,9 @@ registry.lookup("consul")
 registry.kv.get("a")
 """
     done = subprocess.run(
-        [sys.executable, "-X", "dev", "-c", program], capture_output=True, text=True, timeout=60
+        [sys.executable, "-X", "dev", IGNORE_FORK_WARNING, "-c", program],
+        capture_output=True,
+        text=True,
+        timeout=60,
     )
     assert (0, "", "") == (done.returncode, done.stdout, done.stderr)
