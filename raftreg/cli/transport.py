@@ -229,7 +229,7 @@ class CommandRequests(Sender[CommandAttempt]):
             )
         if failure := find_failure(reply, asked):
             return replace(failure, why=f"{address.url} {failure.why}")
-        if _lacks_route(reply, asked):
+        if _is_too_old(reply, asked):
             return NodeFailure(f"{address.url} runs an older release", is_definite=True, reply=reply)
         return reply
 
@@ -287,10 +287,20 @@ class CommandRequests(Sender[CommandAttempt]):
         return reply
 
 
-def _lacks_route(reply: Reply, request: RegistryRequest) -> bool:
-    """Return whether the node is too old for a request. The 404 for a missing object has a message or an index."""
-    is_bare_404 = reply.status == 404 and not reply.body and "x-consul-index" not in reply.headers
-    return is_bare_404 and request.path.startswith("/v1/raftreg/")
+def _is_too_old(reply: Reply, request: RegistryRequest) -> bool:
+    """Return whether the node lacks the route or an option of the request, so that a newer one may serve it."""
+    if not request.path.startswith("/v1/raftreg/"):
+        return False
+    if reply.status == 400:
+        # The second text is how 0.2.0 rejects an age, such as 90m.
+        return b"json: unknown field" in reply.body or b"give an index, or a time" in reply.body
+    if reply.status != 404 or reply.body:
+        return False
+    # 0.2.0 takes a prefix for a key that has no history.
+    if request.path.startswith("/v1/raftreg/kv/history/") and request.parameters.get("recurse"):
+        return True
+    # The 404 for a missing object has a message or an index.
+    return "x-consul-index" not in reply.headers
 
 
 def _hedge_s(request: RegistryRequest) -> float:

@@ -235,6 +235,25 @@ def test_a_node_without_the_route_is_named_as_too_old(command):
         assert "is too old for" in Runner(old.address).run("kv", *command.split()).stderr
 
 
+@pytest.mark.parametrize(
+    ("command", "status", "body", "headers"),
+    [
+        ("rollback upgrade/a --dry-run", 404, b"", {}),
+        ("history upgrade/", 404, b"", {"X-Consul-Index": "6"}),
+        ("rollback upgrade/ --to 1h --skip-missing", 400, b'json: unknown field "SkipMissing"', {}),
+        ("get upgrade/a --at 0s", 400, b"Invalid at: give an index, or a time such as", {}),
+    ],
+)
+def test_the_next_address_is_tried_if_a_node_is_too_old(cli, command, status, body, headers):
+    cli.output("kv", "rule", "set", "upgrade/")
+    cli.output("kv", "put", "upgrade/a", "1")
+    cli.output("kv", "put", "upgrade/a", "2")
+    with Stranger(body, status=status, headers=headers) as old:
+        result = Runner(f"{old.address},{cli.address}").run("kv", *command.split())
+    assert old.seen
+    assert 0 == result.exit_code, result.stderr
+
+
 def test_rollback_reports_a_cluster_that_is_too_old():
     with Stranger(b"needs feature level 7", status=409) as old:
         assert "needs feature level 7" in Runner(old.address).failure("kv", "rollback", "a")

@@ -9,7 +9,7 @@
 {{- if not (include "raftreg.hasNodes" .) }}
 {{- fail "nodes.enabled is false: set sync.address to the nodes, such as 10.0.0.1:8500,10.0.0.2:8500,10.0.0.3:8500" }}
 {{- else if not (get $ports $scheme) }}
-{{- fail "settings.http is off: set caSecret, so that the sync can verify the nodes" }}
+{{- fail "settings.http is off: set caSecret, so that the sync can verify the nodes. With settings.tls-client-ca-file, also set RAFTREG_CLIENT_CERT and RAFTREG_CLIENT_KEY in sync.env" }}
 {{- end }}
 {{- $address = printf "%s://%s:%s" $scheme .Release.Name (get $ports $scheme) }}
 {{- end }}
