@@ -15,6 +15,7 @@ from raftreg.mesh.names import WILDCARD, check_name
 
 _ATTEMPTS = 50
 _PATH: Final = "/v1/connect/intentions"
+_MODE_PATH: Final = "/v1/raftreg/mesh/mode"
 _MODE_HEADER: Final = "x-raftreg-intention-mode"  # present in audit mode
 
 
@@ -116,7 +117,8 @@ def audit(destination: str, http_addr: str | None) -> None:
 
     Only Envoy sidecars can log such calls. All other servers and proxies still deny them.
     """
-    _set_mode(destination, "audit", http_addr)
+    _check_has_mode(destination)
+    client_for(http_addr).put(f"{_MODE_PATH}/{destination}", {"Mode": "audit"})
     table.say(not_enforcing_text(destination))
 
 
@@ -125,14 +127,25 @@ def audit(destination: str, http_addr: str | None) -> None:
 @http_address
 def enforce(destination: str, http_addr: str | None) -> None:
     """End the audit mode of DESTINATION."""
-    _set_mode(destination, "enforce", http_addr)
+    _check_has_mode(destination)
+    client = client_for(http_addr)
+    audited = _audited(client, {})
+    client.put(f"{_MODE_PATH}/{destination}", {"Mode": "enforce"})
     table.say(f"{destination} is enforcing its intentions.")
+    # After a mistyped name, the intended service stays open.
+    if audited and destination.lower() not in map(str.lower, audited):
+        table.warn(f"{destination} was not in audit mode. Still in audit mode: {', '.join(audited)}.")
 
 
-def _set_mode(destination: str, mode: str, address: str | None) -> None:
+def _check_has_mode(destination: str) -> None:
     if destination == WILDCARD:
         raise ConfigError("The destination '*' has no mode. Name one service.")
-    client_for(address).put(f"/v1/raftreg/mesh/mode/{destination}", {"Mode": mode})
+
+
+def _audited(client: Client, modes: dict[str, bool]) -> list[str]:
+    """Return the destinations in audit mode whose intentions the token may read."""
+    entries = client.call("GET", "/v1/config/service-intentions", modes, warns=False).rows()
+    return [entry["Name"] for entry in entries if entry.get("Mode") == "audit"]
 
 
 @intention.command(name="list")
@@ -141,7 +154,8 @@ def _set_mode(destination: str, mode: str, address: str | None) -> None:
 @http_address
 def list_intentions(as_json: bool, http_addr: str | None, **modes: bool) -> None:
     """List intentions, highest precedence first."""
-    rows = client_for(http_addr).get(_PATH, modes).rows()
+    client = client_for(http_addr)
+    rows = client.get(_PATH, modes).rows()
     if as_json:
         table.show_json(rows)
         return
@@ -149,6 +163,8 @@ def list_intentions(as_json: bool, http_addr: str | None, **modes: bool) -> None
     table.show(
         [name.removesuffix("Name") for name in fields], [[row[name] for name in fields] for row in rows]
     )
+    for destination in _audited(client, modes):
+        table.warn(not_enforcing_text(destination))
 
 
 @intention.command()

@@ -62,7 +62,7 @@ def test_the_audit_log_records_denied_calls_as_denied_and_allowed_ones_as_reads(
 
 def test_commands_show_that_a_service_is_not_enforcing(tmp_path):
     audit = tmp_path / "audit.log"
-    commands = ("intention check web db", "intention deny web db", "explain db", "doctor")
+    commands = ("intention check web db", "intention deny web db", "intention list", "explain db", "doctor")
     with DevNode(**{"audit-file": str(audit)}) as node:
         cli = Runner(node.address)
         cli.run("mesh", "enable")
@@ -71,5 +71,7 @@ def test_commands_show_that_a_service_is_not_enforcing(tmp_path):
             cli.output("intention", mode, "db")
             for command in commands:
                 assert (mode == "audit") == ("not enforcing" in cli.run(*command.split()).output), command
+            mistyped = cli.run("intention", "enforce", "dbb")
+            assert (mode == "audit") == ("Still in audit mode: db." in mistyped.stderr)
         assert 2 == cli.run("intention", "audit", "*").exit_code
         wait_until("the change is audited", lambda: "/mesh/mode/db/audit" in audit.read_text())
