@@ -296,3 +296,12 @@ async def test_an_older_envoy_gets_no_listener_filter_that_it_lacks(node):
     await enable(node)
     _, inbound = (await poll(node, "listeners")).json["resources"]
     assert "listener_filters" not in inbound
+
+
+@async_test(run)
+async def test_listeners_are_not_replaced_at_once_during_an_upgrade(node, *, monkeypatch):
+    await enable(node)
+    monkeypatch.setattr("raftreg.api.endpoints.xds_rest.LEVEL_MAX", 1000)
+    assert 200 == (await poll(node, "listeners")).status
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(poll(node, "listeners", version="of an older node"), 0.2)

@@ -18,6 +18,7 @@ from raftreg.http.message import DISCOVERY, Request, Response
 from raftreg.registry import ReadOptions
 from raftreg.state.queries import TrafficChange
 from raftreg.structs import MutableStruct
+from raftreg.versions import LEVEL_MAX
 from raftreg.xds import steps
 from raftreg.xds.cache import check_connected
 from raftreg.xds.consul_proxy import REQUIRED_EXTENSION
@@ -107,6 +108,12 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
             if kind == "routes" and discovery_request.version_info and hold_s > 0:
                 # Envoy polls for the new clusters of these routes separately, perhaps at another node.
                 await asyncio.sleep(hold_s)
+            is_upgrading = registry.state.level < LEVEL_MAX
+            if kind == "listeners" and discovery_request.version_info and is_upgrading:
+                # An older node may build other listeners. Envoy polls the nodes in turn, so it would replace its
+                # listeners many times a second, and each replaced one drains for ten minutes.
+                left_s = deadline - loop.time()
+                await context.discovery.wait(registry, resource_request, version, left_s, trust_domain)
             return Response(200, {"Content-Type": "application/json"}, body)
         left_s = deadline - loop.time()
         if left_s <= 0 or registry.stopping:
