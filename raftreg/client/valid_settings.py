@@ -91,6 +91,9 @@ class ValidSettings(Generic[T]):
     def _convert(self, key: str, stored: bytes, fields: tuple[SettingsField, ...]) -> _Settings:
         """Return the setting for a key. If it has the wrong type, return the one in use, if any."""
         path = tuple(one.argument for one in fields)
+        in_use = self._in_use.get(path)
+        if in_use is not None and in_use.key == key and in_use.stored == stored:
+            return {path: in_use}  # A large value is not converted again whenever another key changes.
         convert = fields[-1].convert
         if convert is None:
             self._unsupported.append(key)
