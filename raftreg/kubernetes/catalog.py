@@ -6,11 +6,12 @@ import logging
 import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import aclosing
 from typing import Final
 
 from raftreg.client.blocking_queries import responses
 from raftreg.client.errors import TooOld, Unavailable, Unknown
-from raftreg.client.events import changes
+from raftreg.client.events import EventStream
 from raftreg.client.failover import RegistryRequest, Reply, error_text
 from raftreg.client.locks import Lock
 from raftreg.client.supervision import WatchState, describe_failure
@@ -41,7 +42,9 @@ async def _send(requests: Requests, request: RegistryRequest) -> Reply:
         return await requests.send(request, TIMEOUT_S, _HEDGE_S)
     except (Unavailable, Unknown) as error:
         is_untrusted = error.tries and all("no TLS connection" in one.why for one in error.tries)
-        raise (SyncError if is_untrusted else SideUnreachable)(describe_failure(error)) from None
+        if is_untrusted:
+            raise SyncError(describe_failure(error)) from None
+        raise SideUnreachable(describe_failure(error)) from error
 
 
 async def _is_filtered(requests: Requests, reply: Reply) -> bool:
@@ -66,11 +69,19 @@ class CatalogNode:
         self._list_at = 0.0
         self.exists = False
         self.is_filtered = False
-        self.error = ""
+        # The sync logs failures itself, together with its other problems.
+        self._watch = WatchState(
+            "watch of the catalog node", requests.clock, warn=log.debug, inform=log.debug
+        )
         # By the name of the Kubernetes Service, then by ID.
         self.instances: dict[str, dict[str, PodInstance]] = {}
         self.foreign_ids: set[str] = set()
         self.edited_ids: set[str] = set()  # instances in maintenance, or with a changed weight
+
+    @property
+    def error(self) -> Exception | str | None:
+        """Why the changes of others go unnoticed. A short failure, as in a failover, does not count."""
+        return None if self._watch.health().ok else self._watch.failure
 
     async def refresh(self) -> None:
         """List the node if it may have changed. Raises SyncError if it is hidden or belongs to another program."""
@@ -131,20 +142,23 @@ class CatalogNode:
         delays = plan.retry_delays()
         filters = {"node": self._scope.node, "kind": ["node", "service", "check"]}
         while True:
+            stream = EventStream(self._requests, since, filters, self._watch)
             try:
-                async for change in changes(self._requests, since, filters):
-                    since = change.index
-                    self._seen_indexes.add(since)
-                    if since not in self._own_indexes:
-                        changed()
+                async with aclosing(self._requests.watches.iterate(self._watch, stream.resume)) as messages:
+                    async for message in messages:
+                        if message.name != "change":
+                            continue
+                        since = message.id
+                        self._seen_indexes.add(since)
+                        if since not in self._own_indexes:
+                            changed()
             except TooOld as error:
                 since = error.newest
             except RaftregError as error:
-                self.error = f"Cannot watch the catalog node: {error}"
+                self._watch.fail(error)
             self.invalidate()
             changed()
             await asyncio.sleep(next(delays))
-            self.error = ""
 
     async def create(self, lock: Lock) -> None:
         """Create the node, unless another program has just done so."""
@@ -186,7 +200,7 @@ class CatalogNode:
         try:
             reply = await _send(self._requests, request)
         except Refused as error:
-            raise SyncError(describe_failure(error)) from None
+            raise SyncError(describe_failure(error)) from error
         except SideUnreachable:
             # The transaction may have been applied.
             self.invalidate()

@@ -75,7 +75,8 @@ class PodSync(Reconciler):
         services = self._begin_plan()
         slices = self._slices_by_service()
         if self._node.error:
-            self._plan_problems.append(SyncProblem("critical", "node watch", self._node.error))
+            prefix = "Cannot watch the catalog node. "
+            self._plan_problems.append(SyncProblem.of_error(prefix, self._node.error, prefix))
         if self._node.is_filtered:
             text = f'ACLs hide instances on the node "{self._scope.node}". Use a token with write on their services.'
             self._plan_problems.append(SyncProblem("critical", key=text, text=text))

@@ -8,9 +8,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
 
+from raftreg.client.errors import Unavailable, Unknown
 from raftreg.client.locks import Lock
 from raftreg.client.supervision import describe_failure
-from raftreg.errors import RaftregError
+from raftreg.errors import Denied, RaftregError
 from raftreg.kubernetes import plan
 from raftreg.kubernetes.api_server import KubernetesApi
 from raftreg.kubernetes.plan import Json, ServiceOptions, SyncError, SyncScope
@@ -29,7 +30,15 @@ class SyncProblem(NamedTuple):
 
     @classmethod
     def of_error(cls, subject: str, error: Exception | str, prefix: str = "") -> "SyncProblem":
-        return cls("critical", f"{subject}: {type(error).__name__}", prefix + describe_failure(error))
+        """A cause that fails every request is one problem, whatever its subject."""
+        cause = error.__cause__ if isinstance(error, SyncError) else error
+        if isinstance(cause, Unavailable | Unknown):
+            key = "registry unavailable"
+        elif isinstance(cause, Denied) and not cause.missing:
+            key = "token rejected"
+        else:
+            key = f"{subject}: {type(error).__name__}"
+        return cls("critical", key, prefix + describe_failure(error))
 
 
 @dataclass

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from raftreg.errors import Refused
+from raftreg.errors import Denied, Refused
 from raftreg.kubernetes import pod_sync
 from raftreg.kubernetes.plan import SideUnreachable
 from tests.asynchronous import until
@@ -212,3 +212,14 @@ async def test_a_rejection_makes_pods_unknown_only_if_it_keeps_one_passing(kuber
         kubernetes.is_closed = True
         kubernetes.service("other")
         await until(lambda: verdicts() == {"unknown"})
+
+
+async def test_a_rejected_token_is_logged_once_for_all_services(kubernetes, catalog, sync, caplog):
+    def reject(sent):
+        return Denied("", text="ACL not found") if b"ServiceID" in sent.body else None
+
+    kubernetes.service("db", "register")
+    kubernetes.pods("db", {C: True})
+    async with sync(reject):
+        await until(lambda: catalog.has_health("critical", "Failed pods are still removed"))
+    assert 1 == caplog.text.count("ACL not found")
