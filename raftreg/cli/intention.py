@@ -118,7 +118,7 @@ def audit(destination: str, http_addr: str | None) -> None:
     Only Envoy sidecars can log such calls. All other servers and proxies still deny them.
     """
     _check_has_mode(destination)
-    client_for(http_addr).put(f"{_MODE_PATH}/{destination}", {"Mode": "audit"})
+    _set_mode(client_for(http_addr), destination, "audit")
     table.say(not_enforcing_text(destination))
 
 
@@ -130,7 +130,7 @@ def enforce(destination: str, http_addr: str | None) -> None:
     _check_has_mode(destination)
     client = client_for(http_addr)
     audited = _audited(client, {})
-    client.put(f"{_MODE_PATH}/{destination}", {"Mode": "enforce"})
+    _set_mode(client, destination, "enforce")
     table.say(f"{destination} is enforcing its intentions.")
     # After a mistyped name, the intended service stays open.
     if audited and destination.lower() not in map(str.lower, audited):
@@ -140,6 +140,12 @@ def enforce(destination: str, http_addr: str | None) -> None:
 def _check_has_mode(destination: str) -> None:
     if destination == WILDCARD:
         raise ConfigError("The destination '*' has no mode. Name one service.")
+
+
+def _set_mode(client: Client, destination: str, mode: str) -> None:
+    response = client.put(f"{_MODE_PATH}/{destination}", {"Mode": mode}, accept=(200, 404))
+    if response.status == 404:
+        raise CommandFailed(f"{client.address} is too old for audit mode. Upgrade all nodes first.")
 
 
 def _audited(client: Client, modes: dict[str, bool]) -> list[str]:

@@ -75,3 +75,10 @@ def test_commands_show_that_a_service_is_not_enforcing(tmp_path):
             assert (mode == "audit") == ("Still in audit mode: db." in mistyped.stderr)
         assert 2 == cli.run("intention", "audit", "*").exit_code
         wait_until("the change is audited", lambda: "/mesh/mode/db/audit" in audit.read_text())
+
+
+def test_a_node_without_the_route_is_too_old_for_audit_mode(cli, monkeypatch):
+    monkeypatch.setattr("raftreg.cli.intention._MODE_PATH", "/v1/raftreg/of-a-later-release")
+    result = cli.run("intention", "audit", "db")
+    assert 1 == result.exit_code
+    assert "too old for audit mode" in result.stderr
