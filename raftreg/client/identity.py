@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftreg.client.blocking_queries import responses
 from raftreg.client.failover import RegistryRequest, Reply
@@ -16,9 +16,20 @@ from raftreg.errors import Denied, Refused
 from raftreg.mesh.names import WILDCARD, check_name, dns_name, is_allowed, parse_spiffe_id
 
 _INTENTIONS: Final = "intention list"
-_SETTINGS: Final = ("check_hostname", "minimum_version", "maximum_version")
-# A certificate with its key, and the roots.
-Credentials = tuple[str, str]
+
+
+class Credentials(NamedTuple):
+    """What a TLS context needs for mutual TLS."""
+
+    leaf_pem: str  # the private key and the certificate
+    roots_pem: str
+
+
+class _Delegate(NamedTuple):
+    """A context, and the credentials that were loaded into it."""
+
+    credentials: Credentials
+    context: ssl.SSLContext
 
 
 class _FollowingContext(ssl.SSLContext):
@@ -30,8 +41,8 @@ class _FollowingContext(ssl.SSLContext):
 
     credentials: Callable[[], Credentials]
     server_name: str | None = None
-    _owner: "_FollowingContext | None" = None
-    _delegate: "tuple[Credentials, _FollowingContext] | None" = None
+    _owner: "_FollowingContext | None" = None  # set in a delegate
+    _delegate: _Delegate | None = None  # a single attribute, so that threads replace it atomically
     _alpn: tuple[str, ...] = ()
 
     def set_alpn_protocols(self, alpn_protocols: Iterable[str]) -> None:
@@ -63,24 +74,33 @@ class _FollowingContext(ssl.SSLContext):
         return ssl.SSLContext.wrap_bio(self._current(), incoming, outgoing, server_side, name, session)
 
     def _current(self) -> ssl.SSLContext:
+        """Return the context for a new connection, with the current credentials and the caller's settings."""
         if self._owner is not None:
             return self._owner._current()
         credentials = self.credentials()
         delegate = self._delegate
-        if delegate is None or delegate[0] != credentials:
-            from raftreg.tls.derived_ca import private_file
-
-            context = _FollowingContext(self.protocol)
-            context._owner, context.verify_mode = self, ssl.CERT_REQUIRED
-            context.load_verify_locations(cadata=credentials[1])
-            with private_file(credentials[0]) as path:
-                context.load_cert_chain(path)
-            delegate = self._delegate = credentials, context
-        for name in _SETTINGS:
-            setattr(delegate[1], name, getattr(self, name))
+        if delegate is None or delegate.credentials != credentials:
+            delegate = self._new_delegate(credentials)
+            self._delegate = delegate
+        context = delegate.context
+        context.check_hostname = self.check_hostname
+        context.minimum_version = self.minimum_version
+        context.maximum_version = self.maximum_version
         if self._alpn:
-            ssl.SSLContext.set_alpn_protocols(delegate[1], self._alpn)
-        return delegate[1]
+            ssl.SSLContext.set_alpn_protocols(context, self._alpn)
+        return context
+
+    def _new_delegate(self, credentials: Credentials) -> _Delegate:
+        from raftreg.tls.derived_ca import private_file
+
+        context = _FollowingContext(self.protocol)
+        context._owner = self
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.load_verify_locations(cadata=credentials.roots_pem)
+        # The ssl module loads a key only from a file.
+        with private_file(credentials.leaf_pem) as path:
+            context.load_cert_chain(path)
+        return _Delegate(credentials, context)
 
 
 @dataclass(frozen=True)
@@ -112,7 +132,9 @@ class MeshIdentity:
 
     def __init__(self, service: str) -> None:
         self.service = check_name(service)
-        self._leaf_pem = self._roots_pem = self._trust_domain = ""
+        self._leaf_pem = ""
+        self._roots_pem = ""
+        self._trust_domain = ""
         self._rules: dict[str, bool] = {}  # by source, in lower case
         self._watches: WatchSupervisor | None = None
         self._states: list[WatchState] = []
@@ -169,7 +191,7 @@ class MeshIdentity:
 
     def _credentials(self) -> Credentials:
         self._before_use()
-        return self._leaf_pem, self._roots_pem
+        return Credentials(self._leaf_pem, self._roots_pem)
 
     def _sources(self) -> list[_Source]:
         match = {"by": "destination", "name": self.service}
@@ -220,12 +242,14 @@ class MeshIdentity:
         self._trust_domain = roots["TrustDomain"]
 
     def _take_rules(self, reply: Reply) -> None:
-        """The rules come in order of precedence, so none after the first wildcard can decide."""
+        """Use the intentions in a response. Raises ClusterReplaced instead if they were lost with their cluster."""
         rules: dict[str, bool] = {}
         for rule in reply.json()[self.service]:
-            if WILDCARD not in rules:
-                rules.setdefault(rule["SourceName"].lower(), rule["Action"] == "allow")
-        # Only the cluster's ID is proof enough to keep allowing callers.
+            # The rules come in order of precedence, so none after the first wildcard can decide.
+            if WILDCARD in rules:
+                break
+            rules.setdefault(rule["SourceName"].lower(), rule["Action"] == "allow")
+        # Old rules keep allowing callers, so retaining them takes another cluster ID. A lower index is not enough.
         if self._cluster.is_replaced(reply, compare_index=False):
             self._are_rules_lost = bool(self._rules)
         if self._are_rules_lost and not rules:
