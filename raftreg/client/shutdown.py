@@ -12,7 +12,7 @@ import threading
 from collections.abc import Sequence
 from pathlib import Path
 from types import FrameType
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 log = logging.getLogger("raftreg.client")
 
@@ -31,24 +31,35 @@ class OwnInstance(Protocol):
         """Deregister. `told` means that a signal caused it, so the port is still open."""
 
 
+class _PreviousHandler(NamedTuple):
+    """A signal handler that this module has replaced."""
+
+    loop: asyncio.AbstractEventLoop | None  # None if it was installed with `signal.signal`
+    handler: Any  # the loop's `asyncio.Handle`, or else the result of `signal.getsignal`
+
+
 class GracefulShutdown:
     """Tracks this process's registrations and intercepts its stop signals."""
 
     def __init__(self) -> None:
         self._registrations: set[OwnInstance] = set()
-        self._previous_handlers: dict[int, tuple[asyncio.AbstractEventLoop | None, Any]] = {}
+        self._previous_handlers: dict[int, _PreviousHandler] = {}  # by signal
         self._received_signals: set[int] = set()
 
     @property
     def precedes_server(self) -> bool:
         """Whether this module has intercepted a server's SIGTERM handler."""
-        return self._previous_handlers.get(signal.SIGTERM, (None, signal.SIG_DFL))[1] is not signal.SIG_DFL
+        previous = self._previous_handlers.get(signal.SIGTERM)
+        return previous is not None and previous.handler is not signal.SIG_DFL
 
     @property
     def missed_signal(self) -> bool:
         """Whether uvicorn got a stop signal while the application loaded, before this module could intercept it."""
-        _, handler = self._previous_handlers.get(signal.SIGTERM, (None, None))
-        server = getattr(handler, "__self__", None)
+        previous = self._previous_handlers.get(signal.SIGTERM)
+        if previous is None:
+            return False
+        # uvicorn's handler is a method of its server, and sets `should_exit`. Other handlers lack these attributes.
+        server = getattr(previous.handler, "__self__", None)
         return bool(getattr(server, "should_exit", False))
 
     def add(self, registration: OwnInstance) -> None:
@@ -80,12 +91,13 @@ class GracefulShutdown:
             loop_handler = _loop_handler(loop, number)
             if loop_handler is not None and loop is not None:
                 if loop_handler._callback != self._on_signal:
-                    self._previous_handlers[number] = loop, loop_handler
+                    self._previous_handlers[number] = _PreviousHandler(loop, loop_handler)
                     loop.add_signal_handler(number, self._on_signal, number)
-            elif handler not in (*_DEFAULT_HANDLERS, self._on_signal) and (
-                _is_replaceable(handler, loop) or (without_handler and _is_unhandled(number))
-            ):
-                self._previous_handlers[number] = None, handler
+                continue
+            if handler in _DEFAULT_HANDLERS or handler == self._on_signal:
+                continue
+            if _is_replaceable(handler, loop) or (without_handler and _is_unhandled(number)):
+                self._previous_handlers[number] = _PreviousHandler(loop=None, handler=handler)
                 signal.signal(number, self._on_signal)
 
     def forget(self) -> None:
@@ -122,9 +134,9 @@ class GracefulShutdown:
             if loop is None:
                 if signal.getsignal(number) == self._on_signal:
                     signal.signal(number, handler)
-            elif (
-                present := _loop_handler(loop, number)
-            ) is not None and present._callback == self._on_signal:
+                continue
+            current = _loop_handler(loop, number)
+            if current is not None and current._callback == self._on_signal:
                 loop.add_signal_handler(number, handler._callback, *handler._args)
         self._previous_handlers.clear()
 
@@ -135,7 +147,10 @@ def _is_replaceable(handler: Any, loop: asyncio.AbstractEventLoop | None) -> boo
     It cannot replace uvloop's, which hides its callback. Without a loop, the default action is left alone, because the
     main thread may never return to Python to run a handler.
     """
-    return getattr(handler, "__self__", 0) is not loop if loop is not None else callable(handler)
+    if loop is None:
+        return callable(handler)
+    is_method_of_loop = getattr(handler, "__self__", None) is loop
+    return not is_method_of_loop
 
 
 def _is_unhandled(number: int) -> bool:
@@ -144,7 +159,12 @@ def _is_unhandled(number: int) -> bool:
         status = Path("/proc/self/status").read_bytes()
     except OSError:
         return signal.getsignal(number) is signal.SIG_DFL
-    return not int(status.partition(b"\nSigCgt:")[2].partition(b"\n")[0] or b"0", 16) >> (number - 1) & 1
+    for line in status.split(b"\n"):
+        name, _, value = line.partition(b":")
+        if name == b"SigCgt":
+            caught_signals = int(value, 16)  # a mask whose lowest bit stands for signal 1
+            return not caught_signals & (1 << (number - 1))
+    return True
 
 
 def _loop_handler(loop: asyncio.AbstractEventLoop | None, number: int) -> Any:
