@@ -64,6 +64,7 @@ class Worker:
         return remaining
 
     async def _find_remaining(self, told: bool) -> AfterWorkerExit:
+        """Tell a server that stops from one that replaces its last worker. If in doubt, wait for a successor."""
         clock = SystemClock()
         deadline = clock.now() + _SUCCESSOR_WAIT_S
         while self._is_alone():
@@ -89,6 +90,7 @@ class Worker:
         self._file.close()
 
     def _is_alone(self) -> bool:
+        """Try to take the exclusive lock, which succeeds only if no other worker holds the shared one."""
         try:
             fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -124,14 +126,22 @@ def _parent_listens(port: int) -> bool | None:
     """Return whether the parent process listens on the port, or None if this cannot be found out."""
     if os.getppid() == 0:  # PID 1 of a container
         return False
-    inodes = set()
     try:
-        for table in ("tcp", "tcp6"):
-            for line in Path("/proc/net", table).read_text("ascii").splitlines()[1:]:
-                fields = line.split()
-                if fields[3] == _TCP_LISTEN and int(fields[1].rpartition(":")[2], 16) == port:
-                    inodes.add(f"socket:[{fields[9]}]")
+        sockets = _listening_sockets(port)
         folder = f"/proc/{os.getppid()}/fd"
-        return any(os.readlink(f"{folder}/{name}") in inodes for name in os.listdir(folder))
+        return any(os.readlink(f"{folder}/{name}") in sockets for name in os.listdir(folder))
     except OSError:
         return None
+
+
+def _listening_sockets(port: int) -> set[str]:
+    """Return the sockets that listen on the port, named as in the links of /proc/PID/fd. Raises OSError."""
+    sockets = set()
+    for table in ("tcp", "tcp6"):
+        # The first line has the column titles.
+        for line in Path("/proc/net", table).read_text("ascii").splitlines()[1:]:
+            _slot, local, _remote, state, _queues, _timer, _retries, _uid, _timeout, inode, *_ = line.split()
+            _host, _, hex_port = local.rpartition(":")
+            if state == _TCP_LISTEN and int(hex_port, 16) == port:
+                sockets.add(f"socket:[{inode}]")
+    return sockets
