@@ -5,7 +5,7 @@ instance's channel.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -18,17 +18,14 @@ from raftreg.errors import RaftregError
 
 __all__ = ["channel"]
 
-_KINDS: Final = {
-    "unary_unary": grpc.aio.UnaryUnaryClientInterceptor,
-    "unary_stream": grpc.aio.UnaryStreamClientInterceptor,
-    "stream_unary": grpc.aio.StreamUnaryClientInterceptor,
-    "stream_stream": grpc.aio.StreamStreamClientInterceptor,
-}
 _PLACEHOLDER_TARGET: Final = "127.0.0.1:9"  # never dialled: the interceptors redirect every call
 _GRACE_S: Final = 3600.0  # for calls in progress on an instance that was removed
 _TRIES: Final = 3  # instances to try while connections fail
 _POLL_S: Final = 0.05
 _STATE: Final = grpc.ChannelConnectivity
+
+# Selects a channel's method for one type of call, such as `unary_stream`.
+_CallType = Callable[[Any], Any]
 
 
 def channel(
@@ -62,23 +59,27 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         self._open = open_channel
         self._registry = registry or AsyncClient()
         self._owns_registry = registry is None
-        self._channels: dict[str, Any] = {}
+        self._channels: dict[str, Any] = {}  # by host:port
         self._closing: set[asyncio.Task[None]] = set()
+        # The serializer and deserializer of each method, which grpcio does not pass to interceptors.
         self._codecs: dict[str, tuple[Any, Any]] = {}
-        interceptors = [self._interceptor(name, base) for name, base in _KINDS.items()]
+        interceptors = [
+            interceptor(self._redirect)
+            for interceptor in (_UnaryUnary, _UnaryStream, _StreamUnary, _StreamStream)
+        ]
         self._base = grpc.aio.insecure_channel(_PLACEHOLDER_TARGET, interceptors=interceptors)
 
     def unary_unary(self, method: str, *codec: Any, **named: Any) -> Any:
-        return self._calls("unary_unary", method, *codec, **named)
+        return self._stub_method(self._base.unary_unary, method, *codec, **named)
 
     def unary_stream(self, method: str, *codec: Any, **named: Any) -> Any:
-        return self._calls("unary_stream", method, *codec, **named)
+        return self._stub_method(self._base.unary_stream, method, *codec, **named)
 
     def stream_unary(self, method: str, *codec: Any, **named: Any) -> Any:
-        return self._calls("stream_unary", method, *codec, **named)
+        return self._stub_method(self._base.stream_unary, method, *codec, **named)
 
     def stream_stream(self, method: str, *codec: Any, **named: Any) -> Any:
-        return self._calls("stream_stream", method, *codec, **named)
+        return self._stub_method(self._base.stream_stream, method, *codec, **named)
 
     async def __aenter__(self) -> "FollowingChannel":
         return self
@@ -110,41 +111,41 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
         """Wait for a connection to an instance."""
         await self._find(wait_for_ready=True)
 
-    def _calls(
+    def _stub_method(
         self,
-        kind: str,
+        create: Callable[..., Any],
         method: str,
         request_serializer: Any = None,
         response_deserializer: Any = None,
         _registered_method: bool = False,
     ) -> Any:
+        """Return the callable for one method of a stub, and remember its codec for `_redirect`."""
         self._codecs[method] = request_serializer, response_deserializer
-        return getattr(self._base, kind)(method, request_serializer, response_deserializer)
+        return create(method, request_serializer, response_deserializer)
 
-    def _interceptor(self, kind: str, base: Any) -> Any:
-        """Return an interceptor for one call type. grpcio allows only one type per interceptor class."""
-
-        async def intercept(_: Any, proceed: Any, details: Any, request: Any) -> Any:
-            method = details.method.decode() if isinstance(details.method, bytes) else details.method
-            loop = asyncio.get_running_loop()
-            deadline = None if details.timeout is None else loop.time() + details.timeout
-            try:
-                async with asyncio.timeout_at(deadline):
-                    chosen = await self._find(wait_for_ready=bool(details.wait_for_ready))
-            except TimeoutError:
-                text = f'Deadline Exceeded while waiting for an instance of "{self._service}"'
-                raise _rpc_error(grpc.StatusCode.DEADLINE_EXCEEDED, text) from None
-            except RaftregError as error:
-                raise _rpc_error(grpc.StatusCode.UNAVAILABLE, str(error)) from error
-            return getattr(chosen, kind)(method, *self._codecs[method])(
-                request,
-                timeout=None if deadline is None else max(0.0, deadline - loop.time()),
-                metadata=details.metadata,
-                credentials=details.credentials,
-                wait_for_ready=details.wait_for_ready,
-            )
-
-        return type(kind, (base,), {f"intercept_{kind}": intercept})()
+    async def _redirect(self, call_type: _CallType, details: Any, request: Any) -> Any:
+        """Start an intercepted call on the channel of an instance. Finding one counts toward the call's timeout."""
+        method = details.method.decode() if isinstance(details.method, bytes) else details.method
+        loop = asyncio.get_running_loop()
+        deadline = None if details.timeout is None else loop.time() + details.timeout
+        try:
+            async with asyncio.timeout_at(deadline):
+                chosen = await self._find(wait_for_ready=bool(details.wait_for_ready))
+        except TimeoutError:
+            text = f'Deadline Exceeded while waiting for an instance of "{self._service}"'
+            raise _rpc_error(grpc.StatusCode.DEADLINE_EXCEEDED, text) from None
+        except RaftregError as error:
+            raise _rpc_error(grpc.StatusCode.UNAVAILABLE, str(error)) from error
+        serializer, deserializer = self._codecs[method]
+        create = call_type(chosen)
+        start_call = create(method, serializer, deserializer)
+        return start_call(
+            request,
+            timeout=None if deadline is None else max(0.0, deadline - loop.time()),
+            metadata=details.metadata,
+            credentials=details.credentials,
+            wait_for_ready=details.wait_for_ready,
+        )
 
     async def _find(self, *, wait_for_ready: bool) -> Any:
         """Return the channel for a call. With `wait_for_ready`, wait until some instance is connected.
@@ -159,7 +160,8 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             except (NoInstance, Unavailable):
                 await asyncio.sleep(_POLL_S)
                 continue
-            if (state := chosen.get_state()) is _STATE.READY:
+            state = chosen.get_state()
+            if state is _STATE.READY:
                 return chosen
             with suppress(TimeoutError):
                 await asyncio.wait_for(chosen.wait_for_state_change(state), _POLL_S)
@@ -181,6 +183,33 @@ class FollowingChannel(grpc.aio.Channel):  # type: ignore[misc]  # grpcio has no
             task = asyncio.create_task(self._channels.pop(place).close(_GRACE_S))
             self._closing.add(task)
             task.add_done_callback(self._closing.discard)
+
+
+class _Interceptor:
+    """Redirects calls instead of letting them proceed. grpcio allows only one type of call per interceptor class."""
+
+    def __init__(self, redirect: Callable[[_CallType, Any, Any], Awaitable[Any]]) -> None:
+        self._redirect = redirect
+
+
+class _UnaryUnary(_Interceptor, grpc.aio.UnaryUnaryClientInterceptor):  # type: ignore[misc]
+    async def intercept_unary_unary(self, proceed: Any, details: Any, request: Any) -> Any:
+        return await self._redirect(lambda chosen: chosen.unary_unary, details, request)
+
+
+class _UnaryStream(_Interceptor, grpc.aio.UnaryStreamClientInterceptor):  # type: ignore[misc]
+    async def intercept_unary_stream(self, proceed: Any, details: Any, request: Any) -> Any:
+        return await self._redirect(lambda chosen: chosen.unary_stream, details, request)
+
+
+class _StreamUnary(_Interceptor, grpc.aio.StreamUnaryClientInterceptor):  # type: ignore[misc]
+    async def intercept_stream_unary(self, proceed: Any, details: Any, requests: Any) -> Any:
+        return await self._redirect(lambda chosen: chosen.stream_unary, details, requests)
+
+
+class _StreamStream(_Interceptor, grpc.aio.StreamStreamClientInterceptor):  # type: ignore[misc]
+    async def intercept_stream_stream(self, proceed: Any, details: Any, requests: Any) -> Any:
+        return await self._redirect(lambda chosen: chosen.stream_stream, details, requests)
 
 
 def _rpc_error(code: Any, details: str) -> Any:
