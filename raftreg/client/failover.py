@@ -33,15 +33,17 @@ class KnownNode:
 
     @property
     def address(self) -> Address:
-        return parse_address(self.url.partition("://")[2])
+        _scheme, _, host_and_port = self.url.partition("://")
+        return parse_address(host_and_port)
 
 
 def resolve_all(name: Address) -> list[str]:
     """Return the IP addresses of a name that stands for several nodes, or else none. Blocks, and raises OSError."""
     records = socket.getaddrinfo(name.host, name.port, type=socket.SOCK_STREAM)
-    families = {str(address[0]): family for family, _, _, _, address in records}
+    families = {str(host): family for family, _, _, _, (host, *_) in records}
     # One IPv4 and one IPv6 address, as localhost has, are a single node.
-    return list(families) if len(families) > len(set(families.values())) else []
+    has_several_of_one_family = len(families) > len(set(families.values()))
+    return list(families) if has_several_of_one_family else []
 
 
 class KnownNodes:
@@ -79,7 +81,7 @@ class KnownNodes:
     def expand(self, node: KnownNode, hosts: Sequence[str]) -> None:
         """Treat each IP address of the node's name as a node of its own, in place of its previous addresses."""
         name = node.name or node.address
-        scheme = node.url.partition("://")[0]
+        scheme, _, _ = node.url.partition("://")
         urls = {f"{scheme}://{Address(host, name.port)}" for host in hosts}
         remaining = [other for other in self._nodes if other.name != name or other.url in urls]
         new_urls = urls - {other.url for other in remaining}
@@ -98,7 +100,8 @@ class KnownNodes:
     def failed(self, node: KnownNode) -> None:
         """Back off from the node exponentially."""
         node.failures += 1
-        backoff_s = min(_BACKOFF_S * 2 ** min(node.failures - 1, 10), _BACKOFF_MAX_S)
+        doublings = min(node.failures - 1, 10)  # bounded, or a long outage would overflow the float
+        backoff_s = min(_BACKOFF_S * 2**doublings, _BACKOFF_MAX_S)
         node.skipped_until = self._clock.now() + backoff_s * self._clock.uniform(0.8, 1.0)
 
 
@@ -188,9 +191,9 @@ class RegistryRequest:
     path: str
     parameters: Mapping[str, object] = field(default_factory=dict)
     body: bytes = b""
-    accept: tuple[int, ...] = (200,)
+    accept: tuple[int, ...] = (200,)  # the statuses that are results and not errors
     tries: dict[str, Try] = field(default_factory=dict)  # the last failure of each node
-    may_have_happened: bool = False
+    may_have_happened: bool = False  # whether a failed attempt may have been applied
     last_choice: Reply | None = None  # the last retryable error response
     headers: Mapping[str, str] = field(default_factory=dict)
 
@@ -277,23 +280,14 @@ class Sender(ABC, Generic[A]):
         pause_s = _PAUSE_S
         try:
             while True:
-                for node in self.nodes.in_order():
-                    if node in running.values() or (once and node.url in asked.tries):
-                        continue
-                    if running and (reply := await self._before_hedge(running, asked, deadline)) is not None:
-                        return reply
-                    if running and self.clock.now() >= deadline:
-                        break  # The other nodes would be blamed without having had time to respond.
-                    self._counts["tries"] += 1
-                    running[self._begin(node, asked, headers)] = node
-                    reply = await self._first(running, asked, min(deadline, self.clock.now() + hedge_s))
-                    if reply is not None:
-                        return reply
+                reply = await self._try_each_node(running, asked, headers, deadline, hedge_s, once=once)
+                if reply is not None:
+                    return reply
                 if once and not running:
                     self._give_up(asked, timeout_s, running)
                 # Every node has now been tried. Jitter keeps clients from retrying in lockstep.
                 until = min(deadline, self.clock.now() + pause_s * self.clock.uniform(0.5, 1.0))
-                reply = await self._first(running, asked, until, ignore_failures=True)
+                reply = await self._first_reply(running, asked, until, ignore_failures=True)
                 if reply is not None:
                     return reply
                 if self.clock.now() >= deadline:
@@ -303,12 +297,43 @@ class Sender(ABC, Generic[A]):
             for task in running:
                 task.cancel()
 
+    async def _try_each_node(
+        self,
+        running: dict[A, KnownNode],
+        request: RegistryRequest,
+        headers: Mapping[str, str],
+        deadline: float,
+        hedge_s: float,
+        *,
+        once: bool,
+    ) -> Reply | None:
+        """Start attempts until one gets a response: the next one after a failure, or after `hedge_s` of silence.
+
+        Attempts that have not finished stay in `running`.
+        """
+        for node in self.nodes.in_order():
+            if node in running.values() or (once and node.url in request.tries):
+                continue
+            if running:
+                reply = await self._before_hedge(running, request, deadline)
+                if reply is not None:
+                    return reply
+            if running and self.clock.now() >= deadline:
+                break  # The other nodes would be blamed without having had time to respond.
+            self._counts["tries"] += 1
+            attempt = self._begin(node, request, headers)
+            running[attempt] = node
+            reply = await self._first_reply(running, request, min(deadline, self.clock.now() + hedge_s))
+            if reply is not None:
+                return reply
+        return None
+
     async def _before_hedge(
         self, running: dict[A, KnownNode], request: RegistryRequest, deadline: float
     ) -> Reply | None:
         """Wait longer if the hedging budget is spent. Return the response if one arrives meanwhile."""
         if self._hedges_left < 1:
-            reply = await self._first(running, request, min(deadline, self.clock.now() + _LATE_HEDGE_S))
+            reply = await self._first_reply(running, request, min(deadline, self.clock.now() + _LATE_HEDGE_S))
             if reply is not None:
                 return reply
         if self.clock.now() < deadline:
@@ -316,7 +341,7 @@ class Sender(ABC, Generic[A]):
             self._hedges_left = max(0.0, self._hedges_left - 1)
         return None
 
-    async def _first(
+    async def _first_reply(
         self,
         running: dict[A, KnownNode],
         request: RegistryRequest,
@@ -334,23 +359,30 @@ class Sender(ABC, Generic[A]):
                 node = running.pop(task)
                 result = task.result()
                 if isinstance(result, Reply):
+                    # Later requests should not begin with a node that was overtaken.
                     for slow in running.values():
                         self.nodes.failed(slow)
                     self.nodes.answered(node)
                     request.tries.clear()
                     return self._accepted(result, request)
-                self._counts["failures"] += 1
-                self.nodes.failed(node)
-                request.tries[node.url] = Try(node.url, result.why)
-                request.may_have_happened |= not result.is_definite
-                request.last_choice = result.reply or request.last_choice
+                self._record_failure(node, request, result)
             if done and not ignore_failures:
                 return None
         return None
 
+    def _record_failure(self, node: KnownNode, request: RegistryRequest, failure: NodeFailure) -> None:
+        self._counts["failures"] += 1
+        self.nodes.failed(node)
+        request.tries[node.url] = Try(node.url, failure.why)
+        if not failure.is_definite:
+            request.may_have_happened = True
+        if failure.reply is not None:
+            request.last_choice = failure.reply
+
     def _give_up(
         self, request: RegistryRequest, timeout_s: float, running: Mapping[A, KnownNode]
     ) -> NoReturn:
+        """Count the unfinished attempts as failed, with an unknown outcome, and raise the timeout error."""
         for node in running.values():
             self.nodes.failed(node)
             # A retry that the deadline cuts short must not hide a known cause, such as "No cluster leader".
@@ -368,7 +400,9 @@ class Sender(ABC, Generic[A]):
             return reply
         text = error_text(reply.body).partition("\n")[0] or "no text"
         hint = reply.headers.get("X-Raftreg-Hint", "")
-        summary = f"{request.what}: {reply.node} returned {reply.status}: {text}{f'; {hint}' if hint else ''}"
+        summary = f"{request.what}: {reply.node} returned {reply.status}: {text}"
+        if hint:
+            summary += f"; {hint}"
         if reply.status == 403:
             missing = reply.headers.get("X-Raftreg-Missing", "")
             raise Denied(missing, text=f"{summary}; the token lacks {missing}" if missing else summary)
