@@ -140,8 +140,12 @@ def parse_node(text: str, *, is_https: bool = False) -> Address:
         netloc = urlsplit(f"//{rest}").netloc
         if netloc.isascii() and netloc.isdigit():
             netloc = f"{THIS_MACHINE}:{netloc}"
-        if ":" not in netloc.rpartition("]")[2]:
-            netloc = f"{netloc}:{_PORTS[scheme] or (HTTPS_PORT if is_https else DEFAULT_PORT)}"
+        # The colons inside the brackets of an IPv6 address do not introduce a port.
+        _, _, after_brackets = netloc.rpartition("]")
+        if ":" not in after_brackets:
+            api_port = HTTPS_PORT if is_https else DEFAULT_PORT
+            port = _PORTS[scheme] if scheme else api_port
+            netloc = f"{netloc}:{port}"
         address = parse_address(netloc)
     except ValueError as error:
         raise ConfigError(str(error)) from None
@@ -172,16 +176,16 @@ def node_urls(
     _reject_credentials("".join(parts))
     nodes = [parse_node(part.strip(), is_https=wants_https(environ)) for part in parts if part.strip()]
     for part in parts:
-        host, _, path = part.strip().rpartition("://")[2].partition("/")
+        _scheme, _, rest = part.strip().rpartition("://")
+        host, _, path = rest.partition("/")
         if path.strip("/") not in ("", "v1"):
             _log.warning(
                 "The path in the address of %s is ignored, and requests go to /v1/. Remove the path.", host
             )
     if not nodes:
         raise ConfigError("no node is named: write http://10.0.0.1:8500,http://10.0.0.2:8500")
-    return tuple(
-        dict.fromkeys(f"{'https' if isinstance(node, HttpsAddress) else 'http'}://{node}" for node in nodes)
-    )
+    urls = [f"https://{node}" if isinstance(node, HttpsAddress) else f"http://{node}" for node in nodes]
+    return tuple(dict.fromkeys(urls))  # without duplicates
 
 
 def token_source(
@@ -193,11 +197,15 @@ def token_source(
     reveal it.
     """
     if token is not None:
-        return partial(str, token and _valid_token(token, "token="))
+        return partial(_fixed_token, _valid_token(token, "token=") if token else "")
     file, variable = token_place(environ, file)
     if file:
         return partial(_read, file)
-    return partial(str, _valid_token(environ[variable], variable)) if variable else str
+    return partial(_fixed_token, _valid_token(environ[variable], variable) if variable else "")
+
+
+def _fixed_token(token: str) -> str:
+    return token
 
 
 def token_place(environ: Mapping[str, str], file: str | None = None) -> tuple[str, str]:
