@@ -238,8 +238,9 @@ class ClientFleet:
         with closing(writer), suppress(OSError, asyncio.IncompleteReadError):
             head = await reader.readuntil(b"\r\n\r\n")
             _, port = writer.get_extra_info("peername")
+            _, own_port = writer.get_extra_info("sockname")
             if self._ignored_pid and await asyncio.to_thread(
-                socket_owners.owns_port, self._ignored_pid, port
+                socket_owners.owns_connection, self._ignored_pid, port, own_port
             ):
                 await reader.read()  # until the probe times out
                 return
