@@ -142,5 +142,7 @@ class FollowedSettings(Generic[T]):
         if self._instance is None:
             return {}
         rejected = list(self._settings.rejected)
-        fits = sum(len(key) + 1 for key in rejected) <= _REJECTED_MAX
-        return {"confirm": True, "peek": not fits, "rejected": (fits and rejected) or None}
+        if sum(len(key) + 1 for key in rejected) > _REJECTED_MAX:
+            # The list does not fit into the URL. With `peek`, the node takes this read as evidence for no key at all.
+            return {"confirm": True, "peek": True, "rejected": None}
+        return {"confirm": True, "peek": False, "rejected": rejected or None}
