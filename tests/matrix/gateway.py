@@ -40,6 +40,9 @@ class Gateway:
         self._target = target
         self._is_silent = False
         if target is None and self._server is not None:
+            # asyncio leaks a socket that it has just accepted if the server closes before its transport exists.
+            self._loop.remove_reader(self._server.sockets[0])
+            await asyncio.sleep(0.01)
             self._server.close()
             self._server = None
         if target is not None and self._server is None:
@@ -52,7 +55,7 @@ class Gateway:
         connection = asyncio.create_task(self._forward(reader, writer))
         self._connections.add(connection)
         connection.add_done_callback(self._connections.discard)
-        connection.add_done_callback(lambda _: writer.close())
+        connection.add_done_callback(lambda _: writer.transport.abort())
 
     async def _forward(self, client_reader, client_writer):
         if self._target is None:
@@ -66,7 +69,7 @@ class Gateway:
                 self._copy(client_reader, node_writer), self._copy(node_reader, client_writer)
             )
         finally:
-            node_writer.close()
+            node_writer.transport.abort()
 
     async def _copy(self, reader, writer):
         with suppress(OSError):
