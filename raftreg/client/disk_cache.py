@@ -68,11 +68,13 @@ class DiskCache:
         """Return the path for a cache key, which may contain any character."""
         assert self._directory is not None
         digest = hashlib.sha256(name.encode()).hexdigest()[:16]
-        return self._directory / f"{quote(name, safe=' ')[:_NAME_MAX].replace(' ', '-')}-{digest}.json"
+        readable = quote(name, safe=" ")[:_NAME_MAX].replace(" ", "-")
+        return self._directory / f"{readable}-{digest}.json"
 
     @staticmethod
-    def _store(file: Path, body: bytes, is_same: bool) -> None:
-        if is_same:
+    def _store(file: Path, body: bytes, is_unchanged: bool) -> None:
+        """Replace the file atomically. If it has this body already, only reset its age, which is its mtime."""
+        if is_unchanged:
             with contextlib.suppress(FileNotFoundError):
                 os.utime(file)
                 return
