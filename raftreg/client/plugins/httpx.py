@@ -214,6 +214,7 @@ class _InstanceRequest(httpx.Request):
     """A copy of a request for one instance. The Host header and the name that TLS verifies remain the service's."""
 
     def __init__(self, request: httpx.Request, instance: ServiceInstance) -> None:
+        # A shallow copy. httpx's constructor would build the URL and the headers again, for each attempt.
         vars(self).update(vars(request))
         self.url = _InstanceUrl(request.url, instance)
         self.extensions = {"sni_hostname": request.url.host, **request.extensions}
@@ -234,6 +235,7 @@ class _Response(httpx.Response):
     """
 
     def __init__(self, response: httpx.Response, attempt: _OpenAttempt) -> None:
+        # Take over the pool's response, with its open stream. httpx cannot be told to create a subclass.
         vars(self).update(vars(response))
         self._attempt: _OpenAttempt | None = attempt
 
