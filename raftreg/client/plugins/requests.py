@@ -108,6 +108,7 @@ class _InstanceRequest(requests.PreparedRequest):
     """A copy of a request, with the instance to connect to."""
 
     def __init__(self, request: requests.PreparedRequest, host: str, instance: ServiceInstance) -> None:
+        # A shallow copy. `PreparedRequest.copy` cannot create a subclass.
         vars(self).update(vars(request))
         self.instance = instance
         self.headers = request.headers.copy()
