@@ -101,7 +101,8 @@ class AsyncClient:
         for settings in self._config_watches:
             await settings.close()
         while self._identities:
-            await self._identities.popitem()[1]._stop()
+            _, identity = self._identities.popitem()
+            await identity._stop()
         await self._lookups.close()
         await self._requests.close()
         await asyncio.sleep(0)  # transports close in the next event loop iteration
@@ -272,6 +273,7 @@ class AsyncClient:
         if service not in self._identities:
             identity = MeshIdentity(service)
             await identity._load(self._requests, self._timeout_s)
+            # Another task may have loaded the same identity meanwhile.
             if self._identities.setdefault(service, identity) is identity:
                 identity._start(self._requests)
         return self._identities[service]
