@@ -46,7 +46,7 @@ class _WatchedService:
     def __init__(self, requests: Requests, disk_cache: DiskCache, name: str, dc: str | None) -> None:
         self.name = name
         self.calls = Calls(requests.clock)
-        self.instances = Instances(name, (), (), 0.0)
+        self.instances = Instances(name, healthy=(), all=(), age=0.0)
         self.used_at = requests.clock.now()
         self.is_loaded = False  # whether a lookup may return without waiting
         request = RegistryRequest("GET", f"/v1/health/service/{name}", {"dc": dc})
@@ -70,9 +70,8 @@ class _WatchedService:
     async def _apply(self, rows: list[Row]) -> None:
         instances = instances_from_rows(rows)
         if instances != self.instances.all:
-            self.instances = Instances(
-                self.name, tuple(one for one in instances if one.healthy), instances, 0.0
-            )
+            healthy = tuple(one for one in instances if one.healthy)
+            self.instances = Instances(self.name, healthy=healthy, all=instances, age=0.0)
             self.calls.keep_only(instances)
 
 
@@ -92,16 +91,20 @@ class Lookups:
         """Return the lookups of a datacenter, by default the local one."""
         if not dc:
             return self
-        return self._remote.get(dc) or self._remote.setdefault(
-            dc, Lookups(self._requests, self._disk_cache, self._timeout_s, dc)
-        )
+        remote = self._remote.get(dc)
+        if remote is None:
+            created = Lookups(self._requests, self._disk_cache, self._timeout_s, dc)
+            remote = self._remote.setdefault(dc, created)  # Another thread may have been faster.
+        return remote
 
     async def close(self) -> None:
         """Stop all watches."""
         while self._remote:
-            await self._remote.popitem()[1].close()
+            _, remote = self._remote.popitem()
+            await remote.close()
         while self._watched:
-            await self._watched.popitem()[1].watch.stop()
+            _, watched = self._watched.popitem()
+            await watched.watch.stop()
 
     def inherit(self, former: "Lookups") -> None:
         """Take over another client's cached instances."""
