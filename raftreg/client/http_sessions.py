@@ -160,7 +160,8 @@ class ServiceSessions:
             session = self._create(lookups, balancer, identity)
         cache[key] = session
         if len(self._recent) > _RECENT_SESSIONS_MAX:
-            del self._recent[next(iter(self._recent))]
+            least_recent = next(iter(self._recent))
+            del self._recent[least_recent]
         return session
 
     async def close(self) -> None:
@@ -169,7 +170,8 @@ class ServiceSessions:
         self._recent.clear()
         self._contexts.clear()
         while self._connectors:
-            await self._connectors.popitem()[1].close()
+            _, connector = self._connectors.popitem()
+            await connector.close()
 
     def _create(
         self, lookups: Lookups, balancer: Balancer, identity: MeshIdentity | None
@@ -196,7 +198,7 @@ class ServiceSessions:
 
 
 async def _choose(lookups: Lookups, balancer: Balancer, tried: _Tried) -> ChosenInstance:
-    found = await lookups.find(balancer.service, None, None)
+    found = await lookups.find(balancer.service, tag=None, max_age=None)
     try:
         return balancer.choose(found, lookups.calls(balancer.service), tried)
     except NoInstance as error:
@@ -211,7 +213,7 @@ def http_session(lookups: Lookups, service: str, choose: Choose) -> aiohttp.Clie
     """Return a session with its own connections, which the caller must close. Earlier releases had this function."""
 
     async def choose_with_statistics(tried: _Tried) -> ChosenInstance:
-        found = await lookups.find(service, None, None)
+        found = await lookups.find(service, tag=None, max_age=None)
         return ChosenInstance(await choose(tried), found.healthy, lookups.calls(service))
 
     middleware = _BalancingMiddleware(service, choose_with_statistics)
