@@ -169,13 +169,21 @@ class CachedWatch:
         if stored is None:
             return False
         body, age_s = stored
-        cluster = await self._disk_cache.load(self._cluster_key)
-        if not self._rows.assume(body, json.loads(cluster[0]) if cluster else ""):
+        if not self._rows.assume(body, await self._stored_cluster_id()):
             self._disk_cache.report_damage(self._cache_key)
             return False
         self._stored = self._rows.rows
         self.state.confirmed_at = self._requests.clock.now() - age_s
         return True
+
+    async def _stored_cluster_id(self) -> str:
+        """Return the ID of the cluster from which the disk cache has its rows, or "" if that is unknown."""
+        stored = await self._disk_cache.load(self._cluster_key)
+        if stored is None:
+            return ""
+        body, _age_s = stored
+        cluster_id: str = json.loads(body)
+        return cluster_id
 
     async def _store(self) -> None:
         reply = self._latest
