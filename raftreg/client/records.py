@@ -153,5 +153,6 @@ def _failure_summary(checks: list[dict[str, Any]]) -> str:
         if check["Status"] != "passing":
             output = str(check.get("Output") or "").strip().partition("\n")[0][:200]
             name = check.get("Name") or check.get("CheckID")
-            parts.append(f"{name} is {check['Status']}{output and f' ({output})'}")
+            summary = f"{name} is {check['Status']}"
+            parts.append(f"{summary} ({output})" if output else summary)
     return ", ".join(parts) or "passing"
