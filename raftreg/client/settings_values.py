@@ -150,7 +150,8 @@ def _convert_reading(value: Any, hint: Any) -> Any:
     item_types = [_supported_members(item) for item in get_args(hint) if item is not ...]
     if container is dict:
         pairs = msgspec.convert(value, dict).items()
-        return {_convert(key, item_types[0]): _convert(item, item_types[1]) for key, item in pairs}
+        key_types, value_types = item_types
+        return {_convert(key, key_types): _convert(item, value_types) for key, item in pairs}
     items = msgspec.convert(value, list)
     if len(item_types) == 1:  # also `tuple[int]`, which is often written for `tuple[int, ...]`
         item_types *= len(items)
