@@ -185,7 +185,7 @@ def _reason(error: Exception, settings: Iterable[_Setting]) -> str:
 
 def _spellings(stored: bytes) -> Iterator[str]:
     """Yield the ways in which a message may quote a value, or a string inside a JSON value."""
-    yield repr(stored.strip())[2:-1]
+    yield _without_quotes(repr(stored.strip()).removeprefix("b"))
     text = stored.decode("utf-8-sig", "replace")
     remaining = [text, untyped(text.encode())]
     while remaining:
@@ -196,4 +196,10 @@ def _spellings(stored: bytes) -> Iterator[str]:
             remaining += value
         elif isinstance(value, str):
             value = value.strip()
-            yield from (value, repr(value)[1:-1], json.dumps(value)[1:-1])
+            yield value
+            yield _without_quotes(repr(value))
+            yield _without_quotes(json.dumps(value))
+
+
+def _without_quotes(literal: str) -> str:
+    return literal[1:-1]
