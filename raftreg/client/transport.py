@@ -191,9 +191,10 @@ class Requests(Sender[ProgramAttempt]):
             is_from_node = Reply(response.status, response.headers, b"", node.url).is_from_node
             if response.status not in (200, 410) or not is_from_node:
                 reply = Reply(response.status, response.headers, await response.read(), node.url)
-                if (failure := find_failure(reply, asked)) is not None:
+                failure = find_failure(reply, asked)
+                if failure is not None:
                     raise aiohttp.ClientError(failure.why)
-                self._accepted(reply, asked)
+                self._accepted(reply, asked)  # raises the node's rejection
             yield response
 
     def _begin(self, node: KnownNode, request: RegistryRequest, headers: Mapping[str, str]) -> ProgramAttempt:
