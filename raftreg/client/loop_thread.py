@@ -105,9 +105,11 @@ class LoopThread:
         The sockets and the selector are shared with the parent, so their descriptors are redirected to /dev/null.
         """
         devnull = os.open(os.devnull, os.O_RDWR)
-        own = [self._selector.fileno()] if hasattr(self._selector, "fileno") else []
-        for number in [key.fd for key in self._selector.get_map().values()] + own:
-            os.dup2(devnull, number, inheritable=False)
+        descriptors = [key.fd for key in self._selector.get_map().values()]
+        if hasattr(self._selector, "fileno"):  # epoll and kqueue have a descriptor of their own
+            descriptors.append(self._selector.fileno())
+        for descriptor in descriptors:
+            os.dup2(devnull, descriptor, inheritable=False)
         os.close(devnull)
         for task in asyncio.all_tasks(self._loop):
             task._log_destroy_pending = False  # type: ignore[attr-defined]  # as asyncio does for tasks that it drops
