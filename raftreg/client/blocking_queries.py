@@ -52,7 +52,10 @@ async def responses(requests: Requests, request: RegistryRequest, state: WatchSt
         yield reply
         # A node does not block while it stops, or for a service that the token may not read.
         if is_unchanged and clock.now() - began < _POLL_MIN_S:
-            await (requests.watches.pause() if state.failure else asyncio.sleep(clock.uniform(0.1, 0.5)))
+            if state.failure:
+                await requests.watches.pause()
+            else:
+                await asyncio.sleep(clock.uniform(0.1, 0.5))
 
 
 async def _next_response(requests: Requests, request: RegistryRequest, index: int) -> Reply:
@@ -84,7 +87,10 @@ async def missing_permissions(requests: Requests, permissions: Iterable[str]) ->
 
 def hidden_error(permissions: Iterable[str]) -> Denied:
     """Return the error for data that ACLs hide because the token lacks these permissions."""
-    names = ['{}:{} "{}"'.format(*permission.split(":", 2)) for permission in sorted(permissions)]
+    names = []
+    for permission in sorted(permissions):
+        resource, access, name = permission.split(":", 2)
+        names.append(f'{resource}:{access} "{name}"')
     return Denied(names[0], text=f"ACLs hide the data, because the token lacks {_listed(names)}")
 
 
