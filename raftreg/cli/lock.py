@@ -36,6 +36,7 @@ from raftreg.formats.durations import parse_duration
 KEY_NAME: Final = ".lock"
 POLL_S: Final = 1.0  # between attempts during the lock delay of a previous holder
 BLOCK_S: Final = 10.0
+_SILENT_S: Final = 2 * BLOCK_S  # without a response for this long, it is an outage
 GRACE_S: Final = process_group.GRACE_S
 EXIT_LOST: Final = 1
 _CLEANUP_S: Final = 2.0  # timeout for releasing a lost lock, as the node may hang
@@ -144,6 +145,7 @@ class SessionLock:
         self._reporting = threading.Lock()
         self._definition: dict[str, object] = {}
         self._has_read_key = False  # From then on, a rejection may only be the rotation of the token.
+        self._read_at = self._clock.now()  # when a read of the key last returned
         self._session = ""
         self._environ: dict[str, str] = {}
 
@@ -173,6 +175,7 @@ class SessionLock:
         self._open_session()
         self._client.stop_reporting_elections()
         threading.Thread(target=self._keep_alive, name="renewals", daemon=True).start()
+        threading.Thread(target=self._report_silence, name="lock silence", daemon=True).start()
 
     def _open_session(self) -> None:
         sent_at = self._clock.now()
@@ -289,6 +292,7 @@ class SessionLock:
         parameters = {"index": index, "wait": f"{wait_s:.3f}s"} if index else {}
         response = self._client.call("GET", f"/v1/kv/{self._key}", parameters, accept=(200, 404))
         rows = response.rows() if response.status == 200 else []
+        self._read_at = self._clock.now()
         return (rows[0], int(rows[0]["ModifyIndex"])) if rows else (None, 0)
 
     def _keep_alive(self) -> None:
@@ -296,12 +300,17 @@ class SessionLock:
         while not self._ended.wait(max(RETRY_S, self._renewed_at + self._renewal_s - self._clock.now())):
             if not self.is_lost:
                 call_with_timeout(self._ttl_s / RENEWALS_PER_TTL, self._renew)
-            if (
-                self._clock.now() - self._renewed_at > self._ttl_s / 2
-                and not self._failing
-                and not self.is_lost
-            ):
+
+    def _report_silence(self) -> None:
+        """Report requests that hang, which fail only after the timeout of each node."""
+        while not self._ended.wait(POLL_S):
+            if self._failing or self.is_lost:
+                continue
+            now = self._clock.now()
+            if now - self._renewed_at > self._ttl_s / 2:
                 self._report("renewal", Unreachable("No node has renewed its session for half of the TTL"))
+            elif now - self._read_at > _SILENT_S:
+                self._report("read", Unreachable(f"No node has responded for {_SILENT_S:g} s"))
 
     def _renew(self) -> None:
         session = self._session

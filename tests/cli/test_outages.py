@@ -8,6 +8,10 @@ from contextlib import ExitStack
 
 import pytest
 
+from raftreg.cli.lock import SessionLock
+from raftreg.cli.transport import Client
+from raftreg.client.environment import parse_node
+from raftreg.testing import ThrowAwayCluster
 from tests.cli.receiver import Receiver
 from tests.cli.test_cli import Runner
 from tests.cli.test_kv_history import register, write
@@ -163,3 +167,18 @@ def test_waiting_commands_outlast_a_deleted_token(start, tmp_path_factory, monke
         secured.call("PUT", f"session/destroy/{holder}")
         assert waiter.prints("acquired")
         assert standby.prints("sending changes")
+
+
+def test_lock_with_a_long_ttl_reports_a_frozen_node(monkeypatch):
+    lines = []
+    monkeypatch.setattr("raftreg.cli.output.warn", lines.append)
+    with ThrowAwayCluster(1) as cluster:
+        lock = SessionLock(Client(parse_node(cluster.addresses)), "job/.lock", 1000)
+        lock.create("job", "1000s")
+        lock.acquire(None)
+        cluster.pause("n1")
+        monkeypatch.setattr("raftreg.cli.lock._SILENT_S", 0.1)
+        wait_until("the warning", lambda: bool(lines))
+        cluster.resume("n1")
+        lock.give_back()
+    assert "No node has responded" in lines[0]
