@@ -88,16 +88,12 @@ class EventStream:
 
     async def _read_from_one_node(self) -> AsyncGenerator[StreamMessage]:
         requests = self._requests
-        if self._position is None:
-            # "From now on" must not wait for other requests, since changes would be missed meanwhile.
-            node = requests.nodes.in_order()[0]
-            reply = None
-        else:
-            reply = await requests.send(_barrier(), OUTAGE_S)
-            node = requests.nodes.find(reply.node)
+        node = requests.nodes.in_order()[0]
         try:
-            if reply is not None:
-                await self._check_position(node, reply)
+            if await self._needs_current_node(node):
+                barrier = await requests.send(_barrier(), OUTAGE_S)
+                node = requests.nodes.find(barrier.node)
+                await self._check_position(node, barrier)
             async with aclosing(self._read(node)) as messages:
                 async for message in messages:
                     yield message
@@ -107,20 +103,30 @@ class EventStream:
             requests.nodes.failed(node)
             self.state.fail(Unavailable(f"GET {_PATH}", OUTAGE_S, (attempt,)), grace_s=OUTAGE_S)
 
+    async def _needs_current_node(self, node: KnownNode) -> bool:
+        """Return whether the position must first be checked at a node that is up to date, which needs a leader."""
+        if self._position is None:
+            return False  # "From now on" must not wait for other requests, or it would miss changes.
+        # A new stream can read a node's own history, which helps to investigate a lost quorum.
+        return self._has_connected or await self._newest_index(node) < self._position
+
     async def _check_position(self, node: KnownNode, barrier: Reply) -> None:
         """Raise TooOld if the position is an index of another cluster. The node has just caught up."""
         position = self._position or 0
         # Older nodes send no ID. Then only a position beyond the newest index reveals a replacement.
         is_replaced = bool(barrier.cluster_id) and self._cluster_id not in ("", barrier.cluster_id)
+        newest = await self._newest_index(node)
+        if is_replaced or newest < position:
+            error = TooOld(position, newest, newest)
+            error.add_note(f"The cluster was replaced, so index {position} is not one of its own.")
+            raise error
+
+    async def _newest_index(self, node: KnownNode) -> int:
         request = RegistryRequest("GET", _PATH, self._filters)
         async with self._requests.streamed(node, request, _SILENT_S) as response:
             async for message in _messages(response):
-                if message.id and (is_replaced or message.id < position):
-                    error = TooOld(position, message.id, message.id)
-                    error.add_note(f"The cluster was replaced, so index {position} is not one of its own.")
-                    raise error
                 if message.id:
-                    return
+                    return message.id
         raise aiohttp.ClientError("the stream ended before its first event")
 
     async def _read(self, node: KnownNode) -> AsyncGenerator[StreamMessage]:

@@ -182,3 +182,12 @@ def test_lock_with_a_long_ttl_reports_a_frozen_node(monkeypatch):
         cluster.resume("n1")
         lock.give_back()
     assert "No node has responded" in lines[0]
+
+
+def test_events_prints_the_history_of_a_node_without_a_quorum(start):
+    with ThrowAwayCluster(2) as cluster:
+        client = Client(parse_node(cluster.addresses.split(",")[0]))
+        index = client.call("PUT", "/v1/kv/before").index
+        client.get("/v1/kv/before")  # The node has now applied the write.
+        cluster.kill("n2")
+        assert start(str(client.address), "events", "--since", str(index - 1)).prints("before")

@@ -120,7 +120,6 @@ def test_dns_and_connection_errors_are_distinguished():
         asyncio.run(run())
 
 
-@pytest.mark.slow
 def test_https_uses_the_cli_environment_variables(tmp_path, monkeypatch):
 
     async def run():

@@ -108,11 +108,12 @@ def test_program_without_log_handlers_shows_the_end_of_an_outage(monkeypatch, ca
     assert "The watch is not up to date. It broke.\nThe watch has recovered.\n" == capsys.readouterr().err
 
 
-def test_outage_of_the_event_stream_names_its_route(monkeypatch, caplog):
+def test_outage_of_the_event_stream_names_its_route(monkeypatch):
     monkeypatch.setattr("raftreg.client.events.OUTAGE_S", 0.1)
     with DevNode() as node:
         registry = Client(node.address)
+        events = Consumer(registry.events(since=registry.kv.put("a", "1") - 1))
+        eventually(lambda: events.values)
     with registry:
-        Consumer(registry.events(since=1))
-        eventually(lambda: logged(caplog, "WARNING"))
-    assert logged(caplog, "WARNING", "GET /v1/raftreg/events")
+        eventually(lambda: "refused the connection" in str(registry.health().watches[0].error))
+        assert "GET /v1/raftreg/events" in registry.health().watches[0].error
