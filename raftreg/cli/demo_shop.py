@@ -128,8 +128,9 @@ class Shop:
         for period_s, action in schedule:
             number = int(elapsed_s // period_s)
             if self._rounds.get(action) != number:
-                action(number)
+                # First, so that an action that keeps failing does not hold up the ones after it.
                 self._rounds[action] = number
+                action(number)
         # The value rarely changes, so these writes do not flood the event stream.
         orders = b"%d" % (1000 + 17 * (elapsed_s // 30))
         for _ in range(round(2 + math.sin(elapsed_s / 10))):
@@ -184,11 +185,16 @@ class Shop:
     def _run_payment(self, _round: int) -> None:
         """Act as the payment instances: each fetches its settings, and reports whether they work."""
         for instance in _PAYMENT_IDS:
-            (entry,) = self._client.get(f"/v1/raftreg/kv/value/{_PAYMENT_KEY}", {"instance": instance}).rows()
-            if problem := _payment_problem(base64.b64decode(entry["Value"] or "")):
+            if problem := _payment_problem(self._fetch_settings(instance)):
                 self._report(instance, "critical", problem)
             else:
                 self._report(instance, "passing", "ready")
+
+    def _fetch_settings(self, instance: str) -> bytes:
+        """The result is empty if a visitor has deleted the key."""
+        path = f"/v1/raftreg/kv/value/{_PAYMENT_KEY}"
+        response = self._client.call("GET", path, {"instance": instance}, accept=(200, 404))
+        return b"" if response.status == 404 else base64.b64decode(response.rows()[0]["Value"] or "")
 
     def _heartbeat(self, number: int) -> None:
         self._report(self._heartbeat_ids[number % len(self._heartbeat_ids)], "passing", "ready")
@@ -197,7 +203,9 @@ class Shop:
         self._report(_FLAPPING_ID, *_FLAP_STATES[number % len(_FLAP_STATES)])
 
     def _report(self, instance: str, status: str, output: str) -> None:
-        self._client.put(f"/v1/agent/check/update/service:{instance}", {"Status": status, "Output": output})
+        """A visitor may have deregistered the instance."""
+        result = {"Status": status, "Output": output}
+        self._client.put(f"/v1/agent/check/update/service:{instance}", result, accept=(200, 404))
 
     def _pass_lock(self, number: int) -> None:
         side = number % 2

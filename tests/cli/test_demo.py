@@ -15,10 +15,11 @@ from click.testing import CliRunner
 
 from raftreg.cli import demo_shop
 from raftreg.cli.root import raftreg
-from raftreg.cli.transport import Client
+from raftreg.cli.transport import Client, CommandFailed
 from raftreg.errors import StartRefused
 from raftreg.formats.addresses import Address
 from raftreg.runtime.startup import check_free
+from tests.dev_node import DevNode
 from tests.e2e.cluster import free_ports, request, wait_until
 
 
@@ -88,6 +89,22 @@ def test_the_first_rollout_is_promoted_and_the_second_aborts_itself(node, monkey
     wait_until("the first rollout has ended", outcomes)
     wait_until("the second rollout has ended", lambda: len(outcomes()) >= 2)
     assert ["promoted", "aborted"] == outcomes()[:2]
+
+
+@pytest.mark.slow
+def test_the_shop_goes_on_after_a_visitor_has_deleted_parts_of_it() -> None:
+    with DevNode() as running:
+        client = Client(Address("127.0.0.1", running.port))
+        shop = demo_shop.Shop(client)
+        shop.fill()
+        client.call("DELETE", "/v1/kv/config/payment/settings.json")
+        client.call("PUT", "/v1/agent/service/deregister/payment-1")
+        with pytest.raises(CommandFailed, match="no healthy instance"):
+            shop.step(0)  # The next rollout cannot start.
+        shop.step(0)
+        checks = client.get("/v1/health/checks/payment").rows()
+        assert ["the settings have no valid timeout_ms"] * 3 == [check["Output"] for check in checks]
+        assert client.get("/v1/kv/stats/orders").rows()
 
 
 def test_the_demo_touches_no_node_that_runs_already() -> None:
