@@ -105,7 +105,7 @@ function accessNotice() {
           ${signInForm(t, signIn)}</div>
       </section>`;
   }
-  if (error?.isDenied) return errorNotice([t.permissionDenied(errorText(t, error)), signInButton()]);
+  if (error?.isDenied) return errorNotice([withCode(t.permissionDenied(errorText(t, error))), signInButton()]);
   return api.filtered.count > 0 && infoNotice([t.resultsFiltered, signInButton()]);
 }
 
@@ -114,7 +114,7 @@ function failureNotice() {
   // The cluster view explains an outage itself.
   if (outage) return viewName !== "cluster" && html`<p class="notice critical" role="alert" data-outage>${outage} <a href=${viewUrl("cluster")}>${t.seeWhy}</a></p>`;
   // The notice of the link says more.
-  if (error?.isNoPath && api.datacenter.isLinkDown()) return infoNotice([t.onlyCopy, " ", error.hint]);
+  if (error?.isNoPath && api.datacenter.isLinkDown()) return infoNotice([t.onlyCopy, " ", withCode(error.hint)]);
   return error?.status > 0 && !error.isDenied && errorNotice(withCode(t.requestFailed(errorText(t, error))));
 }
 

@@ -55,6 +55,9 @@ export function trackMembership(t, refresh) {
       refresh();
     },
 
+    /** Whether a node is a failed member. This is known a few seconds before its check in the catalog fails. */
+    hasFailed: (name) => membership.cluster.Members.some((member) => member.Name === name && !member.Alive),
+
     roleOf(member) {
       if (!member.Alive) return t.roles.down;
       if (member.Name === membership.cluster.Leader) return t.roles.leader;

@@ -41,3 +41,15 @@ def test_diagnostics_show_commands_as_code(page: Page):
     page.route("**/v1/raftreg/doctor?*", lambda route: route.fulfill(json={"Findings": [finding]}))
     page.goto("/ui/")
     expect(page.locator("[data-finding] code")).to_have_text("raftreg <b>")
+
+
+def test_a_failed_member_is_critical_before_its_check_fails(page: Page, registry: RegistryClient):
+    cluster = registry.get("/v1/raftreg/cluster")
+    cluster["Members"][0]["Alive"] = False
+    page.route("**/v1/raftreg/cluster?*", lambda route: route.fulfill(json=cluster))
+    # The event stream would report the real state.
+    page.route("**/v1/raftreg/events*", lambda route: route.fulfill(status=503))
+    page.goto("/ui/nodes")
+    expect(page.locator("tr[data-node=n1]")).to_have_attribute("data-state", "critical")
+    page.click("tr[data-node=n1] a")
+    expect(page.locator(".page-header")).to_contain_text("critical")

@@ -253,6 +253,7 @@ export default {
   gone: "gone",
   currentToNew: "From the current value to the new one",
   rolloutEnded: { promoted: "This rollout was promoted.", aborted: "This rollout was aborted." },
+  rolloutReason: (text) => `Reason: ${text}`,
   noSuchRollout: "This rollout does not exist.",
 
   // Keys.

@@ -250,6 +250,7 @@ export default {
   gone: "已消失",
   currentToNew: "从当前值到新值",
   rolloutEnded: { promoted: "此灰度发布已全量发布。", aborted: "此灰度发布已中止。" },
+  rolloutReason: (text) => `原因：${text}`,
   noSuchRollout: "此灰度发布不存在。",
 
   // Keys.

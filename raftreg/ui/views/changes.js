@@ -1,7 +1,7 @@
 // The recent changes of a folder with their diffs, and its rollback, which always begins with a preview.
 
 import * as api from "../api.js";
-import { age, button, chip, dateTime, emptyList, errorNotice, errorText, field, infoNotice, link, name, pageHeader, viewUrl } from "../components.js";
+import { age, button, chip, dateTime, emptyList, errorNotice, errorText, field, infoNotice, link, name, pageHeader, viewUrl, withCode } from "../components.js";
 import { openForm } from "../dialogs.js";
 import { diffView, displayed } from "../editor.js";
 import { html, keyed } from "../render.js";
@@ -89,7 +89,7 @@ export function changes(app) {
       await preview(title, point);
     } catch (error) {
       if (!(error instanceof api.ApiError)) throw error;
-      message = errorNotice(error.body?.Stale ? t.changedSince(error.body.Stale.slice(0, DIFFS_MAX).join(", ")) : errorText(t, error));
+      message = errorNotice(error.body?.Stale ? t.changedSince(error.body.Stale.slice(0, DIFFS_MAX).join(", ")) : withCode(errorText(t, error)));
       window.scrollTo(0, 0);
     }
   });

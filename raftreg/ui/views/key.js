@@ -2,7 +2,7 @@
 
 import { activityFeed, timeline } from "../activity_feed.js";
 import * as api from "../api.js";
-import { age, button, card, chip, dateTime, emptyList, errorNotice, errorText, field, infoNotice, pageHeader, viewUrl } from "../components.js";
+import { age, button, card, chip, dateTime, emptyList, errorNotice, errorText, field, infoNotice, pageHeader, viewUrl, withCode } from "../components.js";
 import { conflictGuard } from "../conflicts.js";
 import { confirm, openForm } from "../dialogs.js";
 import { diffView, displayed, editor, textOf } from "../editor.js";
@@ -126,7 +126,7 @@ export function key(app) {
   function notices() {
     const error = mode !== "read" && syntaxError(format(), draft);
     return [
-      errorNotice(rejection && html`<span data-rejection>${t.notSaved} ${rejection}</span>`),
+      errorNotice(rejection && html`<span data-rejection>${t.notSaved} ${withCode(rejection)}</span>`),
       errorNotice(error && !rejection && t.syntaxErrors[error.why](error.line)),
       errorNotice(mode !== "read" && hasHiddenCharacters(draft) && t.hiddenCharacters),
       errorNotice(mode !== "read" && losesLineEndings(text ?? "") && t.mixedLineEndings),

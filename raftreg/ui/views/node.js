@@ -9,7 +9,7 @@ import { table, tableHeader } from "../tables.js";
 const isPod = (service) => Boolean(service.Meta?.["kubernetes-service"]);
 
 export function node(app) {
-  const { t, query } = app;
+  const { t, query, membership } = app;
   const nodeName = query.get("name") ?? "";
   // Undefined until loaded, and null if there is no such node.
   let record;
@@ -61,7 +61,7 @@ export function node(app) {
       const meta = metadata(Object.fromEntries(Object.entries(record?.Node.Meta ?? {}).filter(([, value]) => value)));
       return html`
         <div class="view">
-          ${pageHeader(name(nodeName), record && [badge(t, stateOf(own)), html`<code>${record.Node.Address}</code>`])}
+          ${pageHeader(name(nodeName), record && [badge(t, membership.hasFailed(nodeName) ? "critical" : stateOf(own)), html`<code>${record.Node.Address}</code>`])}
           ${record === null && html`<div class="card">${emptyList(app, t.noSuchNode)}</div>`}
           ${record && card(t.services, services.length ? table(t.services, header, services.map(line)) : emptyList(app, t.noServicesOnNode))}
           ${own.length > 0 && card(t.checks, html`<ul class="checks card-body">${own.map((check) => checkItem(t, check, stateOf([check])))}</ul>`)}

@@ -82,7 +82,7 @@ export function rollout(app) {
     </div>`,
   ];
 
-  const ended = () => infoNotice([t.rolloutEnded[record.Status] ?? record.Status, record.Reason && ` (${record.Reason})`, record.Keys.map((key) => link("key", key))]);
+  const ended = () => infoNotice([t.rolloutEnded[record.Status] ?? record.Status, record.Reason && ` ${t.rolloutReason(record.Reason)}`, record.Keys.map((key) => link("key", key))]);
 
   return {
     title: t.rolloutTitle,
