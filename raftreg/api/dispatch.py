@@ -96,7 +96,7 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
                     handler = partial(pacer.run, handler)
                 response = await auth.call_authorized(context, request, route, handler)
                 if request.timing is not None:
-                    response.headers["Server-Timing"] = str(request.timing)
+                    _add_write_headers(request, response)
                 return response
             response = await _without_handler(context, router, request, route)
         except RaftregError as error:
@@ -113,6 +113,12 @@ def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> Htt
         return refused(request, response)
 
     return handle
+
+
+def _add_write_headers(request: Request, response: Response) -> None:
+    response.headers["Server-Timing"] = str(request.timing)
+    if request.checks_cas:
+        response.headers["X-Raftreg-CAS"] = "checked"
 
 
 def _ignores_datacenter(route: Route) -> bool:

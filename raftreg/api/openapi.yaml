@@ -977,6 +977,7 @@ paths:
       parameters:
         - $ref: "#/components/parameters/prefix"
         - $ref: "#/components/parameters/dc"
+        - $ref: "#/components/parameters/cas"
         - $ref: "#/components/parameters/who"
         - $ref: "#/components/parameters/why"
       responses:

@@ -183,9 +183,13 @@ _FLAG_OFF: Final = ("0", "f", "false", "n", "no", "off")
 
 
 def parse_cas(request: Request) -> int | None:
-    """Return the index in `?cas`, or None without that parameter. Raises Refused (400) if it is invalid."""
+    """Return the index in `?cas`, or None without that parameter. Raises Refused (400) if it is invalid.
+
+    The caller must check the index, because a successful response will say that it was checked.
+    """
     if "cas" not in request.query:
         return None
+    request.checks_cas = True
     try:
         return parse_unsigned(request.query.get("cas"))
     except Refused:

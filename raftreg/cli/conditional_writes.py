@@ -18,9 +18,12 @@ def put_if_unchanged(
 ) -> CommandResponse:
     """Raises CommandFailed unless the record still has this index. During an upgrade, it writes with a warning."""
     try:
-        return client.put(path, body, {**(parameters or {}), "cas": str(index)})
+        response = client.put(path, body, {**(parameters or {}), "cas": str(index)})
     except CommandFailed as failed:
         if _UNSUPPORTED not in str(failed):
             raise
-    warn("The cluster cannot detect a concurrent change of this record until its upgrade is complete.")
-    return client.put(path, body, parameters)
+        response = client.put(path, body, parameters)
+    # A node of release 0.3.0 ignores `cas`, so success alone does not show that it was checked.
+    if "x-raftreg-cas" not in response.headers:
+        warn("Saved, but the cluster cannot detect a concurrent change until its upgrade is complete.")
+    return response

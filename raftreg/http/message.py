@@ -175,6 +175,7 @@ class Request(MutableStruct):
         forwarded_for: The client's address according to that proxy, or "" if it names none.
         advice: A sentence that is appended to the error text if the request fails.
         subject: The key or service that the parameters name. The audit log appends it to the path.
+        checks_cas: Whether the write depends on `?cas`. The response confirms it, because release 0.3.0 ignores it.
     """
 
     method: str
@@ -197,6 +198,7 @@ class Request(MutableStruct):
     forwarded_for: str = ""
     advice: str = ""
     subject: str = ""
+    checks_cas: bool = False
 
     @property
     def is_read(self) -> bool:

@@ -150,6 +150,14 @@ function requireWritten({ value }) {
   if (value === false) throw new ApiError(409, "The record was changed in the meantime. Try again.");
 }
 
+/** Counts the writes whose `cas` the node did not confirm. Release 0.3.0 ignores it on the routes that use `countUnchecked`. */
+export const unchecked = { count: 0 };
+
+function countUnchecked(response) {
+  if (!response.headers.has("X-Raftreg-CAS")) unchecked.count++;
+  return response;
+}
+
 export const bytesOf = (base64) => Uint8Array.from(atob(base64 ?? ""), (character) => character.charCodeAt(0));
 
 // Cluster.
@@ -198,7 +206,7 @@ export const nodeServices = (name) => lookup(path("catalog/node-services", name)
 export const nodeChecks = (name) => lookup(path("health/node", name));
 export const deregister = (node, id) => writeCatalog("deregister", { Node: node, ServiceID: id });
 
-export const setWeight = (Node, Service, ID, Weight, cas) => put(`/v1/raftreg/weight${query({ cas })}`, { Node, Service, ID, Weight });
+export const setWeight = (Node, Service, ID, Weight, cas) => put(`/v1/raftreg/weight${query({ cas })}`, { Node, Service, ID, Weight }).then(countUnchecked);
 
 /** Enable or disable maintenance mode for an instance on any node, with the same check as the agent API. */
 export function setMaintenance(node, id, isEnabled, reason) {
@@ -247,8 +255,8 @@ export const intentions = () => request("/v1/connect/intentions");
 export const auditedDestinations = () => request(`/v1/config/service-intentions${query({ filter: 'Mode == "audit"' })}`);
 export const intention = (rule) => request(exactIntention(rule));
 export const createIntention = (values) => post("/v1/connect/intentions", values);
-export const saveIntention = (rule, values, cas) => put(exactIntention(rule, cas), values);
-export const deleteIntention = (rule, cas) => del(exactIntention(rule, cas));
+export const saveIntention = (rule, values, cas) => put(exactIntention(rule, cas), values).then(countUnchecked);
+export const deleteIntention = (rule, cas) => del(exactIntention(rule, cas)).then(countUnchecked);
 
 // Locks and sessions.
 
@@ -295,7 +303,7 @@ export async function transact(operations) {
 }
 
 export const rules = () => request("/v1/raftreg/kv/rules");
-export const saveRule = (prefix, rule, cas) => put(path("raftreg/kv/rules", prefix, { cas }), rule);
+export const saveRule = (prefix, rule, cas) => put(path("raftreg/kv/rules", prefix, { cas }), rule).then(countUnchecked);
 export const history = (name) => request(path("raftreg/kv/history", name));
 /** Read a key as an instance sees it, with the values of a running rollout. It does not count as a fetch. */
 export const stagedKey = (name, instance) => request(path("raftreg/kv/value", name, { instance, peek: "" })).then(({ value }) => ({ value: value?.[0] }));
@@ -316,7 +324,7 @@ export const ownToken = () => request("/v1/acl/token/self?stale");
 export const allowed = (permissions) => request(`/v1/raftreg/acl/allowed${query({ permission: permissions })}`);
 export const aclList = (plural) => request(`/v1/acl/${plural}`);
 export const aclRead = (kind, id) => request(path(`acl/${kind}`, id));
-export const aclSave = (kind, id, record, cas) => put(id ? path(`acl/${kind}`, id, { cas }) : `/v1/acl/${kind}`, record);
-export const aclDelete = (kind, id, cas) => del(path(`acl/${kind}`, id, { cas }));
+export const aclSave = (kind, id, record, cas) => put(id ? path(`acl/${kind}`, id, { cas }) : `/v1/acl/${kind}`, record).then(countUnchecked);
+export const aclDelete = (kind, id, cas) => del(path(`acl/${kind}`, id, { cas })).then(countUnchecked);
 export const missingPermissions = () => request("/v1/raftreg/acl/missing");
 export const clearMissingPermissions = () => del("/v1/raftreg/acl/missing");

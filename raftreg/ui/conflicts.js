@@ -46,18 +46,22 @@ export function mergeLists(mine, base, theirs) {
  * `merge(base, theirs)` brings a concurrent change into the form's input, and returns the fields that both changed.
  */
 export function conflictGuard(t, { loaded, read, describe = recordText, merge = () => [] }) {
+  // What the user has last been shown, which may be a deletion.
+  let seen = loaded;
+  // The record that the form's input derives from.
   let base = loaded;
   let conflict = null;
   const textOf = (record) => (record ? describe(record) : "");
 
   async function writeAtIndex(write, current) {
+    const uncheckedBefore = api.unchecked.count;
     try {
       await write(current?.ModifyIndex ?? 0, current);
     } catch (error) {
       if (!error.message.includes(CAS_UNSUPPORTED)) throw error;
       await write(undefined, current);
-      api.warnings.add(t.savedWithoutCas);
     }
+    if (api.unchecked.count > uncheckedBefore) api.warnings.add(t.savedWithoutCas);
   }
 
   return {
@@ -66,11 +70,12 @@ export function conflictGuard(t, { loaded, read, describe = recordText, merge = 
      * The content decides, because an index also changes for other reasons: the intentions of a destination share one.
      */
     async save(write) {
+      let current = await read();
       for (let attempt = 1; ; attempt++) {
-        const current = await read();
-        if (textOf(current) !== textOf(base)) {
-          conflict = { before: textOf(base), after: textOf(current), isDeleted: !current, contested: current ? merge(base, current) : [] };
-          base = current;
+        if (textOf(current) !== textOf(seen)) {
+          conflict = { before: textOf(seen), after: textOf(current), isDeleted: !current, contested: current ? merge(base, current) : [] };
+          seen = current;
+          base = current ?? base;
           return false;
         }
         try {
@@ -78,12 +83,16 @@ export function conflictGuard(t, { loaded, read, describe = recordText, merge = 
           return true;
         } catch (error) {
           if (error.status !== 409 || attempt === ATTEMPTS) throw error;
+          const latest = await read();
+          // If the record has not changed, the write was refused for another reason.
+          if (isSame(latest, current)) throw error;
+          current = latest;
         }
       }
     },
 
     draw: () => conflict && html`
-      <div class="stack tight" role="alert" data-conflict>
+      <div class="stack tight" role="alert" tabindex="-1" data-conflict>
         <p class="notice warning">${conflict.isDeleted ? t.recordDeleted : t.recordChanged}</p>
         ${diffView(t, conflict.before, conflict.after)}
         ${conflict.contested.length > 0 && html`<p class="notice critical" data-contested>${t.bothChanged(conflict.contested.join(", "))}</p>`}

@@ -8,6 +8,11 @@ import { html } from "./render.js";
 export const modal = (title, body, close, { isWide = false, oncancel = null, isUnsaved = () => false } = {}) => html`
   <dialog class=${isWide ? "wide" : null} .onclose=${close} .oncancel=${oncancel} .isUnsaved=${isUnsaved} aria-labelledby="dialog-title"><h2 id="dialog-title">${title} <bdi class="chip">${api.datacenter.name}</bdi></h2>${body}</dialog>`;
 
+/** The second click of a double click would confirm a conflict that the first one has just found. */
+function ignoreDoubleClick(event) {
+  if (event.detail > 1) event.preventDefault();
+}
+
 /**
  * Open a form. If `submit()` throws ApiError, the form stays open with the input and shows the error. Escape asks before it discards input.
  * A form that changes a record needs a `guard` from `conflictGuard`, which calls `submit(cas, record)`.
@@ -25,6 +30,12 @@ export function openForm({ t, open, refresh }, { title, body, submit, guard, lab
     setLeaving(!isLeaving);
     requestAnimationFrame(() => document.querySelector("dialog [name=keep]")?.focus());
   }
+  /** The focus scrolls the conflict into view, and keeps a second Enter from confirming it unread. */
+  function showConflict() {
+    document.activeElement.blur();
+    refresh();
+    requestAnimationFrame(() => document.querySelector("dialog [data-conflict]")?.focus());
+  }
   async function onSubmit(event, close) {
     event.preventDefault();
     if (isPending) return;
@@ -33,7 +44,7 @@ export function openForm({ t, open, refresh }, { title, body, submit, guard, lab
     try {
       error = "";
       if (!guard) await submit();
-      else if (!(await guard.save(submit))) return;
+      else if (!(await guard.save(submit))) return showConflict();
       close();
     } catch (failure) {
       if (!(failure instanceof api.ApiError)) throw failure;
@@ -47,7 +58,7 @@ export function openForm({ t, open, refresh }, { title, body, submit, guard, lab
     <form .onsubmit=${(event) => onSubmit(event, close)} .oninput=${onInput}>${body()} ${guard?.draw()} ${errorNotice(error)}
       ${isLeaving && html`<p class="notice warning" role="alert">${t.unsavedChanges}
         ${button("keep", t.keepEditing, () => setLeaving(false), { kind: "small" })}${button("discard", t.discard, close, { kind: "small" })}</p>`}
-      <div class="actions">${button("cancel", t.cancel, close)}<button name="confirm" class=${kind} disabled=${!isAllowed()}>${label}</button></div>
+      <div class="actions">${button("cancel", t.cancel, close)}<button name="confirm" class=${kind} disabled=${!isAllowed()} .onclick=${ignoreDoubleClick}>${label}</button></div>
     </form>`, close, { isWide, oncancel: onCancel, isUnsaved: () => isEdited }));
 }
 

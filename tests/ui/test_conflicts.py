@@ -212,3 +212,61 @@ def test_during_an_upgrade_a_form_saves_with_a_warning(page: Page):
         page.click(CONFIRM)
         expect(page.locator("[data-warning]")).to_contain_text("cannot detect a change")
         assert "mine" == colleague.get(INTENTION)["Description"]
+
+
+def test_a_form_warns_only_if_the_node_ignored_cas(tab):
+    page, colleague, _ = tab
+    colleague.put(INTENTION, {"Action": "allow"})
+
+    def save() -> None:
+        _open(page, "intentions", "[name=edit]")
+        page.click(CONFIRM)
+        expect(page.locator("dialog")).to_have_count(0)
+
+    save()
+    expect(page.locator("[data-warning]")).to_have_count(0)
+    cas = re.compile(r"&cas=\d+")
+    page.route(cas, lambda route: route.continue_(url=cas.sub("", route.request.url)), times=1)
+    save()
+    expect(page.locator("[data-warning]")).to_contain_text("cannot detect a change")
+
+
+def test_a_second_enter_or_a_double_click_does_not_confirm_a_conflict(tab):
+    page, colleague, _ = tab
+    colleague.put(INTENTION, {"Action": "allow"})
+    _open(page, "intentions", "[name=edit]")
+    page.fill("[name=Description]", "mine")
+    colleague.put(INTENTION, {"Action": "allow", "Description": "theirs"})
+    page.keyboard.press("Enter")
+    expect(page.locator("[data-conflict]")).to_be_focused()
+    page.evaluate("addEventListener('submit', () => (window.isSubmitted = true))")
+    page.keyboard.press("Enter")
+    page.dispatch_event(CONFIRM, "click", {"detail": 2})
+    assert not page.evaluate("window.isSubmitted")
+    page.click("[name=cancel]")
+    expect(page.locator("dialog")).to_have_count(0)
+
+
+def test_a_record_that_was_deleted_and_created_again_is_merged(tab):
+    page, colleague, _ = tab
+    path = f"/v1/acl/token/{TOKEN_ID}"
+    colleague.put(path, {"Description": "ci", "Policies": MANAGEMENT})
+    _open(page, "access", "[data-record=ci] [name=edit]")
+    colleague.put(path, method="DELETE")
+    page.click(CONFIRM)
+    expect(page.locator("[data-conflict]")).to_contain_text("deleted this record")
+    colleague.put("/v1/acl/token", {"AccessorID": TOKEN_ID, "Description": "again"})
+    page.click(CONFIRM)
+    expect(page.locator("[data-conflict]")).to_contain_text("+Description: again")
+    page.click(CONFIRM)
+    expect(page.locator("dialog")).to_have_count(0)
+    assert not colleague.get(path).get("Policies")
+
+
+def test_a_refusal_that_is_no_conflict_is_not_retried(tab):
+    page, colleague, _ = tab
+    colleague.put(INTENTION, {"Action": "allow"})
+    _open(page, "intentions", "[name=edit]")
+    page.route(re.compile("cas="), lambda route: route.fulfill(status=409, body="Another reason"), times=1)
+    page.click(CONFIRM)
+    expect(page.locator("dialog [role=alert]")).to_have_text("Another reason")

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from raftreg.errors import Refused
 from raftreg.model import KVEntry
 from raftreg.state.changes import Changes
+from raftreg.state.check_and_set import check_cas
 from raftreg.state.commands import (
     RULES_CHANGED,
     Command,
@@ -379,6 +380,7 @@ def set_rule(state: StateTables, changes: Changes, command: RuleSet) -> bool:
 def delete_rule(state: StateTables, changes: Changes, command: RuleDelete) -> bool:
     prefix, rules, table = as_name(command.prefix), state.kv_rules.index, state.kv_history
     rule = state.kv_rules.rules.get(prefix)
+    check_cas(command.cas, rule)
     if rule is None:
         return True
     for begin, end in rules.own_ranges(prefix):

@@ -71,6 +71,10 @@ class RuleDelete(Command, frozen=True):
 
     prefix: str
     author: Author = NOBODY
+    cas: Annotated[int | None, LATER] = None
+
+    def needed_levels(self) -> Iterable[tuple[str, int]]:
+        return levels_of_cas(self.cas)
 
 
 class RuleIndex:

@@ -28,6 +28,7 @@ from raftreg.model.acl import (
     MANAGEMENT_NAME,
     READ_ONLY,
     READ_ONLY_NAME,
+    READ_ONLY_POLICY,
     TEMPLATES,
     AclIdentity,
     AclPolicy,
@@ -76,6 +77,14 @@ async def _get_policy(context: ApiContext, request: Request, key: str, *, by_nam
     return result_response(options, result, lambda: policy_json(policy), effective=False)
 
 
+def _expected_index(context: ApiContext, request: Request, policy_id: str) -> int | None:
+    """Return `?cas`. The read-only policy gets a new index when `begin_change` stores it, which is no conflict."""
+    cas = parse_cas(request)
+    if policy_id == READ_ONLY and cas == READ_ONLY_POLICY.modify_index:
+        return context.registry.state.acl.policies[READ_ONLY].create_index
+    return cas
+
+
 async def put(context: ApiContext, request: Request) -> Response:
     """PUT /v1/acl/policy[/ID]: create or replace a policy. Unknown keywords in the rules produce a hint."""
     body = decoded(request, POLICY, "Policy")
@@ -95,7 +104,8 @@ async def put(context: ApiContext, request: Request) -> Response:
         datacenters=tuple(body.get("Datacenters", ())),
     )
     _check(context, policy)
-    written = await write(context, request, PolicyPut(policy, is_new=not policy_id, cas=parse_cas(request)))
+    cas = _expected_index(context, request, policy_id)
+    written = await write(context, request, PolicyPut(policy, is_new=not policy_id, cas=cas))
     now = context.registry.state.acl.policies.get(str(written.value))
     if now is None:
         raise Refused(403, NOT_FOUND)  # deleted concurrently

@@ -64,7 +64,7 @@ async def put_rule(context: ApiContext, request: Request) -> Response:
 
 async def delete_rule(context: ApiContext, request: Request) -> Response:
     """DELETE /v1/raftreg/kv/rules/PREFIX: remove a rule and its histories."""
-    command = RuleDelete(request.rest)
+    command = RuleDelete(request.rest, cas=parse_cas(request))
     return written_response(await write(context, request, command, author=parse_author(request)))
 
 
