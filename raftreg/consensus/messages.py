@@ -63,10 +63,15 @@ class RaftMessage(Struct, gc=False):
     """A message with named fields."""
 
     KIND: ClassVar[str]
+    # Whether further fields are ignored, so that a newer release may append one. Otherwise they stop the receiver.
+    IS_EXTENSIBLE: ClassVar[bool] = False
 
     @classmethod
     def from_wire(cls, message: Sequence[Any]) -> Self:
-        return cls(*message[1:])
+        fields = message[1:]
+        if cls.IS_EXTENSIBLE:
+            fields = fields[: len(cls.__struct_fields__)]
+        return cls(*fields)
 
     def to_wire(self) -> list[Any]:
         return [self.KIND, *astuple(self)]
@@ -109,6 +114,7 @@ class NewerTerm(RaftMessage):
     """The response to a message of an older term. It makes a deposed leader step down (paper, section 5.1)."""
 
     KIND = NEWER_TERM
+    IS_EXTENSIBLE = True
     term: int
 
 
@@ -128,6 +134,7 @@ class PreVoteGranted(RaftMessage):
     """The positive response to RequestPreVote. There is no negative one."""
 
     KIND = PREVOTE_GRANTED
+    IS_EXTENSIBLE = True
     round: int
 
 
@@ -146,6 +153,7 @@ class VoteGranted(RaftMessage):
     """The positive response to RequestVote, sent only once the vote is durable. There is no negative one."""
 
     KIND = VOTE_GRANTED
+    IS_EXTENSIBLE = True
     term: int
 
 
@@ -153,10 +161,10 @@ class TimeoutNow(RaftMessage):
     """The leader's order to a voter to campaign at once (thesis, section 3.10)."""
 
     KIND = TIMEOUT_NOW
+    IS_EXTENSIBLE = True
     term: int
-    disk_transfers: int = (
-        0  # consecutive transfers for a slow disk, including this one; omitted on the wire if 0
-    )
+    # Consecutive transfers for a slow disk, including this one. Omitted on the wire if 0.
+    disk_transfers: int = 0
 
     def to_wire(self) -> list[Any]:
         return super().to_wire() if self.disk_transfers else [self.KIND, self.term]
@@ -189,6 +197,7 @@ class RequestReadIndex(RaftMessage):
 
 class ReadIndexResponse(RaftMessage):
     KIND = READ_INDEX
+    IS_EXTENSIBLE = True
     number: int
     index: int | None  # None if the sender is not the leader, or has not committed an entry of its term yet
 
