@@ -45,6 +45,7 @@ class Conversation:
     def __init__(self, directory, clock):
         self._directory = directory
         self._clock = clock
+        self._last_lost = {}  # by sender and receiver
         self._output = []
 
     def _run(self, lines):
@@ -93,7 +94,9 @@ class Conversation:
             for source, target, message in in_flight:
                 is_lost = frozenset((source, target)) in net.cut
                 self._output.append(f"{source}->{target} {describe(message)}{' (lost)' if is_lost else ''}")
-                if not is_lost:
+                if is_lost:
+                    self._last_lost[source, target] = message
+                else:
                     net.engines[target].receive(source, message)
             self._tick()
 
@@ -110,6 +113,10 @@ class Conversation:
 
     def heal(self):
         self._net.cut.clear()
+
+    def arrive_late(self, source, target):
+        """Put the last message that was lost between two members back in flight."""
+        self._net.queue.append((source, target, self._last_lost.pop((source, target))))
 
     def truncate(self, count):
         """Limit each AppendEntries in flight to its first entries, as the limit on a message's size may."""
