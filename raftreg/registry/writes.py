@@ -116,6 +116,10 @@ class ForwardedBatch:
         """The released name of `remaining`."""
         return self.remaining
 
+    @lacking.setter
+    def lacking(self, remaining: int) -> None:
+        self.remaining = remaining
+
 
 class ForwardedWrite(PendingWrite):
     """A write in a forwarded batch. It reports to the batch rather than to a caller."""

@@ -41,6 +41,10 @@ class KVTable:
         """The released name of `tombstones`."""
         return self.tombstones
 
+    @gone.setter
+    def gone(self, tombstones: Tombstones) -> None:
+        self.tombstones = tombstones
+
     def restore(self, entries: Iterable[KVEntry]) -> None:
         """Add entries of a snapshot, without touching the restored indexes."""
         for entry in entries:

@@ -105,6 +105,10 @@ class State(StateTables):
         """The released name of `garbage`."""
         return self.garbage
 
+    @debris.setter
+    def debris(self, garbage: list[object]) -> None:
+        self.garbage = garbage
+
     def _begin(self, decoded: "Decoded") -> None:
         self.staged = decoded.staged
         self._use_tables(decoded.tables)
@@ -256,8 +260,8 @@ class State(StateTables):
         staged = check_current(self.staged, command.id)
         self.staged = None
         restored = staged.finish(command, self.index)
-        # Such a counter stays at its default unless either state has used its feature, for the sake of older releases.
         for counter in LAYOUT.counters.values():
+            # Older releases do not know such a counter, so it keeps its default unless either state has used it.
             if counter.on_restore == "raise if used":
                 counter.set(restored, max(counter.get(self), counter.get(restored)), restored.index)
         for feature in FEATURES:

@@ -14,6 +14,7 @@ from raftreg.api.routes import Route
 from raftreg.config.dns import DnsOptions
 from raftreg.errors import Refused
 from raftreg.model import Service
+from raftreg.registry.writes import ForwardedBatch
 from raftreg.runtime.metrics import Metrics
 from raftreg.state import State
 from raftreg.state.tables import Limits
@@ -122,3 +123,17 @@ def test_a_route_without_a_guard_rejects_every_token():
     assert "" == Route(path="/x", methods={}).guard
     with pytest.raises(TypeError, match="methods="):
         Route("/x", {})
+
+
+def test_renamed_attributes_can_be_assigned_by_their_released_names():
+    state = State()
+    state.debris += ["record"]
+    assert ["record"] == state.garbage
+
+    tombstones = State().kv.tombstones
+    state.kv.gone = tombstones
+    assert state.kv.tombstones is tombstones
+
+    batch = ForwardedBatch(2, done=None)
+    batch.lacking -= 1
+    assert 1 == batch.remaining
