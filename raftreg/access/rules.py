@@ -641,9 +641,10 @@ QUERIES: Final[Mapping[type, ResultFilter]] = {
 
 def visible_parts(judge: Authorizer, change: Change) -> Sequence[Change]:
     """Return what the token may see of a change. The fields are listed in `raftreg.state.changes.FIELDS`."""
-    if change[0] == "tree":
+    kind, _action = change[:2]
+    if kind == "tree":
         return _filter_tree_delete(judge, change)
-    return (change,) if _RULES[change[0]](judge, change) else ()
+    return (change,) if _RULES[kind](judge, change) else ()
 
 
 def _filter_tree_delete(authorizer: Authorizer, change: Change) -> Sequence[Change]:

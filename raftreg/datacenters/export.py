@@ -163,8 +163,11 @@ class CatalogExport:
             for change in changes:
                 for subject in _subjects_of(self._state.catalog, change):
                     if self._may_read(*subject):
-                        check_id = change[3] if change[0] == "check" and self._partial else None
-                        entries.append((index, _KINDS.index(change[0]), subject, check_id))
+                        kind, _action, *values = change
+                        check_id = None
+                        if kind == "check" and self._partial:
+                            _node, check_id, *_ = values
+                        entries.append((index, _KINDS.index(kind), subject, check_id))
                         last_changes[subject] = index
             count += len(changes)
             if count >= _CHANGES_BATCH:
@@ -242,17 +245,17 @@ def _subjects_in(catalog: Catalog) -> Iterator[Subject]:
 
 def _subjects_of(catalog: Catalog, change: Change) -> Iterator[Subject]:
     """Yield the units that a change concerns, also under the previous name of a service or owner of a check."""
-    kind = change[0]
+    kind, _action, *values = change
     if kind not in _KINDS:
         return
-    fields = dict(zip(FIELDS[kind], change[2:], strict=False))
+    fields = dict(zip(FIELDS[kind], values, strict=False))
     if kind == "node":
         yield fields["Node"], "", ""
     else:
         # A moved check may still have an earlier name of its service.
         host = catalog.host(fields["Node"]) if kind == "check" else None
         current = fields["ServiceID" if kind == "check" else "ID"], fields["Service"]
-        previous = change[2 + len(FIELDS[kind]) :]
+        previous = tuple(values[len(FIELDS[kind]) :])
         for service_id, name in filter(None, (current, previous)):
             owner = None if host is None else host.services.get(service_id)
             yield fields["Node"], service_id, name if owner is None else owner.name

@@ -8,7 +8,7 @@ took over, ends with the ID and the name of the previous service.
 """
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from msgspec import field
 
@@ -80,3 +80,12 @@ class Changes(MutableStruct):
     def touch(self, topic: Topic) -> None:
         """Mark a topic as changed, which wakes the blocking queries on it."""
         self.topics[topic] = None
+
+    def deleted(self, kind: Literal["key", "tree"]) -> list[str]:
+        """Return the keys, or the prefixes of the trees, that the command has deleted so far."""
+        names = []
+        for change in self.records:
+            match change:
+                case (changed_kind, action, name, *_) if changed_kind == kind and action == DELETE:
+                    names.append(name)
+        return names

@@ -1,7 +1,7 @@
 """Encodes changes as server-sent events. Subscribers with the same permissions and filter share the bytes."""
 
 from base64 import b64encode
-from collections.abc import Collection, Hashable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -11,7 +11,7 @@ from raftreg.formats.json_text import json_bytes
 from raftreg.http.message import QueryString
 from raftreg.registry import Registry
 from raftreg.state import State
-from raftreg.state.changes import FIELDS, SET, Change
+from raftreg.state.changes import FIELDS, RESET, SET, Change
 from raftreg.state.configuration.rules import Author
 from raftreg.state.tombstones import as_name
 from raftreg.structs import FrozenStruct
@@ -20,13 +20,6 @@ KINDS: Final = tuple(kind for kind in FIELDS if kind != "tree")
 _ROWS_MAX: Final = 128  # commands per chunk; they take about 1 ms
 _BYTES_MAX: Final = 64 * 1024  # a chunk ends once it reaches this size
 _CACHED_MAX: Final = 8  # chunks cached for other subscribers
-# By kind: the positions of the node name and the service name in a change.
-_CATALOG_EVENTS: Final[Mapping[str, tuple[int, int | None]]] = {
-    "node": (2, None),
-    "service": (2, 4),
-    "check": (2, 5),
-    "session": (4, None),
-}
 
 
 def time_text(time_ms: int | None) -> str | None:
@@ -85,12 +78,26 @@ class EventFilter(FrozenStruct, frozen=True):
                 name.lower() in self.services or (name == "*" and self.services)
                 for name in (source, destination)
             )
-        node, service = _CATALOG_EVENTS.get(kind, (None, None))
-        return (
-            bool(self.services or self.nodes)
-            and (not self.nodes or (node is not None and change[node].lower() in self.nodes))
-            and (not self.services or (service is not None and change[service].lower() in self.services))
-        )
+        return self._wants_catalog_change(change)
+
+    def _wants_catalog_change(self, change: Change) -> bool:
+        if not (self.services or self.nodes):
+            return False
+        service = None
+        match change:
+            case ("node", _action, node, *_):
+                pass
+            case ("service", _action, node, _service_id, service, *_):
+                pass
+            case ("check", _action, node, _check_id, _service_id, service, *_):
+                pass
+            case ("session", _action, _session_id, _name, node, *_):
+                pass
+            case _:
+                return False
+        if self.nodes and node.lower() not in self.nodes:
+            return False
+        return not self.services or (service is not None and service.lower() in self.services)
 
 
 def parse_filter(query: QueryString) -> EventFilter:
@@ -155,7 +162,7 @@ class EventView:
         return Chunk(b"".join(chunks), index, tuple(missing_permissions))
 
     def _message(self, state: State, index: int, time_ms: int, changes: Sequence[Change]) -> bytes:
-        if changes[0][0] == "reset":
+        if changes[0] == RESET:
             return message("reset", index, {"Index": index})
         values = self._filter.values
         rows = [change_json(one, with_value=values and not _is_purged(state, index, one)) for one in changes]

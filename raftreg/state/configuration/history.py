@@ -16,7 +16,7 @@ from typing import Any, Final, Literal, Protocol, cast
 
 from raftreg.model import KVEntry
 from raftreg.model.keys import LOCK_FLAG, SEMAPHORE_FLAG
-from raftreg.state.changes import DELETE, SESSIONS, Changes, Topic
+from raftreg.state.changes import SESSIONS, Changes, Topic
 from raftreg.state.codec import many, raw, shape_of, text, unsigned
 from raftreg.state.commands import Command, command_type
 from raftreg.state.configuration.history_gaps import GAPS_MAX, Gap, gap_of, with_gaps
@@ -321,7 +321,7 @@ class HistoryTable:
     def _follow_sessions(self, changes: Changes, tables: _Tables) -> None:
         """Close the histories of keys that were deleted along with their session."""
         version = KeyVersion(changes.index, changes.time, "delete", NOBODY, 0, None)
-        for name in [as_name(record[2]) for record in changes.records if record[:2] == ("key", DELETE)]:
+        for name in map(as_name, changes.deleted("key")):
             if name in self.live and name not in tables.kv.entries:
                 history = self.live.remove(name).with_version(version)
                 if tables.level >= HISTORY_GAPS and (rule := tables.kv_rules.index.find(name)) is not None:

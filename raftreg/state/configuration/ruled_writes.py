@@ -231,9 +231,12 @@ class _Recorder:
         ]
 
     def _is_recorded(self, record: tuple[Any, ...]) -> bool:
-        if record[0] == "tree":
-            return bool(self._state.kv_rules.index.covered(as_name(record[2])))
-        return record[0] == "key" and as_name(record[2]) in self._before
+        match record:
+            case ("key", _action, key, *_):
+                return as_name(key) in self._before
+            case ("tree", _action, prefix, *_):
+                return bool(self._state.kv_rules.index.covered(as_name(prefix)))
+        return False
 
     def _delete_trees(self, changes: Changes, deletion: KeyVersion) -> None:
         """Visit only as many keys as keep their histories, however many were deleted."""
@@ -276,7 +279,7 @@ def write(state: State, changes: Changes, command: RuledWrite) -> object:
         recorder.finish(changes, command.author)
     if staged and state.level >= ROLLOUT_EVIDENCE:
         # Deleting a tree also overrules the keys that a rollout would create in it.
-        trees = tuple(as_name(record[2]) for record in changes.records if record[0] == "tree")
+        trees = tuple(map(as_name, changes.deleted("tree")))
         changed = [
             name for name, old in staged.items() if old != _content(state, name) or name.startswith(trees)
         ]

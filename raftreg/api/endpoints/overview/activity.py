@@ -11,7 +11,7 @@ from raftreg.api.responses import local_rows_response
 from raftreg.api.schema.event_stream import EventFilter, change_json, parse_filter, time_text
 from raftreg.http.message import Request, Response
 from raftreg.registry import Registry
-from raftreg.state.changes import Change
+from raftreg.state.changes import RESET, Change
 
 _LIMIT: Final = 200
 _LIMIT_MAX: Final = 1000
@@ -58,7 +58,7 @@ async def _newest_first(
     end = registry.state.index + 1
     while commands := registry.recent.before(end, _COMMANDS_PER_BATCH):
         for index, changes, _, time_ms in commands:
-            matching = [one for one in changes if one[0] != "reset" and event_filter.wants(one)]
+            matching = [one for one in changes if one != RESET and event_filter.wants(one)]
             visible, missing = registry.visible(matching)
             missing_permissions.update(missing)
             for change in reversed(visible):
