@@ -221,11 +221,9 @@ def _first_snapshot(survivor: Survivor, members: Members, state: Iterable[bytes]
     """Snapshot the state with a new configuration entry, in a term higher than any seen."""
     term = survivor.term + 1
     last = survivor.last_index
-    previous = (NO_OP, last + 1, term)
-    newest = (members.encode(), last + 2, term)
-    return Snapshot(
-        LogEntry(*newest), LogEntry(*previous), MembersEntry(term, last + 2, members), state, level
-    )
+    previous = LogEntry(NO_OP, last + 1, term)
+    newest = LogEntry(members.encode(), last + 2, term)
+    return Snapshot(newest, previous, MembersEntry(term, newest.index, members), state, level)
 
 
 class _Records:

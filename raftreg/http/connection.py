@@ -64,9 +64,7 @@ class ConnectionState(Enum):
 
     IDLE = auto()  # There is no request, or aiohttp has it.
     QUEUED = auto()  # for a later event loop iteration; `_is_deferred` is set
-    CHECKING_FRESHNESS = (
-        auto()
-    )  # for a read index, to use a cached or shared response; `_requested_at` is set
+    CHECKING_FRESHNESS = auto()  # for a read index, to reuse a response; `_requested_at` is set
     JOINED = auto()  # for another client's blocking query; `_requested_at` and `_shared_wait` are set
     HANDLING = auto()  # for its own handler; `_pending_response` is set, and `_own_wait` if others may join
 

@@ -200,7 +200,8 @@ class Registry:
             chunks = request_chunks(WriteRequest(identity, self.state.index, command, precondition))
         except ValueError as error:
             raise Refused(400, str(error)) from None
-        if (size := sum(map(len, chunks))) > COMMAND_BYTES_MAX:
+        size = sum(map(len, chunks))
+        if size > COMMAND_BYTES_MAX:
             text = f"Request too large: {size} bytes in the log, max size: {COMMAND_BYTES_MAX} bytes"
             raise Refused(413, text)
         # The quota may replace the command, which must then be encoded again.

@@ -165,9 +165,8 @@ class RuledWriter:
         rules_index = self._state.kv_rules.changed
         errors = await self._validator.errors_of(self._state, command)
         if errors:
-            await self._reader.read(
-                Nothing(), ReadOptions()
-            )  # This node may lag, so catch up before rejecting.
+            # This node may lag, so catch up before rejecting.
+            await self._reader.read(Nothing(), ReadOptions())
             if self._state.kv_rules.changed == rules_index:
                 raise InvalidValues(errors)
         return not errors

@@ -52,7 +52,9 @@ class PendingProposal(FrozenStruct, frozen=True):
 
     term: int  # If the entry that is applied at its index has another term, another leader has replaced it.
     size: int  # its share of `Raft.pending_bytes`
-    committed: Committed  # called exactly once
+    committed: (
+        Committed  # called exactly once: with (result, True), or (None, False) if the outcome is unknown
+    )
 
 
 class Raft:
@@ -105,7 +107,7 @@ class Raft:
         self._use_members()
         if snapshot is not None:
             self._load_first(store, snapshot)
-        member.show_connected(member.shadow)
+        member.show_connected(member.shadow)  # the pseudo-peer that stands for a single voter's own disk
 
     def _create_components(self, member: Member, store: SnapshotStore) -> None:
         progress = self.progress = Progress(member)
@@ -326,7 +328,7 @@ class Raft:
     # -- called by the runner --
     def receive(self, peer: str, message: Message) -> bool:
         """Handle a message from a peer. Return False if its type is unknown."""
-        handler = self.handlers.get(message[0])
+        handler = self.handlers.get(m.kind_of(message))
         if handler is None:
             return False
         handler(peer, message)

@@ -14,7 +14,7 @@ write is delayed, corrected or dropped here. Each rule has a test in tests/conse
     * A rejection names the next index to try, one term back per round trip. Stale rejections are ignored.
     * A vote counts once per term and voter, and only from a voter of the active configuration.
     * No member votes while it hears from a leader (stickiness), except in a leadership transfer.
-    * Snapshots use `snapshot_transfer`, never AppendEntries. Chunked or unknown messages are dropped.
+    * Snapshots use `snapshot_transfer`, never AppendEntries. Messages of an unknown kind from a peer are dropped.
 
 Messages of type `dict` are in pysyncobj's format, and never leave this process. `consensus.messages` has the others.
 """
@@ -50,9 +50,8 @@ class Replication:
         self.read_index = read_index
         self.transfer = transfer
         self.disk = disk
-        self.votes: set[tuple[int, str]] = (
-            set()
-        )  # (term, voter) of the votes that were counted for this member
+        # The term and the voter of each vote that was counted for this member.
+        self.votes: set[tuple[int, str]] = set()
 
         # On the leader.
         self.may_commit = False  # An ack beyond the commit index arrived since pysyncobj's last tick.
@@ -277,7 +276,7 @@ class Replication:
         """Resend from an earlier index, until the follower finds an entry that matches (paper, section 5.3)."""
         member = self.member
         follower = self.progress.of(peer)
-        # A follower rejects every message that was in flight behind the first. Those count only as contact.
+        # A follower also rejects each message that was in flight after the rejected one. That counts only as contact.
         if not ack.reset or ack.stamp <= follower.rejected_stamp:
             member.deliver_ack(peer, ack.next_index)
             return

@@ -128,9 +128,8 @@ class Snapshotter:
         if applied > interval + _shift(self.durable_index, interval, self._slot_offset):
             return True
         effort = self.machine.effort()
-        if effort - self._snapshot_effort <= interval + _shift(
-            self._snapshot_effort, interval, self._slot_offset
-        ):
+        commands_since = effort - self._snapshot_effort
+        if commands_since <= interval + _shift(self._snapshot_effort, interval, self._slot_offset):
             return False
         is_worth_writing = 2 * member.log.size_bytes >= self._size_bytes
         return is_worth_writing and self._is_in_own_slot(effort, interval)
