@@ -76,7 +76,8 @@ class SystemClock:
         """Return `size` bytes from `os.urandom`, which is read in bulk."""
         if len(self._entropy) < size:
             self._entropy = memoryview(os.urandom(size + _ENTROPY_BYTES))
-        token, self._entropy = self._entropy[:size].tobytes(), self._entropy[size:]
+        token = self._entropy[:size].tobytes()
+        self._entropy = self._entropy[size:]
         return token
 
     def uuid(self) -> str:

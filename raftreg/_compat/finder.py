@@ -193,7 +193,8 @@ class _OldNamesLoader:
 
     def exec_module(self, module: ModuleType) -> None:
         self._loader.exec_module(module)
-        path, own = module.__name__.removeprefix(_PREFIX), vars(module).get("__getattr__")
+        path = module.__name__.removeprefix(_PREFIX)
+        own = vars(module).get("__getattr__")
 
         def old_name(name: str) -> Any:
             # Python imports submodules only from what has a path.

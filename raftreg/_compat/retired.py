@@ -152,11 +152,17 @@ def _shapes(*numbers: int) -> tuple[Any, ...]:
     return tuple(COMMAND_TYPES[number] for number in numbers)
 
 
-KV_ENTRY, NODE, SERVICE = shape_of(KVEntry), shape_of(Node), shape_of(Service)
-CHECK, SESSION, TOKEN = shape_of(Check), shape_of(Session), shape_of(AclToken)
+KV_ENTRY = shape_of(KVEntry)
+NODE = shape_of(Node)
+SERVICE = shape_of(Service)
+CHECK = shape_of(Check)
+SESSION = shape_of(Session)
+TOKEN = shape_of(AclToken)
 TRANSACTION, LEVEL_RAISE = _shapes(25, 26)
-CLUSTER_SHAPES, QUERY_SHAPES = _shapes(*range(7, 16)), _shapes(23, 24)
-ACL_SHAPES, LOGIN_SHAPES = _shapes(*range(27, 35)), _shapes(*range(35, 40))
+CLUSTER_SHAPES = _shapes(*range(7, 16))
+QUERY_SHAPES = _shapes(23, 24)
+ACL_SHAPES = _shapes(*range(27, 35))
+LOGIN_SHAPES = _shapes(*range(35, 40))
 ClusterCommand = reduce(or_, [shape.kind for shape in (*CLUSTER_SHAPES, LEVEL_RAISE)])
 SessionCommand = reduce(or_, [shape.kind for shape in _shapes(*range(16, 23))])
 QueryCommand = prepared_queries.QueryPut | prepared_queries.QueryDelete

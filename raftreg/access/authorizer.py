@@ -41,7 +41,8 @@ class MissingPermissions:
 
     def note(self, who: str, accessor: str, needs: tuple[str, ...]) -> None:
         """Count missing permissions. Must be cheap, since every filtered read calls it."""
-        now, key = self._clock.wall(), (who, accessor, needs)
+        now = self._clock.wall()
+        key = (who, accessor, needs)
         rows = self._rows_by_key.get(key)
         if rows is None:
             rows = [self._get_or_add_row(who, accessor, need) for need in needs]
@@ -53,7 +54,8 @@ class MissingPermissions:
             row.last_s = now
 
     def _get_or_add_row(self, who: str, accessor: str, need: str) -> MissingPermission:
-        who, need = redact(who), redact(need)
+        who = redact(who)
+        need = redact(need)
         row = self._rows.get((who, accessor, need))
         if row is None:
             row = self._rows[who, accessor, need] = MissingPermission(who, accessor, need, 0, 0.0)
@@ -138,7 +140,8 @@ class Authorizer:
     __slots__ = ("lacks", "open", "rights", "strict")
 
     def __init__(self, rights: PermissionSet, strict: PermissionSet | None = None) -> None:
-        self.rights, self.strict = rights, strict
+        self.rights = rights
+        self.strict = strict
         self.open = (strict or rights).open
         self.lacks: list[RequiredPermission] = []  # permissions missing now, or under default deny
 

@@ -35,7 +35,9 @@ _SUFFIXES_MAX: Final = 3  # lookups by ID strip at most this many suffixes
 
 def register(authorizer: Authorizer, state: State, command: Register) -> None:
     """Require write on the node if it is new or changes, and on the service and the checks."""
-    catalog, node, service = state.catalog, command.node_name, command.service
+    catalog = state.catalog
+    node = command.node_name
+    service = command.service
     by_host = command.moves and state.level >= HOSTS
     host = catalog.host(node)
     if host is None or (command.node is not None and _changes(host.node, command.node)):
@@ -81,7 +83,8 @@ def deregister(authorizer: Authorizer, state: State, command: Deregister) -> Non
 
 def operate(authorizer: Authorizer, state: State, step: TxnOperation, made: Registered) -> None:
     """Require the permissions for one operation of a transaction that writes a node, a service or a check."""
-    catalog, is_set = state.catalog, step.verb in ("set", "cas")
+    catalog = state.catalog
+    is_set = step.verb in ("set", "cas")
     if step.node is not None:
         authorizer.require("node", "write", step.node.name)
         _require_renamed(authorizer, catalog, step.node.id, step.node.name)
@@ -237,7 +240,8 @@ def _is_misnamed(stored: Check, owner: Service | None) -> bool:
 
 def _starts_with(record_id: str, name: str) -> bool:
     """Return whether the ID is the name, or begins with it as a whole word."""
-    record_id, name = fold(record_id), fold(name)
+    record_id = fold(record_id)
+    name = fold(name)
     return record_id.startswith(name) and not record_id[len(name) : len(name) + 1].isalnum()
 
 
@@ -271,7 +275,8 @@ def _is_reserved(check: Check) -> bool:
 
 def _require_alias(authorizer: Authorizer, alias: Check) -> None:
     """Require read on everything that an alias may follow, now or later: it copies their status and output."""
-    node, names = option(alias, "AliasNode"), allowed_services(alias)
+    node = option(alias, "AliasNode")
+    names = allowed_services(alias)
     if node:
         authorizer.require("node", "read", node)
     elif not option(alias, HIDES_NODE):

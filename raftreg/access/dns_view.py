@@ -54,7 +54,8 @@ class DnsLookup:
 
         Raises Refused if that token is unknown.
         """
-        access, lookup = self._access, PreparedQueryFor(name)
+        access = self._access
+        lookup = PreparedQueryFor(name)
         query = access.registry.local(lookup).value
         if query is None or access.mode == "off":
             return query, self
@@ -74,7 +75,8 @@ class DnsLookup:
         """Return and reset the permissions that were missing since the last call."""
         if self._guard is None:
             return ()
-        found, self._guard.lacks = tuple(self._guard.lacks), {}
+        found = tuple(self._guard.lacks)
+        self._guard.lacks = {}
         return found
 
     @property
@@ -103,7 +105,8 @@ class _CollectingRegistry(GuardedRegistry):
             return super().local(query)
         cached = self._large_result
         if cached is None or cached[0] is not found or cached[1] is not self.caller:
-            before, self.lacks = self.lacks, {}
+            before = self.lacks
+            self.lacks = {}
             cached = self._large_result = found, self.caller, super().local(query), self.lacks
             self.lacks = before
         self.lacks.update(cached[3])

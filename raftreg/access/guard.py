@@ -60,7 +60,8 @@ class _FilteredResult:
     __slots__ = ("answer", "lacks")
 
     def __init__(self, result: ReadResult[Any], missing_permissions: Iterable[RequiredPermission]) -> None:
-        self.answer, self.lacks = result, tuple(map(str, missing_permissions))
+        self.answer = result
+        self.lacks = tuple(map(str, missing_permissions))
 
 
 class _Permit:
@@ -70,7 +71,8 @@ class _Permit:
 
     def __init__(self, guard: "GuardedRegistry") -> None:
         guard.refresh()
-        self._guard, self._rights = guard, guard.caller.rights
+        self._guard = guard
+        self._rights = guard.caller.rights
         self.topic = token_topic(guard.caller.accessor)
 
     def is_current(self) -> bool:
@@ -146,7 +148,8 @@ class GuardedRegistry(ConditionalRegistry):
 
     def refresh(self) -> None:
         """Reload the token's permissions if they may have changed. Raises Refused (403) if the token is gone."""
-        caller, access = self.caller, self._access
+        caller = self.caller
+        access = self._access
         if self._generation != access.generation or (caller.expires_ns and access.is_over(caller.expires_ns)):
             self.caller = access.caller(caller.secret, caller.client, caller.kind)
             self._generation = access.generation
@@ -155,7 +158,8 @@ class GuardedRegistry(ConditionalRegistry):
         """Adjust the options so that a blocking query ends when the token expires or loses a permission."""
         if not options.index:
             return options
-        permit, wait_s = _Permit(self), options.wait_s
+        permit = _Permit(self)
+        wait_s = options.wait_s
         if self.caller.expires_ns:
             wait_s = min(wait_s, max(self.caller.expires_ns / 1e9 - self.clock.wall(), _LAST_WAIT_S))
         return replace(options, permit=permit, wait_s=wait_s)
@@ -176,7 +180,8 @@ class GuardedRegistry(ConditionalRegistry):
         That includes access that only the default policy allows, because they report it as a missing permission.
         """
         self.refresh()
-        caller, level = self.caller, LEVELS[access]
+        caller = self.caller
+        level = LEVELS[access]
         if self.state.level < PRECONDITIONS or caller.rights.level("key", key) < level:
             return None
         if caller.strict is not None and caller.strict.level("key", key) < level:
@@ -230,7 +235,8 @@ class GuardedRegistry(ConditionalRegistry):
         await self._permit_write(command)
 
     async def _permit_write(self, command: Command) -> Precondition:
-        rule, authorizer = COMMANDS.get(type(command)), self._authorizer()
+        rule = COMMANDS.get(type(command))
+        authorizer = self._authorizer()
         if rule is None:
             raise Denied(_NO_ACL_RULE)
         needs_lookup = type(command) in LOOKS_UP
@@ -288,7 +294,8 @@ class GuardedRegistry(ConditionalRegistry):
         return super().first_result(self._scope_request_id(request_id))
 
     def _permit_message(self, kind: str, payload: object) -> Precondition:
-        rule, authorizer = MESSAGES.get(kind), self._authorizer()
+        rule = MESSAGES.get(kind)
+        authorizer = self._authorizer()
         if rule is None:
             raise Denied(_NO_ACL_RULE)
         try:
@@ -305,7 +312,8 @@ class GuardedRegistry(ConditionalRegistry):
 
     def _authorize_query(self, query: "StateQuery[Any]") -> tuple[ResultFilter, Authorizer]:
         """Return the filter for the query's result. Raises Denied if the token may not run the query at all."""
-        result_filter, authorizer = QUERIES.get(type(_subject(query))), self._authorizer()
+        result_filter = QUERIES.get(type(_subject(query)))
+        authorizer = self._authorizer()
         if result_filter is None or result_filter.form == "inside":
             raise Denied(_NO_ACL_RULE if result_filter is None else _NODES_ONLY)
         if result_filter.before is not None:
@@ -369,7 +377,8 @@ class GuardedRegistry(ConditionalRegistry):
             _audit_hidden(seen.lacks, hides=bool(result.value) and not seen.answer.value)
         if result_filter.refuses and seen.answer.value is None and result.value is not None:
             raise Denied(seen.lacks[0])
-        visible, filtered = seen.answer, seen.answer.filtered and caller.has_token
+        visible = seen.answer
+        filtered = seen.answer.filtered and caller.has_token
         contact = result.known_leader, result.last_contact_ms
         return ReadResult(visible.index, visible.value, *contact, visible.encodings, filtered, repeat)
 
@@ -435,7 +444,8 @@ class _RemoteGuard(GuardedRegistry):
     def __init__(self, copy: RegistryReader, local: GuardedRegistry) -> None:
         super().__init__(local._unguarded, local._access, local.caller)
         self._local = local
-        self.state, self.datacenter = copy.state, copy.datacenter
+        self.state = copy.state
+        self.datacenter = copy.datacenter
         # `over` returns this as a RegistryReader, whose members use no more of these two than a copy has.
         self._unguarded = self._reader = cast("Any", copy)
         self.refresh()

@@ -138,13 +138,15 @@ class _Attempts:
     """
 
     def __init__(self, now: Callable[[], float], timeout_s: float) -> None:
-        self._now, self._deadline = now, now() + timeout_s
+        self._now = now
+        self._deadline = now() + timeout_s
         self._attempts_left = _ATTEMPTS_MAX
         self._version: int | None = None
 
     def note_failure(self, precondition: Precondition) -> None:
         """Raise Overloaded if the request should not be sent again."""
-        previous, self._version = self._version, precondition.version
+        previous = self._version
+        self._version = precondition.version
         acls_changed = previous is not None and previous != precondition.version
         if not acls_changed:
             self._attempts_left -= 1
@@ -167,7 +169,8 @@ class ConditionalRegistry(Registry, ABC):
 
     def __init__(self, whole: Registry, access: AclModeSource) -> None:
         vars(self).update(vars(whole))
-        self._unguarded, self._access = whole, access
+        self._unguarded = whole
+        self._access = access
         self.holder: Any = None  # for the HTTP layer, which caches its request context here
 
     @abstractmethod
@@ -193,7 +196,8 @@ class ConditionalRegistry(Registry, ABC):
         author: Author = NOBODY,
     ) -> Ok:
         """Replicate a command if the client may write it at its position in the Raft log. See `Registry.write`."""
-        state, attempts = self.state, _Attempts(self.clock.now, self.write_timeout_s)
+        state = self.state
+        attempts = _Attempts(self.clock.now, self.write_timeout_s)
         while True:
             if TOKENS <= state.level < PRECONDITIONS:
                 await self._reader.read(Nothing(), DEFAULT_READ)
@@ -245,7 +249,8 @@ class ConditionalRegistry(Registry, ABC):
         self, permit: Callable[[], Precondition], send: Callable[[Precondition | None], Awaitable[T]]
     ) -> T:
         """Authorize and send until the precondition holds at the leader."""
-        attempts, is_retry = _Attempts(self.clock.now, self.write_timeout_s), False
+        attempts = _Attempts(self.clock.now, self.write_timeout_s)
+        is_retry = False
         while True:
             if is_retry or TOKENS <= self.state.level < PRECONDITIONS:
                 await self._reader.read(Nothing(), DEFAULT_READ)

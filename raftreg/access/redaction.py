@@ -45,7 +45,8 @@ def is_token_secret(access: "AclResolver", uuid: str) -> bool:
 def masked_path(path: str, secret: str, state: State) -> str:
     """Replace actual and possible secrets in a decoded path with `...`. `secret` is the request's token."""
     if not path.startswith(_KV_PATH):
-        end, kind = _SECRET_PATH.search(path), _AGENT_TOKEN_PATH.search(path)
+        end = _SECRET_PATH.search(path)
+        kind = _AGENT_TOKEN_PATH.search(path)
         if end is not None:
             path = path[: end.start(1)] + MASK
         elif kind is not None and kind[1] not in KINDS:

@@ -85,7 +85,8 @@ class AgentTokens:
             found = json.loads(self.path.read_text("utf-8"))
         if not isinstance(found, dict):
             raise ValueError(f"{self.path} does not contain a JSON object of tokens")
-        old, self._tokens = self._tokens, {str(kind): str(secret) for kind, secret in found.items() if secret}
+        old = self._tokens
+        self._tokens = {str(kind): str(secret) for kind, secret in found.items() if secret}
         return {kind: secret for kind, secret in old.items() if secret} != self._tokens
 
     def get(self, kind: str) -> str:
@@ -117,7 +118,8 @@ async def tables_after(acl: AclTable, index: int, entries: Iterable[bytes]) -> A
 
     `index` is the index of the last applied command.
     """
-    table, pause = acl.fork(), index + _AT_ONCE
+    table = acl.fork()
+    pause = index + _AT_ONCE
     for entry in entries:
         if index >= pause:
             await asyncio.sleep(0)
@@ -167,7 +169,9 @@ class AclResolver:
         first_token: str | None = None,
     ) -> None:
         """`directory` stores the agent tokens. `first_token` is the configured initial management token."""
-        self.registry, self.least, self.directory = registry, least, directory
+        self.registry = registry
+        self.least = least
+        self.directory = directory
         self.first_token = first_token
         self.missing = MissingPermissions(clock)
         self.tokens = AgentTokens(directory)
@@ -222,7 +226,8 @@ class AclResolver:
 
     def _on_caught_up(self) -> None:
         if not self.is_settled:
-            self.is_settled, self.is_acl_unknown = True, False
+            self.is_settled = True
+            self.is_acl_unknown = False
             self._use_table(self.registry.state.acl)
             self.forget()
 

@@ -24,7 +24,8 @@ def scope_aliases(context: LocalNode, command: Register) -> Register:
     registry = context.registry
     if not isinstance(registry, GuardedRegistry) or all(check.type != "alias" for check in command.checks):
         return command
-    permissions, catalog = registry.caller.rights, registry.state.catalog
+    permissions = registry.caller.rights
+    catalog = registry.state.catalog
     checks = (_scope_alias(permissions, catalog, check, command.service) for check in command.checks)
     return replace(command, checks=tuple(checks))
 

@@ -146,7 +146,8 @@ def _of_own_service(
     caller: Caller, source: str, name: str, found: Sequence[tuple[str, Check]], access: str
 ) -> Sequence[tuple[str, Check]]:
     """Drop checks whose ID is derived from a service ID that resolves to a different instance for this host."""
-    departures, rest = caller.registry.state.departures, name.partition(":")[2]
+    departures = caller.registry.state.departures
+    rest = name.partition(":")[2]
     for service_id in dict.fromkeys((rest, rest.rpartition(":")[0])):
         if not service_id or not (
             source == UNKNOWN_HOST
@@ -181,7 +182,8 @@ def _is_named_after(caller: Caller, check: Check, name: str) -> bool:
     service = _service_of(caller, check)
     if service is None:
         return False
-    rest, service_id = name.partition(":")[2], _given_id(caller, service)
+    rest = name.partition(":")[2]
+    service_id = _given_id(caller, service)
     # Below feature level INSTANCES, a moved service got the ID suffix `@NODE`.
     return not {service_id, service_id.rpartition("@")[0] or service_id}.isdisjoint(
         (rest, rest.rpartition(":")[0])
@@ -238,7 +240,8 @@ def _resolve(caller: Caller, name: str, found: Iterable[tuple[str, Record]]) -> 
         by_address = on_members or by_address
     if len(by_address) < 2:
         return next(iter(by_address.values()), None)
-    client, source = caller.client_address(), caller.source
+    client = caller.client_address()
+    source = caller.source
     if source == UNKNOWN_HOST:
         return _newest(caller, by_address.items())[1]
     if source in by_address and (client is not None or is_loopback_alias(source)):

@@ -133,7 +133,8 @@ async def remove_check(caller: Caller, check: Check, name: str) -> None:
 
 async def remove_service(caller: Caller, service: Service, name: str) -> None:
     """Remove an instance, even if it moves concurrently, but not a new instance that reuses its ID."""
-    registry, query = caller.registry.whole, ServicesCalled(name)
+    registry = caller.registry.whole
+    query = ServicesCalled(name)
     place = place_of(registry.state.catalog.hosts[service.node.lower()], service)
     began = registry.state.index
     for attempt in range(_CONDITIONAL_REMOVALS + 1):

@@ -41,7 +41,8 @@ _WRITE_RESOURCES: Final = (
 
 def is_expensive(request: Request) -> bool:
     """Return whether parsing the request may take milliseconds: it is large, or may have regular expressions."""
-    path, query = request.raw_path, request.query
+    path = request.raw_path
+    query = request.query
     return (
         len(path) + len(query.text) > _CHEAP_BYTES
         or (len(request.body) > _CHEAP_BYTES and not path.startswith("/v1/kv/"))
@@ -118,7 +119,8 @@ def _check(context: ApiContext, access: AclResolver, request: Request, route: Ro
     if access.mode == "off":
         return
     guard = _enter(access, request, route)
-    path, permissions = route.path, guard.caller.rights
+    path = route.path
+    permissions = guard.caller.rights
     if path.startswith(DISCOVERY):
         if size > _ANONYMOUS_DISCOVERY_MAX and not permissions.reads_any("service"):
             _deny(guard, "service", "read")

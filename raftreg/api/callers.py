@@ -20,8 +20,11 @@ class HttpCaller(Caller):
     node: ApiContext
 
     def __init__(self, context: ApiContext, request: Request) -> None:
-        self.node, self.registry, self._request = context, context.registry, request
-        self.source, self.is_proxied = source_address(context, request), request.is_proxied
+        self.node = context
+        self.registry = context.registry
+        self._request = request
+        self.source = source_address(context, request)
+        self.is_proxied = request.is_proxied
 
     def write(self, command: Command, attempt: int = 0) -> Awaitable[Ok]:
         return write(self.node, self._request, command, scope=f"{self.source} {attempt}")

@@ -48,7 +48,8 @@ UNKNOWN_BODY_MAX = 128 * 1024  # body size limit for unknown paths
 
 def create_handler(context: ApiContext, routes: Iterable[Route] = ROUTES) -> HttpHandler:
     """Return the top-level request handler. It raises only Fatal and CancelledError."""
-    router, pacer = Router(routes), Pacer()
+    router = Router(routes)
+    pacer = Pacer()
     refusal = create_origin_check(context.allowed_hosts, context.certificate)
     refused = partial(_report, context)
     links = {} if context.datacenters is None else context.datacenters.links
@@ -163,7 +164,8 @@ def create_admission(
     """Return the admission check: given a request and the size of its unread body, it returns an error response or
     None.
     """
-    router, refusal = Router(routes), create_origin_check(context.allowed_hosts, context.certificate)
+    router = Router(routes)
+    refusal = create_origin_check(context.allowed_hosts, context.certificate)
 
     async def rejection(request: Request, size: int) -> Response | None:
         foreign = refusal(request)

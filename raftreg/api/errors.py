@@ -128,7 +128,9 @@ def _redact_name(context: ApiContext, request: Request, response: Response) -> N
     found = _STORED_NAME.fullmatch(response.headers.get(MISSING, ""))
     if found is None or context.access is None:
         return
-    resource, access, name = found[1], found[2], json.loads(found[3])
+    resource = found[1]
+    access = found[2]
+    name = json.loads(found[3])
     sent = f"{request.path}\n{request.body.decode('utf-8', 'surrogateescape')}".lower()
     if name in (HIDDEN, context.node_name) or name.lower().removesuffix(SIDECAR_ENDING) in sent:
         return
@@ -143,7 +145,8 @@ def _redact_name(context: ApiContext, request: Request, response: Response) -> N
 
 def _field_hint(found: re.Match[str], request: Request) -> str | None:
     """Suggest the field that the client meant, allowing for a typo or a prefix such as `Service`."""
-    given, shape = found[1].lower(), _BODIES.get(request.path)
+    given = found[1].lower()
+    shape = _BODIES.get(request.path)
     if shape is None:
         return None
     paths = {path.lower(): path for path in _paths(shape)}

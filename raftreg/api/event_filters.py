@@ -32,7 +32,8 @@ class EventFilters:
     def follow(self, registry: Registry, node_name: str) -> None:
         """Start tracking new events. Further calls do nothing."""
         if self._registry is None:
-            self._registry, self._node_name = registry, node_name
+            self._registry = registry
+            self._node_name = node_name
             registry.on_topics(self._on_topics, keys=False)
             self._track_new_events()
 
@@ -98,7 +99,9 @@ async def _matches_node(event: Event, services: Sequence[Service], node_name: st
 async def _matching(expression: str, texts: Iterable[str]) -> list[str]:
     """Return the texts that match. A text that would take too long to search counts as no match."""
     await asyncio.sleep(0)
-    pattern, found, spent = Pattern(expression), [], 0
+    pattern = Pattern(expression)
+    found = []
+    spent = 0
     for text in texts:
         cost = pattern.cost(text)
         if cost <= SEARCH_COST_MAX and pattern.search(text):

@@ -63,7 +63,8 @@ _LOCK_WAIT: Final = "5s"
 
 def destination(context: ApiContext, request: Request, route: Route) -> str:
     """Return the name of the other datacenter that has to handle the request, or "". It may be unknown."""
-    path, named = route.path, request.query.get("dc")
+    path = route.path
+    named = request.query.get("dc")
     if request.method not in route.methods:
         return ""
     if not context.has_links and not _is_checked_without_links(request, path):
@@ -155,7 +156,8 @@ async def _remote_token(context: ApiContext, request: Request) -> str:
 
     That is named explicitly, so that no node on the way applies its default token.
     """
-    secret, access = request.secret, context.access
+    secret = request.secret
+    access = context.access
     if not secret or access is None:
         return secret or ANONYMOUS_SECRET
     if access.mode != "off" and access.acl.find(secret) is None:
@@ -185,11 +187,14 @@ def _remote_request(context: ApiContext, request: Request, route: Route, secret:
         body = Upload(request.parts, request.upload)
         if "Content-Length" in request.headers:
             headers["Content-Length"] = request.headers["Content-Length"]
-    is_eager, query = route.path.startswith(EAGER), request.query
+    is_eager = route.path.startswith(EAGER)
+    query = request.query
     text = query.encode(without="token") if "token" in query else query.text
-    is_blocking, wait = request.is_read and query.get("index").strip("0") != "", query.get("wait")
+    is_blocking = request.is_read and query.get("index").strip("0") != ""
+    wait = query.get("wait")
     if is_blocking and not wait and "consistent" in query and route.path.startswith("/v1/kv/"):
-        wait, text = _LOCK_WAIT, f"wait={_LOCK_WAIT}&{text}"
+        wait = _LOCK_WAIT
+        text = f"wait={_LOCK_WAIT}&{text}"
     target = f"{request.raw_path}?{text}" if text else request.raw_path
     return RemoteRequest(
         request.method,

@@ -38,7 +38,8 @@ class Hints:
 
         `cause` is the key for deduplication. Pass client input in `text` through `quoted`.
         """
-        given, text = response.headers.get(HINT), redact(text)
+        given = response.headers.get(HINT)
+        text = redact(text)
         response.headers[HINT] = text if given is None else f"{given}; {text}"
         response.repeat = None  # Do not cache the response, so that each client is logged.
         if response.status < 400:
@@ -92,7 +93,8 @@ def _redacted(request: Request, text: str, limit: int = _ERROR_MAX) -> str:
 
 def logged_path(request: Request) -> str:
     """Return the path with secrets masked. Legacy ACL paths end in a secret."""
-    path, lower = request.path, request.path.lower()
+    path = request.path
+    lower = request.path.lower()
     before, found, _ = lower.partition(_AGENT_TOKEN)
     if found:
         path = f"{before}{found}{MASK}"

@@ -53,9 +53,13 @@ class HotRoutes:
     """The listener's shortcut. It leaves the requests that `audit` records to their handlers."""
 
     def __init__(self, context: ApiContext, metrics: Metrics, audit: AuditFile | None = None) -> None:
-        self._context, self._registry, self._audit = context, context.registry, audit
-        self._access, self._freshness = cast("AclResolver", context.access), context.registry.freshness
-        self._counter, self._now = cache(partial(metrics.request_counter, is_timed=True)), context.clock.now
+        self._context = context
+        self._registry = context.registry
+        self._audit = audit
+        self._access = cast("AclResolver", context.access)
+        self._freshness = context.registry.freshness
+        self._counter = cache(partial(metrics.request_counter, is_timed=True))
+        self._now = context.clock.now
         self._cluster_id = context.cluster_id
         self._is_own_host = owned_hosts(context.allowed_hosts)
         self._origin_error = create_origin_check(context.allowed_hosts, context.certificate)
@@ -106,7 +110,8 @@ class HotRoutes:
     def _read(
         self, plain: RawRequest, request: Request, fail: Fallback, began: float, is_fresh: bool = False
     ) -> Reply | None:
-        access, freshness = self._access, self._freshness
+        access = self._access
+        freshness = self._freshness
         if access.mode != "off" and self._permit(request, "read") is None:
             return None
         mode = parse_options(self._context, request).read.mode if request.query else "default"
@@ -129,7 +134,8 @@ class HotRoutes:
         return reply or fail(plain, request.connection)
 
     def _write(self, plain: RawRequest, request: Request, fail: Fallback) -> Reply | None:
-        precondition, timing = self._permit(request, "write"), WriteTiming()
+        precondition = self._permit(request, "write")
+        timing = WriteTiming()
         if precondition is None or not (request.rest or request.path == _REGISTER):
             return None
         state = self._registry.state

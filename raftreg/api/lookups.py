@@ -25,7 +25,9 @@ def is_remote_lookup(context: ApiContext, request: Request, route_path: str) -> 
 
 async def look_up(handler: Handler, context: ApiContext, request: Request) -> Response:
     """Call the handler with a view of the datacenter. Without one, the handler rejects the parameter itself."""
-    name, query, local = request.query.get("dc"), request.query, context.registry
+    name = request.query.get("dc")
+    query = request.query
+    local = context.registry
     is_served = not request.path.startswith(_NODE_PATHS) if name == ALL else "consistent" not in query
     view = context.datacenters.view(name, local) if is_served and context.datacenters else None
     if view is None:

@@ -24,7 +24,9 @@ from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 
 T = TypeVar("T")
 WHO_MAX, WHY_MAX = 64, 256  # characters
-_WHO, _WHY, _IDEMPOTENCY_KEY = istr("X-Raftreg-Who"), istr("X-Raftreg-Why"), istr("Idempotency-Key")
+_WHO = istr("X-Raftreg-Who")
+_WHY = istr("X-Raftreg-Why")
+_IDEMPOTENCY_KEY = istr("Idempotency-Key")
 
 
 def read(
@@ -106,7 +108,8 @@ def _write(
 
 def parse_author(request: Request, body: Mapping[str, Any] | None = None) -> Author:
     """Return the author that the headers or the fields `Who` and `Why` name. A token overrides the name later."""
-    headers, address = request.headers, request.peer or ""
+    headers = request.headers
+    address = request.peer or ""
     if not body and _WHO not in headers and _WHY not in headers:
         return Author(address=address)
     texts = []

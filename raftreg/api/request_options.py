@@ -24,7 +24,8 @@ WAIT_S_DEFAULT = 300.0
 WAIT_S_MAX = 600.0
 UINT64_MAX = 2**64 - 1
 # Pre-folded header names make lookups six times as fast.
-_CACHE_CONTROL, _MIN_INDEX = istr("Cache-Control"), istr("X-Raftreg-Min-Index")
+_CACHE_CONTROL = istr("Cache-Control")
+_MIN_INDEX = istr("X-Raftreg-Min-Index")
 _MODES_CONFLICT = "Cannot specify ?{} with ?consistent, conflicting semantics."
 
 
@@ -46,7 +47,8 @@ _DEFAULT_OPTIONS = RequestOptions(ReadOptions(), "", False, False, "")
 
 def parse_options(context: LookupContext, request: Request) -> RequestOptions:
     """Parse the shared parameters. Raises Refused (400) with Consul's text for an invalid one."""
-    query, headers = request.query, request.headers
+    query = request.query
+    headers = request.headers
     if _CACHE_CONTROL in headers:
         _check_cache_control(headers[_CACHE_CONTROL])
     if not query and _MIN_INDEX not in headers:

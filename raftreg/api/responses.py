@@ -121,5 +121,6 @@ def shared_response(
 def local_rows_response(rows: Iterable[object], *, frame: Frame = LIST, pretty: bool = False) -> Response:
     """Like `json_response`, for a body that may be large."""
     large = LargeBody(rows, frame, pretty=pretty)
-    body, headers = large.begin(), {"Content-Type": JSON_TYPE}
+    body = large.begin()
+    headers = {"Content-Type": JSON_TYPE}
     return Response(200, headers, large=large) if body is None else Response(200, headers, body)

@@ -20,7 +20,8 @@ async def largest_consumers(registry: Registry, wait_s: float) -> list[Consumer]
 
 async def with_consumers(context: ApiContext, request: Request, rejection: RaftregError) -> RaftregError:
     """Return a 507 error with the largest consumers appended."""
-    registry, access = context.registry, context.access
+    registry = context.registry
+    access = context.access
     try:
         if access is not None and access.mode != "off":
             registry = access.enter(request.secret, "" if request.secret else request.peer or "")

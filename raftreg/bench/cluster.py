@@ -34,7 +34,10 @@ class BenchCluster:
         token: str = "",
         tls: ClientTls | None = None,
     ) -> None:
-        self.target, self.prefix, self._token, self._tls = target, prefix, token, tls
+        self.target = target
+        self.prefix = prefix
+        self._token = token
+        self._tls = tls
         self.nodes = list(target.nodes)
 
     def connect(self, node: str) -> NodeConnection:
@@ -85,7 +88,8 @@ class BenchCluster:
     async def settle(self) -> str:
         """Wait until every node accepts a write and exactly one leads, and return it. Raises NotMeasured on timeout."""
         reason = "the nodes did not respond"
-        deadline, leaderless = stopwatch() + SETTLE_S, 0
+        deadline = stopwatch() + SETTLE_S
+        leaderless = 0
         while stopwatch() < deadline:
             try:
                 for node in self.nodes:

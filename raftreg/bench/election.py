@@ -20,7 +20,8 @@ from raftreg.verify.target import CUT, KILL, PAUSE, STOP, UNDONE_BY
 FAULTS = {"kill": KILL, "stop": STOP, "pause": PAUSE, "partition": CUT}
 WRITES_PER_S = 300
 POLL_S = 0.002
-BEFORE_FAULT_S, AFTER_RECOVERY_S = 0.25, 0.15
+BEFORE_FAULT_S = 0.25
+AFTER_RECOVERY_S = 0.15
 TIMEOUT_S = 20.0
 
 
@@ -110,7 +111,8 @@ class _Round:
     def result(self, fault: str, at: float) -> Failover:
         """Return the measurements of a round that recovered from a fault at time `at`."""
         writes = sorted((start - at, end - at) for load in self.loads for start, end in load.requests)
-        ends, recovered = sorted(end for _, end in writes), self.recovered() - at
+        ends = sorted(end for _, end in writes)
+        recovered = self.recovered() - at
         if ends[0] > 0:
             raise NotMeasured("no write was acknowledged before the fault")
         gaps = [(before, after) for before, after in pairwise(ends) if 0 < after <= recovered]

@@ -24,12 +24,16 @@ if socket_owners.is_supported():
     FAULTS += ("lost_route",)
 # Each kind of check has a service that stays healthy, and one whose instances really fail during each fault.
 KINDS = ("probe", "heartbeat")
-INTERVAL_S, TTL_S, SESSION_TTL_S = 1, 4, 10
+INTERVAL_S = 1
+TTL_S = 4
+SESSION_TTL_S = 10
 HEARTBEAT_S = 0.5
-TIMEOUT_S, WAIT_S = 1.0, 1.0
+TIMEOUT_S = 1.0
+WAIT_S = 1.0
 POLL_S = 0.05
 # A node stays down for at least DOWN_S, and until the real failures are noticed, but no longer than NOTICE_S.
-DOWN_S, NOTICE_S = 2.0, 10.0
+DOWN_S = 2.0
+NOTICE_S = 10.0
 # Late effects of a fault still count for this long after the cluster has recovered.
 AFTER_RECOVERY_S = 1.5
 
@@ -68,7 +72,8 @@ class _Client:
     async def send(self, method: str, path: str, *, may_be_missing: bool = False) -> NodeResponse | None:
         """Try each node once, and count the outcome. Return None if the request failed."""
         self._counts["requests"] += 1
-        first, size = self.current, len(self._connections)
+        first = self.current
+        size = len(self._connections)
         for attempt in range(size):
             with suppress(NotSent, NoResponse):
                 response = await self._connections[(first + attempt) % size].request(method, f"/v1/{path}")
@@ -184,7 +189,8 @@ class ClientFleet:
 
     async def _fail_instances(self, survivor: str) -> dict[str, float | None]:
         """Fail the instances of the failing services until their own checks are critical, and return the times."""
-        began, self._is_failing = stopwatch(), True
+        began = stopwatch()
+        self._is_failing = True
         detection_s: dict[str, float | None] = dict.fromkeys(KINDS)
         client = _Client(self._cluster, self._cluster.nodes.index(survivor), Counter(), TIMEOUT_S)
         try:
@@ -213,7 +219,8 @@ class ClientFleet:
         return levels == {LEVEL_MAX} and len(members) == len(nodes)
 
     async def _all_pass(self) -> bool:
-        nodes, names = self._cluster.nodes, (*KINDS, *(f"failing-{kind}" for kind in KINDS))
+        nodes = self._cluster.nodes
+        names = (*KINDS, *(f"failing-{kind}" for kind in KINDS))
         found = [await self._call(nodes[0], "GET", f"health/service/{name}?passing") for name in names]
         return all(len(rows) == len(nodes) for rows in found)
 
@@ -248,14 +255,16 @@ class ClientFleet:
             writer.write(b"HTTP/1.1 %s\r\nContent-Length: 0\r\nConnection: close\r\n\r\n" % status)
 
     async def _watch(self, client: _Client, service: str) -> None:
-        index, instances = 0, set[str]()
+        index = 0
+        instances = set[str]()
         while True:
             path = f"health/service/{service}?passing&index={index}&wait={WAIT_S:g}s"
             if response := await client.send("GET", path):
                 found = {row["Service"]["ID"] for row in json.loads(response.body)}
                 self._counts["wakeups"] += response.index != index
                 self._counts["changed_lookups"] += found != instances
-                index, instances = response.index or 0, found
+                index = response.index or 0
+                instances = found
             await asyncio.sleep(POLL_S)
 
     async def _beat(self, client: _Client, node: str, *, fails: bool = False) -> None:

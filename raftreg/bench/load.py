@@ -113,10 +113,13 @@ async def closed_loop(
 
     The warm-up is not counted. It begins when every client has completed a request, so neither is connection setup.
     """
-    result, numbers, starting = LoadResult(math.inf), itertools.count(), set(range(clients))
+    result = LoadResult(math.inf)
+    numbers = itertools.count()
+    starting = set(range(clients))
 
     async def client(number: int) -> None:
-        connection, end = connect(), 0.0
+        connection = connect()
+        end = 0.0
         try:
             while end < result.began + seconds:
                 if clients == 1:

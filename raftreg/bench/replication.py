@@ -13,7 +13,8 @@ from raftreg.bench.stats import Samples
 from raftreg.clock import stopwatch
 from raftreg.verify.client import NodeConnection
 
-SMALL, LARGE = 64, 64 << 10
+SMALL = 64
+LARGE = 64 << 10
 CASES = [(clients, size) for size in (SMALL, LARGE) for clients in (1, 8, 64)]
 RATES = (100, 250, 500, 1000, 2000, 3000, 4000, 6000, 8000, 12000, 16000, 24000, 32000)
 KEYS = 100
@@ -100,7 +101,8 @@ async def _measure_apply_lag(
     cluster: BenchCluster, leader: str, size: int, seconds: float
 ) -> dict[str, Samples]:
     """Write one key repeatedly while a blocking query on each follower waits for it."""
-    key, followers = f"applied/{stopwatch():.3f}", [node for node in cluster.nodes if node != leader]
+    key = f"applied/{stopwatch():.3f}"
+    followers = [node for node in cluster.nodes if node != leader]
     times: dict[str, list[float]] = {node: [] for node in followers}
     indexes = dict.fromkeys(followers, 0)
 

@@ -133,7 +133,9 @@ REMOTE = "The hardware below is that of the load generator. Times after a fault 
 
 def page(results: BenchResults) -> str:
     """Return the whole HTML document."""
-    checked, data, numbers = results.checked, summary.document(results), itertools.count(1)
+    checked = results.checked
+    data = summary.document(results)
+    numbers = itertools.count(1)
     verdict = "".join(
         f"<dt>{part.title()}</dt><dd>{escape(text)}</dd>" for part, text in data["verdict"].items()
     )

@@ -125,7 +125,8 @@ def bench(options: BenchOptions, show: ShowProgress) -> BenchResults:
 
 def _log_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     """Log an error, except uvloop's tracebacks for a TLS handshake that ends after its request was cancelled."""
-    message, error = context["message"], context.get("exception")
+    message = context["message"]
+    error = context.get("exception")
     completed = "SSL" in message and "the handler is closed" in str(error)
     failed = message.startswith("Future exception") and isinstance(error, ConnectionError)
     if not (completed or failed):
@@ -134,7 +135,9 @@ def _log_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) ->
 
 class _Runner:
     def __init__(self, options: BenchOptions, show: ShowProgress) -> None:
-        self._options, self._show, self._clock = options, show, SystemClock()
+        self._options = options
+        self._show = show
+        self._clock = SystemClock()
         self._results = BenchResults(
             options, f"raftreg {__version__}", self._clock.wall(), machine.describe()
         )
@@ -143,10 +146,12 @@ class _Runner:
         expected["election"] = (options.rounds or ROUNDS) * len(election.FAULTS) * ROUND_S
         # The election part comes last, because it can use whatever time is left.
         self._expected = {part: seconds for part, seconds in expected.items() if part in options.parts}
-        self._part, self._done_s = "", 0.0
+        self._part = ""
+        self._done_s = 0.0
 
     async def run(self) -> BenchResults:
-        results, work = self._results, asyncio.create_task(self._parts())
+        results = self._results
+        work = asyncio.create_task(self._parts())
 
         def interrupt() -> None:
             # A second signal must not abort the cleanup.
@@ -186,7 +191,8 @@ class _Runner:
 
     async def _inspect(self) -> None:
         """Find out what is measured: the product of an existing cluster, or the disk for a new one."""
-        options, results = self._options, self._results
+        options = self._options
+        results = self._results
         if options.remote is None:
             kind = results.machine["file system"] = machine.file_system(
                 options.data or Path(tempfile.gettempdir())
@@ -226,7 +232,8 @@ class _Runner:
 
     @asynccontextmanager
     async def _cluster(self, *, proxied: bool) -> AsyncIterator[BenchCluster]:
-        target, options = self._target(proxied=proxied), self._options
+        target = self._target(proxied=proxied)
+        options = self._options
         prefix = f"{NAME_OF_RUNS}/bench-{self._clock.uuid()[:8]}"
         cluster = BenchCluster(target, prefix, options.token, options.tls)
         try:
@@ -240,8 +247,10 @@ class _Runner:
             await target.close()
 
     async def _election(self) -> None:
-        options, warn = self._options, self._results.warnings.append
-        rounds, order = options.rounds or ROUNDS, RandomStreams(options.seed).stream("elections")
+        options = self._options
+        warn = self._results.warnings.append
+        rounds = options.rounds or ROUNDS
+        order = RandomStreams(options.seed).stream("elections")
         deadline = (
             self._began + BUDGET_S + options.seconds * sum(part in LOAD_PARTS for part in options.parts)
         )
@@ -274,7 +283,8 @@ class _Runner:
         return False
 
     async def _replication(self) -> None:
-        options, results = self._options, self._results
+        options = self._options
+        results = self._results
         seconds = options.step_s
         async with self._cluster(proxied=bool(options.delay_s)) as cluster:
             if options.delay_s:
@@ -312,7 +322,8 @@ class _Runner:
                 results.writes.append(await replication.write_latency(cluster, clients, size, seconds))
 
     async def _consistency(self) -> None:
-        options, target = self._options, self._target(*FREQUENT_SNAPSHOTS)
+        options = self._options
+        target = self._target(*FREQUENT_SNAPSHOTS)
         verify_options = VerifyOptions(
             options.seconds,
             options.seed,

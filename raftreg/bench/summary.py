@@ -112,7 +112,8 @@ def _replication(results: BenchResults) -> str:
 
 def _consistency(results: BenchResults) -> str:
     assert results.checked is not None
-    record, verdicts = results.checked.run.record, results.checked.verdicts
+    record = results.checked.run.record
+    verdicts = results.checked.verdicts
     count = Counter(verdict.outcome for verdict in verdicts)
     faults = sum(not fault.problem for fault in record.faults)
     under = f"under {_count(faults, 'fault')}" if faults else "without faults"
@@ -159,9 +160,11 @@ def overview_table(results: BenchResults) -> ResultTable:
 
 def election_table(results: BenchResults) -> ResultTable:
     """Return the times of each fault."""
-    times, rows = [by_fault(results, time) for time in TIMES], []
+    times = [by_fault(results, time) for time in TIMES]
+    rows = []
     for fault in FAULTS:
-        samples, failed = [each.get(fault, Samples()) for each in times], results.failed_rounds[fault]
+        samples = [each.get(fault, Samples()) for each in times]
+        failed = results.failed_rounds[fault]
         if samples[0] or failed:
             rounds = str(len(samples[0])) + (f" (+{failed} failed)" if failed else "")
             rows.append((FAULT_NAMES[fault], rounds, *(" / ".join(_cells(s, "p50", "max")) for s in samples)))
@@ -181,10 +184,12 @@ def replication_table(results: BenchResults, *, by_follower: bool = False) -> Re
         p50, p99, maximum = _cells(samples, "p50", "p99", "max")
         return f"{p50} / {p99 if p99 != '-' or not samples else maximum + '*'}", f"{len(samples):,}"
 
-    heads, rows = ("Load", "Writes/s", "Commit", "Samples", "On follower", "Samples", "p50 by follower"), []
+    heads = ("Load", "Writes/s", "Commit", "Samples", "On follower", "Samples", "p50 by follower")
+    rows = []
     for each in results.writes:
         followers = ", ".join(f"{node}: {ms(samples.at(0.5))}" for node, samples in each.applied.items())
-        name, rate = case_name(each.clients, each.size), f"{each.load.throughput:,.0f}"
+        name = case_name(each.clients, each.size)
+        rate = f"{each.load.throughput:,.0f}"
         rows.append((name, rate, *cells(each.load.latency), *cells(each.everywhere), followers))
     note = "; * max, too few samples for p99" if any("*" in row[2] + row[4] for row in rows) else ""
     end = None if by_follower else -1
@@ -211,7 +216,8 @@ def rate_table(results: BenchResults) -> ResultTable:
 
 def impact_tables(results: BenchResults) -> tuple[ResultTable, ResultTable]:
     """Return what healthy clients saw of each fault, and how soon real failures were noticed meanwhile."""
-    counts, times = [], []
+    counts = []
+    times = []
     for each in results.impacts:
         name = FAULT_NAMES[each.fault]
         seen = (
@@ -241,10 +247,12 @@ def consistency_facts(results: BenchResults) -> dict[str, str]:
     """Return the counts of the consistency part, by name."""
     if results.checked is None:
         return {}
-    run, ages = results.checked.run, results.checked.stale
+    run = results.checked.run
+    ages = results.checked.stale
     stale = "not measured: no read during a failover"
     if ages:
-        lagging, failovers = len(ages) - ages.values.count(0), _count(results.checked.failovers, "failover")
+        lagging = len(ages) - ages.values.count(0)
+        failovers = _count(results.checked.failovers, "failover")
         stale = f"{lagging:,} of {len(ages):,} during {failovers} were behind"
         stale += f", by at most {seconds(ages.at(1))}" if lagging else ""
     return {

@@ -263,7 +263,9 @@ class _Frontier:
     """
 
     def __init__(self, operations: Sequence[Operation], model: Model, steps_max: int) -> None:
-        self.operations, self.model, self.steps_left = operations, model, steps_max
+        self.operations = operations
+        self.model = model
+        self.steps_left = steps_max
         self.earlier = _predecessors(operations)
         self.differ = model.writes_differ(operations)
         self.looks = [model.looks(operation) for operation in operations]
@@ -319,7 +321,9 @@ class _Frontier:
                 after = self._state_after(each, taken, state, without)
                 settles = self.differ and self.operations[each].kind == "read"
                 if after is not None and (after == state or settles):
-                    taken, state, without = taken | 1 << each, after, None
+                    taken = taken | 1 << each
+                    state = after
+                    without = None
         return taken, state, without
 
     def _state_after(self, number: int, taken: int, state: Hashable, without: Hashable) -> Hashable | None:
@@ -329,7 +333,8 @@ class _Frontier:
         self.steps_left -= 1
         if self.steps_left < 0:
             raise Undecided(f"{len(self.operations)} calls on one key: no verdict in the steps allowed")
-        before, operation = self.earlier[number], self.operations[number]
+        before = self.earlier[number]
+        operation = self.operations[number]
         if before is not None and not (taken | self.answered) >> before & 1:
             return None
         if without is not None and self.differ:

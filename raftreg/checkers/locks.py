@@ -110,7 +110,8 @@ def _fences(holds: list[Hold]) -> list[LockFault]:
     """Compare each token with the greatest one issued before its lock was requested."""
     fenced = [hold for hold in holds if hold.fence is not None]
     by_invocation = sorted(fenced, key=lambda hold: hold.acquired.invoked_s)
-    faults, position = [], 0
+    faults = []
+    position = 0
     greatest: Hold | None = None
     for hold in by_invocation:
         while position < len(fenced) and fenced[position].since_s < hold.acquired.invoked_s:
@@ -127,7 +128,8 @@ def _fences(holds: list[Hold]) -> list[LockFault]:
 
 def _unguarded_writes(holds: list[Hold], writes: list[Guarded]) -> list[LockFault]:
     """Check each write against the earlier holds. Only the two that end last matter."""
-    faults, position = [], 0
+    faults = []
+    position = 0
     last_ending: list[Hold] = []  # the one that ends last, and the last one of another session
     for write in sorted(writes, key=lambda each: each.call.invoked_s):
         while position < len(holds) and holds[position].since_s < write.call.invoked_s:

@@ -73,7 +73,8 @@ class CallDependencies:
         readers: defaultdict[object, list[Operation]] = defaultdict(list)
         expecting: defaultdict[int, list[Operation]] = defaultdict(list)
         # Compare-and-sets that failed, and those that expect an index that no known write produced.
-        refused, unowned = [], []
+        refused = []
+        unowned = []
         for each in among:
             if each.kind == "read" and isinstance(each.result, tuple):
                 readers[each.result[0]].append(each)

@@ -169,7 +169,8 @@ def _stale_snapshots(
     versions += [(call.ended_s, place, call) for place, call in fresh]
     versions.sort(key=lambda each: each[0])
     floors: dict[str, tuple[int, Operation]] = {}
-    faults, position = [], 0
+    faults = []
+    position = 0
     for place, call in fresh:
         while position < len(versions) and versions[position][0] < call.invoked_s:
             for account, depth in versions[position][1].items():

@@ -83,7 +83,8 @@ class HostResolver:
                 future.exception()  # Python logs an exception that is never retrieved.
 
         def work() -> None:
-            found, failure = None, None
+            found = None
+            failure = None
             try:
                 found = self._lookup(host)
             except OSError as error:
@@ -370,7 +371,8 @@ class Connector:
         Raises TLSFailed, and the errors of `dial`.
         """
         loop = asyncio.get_running_loop()
-        context, name = None, None
+        context = None
+        name = None
         if tls:
             name = self._server_name or target.host
             _check_name(name)

@@ -327,7 +327,9 @@ class HTTPProbe:
 
     async def _fetch(self) -> ResponseReader:
         """Send the request, follow redirects, and return the final response."""
-        target, method, body = parse_target(self._url), self._method, self._body
+        target = parse_target(self._url)
+        method = self._method
+        body = self._body
         headers = self._headers
         for _ in range(REDIRECTS_MAX):
             result = await self._exchange(target, method, headers, body)
@@ -337,7 +339,8 @@ class HTTPProbe:
             before = target
             target = parse_target(urljoin(target.url, result.location))
             if result.status in (301, 302, 303):
-                method, body = ("HEAD" if method == "HEAD" else "GET"), b""
+                method = "HEAD" if method == "HEAD" else "GET"
+                body = b""
             if target.address.host != before.address.host:
                 headers = {name: value for name, value in headers.items() if name.lower() not in _CREDENTIALS}
             if target.host != before.host:

@@ -74,7 +74,8 @@ class ProbedCheck:
     )  # fmt: skip
 
     def __init__(self, check: Check, probe: Probe, ask: Ask, *, settled: bool) -> None:
-        self.check, self.key = check, (fold(check.node), check.id)
+        self.check = check
+        self.key = (fold(check.node), check.id)
         self.ask = ask
         self.interval_s = max(probe.interval_s, INTERVAL_S_MIN)
         self.thresholds = Thresholds(probe, settled=settled)
@@ -189,7 +190,8 @@ class Prober:
 
     def _assign(self) -> None:
         """Reconsider the checks of other nodes if a member has left or returned."""
-        before, now = self._assignment, Assignment.of(self._registry)
+        before = self._assignment
+        now = Assignment.of(self._registry)
         if now == before:
             return
         self._assignment = now
@@ -280,7 +282,8 @@ class Prober:
     def _schedule(self, watched: ProbedCheck, due: float) -> None:
         now = self._clock.now()
         if watched.repeats:
-            due, watched.spreads = min(due, now + self._clock.uniform(0.0, PROMPT_S)), True
+            due = min(due, now + self._clock.uniform(0.0, PROMPT_S))
+            watched.spreads = True
         watched.due = max(due, now)
         self._due_checks.set(watched.key, watched.due)
         self._wake_at(watched.due)
@@ -302,12 +305,15 @@ class Prober:
         moves = (_has_moved(check) or fold(check.node) != self._assignment.node) and not changed
         was_probed = moves or (self._is_first_scan and check.status != "critical")
         watched = ProbedCheck(check, probe, self._kinds.make(probe), settled=was_probed)
-        start_s, end_s = 0.0, watched.interval_s
+        start_s = 0.0
+        end_s = watched.interval_s
         if moves and not self._is_first_scan:
             # Its last probe may be an interval ago, and the failure of its node took a while to detect.
-            offset_s, end_s = self._moved_count * _MOVED_SPACING_S, max(PROMPT_S, end_s - _TAKEOVER_S)
+            offset_s = self._moved_count * _MOVED_SPACING_S
+            end_s = max(PROMPT_S, end_s - _TAKEOVER_S)
             if offset_s + PROMPT_S < end_s:
-                start_s, end_s = offset_s, offset_s + PROMPT_S
+                start_s = offset_s
+                end_s = offset_s + PROMPT_S
             self._moved_count += 1
             watched.spreads = True
         elif check.status == "critical" and not check.output and not self._is_first_scan:

@@ -44,7 +44,8 @@ class Reports:
     ) -> None:
         """`note` stores output locally, without writing it to the Raft log."""
         self._registry = registry
-        self._note, self._probe_again = note, repeat
+        self._note = note
+        self._probe_again = repeat
         self._newest: dict[CheckKey, _Result] = {}  # for checks with a write under way
         self._tasks: set[asyncio.Task[None]] = set()
         self._contact_lost_at = -math.inf
@@ -58,7 +59,8 @@ class Reports:
         began: float = math.inf,
     ) -> None:
         """Report a check's status. The result is discarded if the check's definition changes."""
-        key, result = (fold(node or self._registry.node_name), check_id), _Result(probe, outcome, began)
+        key = (fold(node or self._registry.node_name), check_id)
+        result = _Result(probe, outcome, began)
         if key in self._newest:
             self._newest[key] = result
         elif self._update(key, result) is not None:

@@ -120,7 +120,8 @@ def list_entries(kind: str, as_json: bool, http_addr: str | None, **modes: bool)
 @http_address
 def delete(kind: str, name: str, cas: int | None, http_addr: str | None) -> None:
     """Delete a configuration entry. A missing entry is not an error."""
-    client, path = client_for(http_addr), f"{kind}/{name}"
+    client = client_for(http_addr)
+    path = f"{kind}/{name}"
     is_missing = client.call("GET", f"/v1/config/{path}", accept=(200, 404)).status == 404
     if client.call("DELETE", f"/v1/config/{path}", {"cas": cas}).json() is False:
         raise CommandFailed(f"not deleted: {path} is not at index {cas}")

@@ -191,7 +191,8 @@ class _Demo:
     """Calls the sample services continuously, kills leaders, and reports the results."""
 
     def __init__(self, nodes: DemoNodes, base_port: int) -> None:
-        self._nodes, self._base_port = nodes, base_port
+        self._nodes = nodes
+        self._base_port = base_port
         self._clock = SystemClock()
         self._calls = self._failures = 0
         self._shop = Shop(self._client())

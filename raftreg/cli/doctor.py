@@ -57,7 +57,9 @@ def doctor(context: click.Context, as_json: bool, http_addr: str | None, ghosts_
 
 def _fetch_report(client: Client, own: str, peer: dict[str, Any]) -> NodeReport:
     """Fetch one member's diagnostics and estimate its clock offset."""
-    name, voter, clock = peer["Name"], bool(peer["Voter"]), SystemClock()
+    name = peer["Name"]
+    voter = bool(peer["Voter"])
+    clock = SystemClock()
     if name != own:
         is_https = isinstance(client.address, HttpsAddress)  # never send the token over plain HTTP then
         scheme = "HTTPS" if is_https else "HTTP"

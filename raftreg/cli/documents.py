@@ -22,7 +22,8 @@ _PARSERS: Final[dict[str, Callable[[str], Any]]] = {
 
 def read_document(name: str) -> Members:
     """Parse a file, or standard input for `-`. Raises CommandFailed with the file name and the line."""
-    text, source = read_given(name), display_name(name)
+    text = read_given(name)
+    source = display_name(name)
     if not text.strip():
         raise CommandFailed(f"{source} is empty")
     language = PurePath(name).suffix[1:].upper()
@@ -48,7 +49,8 @@ def _json_hint(error: ValueError) -> str:
     """Name the cause of the common mistakes in handwritten JSON, which the parser only locates."""
     if not isinstance(error, json.JSONDecodeError):
         return ""
-    before, after = error.doc[: error.pos].rstrip(), error.doc[error.pos :]
+    before = error.doc[: error.pos].rstrip()
+    after = error.doc[error.pos :]
     if after.startswith(("//", "/*", "#")):
         return "; JSON does not allow comments"
     if before.endswith(",") and after.startswith(("}", "]")):

@@ -59,7 +59,8 @@ def client_for(http_addr: str | None, patience: Timeouts | None = None) -> Clien
     datacenter = context.meta.get(DATACENTER, "") if context else ""
     create = partial(Client, patience=patience, token=find_token(), tls=find_tls(), datacenter=datacenter)
     while context is not None and not http_addr:
-        http_addr, context = context.params.get("http_addr"), context.parent
+        http_addr = context.params.get("http_addr")
+        context = context.parent
     chosen = http_addr or find_variable("HTTP_ADDR", os.environ)
     if chosen is None:
         here = parse_node(THIS_MACHINE, is_https=wants_https(os.environ))

@@ -73,7 +73,8 @@ class Webhook:
             port = parts.port
             (parts.hostname or "").encode("idna")
         except ValueError:
-            parts, port = urlsplit(""), None
+            parts = urlsplit("")
+            port = None
         if parts.scheme not in ("http", "https") or not parts.hostname:
             raise ConfigError(f'--post: expected a URL such as http://HOST:PORT/PATH, got "{url}"')
         kind = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
@@ -88,7 +89,8 @@ class Webhook:
 
     def deliver(self, body: bytes, is_wanted: Callable[[], bool]) -> bool:
         """Send one event, retrying until it is accepted. Return False if `is_wanted` becomes false first."""
-        pause_s, last_error = 0.0, ""
+        pause_s = 0.0
+        last_error = ""
         while is_wanted():
             why = self._send(body)
             if not why:
@@ -123,10 +125,13 @@ class Feed:
         if not name or "/" in name:
             raise ConfigError(f'--name: expected a non-empty name without a slash, got "{name}"')
         self.name = name
-        self._client, self._clock = client, SystemClock()
+        self._client = client
+        self._clock = SystemClock()
         self._path = f"/v1/kv/{FEEDS}{name}/position"
         self._held: SessionLock | None = None
-        self._position, self._saved_position, self._saved_at = 0, 0, float("-inf")
+        self._position = 0
+        self._saved_position = 0
+        self._saved_at = float("-inf")
         self._has_changes = False
         self.is_waiting = False  # for the lock
         self.has_stood_by = False  # while another sender had the lock
@@ -137,7 +142,8 @@ class Feed:
         held = SessionLock(self._client, f"{FEEDS}{self.name}/.lock", _TTL_S, _RENEWAL_S)
         # No lock delay: overlapping senders may duplicate events, but never reorder them.
         held.create(f"raftreg events --name {self.name}", f"{_TTL_S:g}s", lock_delay="0s")
-        self._held, self.is_waiting = held, True
+        self._held = held
+        self.is_waiting = True
         while True:
             try:
                 held.acquire(_RENEWAL_S)
@@ -189,7 +195,8 @@ class Feed:
         self._saved_at = self._clock.now()
         with suppress(CommandFailed):
             self._client.call("PUT", self._path, body=str(self._position).encode())
-            self._saved_position, self._has_changes = self._position, False
+            self._saved_position = self._position
+            self._has_changes = False
 
 
 def post(
@@ -200,7 +207,8 @@ def post(
     `follow(index, may_reset)` yields the messages after an index forever. `may_reset` allows a `reset` message in place
     of changes that the nodes no longer buffer.
     """
-    webhook, feed = Webhook(url), Feed(client, name)
+    webhook = Webhook(url)
+    feed = Feed(client, name)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     has_begun = False
     may_retry = False  # A failure at the start is probably a mistake, and ends the command.

@@ -75,7 +75,8 @@ def _print_call(call: dict[str, Any]) -> None:
         table.say("Mutual TLS is not enabled, so no intention is enforced. Run `raftreg mesh enable`.")
         return
     for one in call["Destinations"]:
-        rule, verdict = one["Rule"], "allowed" if one["Allowed"] else "denied"
+        rule = one["Rule"]
+        verdict = "allowed" if one["Allowed"] else "denied"
         reason = (
             f"by the intention {rule['Source']} => {rule['Destination']}"
             if rule

@@ -99,7 +99,8 @@ def _time_of(response: CommandResponse) -> float:
 
 def _replace(client: Client, service: str, session: str, value: bytes) -> None:
     """Store a service's fault, and destroy the session of the previous one."""
-    key, (_, faults) = FAULTS + service, _faults(client)
+    key = FAULTS + service
+    (_, faults) = _faults(client)
     operation = {"Verb": "lock", "Key": key, "Value": base64.b64encode(value).decode(), "Session": session}
     client.put("/v1/txn", [{"KV": {"Verb": "delete", "Key": key}}, {"KV": operation}])
     _end_session(client, faults.get(service, {}))

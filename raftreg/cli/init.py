@@ -32,7 +32,9 @@ def init(config: Path | None, **flags: str | None) -> None:
     # Imported late, so that configuration errors are reported quickly.
     from raftreg.consensus.cluster.bootstrap import found_cluster
 
-    node, path, address = configuration.node, configuration.data_dir, str(configuration.raft_advertise)
+    node = configuration.node
+    path = configuration.data_dir
+    address = str(configuration.raft_advertise)
     assert path is not None
     texts = {name: flags[name.replace("-", "_")] for name in _SETTING_NAMES[2:]}
     more = "".join(f" --{name} {text}" for name, text in texts.items() if text is not None)

@@ -67,7 +67,8 @@ def _set_action(client: Client, names: dict[str, str], action: str) -> CommandRe
 
 
 def _store(action: str, source: str, destination: str, description: str | None, address: str | None) -> None:
-    client, names = client_for(address), {"source": source, "destination": destination}
+    client = client_for(address)
+    names = {"source": source, "destination": destination}
     if description is None:
         response = _set_action(client, names, action)
     else:

@@ -171,7 +171,9 @@ def import_keys(
         raise ConfigError("--prune needs a prefix; to replace all keys, run raftreg kv delete --all first")
     writes = _read_export(file.removeprefix("@"), namespace)
     warn_about_keys(one.key for one in writes)
-    client, changes, obstacle = client_for(http_addr), writes, ""
+    client = client_for(http_addr)
+    changes = writes
+    obstacle = ""
     # A single transaction is validated and applied as a whole, so it needs no plan.
     needs_plan = bool(dry_run or prune or len(batches(writes)) > 1)
     keys = [one.key for one in writes] + ([prune] if prune else [])
@@ -279,7 +281,9 @@ def _parse_entry(entry: object) -> PlannedChange:
             raise ValueError(f"only the default {name} is supported")
         if value is not None:
             given[name.lower()] = value
-    key, value, flags = given.get("key"), given.get("value", ""), given.get("flags", 0)
+    key = given.get("key")
+    value = given.get("value", "")
+    flags = given.get("flags", 0)
     if not isinstance(key, str) or not key:
         raise ValueError("key must be a non-empty string")
     if type(flags) is not int or not 0 <= flags <= _FLAGS_MAX:
@@ -507,7 +511,8 @@ def put(
       raftreg kv put app/config @config.json
       raftreg kv put app/colour red --cas 42
     """
-    parameters, body = {"cas": cas, "flags": flags}, read_value(value or "")
+    parameters = {"cas": cas, "flags": flags}
+    body = read_value(value or "")
     response = client_for(http_addr).call("PUT", f"/v1/kv/{key}", parameters, body, headers=author(why))
     if response.json() is not True:
         raise CommandFailed(_refusal("stored", key, cas))
@@ -555,7 +560,8 @@ def delete(
         raise ConfigError("KEY is missing: use raftreg kv delete KEY, or --all to delete every key")
     if key and every:
         raise ConfigError("KEY and --all cannot be used together")
-    client, recurse = client_for(http_addr), recurse or every
+    client = client_for(http_addr)
+    recurse = recurse or every
     found = client.call("GET", f"/v1/kv/{key}", {"keys": recurse}, accept=(200, 403, 404))
     what = _describe_keys(len(found.texts()) if found.status == 200 else 0, key) if recurse else key
     if recurse and not yes and found.status != 404 and sys.stdin.isatty():

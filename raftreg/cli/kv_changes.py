@@ -105,12 +105,15 @@ def batches(changes: Sequence[PlannedChange]) -> list[list[PlannedChange]]:
     result: list[list[PlannedChange]] = []
     size = old_size = 0
     for change in changes:
-        length, old_length = len(json.dumps(change.operation())), _revert_size(change)
-        size, old_size = size + length, old_size + old_length
+        length = len(json.dumps(change.operation()))
+        old_length = _revert_size(change)
+        size = size + length
+        old_size = old_size + old_length
         is_too_large = size > _BODY_MAX or old_size > ROLLBACK_BYTES_MAX
         if not result or len(result[-1]) == OPERATIONS_MAX or is_too_large:
             result.append([])
-            size, old_size = length, old_length
+            size = length
+            old_size = old_length
         result[-1].append(change)
     return result
 
@@ -140,7 +143,8 @@ def validate_changes(
     client: Client, changes: Sequence[PlannedChange], *, dry_run: bool
 ) -> ValidationReport | None:
     """Check the changes against the rules and, unless in a dry run, the token. Return None if the node is too old."""
-    report, done = ValidationReport(), 0
+    report = ValidationReport()
+    done = 0
     # An older node would reject a large body with 413 before it finds that it lacks the route.
     if changes and client.post(_VALIDATE, {}, accept=(200, 404)).status == 404:
         return None

@@ -308,7 +308,8 @@ def diff(context: click.Context, key: str, old: str | None, new: str | None, htt
 def _show_change(change: dict[str, Any], old: int, new: int | None) -> None:
     """Print a unified diff. `old` and `new` are the indexes to name for a key that had not been created."""
     absent = {"Deleted": True, "Value": None, "Flags": 0}
-    before, after = change["Before"] or {"Index": old, **absent}, change["After"] or {"Index": new, **absent}
+    before = change["Before"] or {"Index": old, **absent}
+    after = change["After"] or {"Index": new, **absent}
     for mark, version in (("---", before), ("+++", after)):
         index = "" if version["Index"] is None else f" at index {version['Index']}"
         table.say(f"{mark} {change['Key']}{index}{' (absent)' if version['Deleted'] else ''}")
@@ -450,7 +451,8 @@ def _show_preview(preview: dict[str, Any], as_json: bool) -> None:
             _show_change(change, preview["Index"], None)
         for rollout_id in preview["AbortedRollouts"]:
             table.say(f"would abort rollout {rollout_id}")
-        changed, deleted = len(preview["Changes"]), len(_deleted_keys(preview))
+        changed = len(preview["Changes"])
+        deleted = len(_deleted_keys(preview))
         table.say(f"dry run: {format_key_count(changed)} would change, of which {deleted} would be deleted")
     _warn_omitted(preview, "Skipped", "would not roll back")
 

@@ -240,7 +240,8 @@ def wait(rollout_id: str, timeout: float | None, as_json: bool, http_addr: str |
 
 
 def _revert_command(client: Client, promoted: dict[str, Any]) -> str:
-    keys, index = promoted["Keys"], str(promoted["ModifyIndex"])
+    keys = promoted["Keys"]
+    index = str(promoted["ModifyIndex"])
     folders = [keys[0][: end + 1] for end, char in enumerate(keys[0]) if char == "/"]
     folder = max((one for one in folders if all(key.startswith(one) for key in keys)), default="")
     return shlex.join(["raftreg", "kv", "rollback", folder, "--undo", index, *target_options(client)])
@@ -250,7 +251,8 @@ def wait_for_rollout(
     client: Client, rollout_id: str, timeout_s: float | None = None, *, quiet: bool = False
 ) -> dict[str, Any]:
     """Return a rollout once it is promoted or aborted. Errors after the first response are retried."""
-    clock, path = SystemClock(), f"{_ROLLOUTS}/{rollout_id}"
+    clock = SystemClock()
+    path = f"{_ROLLOUTS}/{rollout_id}"
     deadline = float("inf") if timeout_s is None else clock.now() + timeout_s
     last_line = ""
     while True:
@@ -279,7 +281,9 @@ def wait_for_rollout(
 
 
 def _progress_line(found: dict[str, Any]) -> str:
-    steps, percent, count = found["Steps"], found["Percent"], len(found["Instances"])
+    steps = found["Steps"]
+    percent = found["Percent"]
+    count = len(found["Instances"])
     line = f"{count} instance{'' if count == 1 else 's'}"
     if percent in steps:
         line = f"step {steps.index(percent) + 1} of {len(steps)} ({percent}%), {line}"

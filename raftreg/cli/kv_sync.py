@@ -78,9 +78,11 @@ def plan_sync(
     files: Mapping[str, bytes], prefix: str, stored: Mapping[str, StoredKey], *, delete: bool = False
 ) -> SyncPlan:
     """Compare files, by their relative paths, with the stored keys. A key keeps its flags."""
-    plan, prefix = SyncPlan(), folder_prefix(prefix)
+    plan = SyncPlan()
+    prefix = folder_prefix(prefix)
     for name in sorted(files):
-        key, before = prefix + name, stored.get(prefix + name)
+        key = prefix + name
+        before = stored.get(prefix + name)
         if before is None:
             plan.changes.append(PlannedChange(key, files[name]))
         elif before.value != files[name] and before.is_held:
@@ -90,7 +92,8 @@ def plan_sync(
         elif not before.is_held:
             plan.unchanged[key] = before
     for key in sorted(stored) if delete else ():
-        name, before = key.removeprefix(prefix), stored[key]
+        name = key.removeprefix(prefix)
+        before = stored[key]
         if not key.startswith(prefix) or name in files or is_folder_key(key, before.value):
             continue
         if reason := "a session holds its lock" if before.is_held else path_problem(name):

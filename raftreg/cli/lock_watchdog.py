@@ -13,10 +13,12 @@ from contextlib import suppress
 
 def watch(grace_s: float) -> None:
     """Terminate the process group when its deadline passes or standard input is closed."""
-    group, left_s = 0, None
+    group = 0
+    left_s = None
     while select.select([0], [], [], left_s)[0] and (lines := os.read(0, 1 << 16)):
         *_, last_group, seconds = lines.split()
-        group, left_s = int(last_group), float(seconds)
+        group = int(last_group)
+        left_s = float(seconds)
     if group:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(group, signal.SIGTERM)

@@ -126,8 +126,12 @@ def certs(name: str, directory: str, command: str | None, once: bool, http_addr:
 
 class _Renewal:
     def __init__(self, client: Client, name: str, target: CertificateDirectory, command: str | None) -> None:
-        self._client, self._name, self._target, self._command = client, name, target, command
-        self._index, self._needs_reload = 0, True
+        self._client = client
+        self._name = name
+        self._target = target
+        self._command = command
+        self._index = 0
+        self._needs_reload = True
 
     def fetch(self) -> None:
         """Wait for the next leaf and write the files. A leaf's index also rises when only the roots change."""

@@ -38,7 +38,8 @@ def wait_for_voter(
 
 
 def _wait_for_voter(client: Client, member: str, timeout_s: float, left: str) -> list[str]:
-    clock, pause = SystemClock(), threading.Event()
+    clock = SystemClock()
+    pause = threading.Event()
     began = clock.now()
     last_message = ""
     while True:
@@ -59,7 +60,8 @@ def wait_until_pending(client: Client, name: str, timeout_s: float) -> None:
 
     A script may start a node and add it before it has connected.
     """
-    clock, pause = SystemClock(), threading.Event()
+    clock = SystemClock()
+    pause = threading.Event()
     end = clock.now() + min(timeout_s, _CONNECT_WAIT_S)
     is_reported = False
     while True:

@@ -97,7 +97,8 @@ def progress(text: Callable[[], str]) -> Iterator[None]:
     if not sys.stderr.isatty():
         yield
         return
-    clock, done = SystemClock(), threading.Event()
+    clock = SystemClock()
+    done = threading.Event()
     start = clock.now()
 
     def redraw() -> None:

@@ -45,7 +45,9 @@ def ready(to_stop: bool, wait: float, as_json: bool, http_addr: str | None) -> N
     if to_stop and len(client.addresses) > 1:
         raise ConfigError("--to-stop checks one node: choose it with --http-addr HOST:PORT")
     nodes = [client.beside(address) for address in client.addresses] if client.addresses[1:] else [client]
-    check, clock, previous = _check_stop if to_stop else _check_ready, SystemClock(), ""
+    check = _check_stop if to_stop else _check_ready
+    clock = SystemClock()
+    previous = ""
     end = clock.now() + wait
     while True:
         results = [_result(node, check) for node in nodes]

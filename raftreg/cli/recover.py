@@ -73,7 +73,8 @@ def recover(
 def _show(data_dirs: list[RecoveryDirectory], as_json: bool, wide: bool) -> None:
     rows = []
     for one in data_dirs:
-        survivor, contents = one.survivor, one.contents
+        survivor = one.survivor
+        contents = one.contents
         written = datetime.fromtimestamp(survivor.written_at, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
         rows.append(
             (
@@ -115,7 +116,8 @@ def _next_step(data_dirs: list[RecoveryDirectory]) -> str:
 
 def _check_first_newest(data_dirs: list[RecoveryDirectory]) -> None:
     """Raise CommandFailed if another directory has a newer Raft log than the first."""
-    first, best = data_dirs[0].survivor, _newest_directory(data_dirs).survivor
+    first = data_dirs[0].survivor
+    best = _newest_directory(data_dirs).survivor
     if best.place > first.place:
         raise CommandFailed(
             f"{best.path} has a newer Raft log than {first.path}: recover from it, or omit it and "

@@ -114,7 +114,9 @@ class Instance:
 # --- Local probes
 
 TIMEOUT_S: Final = 4.0  # leaves time to report the result within the TTL
-TCP, NONE, HTTP = "tcp", "none", "http:"
+TCP = "tcp"
+NONE = "none"
+HTTP = "http:"
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,9 +141,11 @@ def prober(check: str, address: Address) -> Callable[[], LocalProbeResult]:
     from raftreg.checks import ProbeFactory, ProbeSettings
     from raftreg.checks.dial import NotProbed, ProbeFailed
 
-    kind, target = "tcp", str(address)
+    kind = "tcp"
+    target = str(address)
     if check != TCP:
-        kind, target = "http", f"http://{address}{check.removeprefix(HTTP)}"
+        kind = "http"
+        target = f"http://{address}{check.removeprefix(HTTP)}"
     ask = ProbeFactory(ProbeSettings()).make(Probe(kind, timeout_s=TIMEOUT_S, options={kind.upper(): target}))
 
     async def outcome() -> LocalProbeResult:
@@ -253,7 +257,8 @@ class Registration:
     """An instance's registration. Thread-safe: calls are serialized."""
 
     def __init__(self, client: Client, instance: Instance) -> None:
-        self._client, self.instance = client, instance
+        self._client = client
+        self.instance = instance
         self._lock = threading.Lock()
         self._is_over = False
         self._is_registered = False  # confirmed by a response
@@ -278,7 +283,8 @@ class Registration:
         """Deregister the instance permanently. Return whether it was registered."""
         self._is_over = True
         with self._lock:
-            was_registered, self._is_registered = self._is_registered, False
+            was_registered = self._is_registered
+            self._is_registered = False
             if not self._maybe_registered:
                 return False
             path = f"/v1/agent/service/deregister/{self.instance.id}"
@@ -324,7 +330,8 @@ class Registration:
         return self._client.call("GET", path, accept=(200, 404)).status == 404
 
     def _renew(self, check_id: str, status: Status, output: str) -> bool:
-        path, body = f"/v1/agent/check/update/{check_id}", {"Status": status, "Output": output}
+        path = f"/v1/agent/check/update/{check_id}"
+        body = {"Status": status, "Output": output}
         return self._client.put(path, body, accept=(200, 404)).status == 200
 
 
@@ -356,7 +363,9 @@ class InstanceReporter:
         sidecar: Sidecar | None = None,
     ) -> None:
         """`check` is the --check value. `is_guess` means that no node name resolved, so the address may be wrong."""
-        self._client, self._check, self._address_guessed = client, check, is_guess
+        self._client = client
+        self._check = check
+        self._address_guessed = is_guess
         self._registration = Registration(client, instance)
         self._clock = SystemClock()
         self._sidecar = sidecar
@@ -364,7 +373,8 @@ class InstanceReporter:
 
     def keep(self) -> None:
         """Register the instance once its port responds, then report its health until `leave` is called."""
-        probe, pause_s = self._prober(), 0.0
+        probe = self._prober()
+        pause_s = 0.0
         warn_at: float | None = self._clock.now() + SILENT_S
         while not self._ended.wait(pause_s):
             began = self._clock.now()
@@ -408,7 +418,8 @@ class _LoopbackWarning:
     """Wraps a probe, and warns once if the instance listens only on loopback."""
 
     def __init__(self, instance: Instance, probe: Callable[[], LocalProbeResult]) -> None:
-        self._instance, self._probe = instance, probe
+        self._instance = instance
+        self._probe = probe
         self._loopback_probe = prober(TCP, Address(LOOPBACK, instance.port))
         self._has_warned = instance.address == LOOPBACK
 

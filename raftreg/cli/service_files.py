@@ -48,7 +48,8 @@ class ServiceFile:
 
 def read_service_file(name: str) -> ServiceFile:
     """Read a file, or standard input for `-`. Raises CommandFailed with the file name and the field."""
-    document, file = read_document(name), ServiceFile(display_name(name))
+    document = read_document(name)
+    file = ServiceFile(display_name(name))
     top = {key.lower(): value for key, value in document}
     if isinstance(kind := top.get("kind"), str) and kind.startswith(("service-", "proxy-")):
         raise CommandFailed(f"{file.source} is a {kind} configuration entry: use raftreg config write")
@@ -74,7 +75,8 @@ def read_services(name: str) -> list[Definition]:
 
 def _read_blocks(document: Members, file: ServiceFile) -> list[Definition]:
     """Add the services to `file`, and return the top-level checks."""
-    checks, ignored = [], []
+    checks = []
+    ignored = []
     for key, value in document:
         if key.lower() not in _BLOCKS:
             if key not in AGENT_KEYS:
@@ -202,7 +204,8 @@ def _scalar(value: Any, shape: Scalar, path: str) -> Any:
     if shape.kind == "any":
         return as_json(value)
     if shape.kind == "duration":
-        is_valid, expected = _is_duration(value), 'a duration with a unit, such as "10s"'
+        is_valid = _is_duration(value)
+        expected = 'a duration with a unit, such as "10s"'
     else:
         types, expected = _SCALARS.get(shape.kind, ((str,), "a string in quotes"))
         is_valid = type(value) in types

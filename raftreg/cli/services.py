@@ -116,7 +116,9 @@ class _WaitCondition:
 def _watch_instances(client: Client, name: str, timeout_s: float) -> Iterator[CommandResponse]:
     """Yield the service's instances now and after each change. Errors are retried until the timeout, then raised."""
     clock = SystemClock()
-    end, index, has_warned = clock.now() + timeout_s, 0, False
+    end = clock.now() + timeout_s
+    index = 0
+    has_warned = False
     while True:
         left_s = end - clock.now()
         parameters = {"index": index or None, "wait": f"{max(_BLOCK_S_MIN, min(_BLOCK_S, left_s)):.3f}s"}
@@ -127,7 +129,8 @@ def _watch_instances(client: Client, name: str, timeout_s: float) -> Iterator[Co
                 raise
             if not has_warned:
                 table.warn(f"{failure}; retrying")
-            has_warned, index = True, 0
+            has_warned = True
+            index = 0
             threading.Event().wait(_RETRY_S)
             continue
         has_warned = False
@@ -398,7 +401,8 @@ def deregister(names: tuple[str, ...], http_addr: str | None) -> None:
             targets += [("service", one) for file in files for one in file.services]
         else:
             targets.append(("service", {"Name": name}))
-    client, missing = _agent_client(http_addr), []
+    client = _agent_client(http_addr)
+    missing = []
     for kind, definition in targets:
         one = definition_id(definition)
         sender = client.with_default_token(definition.get("Token", ""))

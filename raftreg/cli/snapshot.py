@@ -231,7 +231,8 @@ def save(
 def inspect(file: str, as_json: bool) -> None:
     """Show the time and index of the snapshot FILE, and verify its checksums."""
     meta, dump = _read_archive(file, read_bytes(file))
-    size, saved = sum(map(len, dump)), _time_of(meta)
+    size = sum(map(len, dump))
+    saved = _time_of(meta)
     if as_json:
         servers = [{"ID": member, "Address": address} for member, address in meta.servers]
         document = {"Saved": saved, "Index": meta.index, "Term": meta.term, "Size": size, "Servers": servers}
@@ -286,7 +287,8 @@ def restore(file: str, yes: bool, http_addr: str | None) -> None:
     """
     content = read_bytes(file)
     meta, _ = _read_archive(file, content)
-    client, saved = client_for(http_addr, _RESTORE_TIMEOUTS), _time_of(meta)
+    client = client_for(http_addr, _RESTORE_TIMEOUTS)
+    saved = _time_of(meta)
     question = f"replace all data in the cluster at {client.address} with the snapshot from {saved}?"
     if not yes and sys.stdin.isatty() and not click.confirm(question, err=True):
         raise CommandFailed("nothing was restored")
@@ -319,7 +321,8 @@ def _read_directory(data_dir: Path) -> bytes:
 
 def _save_periodically(job: _Job, every_s: float) -> None:
     """Save periodically until interrupted. Failures are retried sooner, in case the cluster is just starting."""
-    clock, pause = SystemClock(), threading.Event()
+    clock = SystemClock()
+    pause = threading.Event()
     while True:
         next_s = clock.now() + every_s
         try:

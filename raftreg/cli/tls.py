@@ -189,7 +189,8 @@ def _prefix(domain: str) -> str:
 
 def _default_ca_file(folder: Path, domain: str, suffix: str, like: str = "") -> Path:
     """Return the default file of a CA, which `raftreg tls` or `consul tls` may have created."""
-    own_file, consul_file = folder / f"{_prefix(domain)}-{suffix}", folder / f"{domain}-{suffix}"
+    own_file = folder / f"{_prefix(domain)}-{suffix}"
+    consul_file = folder / f"{domain}-{suffix}"
     use_consul_file = like == f"{domain}-agent-ca.pem" or not own_file.exists()
     return consul_file if use_consul_file and consul_file.exists() else own_file
 

@@ -104,7 +104,8 @@ class CommandAttempt:
     def __init__(
         self, exchange: Callable[[], Reply | NodeFailure], some_is_done: threading.Condition
     ) -> None:
-        self._exchange, self._attempt_finished = exchange, some_is_done
+        self._exchange = exchange
+        self._attempt_finished = some_is_done
         self._result: Reply | NodeFailure | None = None
         self._error: BaseException | None = None
         threading.Thread(target=self._run, daemon=True).start()

@@ -14,7 +14,8 @@ def is_text(content: bytes) -> bool:
 
 def value_differences(old: bytes | None, new: bytes | None) -> Iterator[bytes]:
     """Yield the hunks of a unified diff, and a line for each difference that hunks cannot show. None is no key."""
-    before, after = old or b"", new or b""
+    before = old or b""
+    after = new or b""
     if before == after:
         if old != new:
             yield b"the key was deleted" if new is None else b"the key was created with an empty value"
@@ -32,7 +33,8 @@ def _lines(content: bytes) -> list[bytes]:
 
 def _hunks(old: Sequence[bytes], new: Sequence[bytes]) -> Iterator[bytes]:
     for group in _matcher(old, new).get_grouped_opcodes():
-        first, last = group[0], group[-1]
+        first = group[0]
+        last = group[-1]
         yield b"@@ -%s +%s @@" % (_range(first[1], last[2]), _range(first[3], last[4]))
         for tag, old_start, old_end, new_start, new_end in group:
             yield from ((b" " if tag == "equal" else b"-") + line for line in old[old_start:old_end])
@@ -48,7 +50,8 @@ def _matcher(old: Sequence[bytes], new: Sequence[bytes]) -> Any:
     import difflib  # imported late for faster startup
 
     matcher: Any = difflib.SequenceMatcher(None, old, new)
-    find, steps_left = matcher.find_longest_match, _STEPS_MAX
+    find = matcher.find_longest_match
+    steps_left = _STEPS_MAX
     # A search visits each line of the old range, and each place where the new text has that line.
     steps = [0, *accumulate(1 + len(matcher.b2j.get(line, ())) for line in old)]
 

@@ -52,10 +52,12 @@ class ProgressLine:
     """Updates one line on standard error, or prints periodic lines if that is not a terminal."""
 
     def __init__(self, *, is_quiet: bool) -> None:
-        self._is_quiet, self._is_terminal = is_quiet, sys.stderr.isatty()
+        self._is_quiet = is_quiet
+        self._is_terminal = sys.stderr.isatty()
         self._clock = SystemClock()
         self._width = 0
-        self._stage, self._printed_at_s = "", 0.0
+        self._stage = ""
+        self._printed_at_s = 0.0
 
     def show(self, progress: RunProgress) -> None:
         self.update(progress.stage, self._progress_text(progress))
@@ -88,7 +90,8 @@ class ProgressLine:
 
 def show_verdict(finished: Finished) -> None:
     """Print one line per check, the run's statistics, and the overall verdict."""
-    run, verdicts = finished.run, finished.verdicts
+    run = finished.run
+    verdicts = finished.verdicts
     width = max(len(verdict.title) for verdict in verdicts)
     for verdict in verdicts:
         word = click.style(f"{verdict.outcome:5}", fg=COLOURS[verdict.outcome], bold=True)

@@ -254,7 +254,8 @@ def _config(
     reached_at: Address,
     join: tuple[Address, ...] = (),
 ) -> Config:
-    http, acl = _address(values, "http"), values.get("acl", str)
+    http = _address(values, "http")
+    acl = values.get("acl", str)
     https = _https(values, has_key=bool(cluster_keys))
     if http is None and https is None:
         raise ConfigError(
@@ -325,7 +326,8 @@ def _links(
 ) -> LinkOptions:
     """Return the links without the node's own datacenter, so that all sites can share one file."""
     named: dict[str, tuple[Address, ...]] = values.optional("datacenters", dict) or {}
-    file, tokens = values.optional("datacenter-tokens-file", Path), {}
+    file = values.optional("datacenter-tokens-file", Path)
+    tokens = {}
     if file is not None:
         source = values.source("datacenter-tokens-file")
         try:
@@ -342,7 +344,8 @@ def _links(
     if (cert_file is None) != (key_file is None):
         raise ConfigError("datacenter-cert-file and datacenter-key-file belong together: set both")
     if cert_file is None and https is not None:
-        cert_file, key_file = https.cert_file, https.key_file
+        cert_file = https.cert_file
+        key_file = https.key_file
     return LinkOptions(
         {name: some for name, some in named.items() if name != own},
         tokens,

@@ -49,7 +49,8 @@ class ZoneSettings(ZoneAnswers, frozen=True):
     recurses: bool = False
 
     def service_ttl(self, name: str) -> int:
-        ttls, name = self.service_ttls, name.lower()
+        ttls = self.service_ttls
+        name = name.lower()
         if not ttls:
             return 0
         if name in ttls:
@@ -95,7 +96,8 @@ def parse_service_ttls(text: str) -> dict[str, int]:
     for part in filter(None, (part.strip() for part in text.split(","))):
         name, equals, ttl = part.partition("=")
         if not equals:
-            name, ttl = EVERY_SERVICE, part
+            name = EVERY_SERVICE
+            ttl = part
         name = name.strip().lower()
         if not name or EVERY_SERVICE in name[:-1]:
             raise ValueError(f'bad service name "{name}": * is allowed only at the end')

@@ -180,7 +180,8 @@ def read_secret(
     create_command: str,
 ) -> T | None:
     """Return a secret from the environment, or from the file that the setting `NAME-file` names."""
-    secret, what = values.optional(name, kind), name.replace("-", " ")
+    secret = values.optional(name, kind)
+    what = name.replace("-", " ")
     path = values.optional(f"{name}-file", Path)
     if path is None:
         return secret

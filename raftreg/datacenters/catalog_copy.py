@@ -74,7 +74,8 @@ class CatalogCopy:
         state = self.incoming or self.state
         if frame.kind == "begin":
             self.interrupt()
-            self.incoming, self._begin = State(), frame
+            self.incoming = State()
+            self._begin = frame
             self.incoming.index = frame.index
             catalog = self.incoming.catalog
             catalog.service_nodes = catalog.check_nodes = _UnusedIdIndex()
@@ -101,7 +102,8 @@ class CatalogCopy:
 
     def interrupt(self) -> None:
         """Discard what is incomplete, because the stream has ended."""
-        self._pending, self._pending_bytes = [], 0
+        self._pending = []
+        self._pending_bytes = 0
         if self.incoming is not None:
             garbage: list[object] = [self.incoming.tables()]
             self.incoming = None
@@ -132,7 +134,9 @@ class CatalogCopy:
 
     def _advance(self, state: State, frame: CatalogFrame, size_limit: float) -> None:
         """Apply whole commands at once, so that no reader sees two results with the same index."""
-        units, self._pending, self._pending_bytes = [*self._pending, *frame.units], [], 0
+        units = [*self._pending, *frame.units]
+        self._pending = []
+        self._pending_bytes = 0
         indexes = [state.index, *(unit.index for unit in units), frame.index]
         if indexes != sorted(indexes) or (units and units[0].index == state.index):
             raise ValueError("malformed stream: its indexes do not rise")
@@ -165,7 +169,8 @@ def _growth(catalog: Catalog, units: Sequence[CatalogUnit]) -> int:
     for unit in units:
         growth += unit.size()
         if (host := catalog.host(unit.node_name)) is not None:
-            node, service = unit.node and host.node, unit.service and host.services.get(unit.service_id)
+            node = unit.node and host.node
+            service = unit.service and host.services.get(unit.service_id)
             checks = tuple(host.checks[check.id] for check in unit.checks if check.id in host.checks)
             growth -= CatalogUnit(0, "", node=node, service=service, checks=checks).size()
     return growth

@@ -65,7 +65,10 @@ class Endpoint:
     def __init__(
         self, datacenter: str, address: Address, tls: ssl.SSLContext | None, now: Callable[[], float]
     ) -> None:
-        self._datacenter, self.address, self.tls, self._now = datacenter, address, tls, now
+        self._datacenter = datacenter
+        self.address = address
+        self.tls = tls
+        self._now = now
         self.problem = ""  # why the last probe failed
         self.is_legacy = False  # whether it runs a release whose probes return no index
         self._verified_at = -math.inf
@@ -198,7 +201,8 @@ def printable(text: str) -> str:
 
 def describe(error: BaseException) -> str:
     """Return the reason for a failed request, and release its traceback."""
-    cause, reason = error.__cause__, str(error)
+    cause = error.__cause__
+    reason = str(error)
     if isinstance(error, aiohttp.ClientConnectorError):
         cause = getattr(error, "certificate_error", None) or error.os_error
         reason = "connection refused" if isinstance(cause, ConnectionRefusedError) else str(cause)

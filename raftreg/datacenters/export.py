@@ -46,7 +46,10 @@ class CatalogExport:
 
         With `partial`, the receiver supports partial units.
         """
-        self._state, self._recent, self._permissions, self._partial = state, recent, permissions, partial
+        self._state = state
+        self._recent = recent
+        self._permissions = permissions
+        self._partial = partial
         rules = None if permissions is None else permissions.rules_for("node", "service")
         self._epoch = hashlib.sha256(repr((cluster_id, rules)).encode()).hexdigest()[:32]
         origin, _, mark = epoch.partition(".")
@@ -97,7 +100,9 @@ class CatalogExport:
         )
 
     def _full_copy(self) -> Iterator[bytes]:
-        catalog, start, self._mark = self._state.catalog, self._state.index, ""
+        catalog = self._state.catalog
+        start = self._state.index
+        self._mark = ""
         min_index = start if self._raise_indexes else 0
         tables = catalog.counters
         counters = tuple(max(min_index, one) for one in (tables.nodes, tables.services, tables.checks))
@@ -121,7 +126,8 @@ class CatalogExport:
         """Yield the frames for all commands up to now, unless the position becomes too old meanwhile."""
         entries: list[_Entry] = []
         last_changes: dict[Subject, int] = {}
-        scanned, end = self.position, self._state.index
+        scanned = self.position
+        end = self._state.index
         while scanned < end:
             scanned = self._scan(scanned, end, entries, last_changes)
             if scanned < end:
@@ -131,7 +137,8 @@ class CatalogExport:
         units: list[CatalogUnit] = []
         sent: dict[str, dict[Subject, set[str | None]]] = {}
         sent_at: dict[Subject, int] = {}
-        counters, batch_end = [0, 0, 0], _CHANGES_BATCH
+        counters = [0, 0, 0]
+        batch_end = _CHANGES_BATCH
         for count, (index, kind, subject, check_id) in enumerate(entries, 1):
             counters[kind] = index
             new = self._unsent_units(index, subject, check_id, sent)
@@ -270,10 +277,13 @@ def _redact_checks(checks: tuple[Check, ...]) -> tuple[Check, ...]:
 
 def _chunks(units: list[CatalogUnit]) -> list[tuple[CatalogUnit, ...]]:
     """Divide units among frames. There is at least one chunk."""
-    chunks, begin, size = [], 0, 0
+    chunks = []
+    begin = 0
+    size = 0
     for at, unit in enumerate(units):
         if at - begin == UNITS_MAX or size > _FRAME_BYTES:
             chunks.append(tuple(units[begin:at]))
-            begin, size = at, 0
+            begin = at
+            size = 0
         size += unit.size()
     return [*chunks, tuple(units[begin:])]

@@ -35,7 +35,9 @@ class ExportScheduler:
         return self._idle[-1]
 
     def _wake(self, _: object) -> None:
-        idle, self._idle, self._waiting = self._idle, [], None
+        idle = self._idle
+        self._idle = []
+        self._waiting = None
         spread(map(partial(_settle, step=lambda: None), idle))
 
 

@@ -41,7 +41,8 @@ class Upload:
     """A request body that is sent while it arrives. A short one can be sent again."""
 
     def __init__(self, beginning: list[bytes], rest: AsyncIterator[bytes]) -> None:
-        self._chunks, self._rest = beginning, rest
+        self._chunks = beginning
+        self._rest = rest
         self._size = sum(map(len, beginning))
 
     @property
@@ -115,16 +116,21 @@ class Forwarder:
             return await self._send(link, request)
 
     async def _send(self, link: Link, request: RemoteRequest) -> RemoteResponse:
-        now, attempts = asyncio.get_running_loop().time, Counter[Endpoint]()
-        wait_end, is_write = now() + request.wait_s, request.method != "GET"
-        uncertain, reason, last = "", link.endpoints[0].problem, None
+        now = asyncio.get_running_loop().time
+        attempts = Counter[Endpoint]()
+        wait_end = now() + request.wait_s
+        is_write = request.method != "GET"
+        uncertain = ""
+        reason = link.endpoints[0].problem
+        last = None
         responded: set[Endpoint] = set()
         # There is one more attempt than addresses, because a pooled connection may just have been closed.
         while attempts.total() <= len(link.endpoints) and link.is_reachable and not self._is_stopping():
             usable = [one for one in link.endpoints if one not in responded]
             if not usable or now() > wait_end + 2 * RESPONSE_S:
                 break
-            stream_endpoint, wait_s = None, None
+            stream_endpoint = None
+            wait_s = None
             if request.wait_s and (attempts or link.error):
                 # Only the node that sends the stream exempts this one from its limit on connections per client.
                 stream_endpoint = await link.wait_live_endpoint(wait_end - now())

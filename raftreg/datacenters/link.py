@@ -34,7 +34,9 @@ _COPY_TIMEOUT_S: Final = 120.0  # replaces DOWN_S while a new full copy is arriv
 _WARNING_S: Final = 600.0  # how long a failure of forwarding is reported, unless a later request succeeds
 RTT_TOLERANCE_S: Final = 0.01  # smaller differences between round-trip times are noise
 # Limits for measuring the round-trip time. A node that has just started may be slow for the first samples.
-_SAMPLES_MIN, _SAMPLES_MAX, _SAMPLING_S = 3, 16, 0.4
+_SAMPLES_MIN = 3
+_SAMPLES_MAX = 16
+_SAMPLING_S = 0.4
 _PROOFS_MAX: Final = 1024
 _LOGGED_MAX: Final = 64
 LinkState = Literal["up", "down", "copying"]
@@ -64,7 +66,10 @@ class Link:
 
         `size_limit` returns the bytes that the copy of a datacenter may take.
         """
-        self.name, self._changed, self._now, self._size_limit = name, changed, local.clock.now, size_limit
+        self.name = name
+        self._changed = changed
+        self._now = local.clock.now
+        self._size_limit = size_limit
         self.copy = CatalogCopy(self._on_topics)
         self.registry = CopyRegistry(self, local)
         self.endpoints: tuple[Endpoint, ...] = ()  # the followed one first
@@ -170,7 +175,9 @@ class Link:
             for address in addresses
         )
         self._needs_full_copy |= translates != self.translates
-        self._token, self.translates, self._forwarding_failure = token, translates, ("", 0.0)
+        self._token = token
+        self.translates = translates
+        self._forwarding_failure = ("", 0.0)
         self._tasks = [asyncio.create_task(self._run()), asyncio.create_task(self._verify_addresses())]
         for removed in previous.values():
             await removed.close()
@@ -206,7 +213,8 @@ class Link:
         if (state, is_up) != (self.state, self.is_up):
             if is_up and not self.is_up:
                 self._logged.clear()
-            self.state, self.is_up = state, is_up
+            self.state = state
+            self.is_up = is_up
             log.info("the link to %s is %s%s", self.name, state, f": {self.error}" if self.error else "")
             self._changed(self.name, (EVERYTHING,))
 
@@ -308,7 +316,8 @@ class Link:
         if round_trip_s is None:
             self._fail(endpoint, endpoint.problem)
             return None
-        since, sent_at = 0 if self._needs_full_copy else self.index, self._now()
+        since = 0 if self._needs_full_copy else self.index
+        sent_at = self._now()
         try:
             async with asyncio.timeout(endpoints.SILENCE_S):
                 response = await session.get(
@@ -406,7 +415,9 @@ class Link:
         if frame.kind == "begin":
             stream.is_complete = False
         elif frame.kind == "complete":
-            stream.is_complete, self._needs_full_copy, self._is_too_large = True, False, False
+            stream.is_complete = True
+            self._needs_full_copy = False
+            self._is_too_large = False
             self._progress.set()
             self._progress = asyncio.Event()
         if not self._is_too_large:

@@ -56,7 +56,8 @@ class CopySource(Protocol):
 
 def is_recent(link: CopySource, bound_s: float | None) -> bool:
     """Return whether there is a copy within `max_stale`. No bound rejects the usual age on a healthy link."""
-    age_s, normal_age_s = link.age_s, 1.5 * frames.HEARTBEAT_S if link.is_up else 0.0
+    age_s = link.age_s
+    normal_age_s = 1.5 * frames.HEARTBEAT_S if link.is_up else 0.0
     return age_s is not None and (bound_s is None or age_s <= max(bound_s, normal_age_s))
 
 
@@ -89,7 +90,9 @@ class CopyReader:
     """Runs queries on the copy of a link."""
 
     def __init__(self, link: CopySource, local: Registry) -> None:
-        self._link, self._local, self._state = link, local, link.copy.state
+        self._link = link
+        self._local = local
+        self._state = link.copy.state
         self._results = ResultCache(self._state)
         self.watch = Watches()
 
@@ -130,7 +133,8 @@ class CopyReader:
         return age_s
 
     async def _block(self, query: "StateQuery[Any]", options: ReadOptions) -> None:
-        copy, permit = self._link.copy, options.permit
+        copy = self._link.copy
+        permit = options.permit
         generation = copy.generation
         with _shared_wait(options, self._local.freshness) as deadline:
             while self.find(query).index <= options.index and copy.generation == generation:
@@ -148,7 +152,9 @@ class CopyRegistry:
     """The `RegistryReader` of a link's copy, without permission checks."""
 
     def __init__(self, link: CopySource, local: Registry) -> None:
-        self.state, self.datacenter, self.reader = link.copy.state, link.name, CopyReader(link, local)
+        self.state = link.copy.state
+        self.datacenter = link.name
+        self.reader = CopyReader(link, local)
 
     @property
     def whole(self) -> RegistryReader:
@@ -169,8 +175,11 @@ class MergedRegistry:
 
     def __init__(self, local: Registry, links: Callable[[], Sequence[CopySource]], watch: Watches) -> None:
         """`links` returns those that are up. `watch` is notified of changes in all parts."""
-        self._local, self._links, self._watch = local, links, watch
-        self.state, self.datacenter = local.state, ALL
+        self._local = local
+        self._links = links
+        self._watch = watch
+        self.state = local.state
+        self.datacenter = ALL
 
     @property
     def whole(self) -> RegistryReader:
@@ -192,7 +201,8 @@ class MergedRegistry:
             raise Refused(
                 400, "Invalid min-index: each datacenter has its own indexes. Omit it, or name one."
             )
-        once, permissions = ReadOptions(options.mode, max_stale_s=options.max_stale_s), self._local.rights
+        once = ReadOptions(options.mode, max_stale_s=options.max_stale_s)
+        permissions = self._local.rights
         if options.index:
             with _shared_wait(options, self._local.freshness) as deadline:
                 while not self._local.stopping and self._local.rights == permissions:
@@ -212,7 +222,8 @@ class MergedRegistry:
         for link in self._parts(query):
             # It may have gone down while another part was filtered.
             if link.is_up and is_recent(link, options.max_stale_s):
-                generation, view = link.copy.generation, self._local.over(link.registry)
+                generation = link.copy.generation
+                view = self._local.over(link.registry)
                 others[link.name] = await view.read(query, ReadOptions("stale"))
                 versions.append((link.name, generation, others[link.name].index))
         parts = [own, *others.values()]

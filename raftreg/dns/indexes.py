@@ -86,7 +86,8 @@ class ReverseNames:
 
     def _read(self) -> None:
         if self._unread is None:
-            self._nodes, self._addresses = {}, {}
+            self._nodes = {}
+            self._addresses = {}
             self._unread = {fold(node.name) for node in self._lookup(Nodes()).value}
         for _ in range(min(AT_ONCE, len(self._unread))):
             self._read_node(self._unread.pop())

@@ -172,8 +172,11 @@ class _Sections:
         With `trims`, only the first answer may drop its additional records to fit; otherwise any may. Without `texts`,
         an answer keeps its address record but not its TXT records.
         """
-        room, start, count = self._bytes_left, self._start, self._counts[0]
-        answers, additional = self._answers, self._additional
+        room = self._bytes_left
+        start = self._start
+        count = self._counts[0]
+        answers = self._answers
+        additional = self._additional
         fits = True
         for group in groups:
             size = needed = len(group.answers)
@@ -185,7 +188,8 @@ class _Sections:
                 extras = (*extras, *_with_owners(group.extras, group.target, start))
                 needed = size + sum(map(len, extras))
             if needed > room and size <= room and not (trims and answers):
-                extras, needed = (), size
+                extras = ()
+                needed = size
             if needed > room:
                 fits = False
                 break
@@ -194,7 +198,9 @@ class _Sections:
             count += group.count
             start += size
             room -= needed
-        self._bytes_left, self._start, self._counts[0] = room, start, count
+        self._bytes_left = room
+        self._start = start
+        self._counts[0] = count
         return fits
 
     def authority(self, records: bytes, extras: Sequence[AdditionalRecord]) -> None:

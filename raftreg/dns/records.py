@@ -89,7 +89,8 @@ class CollectedRecords(MutableStruct):
 
     def go_on(self, make: Make) -> None:
         """Process the next batch of instances. Raises Unfinished if more remain."""
-        effort, cache = 0, self.known
+        effort = 0
+        cache = self.known
         if self.rest is None:
             self.rest = iter(self.instances)
         for instance in self.rest:
@@ -320,7 +321,8 @@ def _srv(tier: int, instance: Instance, within: ZoneQuery, ttl: int, follow: Fol
         node_name = within.of_node(node.name)
     target: bytes | None
     extras: tuple[AdditionalRecord, ...]
-    address, extras = b"", ()
+    address = b""
+    extras = ()
     if place.host:
         target = encode_name(place.host)
         target_query = replace(within, level=within.level + 1)  # the SRV record itself does not count

@@ -54,7 +54,8 @@ def _read_name(message: bytes, at: int) -> tuple[bytes, int]:
 
     Raises ValueError for a malformed name.
     """
-    name, end = b"", 0
+    name = b""
+    end = 0
     for _ in range(wire.NAME_SIZE_MAX + _POINTERS_MAX):
         length = message[at]
         if length >= 0xC0:
@@ -87,7 +88,8 @@ class Recursors:
 
     async def improve(self, answerer: Responder, query: bytes, reply: DnsReply, *, udp: bool) -> bytes:
         """Return a recursor's response, or `reply` extended with the records of its out-of-zone CNAME target."""
-        question, plan = reply.question, reply.plan
+        question = reply.question
+        plan = reply.plan
         assert question is not None
         assert plan is not None
         if plan.outside is None:

@@ -29,7 +29,8 @@ class RemoteLookups:
 
     def __init__(self, datacenters: Datacenters, registry_of: Callable[[str], Registry]) -> None:
         """`registry_of` returns the local registry for the token of a prepared query, or the node's for ""."""
-        self._datacenters, self._registry_of = datacenters, registry_of
+        self._datacenters = datacenters
+        self._registry_of = registry_of
         self._suffixes: dict[str, CachedValue[frozenset[str]]] = {}
         # A large answer is built in several steps, and each repeats the lookup. Values start with their index.
         self._large_results: dict[tuple[str, str, StateQuery[Any]], tuple[int, QueryResult[Any]]] = {}
@@ -60,7 +61,8 @@ class RemoteLookups:
 
     def _run(self, name: str, secret: str, query: StateQuery[T]) -> QueryResult[T]:
         local = self._registry_of(secret)
-        view, whole = self._datacenters.view(name, local), self._datacenters.view(name, local.whole)
+        view = self._datacenters.view(name, local)
+        whole = self._datacenters.view(name, local.whole)
         assert view is not None
         assert whole is not None
         key = name, secret, query

@@ -74,8 +74,10 @@ class Resolver:
         remote: RemoteLookups | None = None,
     ) -> None:
         """`find_query` resolves prepared queries, which may run with their own ACL token."""
-        self._lookup, self._find_query = lookup, find_query
-        self._settings, self._remote = settings, remote
+        self._lookup = lookup
+        self._find_query = find_query
+        self._settings = settings
+        self._remote = remote
         self._name_indexes = overview
         self._collector = making
         self.topics: set[Topic] = set()
@@ -150,9 +152,11 @@ class Resolver:
         before = labels[: -1 - within.domain.count(".")]
         if not before:
             return self._apex(within)
-        own, remote = self._settings.datacenter.lower(), self._remote
+        own = self._settings.datacenter.lower()
+        remote = self._remote
         label = find_datacenter(before, self._is_datacenter) or own
-        parsed_name, datacenter = parse_name(before, label), ""
+        parsed_name = parse_name(before, label)
+        datacenter = ""
         if label != own and remote is not None:
             if label == ALL_LABEL and isinstance(parsed_name, NodeDnsName | QueryDnsName):
                 return within.absent()
@@ -161,7 +165,8 @@ class Resolver:
             if label == ALL_LABEL:
                 datacenter = ALL
             elif remote.has_copy(label):
-                datacenter, within = label, replace(within, datacenter=label)
+                datacenter = label
+                within = replace(within, datacenter=label)
             else:
                 return _FAILED
         match parsed_name:
@@ -303,7 +308,8 @@ class Resolver:
         plan = within.empty()
         if within.type not in (wire.A, wire.AAAA, wire.ANY, wire.TXT):
             return plan
-        node, ttl = found[0], self._settings.node_ttl
+        node = found[0]
+        ttl = self._settings.node_ttl
         place = None if within.type == wire.TXT else node_place(node, within.type)
         if place is not None and place.host:
             plan = alias_plan(place.host, within, ttl, self._follow_all) or plan
@@ -336,7 +342,8 @@ class Resolver:
         groups = []
         for instance in self._read(ServiceHealth(SERVER_SERVICE)):
             node = instance[0]
-            name, place = within.of_node(node.name.lower()), node_place(node, wire.NS)
+            name = within.of_node(node.name.lower())
+            place = node_place(node, wire.NS)
             if name is None or place is None or not self._is_usable(instance):
                 continue
             glue = () if place.host else (AdditionalRecord(name, address_record(place, ttl)),)
@@ -350,7 +357,8 @@ class Resolver:
 
         An unknown address is NXDOMAIN, unless a recursor knows it. We are not authoritative for other names under arpa.
         """
-        reverse_address, names = reverse_digits(labels), self._name_indexes.reverse
+        reverse_address = reverse_digits(labels)
+        names = self._name_indexes.reverse
         self.topics.update(names.topics)
         if reverse_address is not None:
             size, digits = reverse_address

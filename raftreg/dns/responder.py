@@ -74,7 +74,9 @@ class Responder:
         self._settings = settings
         self._clock = clock
         self._index = index
-        self._missing_permissions, self._find_query, self._remote = lacked, find_query, remote
+        self._missing_permissions = lacked
+        self._find_query = find_query
+        self._remote = remote
         self._name_indexes = NameIndexes(lookup, settings.datacenter)
         self._collector = RecordCollector(clock.now)
         self._large_queries: set[_Key] = set()  # queries about large services
@@ -146,7 +148,8 @@ class Responder:
         """Return the response limits, from the client's buffer size and the settings."""
         if not udp:
             return ResponseLimits(TCP_SIZE_MAX)
-        settings, size = self._settings, max(question.udp_size or 0, wire.UDP_SIZE_MIN)
+        settings = self._settings
+        size = max(question.udp_size or 0, wire.UDP_SIZE_MIN)
         answers_max = settings.udp_answer_limit if size == wire.UDP_SIZE_MIN else 0
         return ResponseLimits(
             min(size, settings.udp_size_max, UDP_SIZE_MAX), answers_max, settings.enable_truncate

@@ -144,7 +144,9 @@ class DnsListener:
         """Listen. Raises OSError if the address cannot be bound."""
         loop = asyncio.get_running_loop()
         info = await loop.getaddrinfo(self._host, self.port, type=socket.SOCK_DGRAM, flags=socket.AI_PASSIVE)
-        family, host, port = info[0][0], str(info[0][4][0]), self.port
+        family = info[0][0]
+        host = str(info[0][4][0])
+        port = self.port
         for attempt in range(_PORT_TRIES):
             try:
                 await self._bind(family, host, port)
@@ -262,7 +264,8 @@ class DnsListener:
             if reply is None:
                 return
             self._report_filtered(reply, writer.get_extra_info("peername"))
-            data, rcode = reply.data, reply.rcode
+            data = reply.data
+            rcode = reply.rcode
             if self._is_incomplete(reply):
                 data = await self._complete(query, reply, udp=False)
                 rcode = data[3] & 0x0F
@@ -366,7 +369,8 @@ class DnsService:
             udp_size_max=options.udp_size_max,
             recurses=bool(options.recursors),
         )
-        registry, lookup = access.registry, DnsLookup(access)
+        registry = access.registry
+        lookup = DnsLookup(access)
 
         def index() -> int:
             return NOTHING_YET if access.is_starting else registry.state.index
@@ -402,7 +406,8 @@ class DnsService:
 
     async def start(self) -> None:
         """Start listening. If the default port is in use, the node continues without DNS."""
-        listener, configured = self._listener, self._config.dns
+        listener = self._listener
+        configured = self._config.dns
         if listener is None or configured is None:
             return
         try:

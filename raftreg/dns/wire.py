@@ -114,7 +114,8 @@ def parse_question(data: bytes) -> Question:
 
 def _end_of_question_name(data: bytes) -> int:
     """Return the end offset of the question's name. As the first name, it cannot be compressed."""
-    at, size = HEADER_SIZE, len(data)
+    at = HEADER_SIZE
+    size = len(data)
     while at < size:
         length = data[at]
         if length == 0:
@@ -171,7 +172,8 @@ def _check_options(data: bytes) -> None:
 
 def labels_of(name: bytes) -> list[bytes]:
     """Return the labels of a name in wire form, without the root."""
-    labels, at = [], 0
+    labels = []
+    at = 0
     while name[at]:
         end = at + 1 + name[at]
         labels.append(name[at + 1 : end])
@@ -200,7 +202,8 @@ def record(owner: bytes, kind: int, ttl: int, data: bytes) -> bytes:
 
 def split_records(data: bytes) -> list[tuple[bytes, bytes]]:
     """Split records made by `record` into pairs of the owner and the rest."""
-    records, at = [], 0
+    records = []
+    at = 0
     while at < len(data):
         end = _skip_name(data, at)
         length = int.from_bytes(data[end + 8 : end + 10])

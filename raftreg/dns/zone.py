@@ -113,7 +113,8 @@ def parse_name(labels: list[bytes], datacenter: str) -> ParsedName | None:
     labels = _without_datacenter(labels, datacenter)
     if not labels:
         return NonTerminal()
-    word, before = labels[-1], labels[:-1]
+    word = labels[-1]
+    before = labels[:-1]
     if word.startswith(b"_"):  # the name omits `service`
         return _service(labels)
     if word not in _LOOKUP_LABELS:
@@ -150,7 +151,8 @@ def _without_datacenter(labels: list[bytes], datacenter: str) -> list[bytes]:
 def _service(before: list[bytes]) -> ServiceDnsName | None:
     """Parse a service by its name, or in the form of RFC 2782."""
     if len(before) == 2 and before[0].startswith(b"_") and before[1].startswith(b"_"):
-        name, tag = before[0][1:], before[1][1:]
+        name = before[0][1:]
+        tag = before[1][1:]
         return ServiceDnsName(_text(name), "" if tag == _ANY_TAG else _text(tag)) if name and tag else None
     return ServiceDnsName(_text(before[-1]), _text(b".".join(before[:-1])))
 
@@ -174,7 +176,8 @@ def reverse_digits(labels: list[bytes]) -> tuple[int, str] | None:
 
     A complete address has all its digits. Returns None for other names.
     """
-    zone, given = labels[-2:], labels[-3::-1]
+    zone = labels[-2:]
+    given = labels[-3::-1]
     if zone == [b"in-addr", b"arpa"] and len(given) <= 4:
         numbers = [number for number in map(_decimal, given) if number is not None]
         return (4, bytes(numbers).hex()) if len(numbers) == len(given) else None

@@ -32,7 +32,8 @@ class RestoreDuty:
         now = self._registry.clock.now()
         progress = self._registry.local(RestoreProgress()).value
         if progress != self._seen or not self._registry.is_leader():
-            self._seen, self._last_progress_at = progress, now
+            self._seen = progress
+            self._last_progress_at = now
         elif progress is not None and now - self._last_progress_at >= ABANDONED_AFTER_S:
             log.warning("a restore was never finished: dropping its %d parts", progress[1])
             await self._registry.write(RestoreAbandon(progress[0]), as_leader=True)

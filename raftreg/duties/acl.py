@@ -29,7 +29,8 @@ class AclDuty:
 
     def __init__(self, registry: Registry, mode: AclMode, secret: str | None) -> None:
         self._registry = registry
-        self._mode, self.secret = mode, secret
+        self._mode = mode
+        self.secret = secret
         self._origin: float | None = None  # wall clock minus monotonic clock at the last step
         self._clock_stable_since = 0.0
         self._from_future: dict[str, float] = {}  # when each token with a future creation time was first seen
@@ -39,7 +40,8 @@ class AclDuty:
 
     async def step(self) -> float:
         """Create the management token, raise the ACL mode, and delete expired tokens."""
-        registry, acl = self._registry, self._registry.state.acl
+        registry = self._registry
+        acl = self._registry.state.acl
         if not registry.is_leader():
             return _FOLLOWER_POLL_S
         lacks_token = self.secret is not None and self.secret not in acl.accessors
@@ -63,15 +65,18 @@ class AclDuty:
         clock = self._registry.clock
         if not clock.is_confirmed:
             return []
-        now, wall = clock.now(), clock.wall()
+        now = clock.now()
+        wall = clock.wall()
         if self._origin is None or abs(wall - now - self._origin) > _CLOCK_JUMP_S:
             self._clock_stable_since = now
         self._origin, clock_stable_s = wall - now, now - self._clock_stable_since
         # Expired tokens are rejected and hidden anyway, so their deletion can wait.
         is_unproven = clock.is_alone and clock_stable_s < _CLOCK_STABLE_S
         after_ns = (wall - clock_stable_s - _CLOCK_JUMP_S) * 1e9 if is_unproven else 0
-        now_ns, future_ns = wall * 1e9, (wall + _CLOCK_JUMP_S) * 1e9
-        expired, from_future = [], {}
+        now_ns = wall * 1e9
+        future_ns = (wall + _CLOCK_JUMP_S) * 1e9
+        expired = []
+        from_future = {}
         for token in self._registry.state.acl.tokens.values():
             if not token.expires_ns:
                 continue
@@ -86,7 +91,8 @@ class AclDuty:
 
     async def _create_token(self, secret: str) -> bool:
         """Create the configured management token. Return False if another bootstrap was applied meanwhile."""
-        clock, reset_index = self._registry.clock, self._registry.state.acl.bootstrapped
+        clock = self._registry.clock
+        reset_index = self._registry.state.acl.bootstrapped
         token = AclToken(
             accessor=clock.uuid(),
             secret=secret,

@@ -281,7 +281,8 @@ class AutopilotDuty:
         now = self._registry.clock.now()
         epoch = self._registry.standing.epoch()
         if self._watch is None or epoch != self._epoch:
-            self._watch, self._epoch = MemberWatch(now), epoch
+            self._watch = MemberWatch(now)
+            self._epoch = epoch
         self._watch.look(status, now)
         self._log_pending_nodes(status)
         settings = self._registry.local(AutopilotConfig()).value

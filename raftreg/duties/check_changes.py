@@ -24,7 +24,8 @@ def _changes(registry: Registry, node: str, since: int | None, tracked: Iterable
     if latest is not None:
         yield from latest.items()
         return
-    unlisted, last = dict.fromkeys(tracked), ""
+    unlisted = dict.fromkeys(tracked)
+    last = ""
     while page := registry.local(ChecksAfter(node, last, CHANGED_MAX)).value:
         for check in page:
             unlisted.pop(check.id, None)
@@ -38,7 +39,9 @@ class ChangedChecks:
 
     def __init__(self, registry: Registry, known: Collection[str], node: str | None = None) -> None:
         """`known` is a live view of the check IDs that the caller tracks. `node` defaults to this node."""
-        self._registry, self._tracked, self._node = registry, known, fold(node or registry.node_name)
+        self._registry = registry
+        self._tracked = known
+        self._node = fold(node or registry.node_name)
         self._scan_index: int | None = None
         self._changes: Iterator[_Change] | None = None
         self._is_behind = True
@@ -55,14 +58,18 @@ class ChangedChecks:
             self._is_behind = ("node", self._node) in topics
 
     def list_again(self) -> None:
-        self._scan_index, self._changes, self._is_behind = None, None, True
+        self._scan_index = None
+        self._changes = None
+        self._is_behind = True
 
     def take(self, count: int) -> list[_Change]:
         """Return up to `count` IDs, each with its current check."""
-        taken, is_listing = list(islice(self._changes or (), count)), self._scan_index is None
+        taken = list(islice(self._changes or (), count))
+        is_listing = self._scan_index is None
         if not taken and self._is_behind:
             self._changes = _changes(self._registry, self._node, self._scan_index, self._tracked)
-            self._scan_index, self._is_behind = self._registry.state.index, False
+            self._scan_index = self._registry.state.index
+            self._is_behind = False
             taken = list(islice(self._changes, count))
         # A new listing stays pending until a call finds nothing more.
         if len(taken) < (1 if is_listing else count):
@@ -136,7 +143,8 @@ class CheckChangeTracker:
         if node not in self._seen and (host is None or not host.checks):
             yield Differences(node)
             return
-        since, now = self._scan_index.get(node), self._registry.state.index
+        since = self._scan_index.get(node)
+        now = self._registry.state.index
         checks = _changes(self._registry, node, since, self._seen.get(node, ()))
         while True:
             found = self._take(node, islice(checks, CHANGED_MAX))
@@ -149,7 +157,8 @@ class CheckChangeTracker:
             self._scan_index.pop(node, None)
 
     def _take(self, node: str, checks: Iterable[_Change]) -> Differences:
-        found, seen = Differences(node), self._seen.setdefault(node, {})
+        found = Differences(node)
+        seen = self._seen.setdefault(node, {})
         for check_id, check in checks:
             found.looked_at += 1
             if check is None or check.probe is None:

@@ -80,7 +80,8 @@ def alias_status(alias: Check, found: Aliased) -> tuple[str, str]:
     if found.checks is None:
         node = option(alias, "AliasNode") or fold(alias.node)
         return "critical", f"Service {option(alias, 'AliasService')} could not be found on node {node}"
-    status, output = "passing", "No checks found."
+    status = "passing"
+    output = "No checks found."
     for check in found.checks:
         if key_of(check) == key_of(alias):
             continue

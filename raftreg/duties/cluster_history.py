@@ -59,7 +59,9 @@ class ClusterDuty:
 
     async def step(self) -> float:
         registry = self._registry
-        status, now, index = registry.consensus.status(), registry.clock.now(), registry.state.index
+        status = registry.consensus.status()
+        now = registry.clock.now()
+        index = registry.state.index
         self._track_leader()
         (since, before), leads = self._seen, status.role == "leader"
         if now - since < 0.9:  # Woken early by a leader change.
@@ -87,8 +89,10 @@ class ClusterDuty:
 
     def _track_leader(self) -> None:
         """Record a new election, even of the same leader, with the time spent without a leader."""
-        status, now = self._registry.consensus.status(), self._registry.clock.now()
-        last_leader, leader = self._last_leader, status.leader_name
+        status = self._registry.consensus.status()
+        now = self._registry.clock.now()
+        last_leader = self._last_leader
+        leader = status.leader_name
         if leader != last_leader.name and not last_leader.is_lost:
             # The last sample is up to a second old, and the leader may have been in contact since.
             for peer in status.peers:
@@ -188,7 +192,9 @@ class NodeStatsDuty:
         take_over: Callable[[object], None] | None = None,
         on_samples: Callable[[object], None] | None = None,
     ) -> None:
-        self._registry, self._free_bytes, self._take_over = registry, free_bytes, take_over
+        self._registry = registry
+        self._free_bytes = free_bytes
+        self._take_over = take_over
         self._on_samples = on_samples
         self._copied_term: int | None = None
 
@@ -225,7 +231,8 @@ class QuotaDuty:
 
     async def step(self) -> float:
         """Exchange quota reports with the leader."""
-        registry, quota = self._registry, self._registry.quota
+        registry = self._registry
+        quota = self._registry.quota
         await quota.measure()
         if registry.state.level >= TIMES:
             reports = await registry.tell_leader(STATS_CALL, quota.reports())

@@ -62,7 +62,8 @@ class RemovalHolds:
             self._held_until = now
         self._is_held = hold is not None
         members = (peer.name for peer in self._registry.consensus.status().peers)
-        before, self._outages = self._outages, outages_of(self._registry.state.catalog, members)
+        before = self._outages
+        self._outages = outages_of(self._registry.state.catalog, members)
         for node, outage in before.items():
             if self._outages.get(node) != outage:
                 self._outages_until.append((node, outage, now))
@@ -72,7 +73,8 @@ class RemovalHolds:
         host = self._registry.state.catalog.host(check.node)
         if host is None:
             return self._held_until
-        node, since_ms = registration_node(host, check.service_id), host.since.get(check.id, 0)
+        node = registration_node(host, check.service_id)
+        since_ms = host.since.get(check.id, 0)
         if self._is_held or (node in self._outages and self._outages[node].explains(check, since_ms)):
             return now
         outages = [(outage, end) for name, outage, end in self._outages_until if name == node]
@@ -83,7 +85,8 @@ class RemovalHolds:
 async def accept_scale_down(registry: Registry) -> int:
     """Stop counting the instances that are silent now, and return how many there were. Raises as `Registry.write`."""
     await registry.whole.read(Nothing())
-    state, accepted = registry.state, 0
+    state = registry.state
+    accepted = 0
     if state.level < SCALE_DOWN:
         raise Refused(409, level_required_text("accepting a scale-down", SCALE_DOWN, state.level))
     # Collect them first, so that an instance that falls silent during the writes is not included.

@@ -23,7 +23,8 @@ class LevelHold:
     """This node's `max-feature-level` and, on the leader, those that the other members have reported."""
 
     def __init__(self, registry: Registry, limit: int | None) -> None:
-        self._registry, self.limit = registry, limit
+        self._registry = registry
+        self.limit = limit
         self.wake: Callable[[], None] = lambda: None  # runs the duty's next step
         # By member: its limit, and when it was reported.
         self._peer_reports: dict[str, tuple[int | None, float]] = {}
@@ -32,7 +33,8 @@ class LevelHold:
 
     def use(self, limit: int | None) -> bool:
         """Apply a reloaded setting. Return whether it changed."""
-        is_new, self.limit = limit != self.limit, limit
+        is_new = limit != self.limit
+        self.limit = limit
         self.wake()
         return is_new
 
@@ -93,7 +95,8 @@ class LevelDuty:
     def __init__(
         self, registry: Registry, hold: LevelHold | None = None, wake: Callable[[], None] = lambda: None
     ) -> None:
-        self._registry, self._level_hold = registry, hold
+        self._registry = registry
+        self._level_hold = hold
         if hold is not None:
             hold.wake = wake
 

@@ -73,7 +73,8 @@ class LivenessDuty:
 
     async def step(self) -> float:
         """Update the catalog from each member's last contact, and move one batch of instances."""
-        status, now = self._registry.consensus.status(), self._registry.clock.now()
+        status = self._registry.consensus.status()
+        now = self._registry.clock.now()
         if status.role != "leader":
             self._epoch = None
             self._members.clear()
@@ -81,7 +82,8 @@ class LivenessDuty:
         if (epoch := self._registry.standing.epoch()) != self._epoch:
             # A leader that has just started has not applied its whole Raft log yet.
             await self._registry.read(Nothing())
-            self._epoch, self._began = epoch, now
+            self._epoch = epoch
+            self._began = now
             self._move_plans.clear()
             self._return_plans.clear()
         if status.members_committed:
@@ -166,7 +168,8 @@ class LivenessDuty:
     async def _evacuate(self, name: str, silent_since: float, heard: Sequence[str], status: Status) -> None:
         """Move some of a lost member's records. Only when none is left may its serfHealth turn critical."""
         catalog = self._registry.state.catalog
-        host, targets = catalog.host(name), moves.targets_among(catalog, heard)
+        host = catalog.host(name)
+        targets = moves.targets_among(catalog, heard)
         if host is None:
             return
         index = catalog.node_index(name)

@@ -43,7 +43,8 @@ class RolloutDuty:
     name = "rollouts"
 
     def __init__(self, registry: Registry, wake: Callable[[], None]) -> None:
-        self._registry, self._wake = registry, wake
+        self._registry = registry
+        self._wake = wake
         self._epoch: Epoch | None = None
         self._timers: dict[str, _Timers] = {}  # by rollout ID
 
@@ -56,7 +57,8 @@ class RolloutDuty:
         if not registry.state.kv_rollouts.staged or not self._is_leader():
             self._timers = {}
             return _IDLE_S
-        running, now = registry.state.kv_rollouts.running(), registry.clock.now()
+        running = registry.state.kv_rollouts.running()
+        now = registry.clock.now()
         self._timers = {one.id: self._timers.get(one.id) or _Timers(now) for one in running}
         for rollout in running:
             command = await self._due(rollout, self._timers[rollout.id])
@@ -70,16 +72,22 @@ class RolloutDuty:
         """Return whether this node is the leader. Drops the timers of an earlier epoch."""
         epoch = self._registry.standing.epoch()
         if epoch != self._epoch:
-            self._epoch, self._timers = epoch, {}
+            self._epoch = epoch
+            self._timers = {}
         return self._registry.consensus.status().role == "leader"
 
     async def _due(self, rollout: Rollout, timers: _Timers) -> RolloutAdvance | RolloutEnd | None:
-        state, now, cas = self._registry.state, self._registry.clock.now(), rollout.modify_index
-        elapsed_s, timers.polled_at = now - timers.polled_at, now
-        is_ready, is_unchanged = bool(rollout.instances), timers.step == cas
+        state = self._registry.state
+        now = self._registry.clock.now()
+        cas = rollout.modify_index
+        elapsed_s = now - timers.polled_at
+        timers.polled_at = now
+        is_ready = bool(rollout.instances)
+        is_unchanged = timers.step == cas
         async for name in paced(rollout.instances, TARGETS_AT_ONCE):
             current = progress_of(state, rollout, name)
-            previous, timers.previous[name] = timers.previous.get(name), current
+            previous = timers.previous.get(name)
+            timers.previous[name] = current
             if previous is not None and _has_failed(previous):
                 timers.failed_s[name] = timers.failed_s.get(name, 0.0) + elapsed_s
             if _has_failed(current) and timers.failed_s.get(name, 0.0) >= rollout.grace_s:

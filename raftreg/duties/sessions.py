@@ -126,7 +126,9 @@ class SessionDuty:
         serfHealth, so that no renewal is acknowledged meanwhile. None means that the node is not a member, which is no
         sign that its clients failed: a TTL then decides. A session without checks stays, unless the node `is_removed`.
         """
-        moving, is_expiring, now = [], False, self._clock.now()
+        moving = []
+        is_expiring = False
+        now = self._clock.now()
         for session in self._registry.state.sessions.on_node(node):
             if not is_movable(session) or not (is_removed or session.check_ids()):
                 continue
@@ -198,7 +200,9 @@ class SessionDuty:
             self._all_delays_dirty = False
             self._dirty_delays.update(self._delays)
             self._dirty_delays.update(map(as_text, self._registry.state.sessions.delays))
-        dirty, self._dirty, self._all_dirty = self._dirty, set(), False
+        dirty = self._dirty
+        self._dirty = set()
+        self._all_dirty = False
         for number, session_id in enumerate(dirty, 1):
             session = self._registry.local(SessionById(session_id)).value
             if session is None:
@@ -215,7 +219,8 @@ class SessionDuty:
                 self._sessions[session_id] = session  # It has moved.
             if number % CHANGES_AT_ONCE == 0:
                 await asyncio.sleep(0)
-        delays, self._dirty_delays = self._dirty_delays, set()
+        delays = self._dirty_delays
+        self._dirty_delays = set()
         for number, key in enumerate(delays, 1):
             self._process_delay(key, self._clock.now())
             if number % CHANGES_AT_ONCE == 0:

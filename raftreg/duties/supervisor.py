@@ -100,12 +100,16 @@ class Duties:
         `hold_removals_above` is a percentage, or None for off.
         """
         self._registry = registry
-        check_worker, session_worker, own_node_worker = DutyWorker(), DutyWorker(), DutyWorker()
+        check_worker = DutyWorker()
+        session_worker = DutyWorker()
+        own_node_worker = DutyWorker()
         checks = CheckDuty(registry, check_worker.wake, hold_removals_above)
-        self.holds, self.level_hold = checks.holds, level_hold
+        self.holds = checks.holds
+        self.level_hold = level_hold
         self.sessions = SessionDuty(registry, session_worker.wake)
         health = ServerHealthDuty(registry)
-        self.cluster, self._acl = ClusterDuty(registry), AclDuty(registry, acl, management_token)
+        self.cluster = ClusterDuty(registry)
+        self._acl = AclDuty(registry, acl, management_token)
         own_node = OwnNodeDuty(
             registry,
             own_node_worker.wake,
@@ -116,7 +120,8 @@ class Duties:
             https_address=https_address,
             acl=acl,
         )
-        rollout_worker, level_worker = DutyWorker(), DutyWorker()
+        rollout_worker = DutyWorker()
+        level_worker = DutyWorker()
         rollouts = RolloutDuty(registry, rollout_worker.wake)
         levels = LevelDuty(registry, level_hold, level_worker.wake)
         workers: dict[Duty, DutyWorker] = {
@@ -172,7 +177,8 @@ class Duties:
 
     def use_management_token(self, secret: str | None) -> bool:
         """Set the management token that this node creates as leader. Return whether the secret changed."""
-        is_new, self._acl.secret = secret != self._acl.secret, secret
+        is_new = secret != self._acl.secret
+        self._acl.secret = secret
         return is_new
 
     def _on_topics(self, topics: Sequence[Topic]) -> None:

@@ -40,7 +40,8 @@ class Listing:
     ) -> None:
         """`eureka_id` is for a deleted instance of a Eureka client, whose stored fields are no longer known."""
         stored = stored_fields(service)
-        self.service, self.app = service, app_name(service.name)
+        self.service = service
+        self.app = app_name(service.name)
         self.id: str = stored["instanceId"] if stored else eureka_id or f"{service.node}:{service.id}"
         self.node = "" if stored or eureka_id else service.node
         self._address = service.address or node_address
@@ -88,7 +89,8 @@ class Listing:
 
     def _derived_fields(self) -> Fields:
         """Return the fields of an instance that was registered by another protocol."""
-        service, address = self.service, self._address
+        service = self.service
+        address = self._address
         is_secure = (service.meta or {}).get("secure", "").lower() == "true"
         port = service.port if 0 <= service.port <= 65_535 else 0
         return {

@@ -48,7 +48,8 @@ class CatalogMirror:
         self._check_owners: dict[Place, str] = {}
         # The state's index at each of the last seconds in which there was a leader.
         self._ticks: deque[int] = deque(maxlen=DELTA_RETENTION_S + 1)
-        self._update_lock, self._is_due = asyncio.Lock(), asyncio.Event()
+        self._update_lock = asyncio.Lock()
+        self._is_due = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
@@ -98,7 +99,8 @@ class CatalogMirror:
 
     def _catch_up(self) -> Iterator[None]:
         """Yield after each small step. It may be abandoned at any of them, and the state may change in between."""
-        state, recent = self._registry.state, self._registry.recent
+        state = self._registry.state
+        recent = self._registry.recent
         while self._index < state.index:
             if self._index < (floor := recent.floor):
                 yield from self._refresh_all(floor)

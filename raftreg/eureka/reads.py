@@ -100,7 +100,8 @@ class _ListBody(ConcatenatedBody):
 
     def __init__(self, parts: Iterator[bytes], stamp: _Stamp, visibility: _Visibility) -> None:
         super().__init__(parts)
-        self.stamp, self.visibility = stamp, visibility
+        self.stamp = stamp
+        self.visibility = visibility
         self.is_idle = asyncio.Event()  # cleared while the listener encodes or compresses it
         self.is_idle.set()
 
@@ -193,7 +194,8 @@ class EurekaReads:
         return body if body is not None and body.stamp >= stamp else None
 
     def _add(self, visibility: _Visibility, list_key: _ListKey) -> _ListBody:
-        bodies, key = self._bodies, (list_key, visibility.key)
+        bodies = self._bodies
+        key = (list_key, visibility.key)
         bodies.pop(key, None)
         rows = self._rows(list_key.form, visibility, list_key.kind, list_key.name)
         size = sum(body.size for body in bodies.values())

@@ -24,8 +24,11 @@ OVERRIDE_NOTE: Final = "Status set through Eureka: "
 OWN_DATA_CENTER: Final = {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"}
 _AMAZON: Final = {"@class": "com.netflix.appinfo.AmazonInfo", "name": "Amazon"}
 _DEREGISTER_AFTER_S: Final = 60.0
-_INT_MAX, _LONG_MAX, _PORT_MAX = 2**31 - 1, 2**63 - 1, 65_535
-_METADATA_PAIRS_MAX, _METADATA_SIZE_MAX = 512, 64 * 1024
+_INT_MAX = 2**31 - 1
+_LONG_MAX = 2**63 - 1
+_PORT_MAX = 65_535
+_METADATA_PAIRS_MAX = 512
+_METADATA_SIZE_MAX = 64 * 1024
 _VIPS_MAX: Final = 256
 _TEXTS: Final = (
     *("appGroupName", "sid", "asgName", "vipAddress", "secureVipAddress"),
@@ -65,7 +68,8 @@ def _parse_xml(body: bytes) -> Fields:
         raise Refused(400, "XML with a DTD is not accepted: remove the DOCTYPE")
 
     # ElementTree's own parser would go on to expand the entities after the rejection.
-    builder, parser = TreeBuilder(), expat.ParserCreate()
+    builder = TreeBuilder()
+    parser = expat.ParserCreate()
     parser.StartDoctypeDeclHandler = reject_dtd
     parser.StartElementHandler, parser.EndElementHandler = builder.start, builder.end
     parser.CharacterDataHandler = builder.data
@@ -118,7 +122,8 @@ def service_of(app: str, given: Fields) -> Service:
 
 def _checked_fields(given: Fields) -> Fields:
     """Return the fields that Java knows and that `Service` has no place for, with the types that Java expects."""
-    lease, center = _object(given, "leaseInfo"), _data_center(_object(given, "dataCenterInfo"))
+    lease = _object(given, "leaseInfo")
+    center = _data_center(_object(given, "dataCenterInfo"))
     amazon_id = center.get("metadata", {}).get("instance-id")
     fields = {
         "instanceId": _text(given, "instanceId") or amazon_id or _text(given, "hostName"),
@@ -165,7 +170,8 @@ def registered_override(given: Fields) -> str | None:
 def lease_check(service: Service, fields: Fields) -> Check:
     """Return the TTL check. Eureka waits for twice the duration, which clients rely on if they renew that rarely."""
     ttl = Probe("ttl", 2.0 * fields["leaseInfo"]["durationInSecs"], deregister_after_s=_DEREGISTER_AFTER_S)
-    node, owner = service.node, service.id
+    node = service.node
+    owner = service.id
     return Check(
         node, LEASE_CHECK + owner, "Eureka lease", "passing", service_id=owner, type="ttl", probe=ttl
     )
@@ -173,11 +179,9 @@ def lease_check(service: Service, fields: Fields) -> Check:
 
 def override_check(service: Service, status: str) -> Check:
     """Return the maintenance check that stands for a status override."""
-    check_id, name, notes = (
-        SERVICE_MAINTENANCE + service.id,
-        "Service Maintenance Mode",
-        OVERRIDE_NOTE + status,
-    )
+    check_id = SERVICE_MAINTENANCE + service.id
+    name = "Service Maintenance Mode"
+    notes = OVERRIDE_NOTE + status
     return Check(service.node, check_id, name, notes=notes, service_id=service.id, type="maintenance")
 
 

@@ -13,7 +13,8 @@ from raftreg.model.instances import SERVICE_MAINTENANCE, ZERO_WEIGHT
 _OVERRIDES: Final = {OVERRIDE_NOTE + status: status for status in STATUSES}
 # A client cannot change one of these to the other. Any other status that it registers takes effect.
 _SERVER_STATUSES: Final = ("UP", "OUT_OF_SERVICE")
-_OUTPUT_PREFIX, _OVERRIDDEN = "The status is ", ", but it was overridden"
+_OUTPUT_PREFIX = "The status is "
+_OVERRIDDEN = ", but it was overridden"
 
 
 def is_override(check: Check) -> bool:
@@ -37,7 +38,8 @@ class EurekaStatus(NamedTuple):
     @classmethod
     def of(cls, registered: str, checks: Iterable[Check]) -> "EurekaStatus":
         """Read the checks of an instance whose client has last registered that status."""
-        status, maintenance = cls(registered), None
+        status = cls(registered)
+        maintenance = None
         for check in checks:
             if is_override(check) and check.status == "critical":
                 maintenance = _OVERRIDES.get(check.notes, "OUT_OF_SERVICE")
@@ -59,7 +61,8 @@ class EurekaStatus(NamedTuple):
 
     def after_registration(self, registered: str, override: str | None, *, is_alive: bool) -> "EurekaStatus":
         """`override` applies only if there is none yet. `is_alive` is whether the previous lease has not expired."""
-        override, base = self.override or override, registered
+        override = self.override or override
+        base = registered
         if registered in _SERVER_STATUSES:
             if override == "UP":
                 base = "UP"

@@ -67,7 +67,8 @@ def _catalog_id(context: ApiContext, app: str, instance_id: str) -> str:
 
 def _records(context: ApiContext, app: str, instance_id: str) -> list[_EurekaRecord]:
     """Return the records of an instance in the local state, the current one last."""
-    catalog, found = context.registry.state.catalog, []
+    catalog = context.registry.state.catalog
+    found = []
     for _, service in services_called(catalog, _catalog_id(context, app, instance_id)):
         fields = registration.stored_fields(service)
         if fields is not None and (service.name, fields["instanceId"]) == (app.lower(), instance_id):
@@ -89,13 +90,17 @@ async def register(context: ApiContext, request: Request, target: InstancePath) 
     """Register or replace an instance. A request that a newer registration has overtaken changes nothing."""
     given = registration.parse_instance(request.body)
     service = replace(registration.service_of(target.app, given), node=context.node_name)
-    fields, override = registration.stored_fields(service), registration.registered_override(given)
+    fields = registration.stored_fields(service)
+    override = registration.registered_override(given)
     assert fields is not None
     await read_barrier(context)
     _require_vips(context, fields)
     service = replace(service, id=_catalog_id(context, target.app, fields["instanceId"]))
-    records, place = _records(context, target.app, fields["instanceId"]), fold_address(service.address)
-    previous, is_alive, keeps_maintenance = EurekaStatus("UNKNOWN"), False, False
+    records = _records(context, target.app, fields["instanceId"])
+    place = fold_address(service.address)
+    previous = EurekaStatus("UNKNOWN")
+    is_alive = False
+    keeps_maintenance = False
     if records:
         old = records[-1]
         previous = old.status
@@ -190,7 +195,8 @@ def _checked_status(value: str) -> str:
 
 async def _write_status(caller: HttpCaller, current: _EurekaRecord, status: EurekaStatus) -> None:
     """Maintenance ends last, so that a retry after a failure finds the override and completes the change."""
-    service, maintenance = current.service, list(filter(is_override, current.checks))
+    service = current.service
+    maintenance = list(filter(is_override, current.checks))
     check = status.check_for(service)
     checks = [replace(check, id=next((one.id for one in current.checks_with_prefix(STATUS_CHECK)), check.id))]
     if status.override and status.override != "UP":

@@ -150,7 +150,8 @@ def _pointer(path: Iterable[object]) -> str:
 
 
 def _position(text: str, offset: int) -> str:
-    line, column = text.count("\n", 0, offset) + 1, offset - text.rfind("\n", 0, offset)
+    line = text.count("\n", 0, offset) + 1
+    column = offset - text.rfind("\n", 0, offset)
     return f"line {line}, column {column}"
 
 
@@ -314,7 +315,9 @@ class _YamlCollection:
     """A sequence or mapping whose end has not been read yet. `names` is None for a sequence."""
 
     def __init__(self, anchor: str | None, began: int, *, is_mapping: bool) -> None:
-        self.anchor, self.began, self.children = anchor, began, 0
+        self.anchor = anchor
+        self.began = began
+        self.children = 0
         self.names: set[str] | None = set() if is_mapping else None
 
 
@@ -331,7 +334,8 @@ def _check_yaml_events(events: Iterable[Any]) -> None:
             sizes[ended.anchor] = size - ended.began
         if not isinstance(event, yaml.NodeEvent):
             continue
-        parent, problem = stack[-1], ""
+        parent = stack[-1]
+        problem = ""
         parent.children += 1
         if isinstance(event, yaml.ScalarEvent):
             sizes[event.anchor] = 1 + len(event.value)

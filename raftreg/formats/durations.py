@@ -55,7 +55,9 @@ def _parse_part(text: str, rest: str, position: int) -> tuple[int, int]:
     match = _PART.match(rest, position)
     if match is None or not (match[1] or match[2]):
         raise ValueError(f'time: invalid duration "{text}"')
-    whole, fraction, unit = match[1], match[2] or "", match[3]
+    whole = match[1]
+    fraction = match[2] or ""
+    unit = match[3]
     if not unit:
         raise ValueError(f'time: missing unit in duration "{text}"')
     scale = _NANOSECONDS.get(unit)

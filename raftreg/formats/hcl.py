@@ -65,7 +65,9 @@ def _tokens(text: str) -> list[_Token]:
         match = _TOKENS.match(text, position)
         if match is None:
             _fail(line, f"unexpected {text[position : position + 20].splitlines()[0]!r}")
-        kind, found, end = match.lastgroup or "", match[0], match.end()
+        kind = match.lastgroup or ""
+        found = match[0]
+        end = match.end()
         if kind == "heredoc":
             found, end = _heredoc(text, match, line)
         if kind != "blank":

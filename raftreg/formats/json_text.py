@@ -45,7 +45,9 @@ def check_text(body: bytes, values_max: int = VALUES_MAX, containers_max: int = 
     """Return whether the nesting is within DEPTH_MAX. Raises Refused (413) if the body exceeds another limit."""
     if b"\\" in body and body.count(b"\\") > ESCAPES_MAX:
         raise _too_many("escape sequences", ESCAPES_MAX)
-    text, quotes, outside = _mask_escapes(body), 0, []
+    text = _mask_escapes(body)
+    quotes = 0
+    outside = []
     # In chunks, because allocating all strings at once takes twice as long.
     for at in range(0, len(text), _CHUNK_BYTES):
         parts = text[at : at + _CHUNK_BYTES].split(b'"')

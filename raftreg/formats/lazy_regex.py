@@ -8,7 +8,8 @@ class _LazyPattern:
     """A proxy for a pattern that is compiled on first use."""
 
     def __init__(self, text: str, flags: int) -> None:
-        self._text, self._flags = text, flags
+        self._text = text
+        self._flags = flags
 
     def __getattr__(self, name: str) -> Any:
         found = vars(self)[name] = getattr(re.compile(self._text, self._flags), name)

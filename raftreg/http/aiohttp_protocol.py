@@ -74,9 +74,11 @@ class AiohttpProtocol(RequestHandler):
     ) -> None:
         """`deduplicator` deduplicates warnings by client address."""
         super().__init__(manager, keepalive_timeout=_NEVER_S, **options)
-        self._head_cache, self._warnings = heads, deduplicator
+        self._head_cache = heads
+        self._warnings = deduplicator
         self._body: StreamReader | None = None  # the body of the latest request
-        self._head_limit, self._renamer = HeadLimit(), RepeatedHeaders()
+        self._head_limit = HeadLimit()
+        self._renamer = RepeatedHeaders()
         self._position = _AT_BEGINNING  # body bytes that the parser still expects, or _UNKNOWN
         self.is_surplus = False  # above the per-address limit, so it only gets a 429
         self.is_in_reserve = False  # above the node's limit, so it gets one short request

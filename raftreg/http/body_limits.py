@@ -41,7 +41,8 @@ class _ResponseQueue:
     """
 
     def __init__(self, budget: SendBudget, length_max: int) -> None:
-        self._budget, self._length_max = budget, length_max
+        self._budget = budget
+        self._length_max = length_max
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._is_locked = self._wakes_newest = False
 
@@ -85,13 +86,15 @@ class ResponseBudget:
     """Builds the large responses of one listener within the node's budget for unread responses."""
 
     def __init__(self, scheduler: JobScheduler, budget: SendBudget) -> None:
-        self._scheduler, self._budget = scheduler, budget
+        self._scheduler = scheduler
+        self._budget = budget
         self._size_max = 4 * budget.limit
         # Each body that begins or waits holds up to RESPONSE_UNCOUNTED.
         at_once = max(16, 2 * budget.limit // RESPONSE_UNCOUNTED)
         self._start_slots = asyncio.Semaphore(at_once)
         # Downloads take seconds to build, so they have a queue of their own.
-        self._encoding, self._downloads = _ResponseQueue(budget, at_once), _ResponseQueue(budget, at_once)
+        self._encoding = _ResponseQueue(budget, at_once)
+        self._downloads = _ResponseQueue(budget, at_once)
 
     async def complete(
         self, body: LargeBody, connection: ClientConnection | None, *, compressed: bool
@@ -178,7 +181,8 @@ class BodyReader:
     """Reads the request bodies of one listener and accounts for their memory."""
 
     def __init__(self, limit: BodyLimit, admit: Admit | None) -> None:
-        self._limit, self._admit = limit, admit
+        self._limit = limit
+        self._admit = admit
         self._reserved_bytes: dict[int, int] = {}  # bytes, by the id() of the request
         self._total = 0
         self._restoring: int | None = None  # the id() of the one request that may exceed BODY_MAX
@@ -194,7 +198,8 @@ class BodyReader:
         limit, setting = self._limit(request.path)
         if request.method not in ("PUT", "POST"):
             limit = min(limit, SMALL_BODY_MAX)
-        declared, content = incoming.content_length, incoming.content
+        declared = incoming.content_length
+        content = incoming.content
         if declared is not None and declared > limit:
             return _too_large(declared, limit, setting)
         is_complete = content.is_eof()  # The body arrived with the headers, as it usually does.
@@ -217,7 +222,9 @@ class BodyReader:
     ) -> Response | None:
         loop = asyncio.get_running_loop()
         chunks: list[bytes] = []
-        size, began, joined = 0, loop.time(), 0
+        size = 0
+        began = loop.time()
+        joined = 0
         while True:
             allowed_s = BODY_TIMEOUT_S + size / BYTES_PER_S
             left_s = began + allowed_s - loop.time()
@@ -228,7 +235,8 @@ class BodyReader:
                 return _timeout_response(pause_s if pause_s <= left_s else None)
             if not chunk:
                 break
-            before, size = size, size + len(chunk)
+            before = size
+            size = size + len(chunk)
             if size > limit[0]:
                 return _too_large(size, *limit)
             # Without a Content-Length, the size becomes known only now.

@@ -56,7 +56,8 @@ class ClientBudgets:
 
     def add_metrics(self, metrics: Metrics) -> None:
         self.queues.add_metrics(metrics)
-        connections, responses = self.connections, self.responses
+        connections = self.connections
+        responses = self.responses
         metrics.add_gauge("client_connections", "Client connections on all ports.", lambda: connections.used)
         text = "The limit on client connections, which follows from the open file limit."
         metrics.add_gauge("client_connections_max", text, lambda: connections.limit)

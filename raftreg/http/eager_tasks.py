@@ -14,7 +14,8 @@ from typing import Any, Generic, TypeVar
 from raftreg.runtime.event_loop import Wake
 
 T = TypeVar("T")
-_NOT_ENDED, _CONTEXT = object(), copy_context()
+_NOT_ENDED = object()
+_CONTEXT = copy_context()
 
 
 class Pending(Generic[T]):
@@ -65,7 +66,10 @@ class Deferred(Pending[T]):
     __slots__ = ("_arguments", "_finish", "_on_end")
 
     def __init__(self, finish: Callable[..., "T | Pending[T]"], *arguments: object) -> None:
-        self._finish, self._arguments, self._awaited, self.context = finish, arguments, _NOT_ENDED, _CONTEXT
+        self._finish = finish
+        self._arguments = arguments
+        self._awaited = _NOT_ENDED
+        self.context = _CONTEXT
         self._on_end: Callable[[], None] | None = None
 
     def end(self, error: object = None) -> None:
@@ -79,12 +83,15 @@ class Deferred(Pending[T]):
 
     def go_on(self) -> "T | Pending[T]":
         # Drop the callbacks, which form reference cycles.
-        finish, self._finish, self._on_end = self._finish, later, None
+        finish = self._finish
+        self._finish = later
+        self._on_end = None
         return finish(self._awaited, *self._arguments)
 
     def close(self, _: object = None) -> None:
         """Drop the result. The awaited operation goes on."""
-        self._on_end, self._finish = None, later
+        self._on_end = None
+        self._finish = later
 
     cancel = close
 

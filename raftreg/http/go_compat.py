@@ -55,9 +55,11 @@ class RepeatedHeaders:
         text = previous + data
         end = text.find(_HEAD_END)
         self._previous_tail = text[-_OVERLAP_BYTES:] if end < 0 else b""
-        parts, start = [], len(previous)
+        parts = []
+        start = len(previous)
         for found in _SINGLETON_HEADER.finditer(text, 0, len(text) if end < 0 else end):
-            colon, name = found.end() - 1, found[1].lower()
+            colon = found.end() - 1
+            name = found[1].lower()
             if colon < len(previous):
                 continue
             if name in self._seen:
@@ -90,7 +92,8 @@ def _poll(
 ) -> None:
     if transport.is_closing():
         return
-    loop, found = asyncio.get_running_loop(), activity()
+    loop = asyncio.get_running_loop()
+    found = activity()
     if transport.get_write_buffer_size():  # The client is still there, or it would have reset the connection.
         since = loop.time()
     if found == "idle" or loop.time() - since > (BLOCKING_GRACE_S if found == "blocking" else RESPONSE_S):

@@ -73,8 +73,10 @@ class IncomingCall:
 
     def __init__(self, connection: "_Connection", stream_id: int, headers: Mapping[str, str]) -> None:
         """`headers` has only those in `_HEADERS`."""
-        self.transport, self.headers = connection.transport, headers
-        self._connection, self._id = connection, stream_id
+        self.transport = connection.transport
+        self.headers = headers
+        self._connection = connection
+        self._id = stream_id
         self._input = bytearray()
         self._unacknowledged = 0  # bytes of the flow control window that the client has not got back
         self._reserved = self._previous_size = 0  # bytes in total, and of the latest message
@@ -93,7 +95,8 @@ class IncomingCall:
         """Return the next message, or None at the end of the stream. Raises GRPCError if it exceeds a limit."""
         self._release(self._previous_size)
         self._previous_size = 0
-        loop, began = asyncio.get_running_loop(), None
+        loop = asyncio.get_running_loop()
+        began = None
         while (size := self._complete_size()) is None:
             if self._has_ended:
                 if self._input:
@@ -119,7 +122,8 @@ class IncomingCall:
         with memoryview(self._input) as view:
             message = bytes(view[_PREFIX : _PREFIX + size])
         del self._input[: _PREFIX + size]
-        self._previous_size, self._has_received = _PREFIX + size, True
+        self._previous_size = _PREFIX + size
+        self._has_received = True
         return message
 
     def _complete_size(self) -> int | None:
@@ -130,7 +134,8 @@ class IncomingCall:
             return None
         if self._input[0]:
             raise GRPCError(Status.UNIMPLEMENTED, "compressed requests are not supported")
-        size, limit = int.from_bytes(self._input[1:_PREFIX]), self._connection.listener.message_max
+        size = int.from_bytes(self._input[1:_PREFIX])
+        limit = self._connection.listener.message_max
         if size > limit:
             raise GRPCError(Status.RESOURCE_EXHAUSTED, f"a request may have up to {limit} bytes")
         return size if len(self._input) >= _PREFIX + size else None
@@ -173,7 +178,8 @@ class IncomingCall:
 
     def _reserve(self, size: int) -> bool:
         connection = self._connection
-        budget, before = connection.listener.budgets.grpc_requests, connection.pending_bytes
+        budget = connection.listener.budgets.grpc_requests
+        before = connection.pending_bytes
         if before + size > PENDING_BYTES_MAX:
             limit = f"the pending requests of a connection may have up to {PENDING_BYTES_MAX} bytes"
             self.reject(f"{limit}: send fewer at once")
@@ -205,7 +211,8 @@ class IncomingCall:
         self._input_ready.set()
 
     def unacked_size(self) -> int:
-        size, self._unacknowledged = self._unacknowledged, 0
+        size = self._unacknowledged
+        self._unacknowledged = 0
         return size
 
 
@@ -232,8 +239,11 @@ class GrpcListener:
         `accepts` gets each new connection with the client's address. If it returns False, the connection is closed
         before the HTTP/2 handshake, so that the client tries its next address. Otherwise `on_close` follows.
         """
-        self.name, self.message_max, self.budgets = name, message_max, budgets
-        self.accepts, self.on_close = accepts, on_close
+        self.name = name
+        self.message_max = message_max
+        self.budgets = budgets
+        self.accepts = accepts
+        self.on_close = on_close
         self.handlers = {
             path: Handler(
                 partial(_handle, method.handle),
@@ -304,7 +314,8 @@ class _Connection(H2Protocol, AbstractHandler):
 
     def __init__(self, listener: GrpcListener) -> None:
         super().__init__(self, _CONFIG, _H2_CONFIG)
-        self.listener, self.peer = listener, ""
+        self.listener = listener
+        self.peer = ""
         self.tasks: dict[H2Stream, asyncio.Task[None]] = {}
         self.pending_bytes = 0  # of requests that are being received or handled
         self._input = bytearray()
@@ -368,7 +379,8 @@ class _Connection(H2Protocol, AbstractHandler):
         self._parse()
 
     def _parse_slice(self) -> None:
-        data, h2 = bytes(self._input[:_SLICE_BYTES]), self.connection._connection
+        data = bytes(self._input[:_SLICE_BYTES])
+        h2 = self.connection._connection
         del self._input[:_SLICE_BYTES]
         try:
             events = h2.receive_data(data)

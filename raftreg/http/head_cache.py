@@ -97,7 +97,8 @@ class HeadCache:
 
     def __init__(self, body_max: int, is_usual: Callable[[Mapping[str, str]], bool]) -> None:
         """Bodies above `body_max` are left to aiohttp. `is_usual` computes `RawRequest.is_usual` from the headers."""
-        self._body_max, self._allows_fast_path = body_max, is_usual
+        self._body_max = body_max
+        self._allows_fast_path = is_usual
         self._cached: dict[bytes, _Head] = {}
 
     def recognize(self, data: bytes, scope: bytes = b"") -> RawRequest | None:

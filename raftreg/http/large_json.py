@@ -43,7 +43,8 @@ class Frame(FrozenStruct, frozen=True):
 
     def ends(self, pretty: bool, *, is_empty: bool) -> tuple[bytes, bytes]:
         """Return the bytes before the first row and after the last."""
-        first, last = self.brackets.encode()[:1], self.brackets.encode()[1:]
+        first = self.brackets.encode()[:1]
+        last = self.brackets.encode()[1:]
         line = b"\n" if pretty and not is_empty else b""
         if self.before is None:
             return first + line, line + last
@@ -66,7 +67,8 @@ class LargeBody:
 
     def __init__(self, rows: Iterable[Row], frame: Frame, *, pretty: bool) -> None:
         self._rows: Iterator[Row] = iter(rows)
-        self._frame, self._pretty = frame, pretty
+        self._frame = frame
+        self._pretty = pretty
         self._separator = b",\n" if pretty else b","
         self._encoded_rows: list[bytes] = []  # encoded rows that are not joined into a chunk yet
         self._pending_bytes = 0
@@ -106,7 +108,8 @@ class LargeBody:
                 self._encoding = asyncio.ensure_future((run or turns.run)(self._advance))
             await asyncio.shield(self._encoding)
             if self.on_complete is not None:
-                callback, self.on_complete = self.on_complete, None
+                callback = self.on_complete
+                self.on_complete = None
                 callback(sum(map(len, self._chunks)))
             if not compressed:
                 return self._chunks
@@ -117,7 +120,8 @@ class LargeBody:
             self._waiting -= 1
             if not self._waiting and self._encoding is not None and _is_unfinished(self._encoding):
                 self._encoding.cancel()
-                self._encoding, self.on_complete = None, None
+                self._encoding = None
+                self.on_complete = None
 
     def _advance(self) -> bool:
         """Encode the next batch of rows. Return whether more may follow."""
@@ -144,10 +148,12 @@ class LargeBody:
     def _row(self, row: Row) -> bytes:
         """Encode one row, indented for its frame."""
         if self._frame.brackets == "[]":
-            made, line = json_bytes(row, self._pretty), b"\n"
+            made = json_bytes(row, self._pretty)
+            line = b"\n"
         else:
             name, value = cast("tuple[str, object]", row)
-            made, line = json_bytes({name: value}, self._pretty)[1:-1].strip(b"\n "), b"\n    "
+            made = json_bytes({name: value}, self._pretty)[1:-1].strip(b"\n ")
+            line = b"\n    "
         indent = self._frame.indent
         return indent + made.replace(line, b"\n" + indent) if self._pretty else made
 
@@ -158,7 +164,8 @@ class LargeBody:
             begin = self._frame.ends(self._pretty, is_empty=False)[0] if self._is_empty else self._separator
             self._is_empty = False
         self._chunks.append(begin + self._separator.join(self._encoded_rows) + end)
-        self._encoded_rows, self._pending_bytes = [], 0
+        self._encoded_rows = []
+        self._pending_bytes = 0
 
     def _end(self) -> None:
         is_empty = self._is_empty and not self._encoded_rows
@@ -178,7 +185,9 @@ class ConcatenatedBody(LargeBody):
         self.whole = b""  # the body, once it is complete and if it fits into one chunk
 
     def _advance(self) -> bool:
-        deadline, chunk, has_more = stopwatch() + _STEP_BUDGET_S, bytearray(), False
+        deadline = stopwatch() + _STEP_BUDGET_S
+        chunk = bytearray()
+        has_more = False
         for part in self._parts:
             chunk += part
             if len(chunk) >= _JOINED_BYTES or stopwatch() > deadline:

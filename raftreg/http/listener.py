@@ -148,7 +148,8 @@ class Listener:
         self._https = https
         self._http_connections: HttpConnections | None = None
         self._servers: list[asyncio.Server] = []
-        self._scheduler, self._medium_scheduler = JobScheduler(), JobScheduler(_MEDIUM_BETWEEN_PAUSES)
+        self._scheduler = JobScheduler()
+        self._medium_scheduler = JobScheduler(_MEDIUM_BETWEEN_PAUSES)
         self._budgets.queues.by_kind["large"].is_blocked = self._scheduler.is_crowded
         self._budgets.queues.by_kind["medium"].is_blocked = self._medium_scheduler.is_crowded
         self._responses = ResponseBudget(self._scheduler, self._budgets.responses)
@@ -186,7 +187,8 @@ class Listener:
         # uvloop accepts one connection per descriptor and iteration, which is too few for a busy loop.
         copies = [bound.dup() for bound in list(self._servers[0].sockets) * (_ACCEPTED_AT_ONCE - 1)]
         self._servers += [await listen(sock=copy) for copy in copies]
-        accept, sockets = self._budgets.connections.accept_backlog, copies[: len(self._servers[0].sockets)]
+        accept = self._budgets.connections.accept_backlog
+        sockets = copies[: len(self._servers[0].sockets)]
         for queue in self._budgets.queues.by_kind.values():
             queue.on_backlog = lambda: [accept(one, self.connect) for one in sockets]
 
@@ -405,7 +407,8 @@ class Listener:
         """Send a complete body as fast as the client accepts it."""
         outgoing = web.StreamResponse(status=response.status, headers=response.headers)
         size = outgoing.content_length = sum(map(len, chunks))
-        scheduler, transfer = self._scheduler_for(chunks), chunks.transfer
+        scheduler = self._scheduler_for(chunks)
+        transfer = chunks.transfer
         transfer.begin(size)
         try:
             await outgoing.prepare(incoming)
@@ -524,7 +527,8 @@ def encode_whole(
 
 def _encode_body(request: Request, response: Response) -> bytes:
     """Return the body, gzipped if the client accepts that and the size is in range. Sets the matching headers."""
-    headers, body = response.headers, response.body
+    headers = response.headers
+    body = response.body
     if GZIP_MIN <= len(body) <= _GZIP_MAX and headers.get("Content-Type") != _COMPRESSED_TYPE:
         headers["Vary"] = "Accept-Encoding"
         if _accepts_gzip(request.headers.get(ACCEPT_ENCODING, "")):

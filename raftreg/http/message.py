@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 TEXT_TYPE = "text/plain; charset=utf-8"
 _PATH_SAFE = "$&+,/:;=@"  # Go escapes neither these nor letters, digits and -_.~ in a path
 # Pre-folded header names make lookups six times as fast.
-_TOKEN, _AUTHORIZATION = istr("X-Consul-Token"), istr("Authorization")
+_TOKEN = istr("X-Consul-Token")
+_AUTHORIZATION = istr("Authorization")
 REQUEST_ID = istr("X-Request-Id")
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 DISCOVERY = "/v3/discovery:"  # path prefix of Envoy's long-polling REST xDS requests
@@ -74,14 +75,18 @@ class QueryString(frozenset[str]):
     _first: dict[str, str]
     _pairs: tuple[tuple[str, str], ...]
     text: str
-    __eq__, __ne__, __hash__ = object.__eq__, object.__ne__, object.__hash__
+    __eq__ = object.__eq__
+    __ne__ = object.__ne__
+    __hash__ = object.__hash__
 
     def __new__(cls, pairs: Iterable[tuple[str, str]] = (), text: str = "") -> "QueryString":
         """`text` is the query string as the client sent it."""
         pairs = tuple(pairs)
         first = dict(reversed(pairs))
         self = super().__new__(cls, first)
-        self._pairs, self._first, self.text = pairs, first, text
+        self._pairs = pairs
+        self._first = first
+        self.text = text
         return self
 
     @classmethod

@@ -22,7 +22,9 @@ from raftreg.http.message import ClientConnection, Request
 if TYPE_CHECKING:
     from raftreg.tls.server import ServedCertificate
 
-_HOST, _ORIGIN, _SITE = istr("Host"), istr("Origin"), istr("Sec-Fetch-Site")
+_HOST = istr("Host")
+_ORIGIN = istr("Origin")
+_SITE = istr("Sec-Fetch-Site")
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 # No public name can end in these: RFC 6761 and 6762, and the domain that ICANN reserved for private use.
 _PRIVATE_TLDS = frozenset({"localhost", "local", "internal", "test"})
@@ -70,7 +72,8 @@ def create_origin_check(
             )
         if request.method in _SAFE_METHODS:
             return None
-        origin, site = headers.get(_ORIGIN), headers.get(_SITE, "none")
+        origin = headers.get(_ORIGIN)
+        site = headers.get(_SITE, "none")
         if origin is None:
             may_change = site in ("none", "same-origin")
         else:
@@ -89,7 +92,8 @@ def _split(host: str) -> tuple[str, str]:
     """Split a Host header into the lowercase name without a trailing dot, and the port or ""."""
     name, colon, port = host.lower().rpartition(":")
     if not colon or "]" in port:
-        name, port = host.lower(), ""
+        name = host.lower()
+        port = ""
     return name.removesuffix("."), port
 
 
@@ -104,7 +108,8 @@ def _is_same(origin: str, host: str, site: str) -> bool:
     """
     scheme, _, rest = origin.partition("://")
     default_port = _PORTS.get(scheme)
-    origin_parts, host_parts = _split(rest), _split(host)
+    origin_parts = _split(rest)
+    host_parts = _split(host)
     if default_port is None or origin_parts[0] != host_parts[0]:
         return False
     return (origin_parts[1] or default_port) == (host_parts[1] or default_port) or site == "same-origin"

@@ -54,7 +54,8 @@ class CachedResponse:
 
         `body` is already encoded; `lines` is as in `head`.
         """
-        self.read, self.count = read, count
+        self.read = read
+        self.count = count
         self._date = rfc822_formatted_time()
         self._contact: tuple[bool, int] | None = None  # in `encoded`, once it was updated
         self.encoded = head(response.status, response.headers, len(body), lines=lines, date=self._date) + body
@@ -79,7 +80,8 @@ class CachedResponse:
 
     def _replace(self, name: str, value: str) -> None:
         """Change a header's value, if the response has that header."""
-        encoded, field = self.encoded, f"\r\n{name}: ".encode()
+        encoded = self.encoded
+        field = f"\r\n{name}: ".encode()
         begin = encoded.find(field, 0, encoded.find(b"\r\n\r\n"))
         if begin >= 0:
             begin += len(field)

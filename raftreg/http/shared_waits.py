@@ -43,7 +43,8 @@ class SharedWait:
     )
 
     def __init__(self, waits: SharedWaits, request: bytes) -> None:
-        self._waits, self._request = waits, request
+        self._waits = waits
+        self._request = request
         self._members: dict[Callable[[SharedWait], None], None] = {}
         self._deadline = 0.0
         self._freshness: Freshness | None = None
@@ -58,7 +59,9 @@ class SharedWait:
 
     def begin(self, freshness: Freshness, mode: ReadMode, deadline: float) -> None:
         """Allow identical requests to join."""
-        self._freshness, self._mode, self._deadline = freshness, mode, deadline
+        self._freshness = freshness
+        self._mode = mode
+        self._deadline = deadline
         self._waits.open[self._request] = self
 
     def end(self) -> None:
@@ -102,7 +105,8 @@ class SharedWait:
 
     def finish(self) -> None:
         """Call all members back, spread over several event loop iterations."""
-        members, self._members = deque(self._members), {}
+        members = deque(self._members)
+        self._members = {}
         self._waits.members -= len(members)
         # Release each member once it is served: freeing thousands of closed connections at once would block the loop.
         responses = (members.popleft()(self) for _ in range(len(members)))

@@ -79,7 +79,9 @@ class SlicedTransport(asyncio.Transport):
 
     def discard(self) -> None:
         """Drop the data that is left, and accept no more."""
-        self._is_closing, self._protocol, self._queued_bytes = True, None, 0
+        self._is_closing = True
+        self._protocol = None
+        self._queued_bytes = 0
         self._queue.clear()
 
     def is_closing(self) -> bool:

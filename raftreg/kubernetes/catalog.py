@@ -85,7 +85,8 @@ class CatalogNode:
 
     async def refresh(self) -> None:
         """List the node if it may have changed. Raises SyncError if it is hidden or belongs to another program."""
-        seen, self._seen_indexes = self._seen_indexes, set()
+        seen = self._seen_indexes
+        self._seen_indexes = set()
         is_changed = not seen <= self._own_indexes
         # The changes of one command may arrive in two batches, so its index is retained.
         newest = max(seen, default=0)
@@ -222,9 +223,12 @@ def _batches(writes: Iterable[InstanceWrite]) -> Iterator[list[InstanceWrite]]:
         write_size = len(json.dumps(write.operations))
         if batch and (count + len(write.operations) > _OPERATIONS_MAX or size + write_size > _BYTES_MAX):
             yield batch
-            batch, count, size = [], 0, 0
+            batch = []
+            count = 0
+            size = 0
         batch.append(write)
-        count, size = count + len(write.operations), size + write_size
+        count = count + len(write.operations)
+        size = size + write_size
     if batch:
         yield batch
 

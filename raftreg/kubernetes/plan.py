@@ -470,7 +470,8 @@ def imported_slices(
 
 def _distribute(prefix: str, addresses: set[str], current: Mapping[str, Json]) -> dict[str, set[str]]:
     """Split addresses into the fewest slices. Each stays in its slice, because a move is not atomic."""
-    slices, unplaced = {}, set(addresses)
+    slices = {}
+    unplaced = set(addresses)
     for number in range(-(-len(addresses) // ENDPOINTS_MAX)):
         name = f"{prefix}-{number + 1}"
         slices[name] = unplaced & {

@@ -18,7 +18,9 @@ from raftreg.structs import FrozenStruct
 log = logging.getLogger(__name__)
 
 DAY_S: Final = 86_400
-LEAF_TTL_S, LEAF_TTL_S_MIN, LEAF_TTL_S_MAX = DAY_S, 30, 30 * DAY_S
+LEAF_TTL_S = DAY_S
+LEAF_TTL_S_MIN = 30
+LEAF_TTL_S_MAX = 30 * DAY_S
 BACKDATE_S: Final = 300  # certificates are valid this much earlier, for hosts with slow clocks
 ROTATION_GAP_S: Final = 300
 ROOTS_MAX: Final = 16
@@ -60,7 +62,8 @@ def changed_ca(ca: MeshCa | None, change: CaChange, clock: Clock, now_s: int) ->
         ca = MeshCa(f"{clock.uuid()}.consul", change.leaf_ttl_s or LEAF_TTL_S, (), "", now_s)
         return _with_new_root(replace(ca, leaf_ttl_text=change.leaf_ttl_text or "24h"), change, clock)
     is_rotation = change.rotate or change.key_pem not in ("", ca.key_pem)
-    ttl_s, text = change.leaf_ttl_s or ca.leaf_ttl_s, change.leaf_ttl_text or ca.leaf_ttl_text
+    ttl_s = change.leaf_ttl_s or ca.leaf_ttl_s
+    text = change.leaf_ttl_text or ca.leaf_ttl_text
     if not is_rotation and (ttl_s, text) == (ca.leaf_ttl_s, ca.leaf_ttl_text):
         return ca
     if is_rotation and not change.revoke:
@@ -95,7 +98,8 @@ def _with_new_root(ca: MeshCa, change: CaChange, clock: Clock) -> MeshCa:
     from raftreg.mesh.certificates import new_key, root_certificate, signer
     from raftreg.tls.derived_ca import SEED_BYTES
 
-    key_pem, now_s = change.key_pem or new_key(clock.token(SEED_BYTES)), ca.changed_s
+    key_pem = change.key_pem or new_key(clock.token(SEED_BYTES))
+    now_s = ca.changed_s
     # A counter would repeat after a restore, and the root's name with it (RFC 5280, section 4.1.2.2).
     serial = _FIRST_SERIAL + 1 + int.from_bytes(clock.token(_SERIAL_BYTES)) if ca.roots else _FIRST_SERIAL
     arguments = (key_pem, ca.trust_domain, serial, (now_s - BACKDATE_S, now_s + _ROOT_TTL_S))
@@ -123,19 +127,19 @@ class RootDuty:
         pass
 
     async def step(self) -> float:
-        registry, clock = self._registry, self._registry.clock
+        registry = self._registry
+        clock = self._registry.clock
         ca = registry.state.mesh_ca.record
         if ca is None or not registry.is_leader() or not clock.is_confirmed:
             return _POLL_S
         from raftreg.mesh.certificates import describe_root
 
-        now_s, (active, *old_roots) = math.floor(clock.wall()), ca.roots
+        now_s = math.floor(clock.wall())
+        (active, *old_roots) = ca.roots
         roots = (active, *(root for root in old_roots if retirement_s(root) > now_s))
         if roots != ca.roots:
-            updated, message = (
-                replace(ca, roots=roots),
-                "dropped an old root of the mesh: its leaves have expired",
-            )
+            updated = replace(ca, roots=roots)
+            message = "dropped an old root of the mesh: its leaves have expired"
         elif describe_root(active.pem).not_after_s - now_s < _ROTATE_BEFORE_S:
             updated = changed_ca(ca, CaChange(rotate=True), clock, now_s)
             message = "rotated the root of the mesh, which had less than a year left"

@@ -69,7 +69,8 @@ def leaf_certificate(
     issuer: Pair, uri: str, dns_name: str, validity: tuple[int, int]
 ) -> tuple[str, str, str]:
     """Return a certificate, its key and its serial number. The same arguments always give the same bytes."""
-    root, root_key = issuer.certificate, cast("ec.EllipticCurvePrivateKey", issuer.key)
+    root = issuer.certificate
+    root_key = cast("ec.EllipticCurvePrivateKey", issuer.key)
     secret = root_key.private_numbers().private_value.to_bytes(32)
     info = f"raftreg leaf 1\0{root.serial_number}\0{uri}\0{validity[0]}\0{validity[1]}".encode()
     seed = HKDF(hashes.SHA256(), SEED_BYTES + _SERIAL_BYTES, salt=None, info=info).derive(secret)

@@ -60,7 +60,8 @@ def leaf_at(ca: MeshCa, datacenter: str, service: str, now_s: float) -> Leaf:
 def _issue(ca: MeshCa, datacenter: str, service: str, start_s: int, index: int) -> Leaf:
     from raftreg.mesh.certificates import leaf_certificate, signer
 
-    root, uri = ca.roots[0], spiffe_id(ca.trust_domain, datacenter, service)
+    root = ca.roots[0]
+    uri = spiffe_id(ca.trust_domain, datacenter, service)
     issuer = signer(root.pem, ca.key_pem)
     validity = (start_s - BACKDATE_S, start_s + ca.leaf_ttl_s)
     cert_pem, key_pem, serial = leaf_certificate(issuer, uri, dns_name(service), validity)

@@ -36,7 +36,9 @@ SIDECAR_ENDING = "-sidecar-proxy"  # suffix of a sidecar's default ID and name
 # Check fields that are stored in `Check.definition`, so that older releases can still decode the record.
 BESIDE_DEFINITION = ("ExposedPort", "PeerName")
 # Internal keys in `Check.definition` and in `Service.extra`, see `raftreg.state.outages`.
-SILENT_SINCE, PASSED_AT, FAILED_AT = "SilentSince", "PassedAt", "FailedAt"
+SILENT_SINCE = "SilentSince"
+PASSED_AT = "PassedAt"
+FAILED_AT = "FailedAt"
 REGISTERED_AT = "RegisteredAt"
 REGISTERED_AS = "RegisteredAs"  # the ID that a moved instance had on that node, if it had a suffix there
 
@@ -240,7 +242,8 @@ class Session(TableRow, frozen=True):
 
     def moved(self, node: str, ids: Mapping[str, str]) -> "Session":
         """Return a copy of the session on another node. `ids` maps the IDs of checks that are renamed there."""
-        checks, services = self.checks, self.service_checks
+        checks = self.checks
+        services = self.service_checks
         return replace(
             self,
             node=node,

@@ -122,7 +122,8 @@ def stricter(one: AclMode, other: AclMode) -> AclMode:
 
 # --- Rules of identities, templated policies and built-in policies
 
-SERVICE_TEMPLATE, NODE_TEMPLATE = "builtin/service", "builtin/node"
+SERVICE_TEMPLATE = "builtin/service"
+NODE_TEMPLATE = "builtin/node"
 _SERVICE: Final = """service "{name}" { policy = "write" }
 service "{name}-sidecar-proxy" { policy = "write" }
 service_prefix "" { policy = "read" }

@@ -232,7 +232,8 @@ class PermissionSet:
     """
 
     def __init__(self, rules: Merged, *, allows: bool) -> None:
-        self._rules, self._default = rules, WRITE if allows else DENY
+        self._rules = rules
+        self._default = WRITE if allows else DENY
         rules = _with_implied_intentions(rules)
         self._exact = {(rule.resource, rule.name): rule.level for rule in rules if not rule.is_prefix}
         if ("operator", "") in self._exact:

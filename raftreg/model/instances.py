@@ -135,7 +135,8 @@ def exact_weight(service: Service) -> float | None:
 
 def weight(service: Service, checks: Iterable[Check]) -> int:
     """Return the weight of an instance in its present state; 1 while a check has an unknown status."""
-    weights, statuses = fair_weights(service.weights), {check.status for check in checks}
+    weights = fair_weights(service.weights)
+    statuses = {check.status for check in checks}
     if "critical" in statuses:
         return 0
     if not statuses <= {"passing", "warning"}:
@@ -148,7 +149,8 @@ def select(query: ServiceQuery, instances: Iterable[Instance]) -> list[Instance]
     tags = [tag.lower() for tag in query.tags or ()]
     required = [tag for tag in tags if not tag.startswith("!")]
     unwanted = {tag[1:] for tag in tags if tag.startswith("!")}
-    node_meta, service_meta = (query.node_meta or {}).items(), (query.service_meta or {}).items()
+    node_meta = (query.node_meta or {}).items()
+    service_meta = (query.service_meta or {}).items()
     ignored = frozenset(query.ignore_check_ids or ())
     return [
         (node, service, checks)

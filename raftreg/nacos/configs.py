@@ -36,7 +36,8 @@ class NacosConfigs:
     """Shows keys to Nacos clients."""
 
     def __init__(self, registry: Registry, subscriptions: NacosSubscriptions) -> None:
-        self._registry, self._subscriptions = registry, subscriptions
+        self._registry = registry
+        self._subscriptions = subscriptions
         self._md5s: dict[tuple[str, int], str] = {}  # by key and modify_index
         self._address_cache: dict[str, tuple[int, dict[str, list[str]]]] = {}  # see `_targets_by_address`
 
@@ -64,14 +65,16 @@ class NacosConfigs:
 
     async def publish(self, call: NacosCall, request: NacosConfigRequest) -> Json:
         """ConfigPublishRequest. Any `casMd5` creates a missing configuration, which Dubbo relies on."""
-        key, more = _permitted_key(call, request, "write"), request.addition_map or {}
+        key = _permitted_key(call, request, "write")
+        more = request.addition_map or {}
         for name in filter(more.get, _UNSUPPORTED):
             raise Refused(
                 400, f"raftreg does not support {name}: publish without it, or use a staged rollout"
             )
         if request.content is None:
             raise Refused(400, "the request has no content")
-        value, flags = request.content.encode(), TYPE_FLAGS.get((more.get("type") or "").lower(), 0)
+        value = request.content.encode()
+        flags = TYPE_FLAGS.get((more.get("type") or "").lower(), 0)
         if len(value) > VALUE_MAX:
             raise Refused(413, f"a configuration may have up to {VALUE_MAX} bytes")
         for _ in range(_ATTEMPTS):
@@ -98,7 +101,8 @@ class NacosConfigs:
         Clients send all their listeners together, and a rejection stops them all. So the request is rejected only if
         the token may read none of the keys. The other listeners get no pushes until it may read them.
         """
-        contexts, changed = request.config_listen_contexts, []
+        contexts = request.config_listen_contexts
+        changed = []
         keys = [
             config_key(one.tenant, one.group, one.data_id) async for one in paced(contexts, 10 * _AT_ONCE)
         ]
@@ -158,10 +162,12 @@ class NacosConfigs:
 
         A connection that is recognized only by its address stands for one of the instances there.
         """
-        rollout, state = self._rollout_of(key), self._registry.state
+        rollout = self._rollout_of(key)
+        state = self._registry.state
         if rollout is None:
             return
-        index, has_own_ids = state.index, bool(_own_ids(connection, rollout))
+        index = state.index
+        has_own_ids = bool(_own_ids(connection, rollout))
         targets = self._targets_of(connection, rollout)
         # Clients that have reconnected continue with the instance of another connection.
         for target in sorted(targets, key=lambda one: (one.client != connection.id, bool(one.fetched))):
@@ -189,7 +195,8 @@ class NacosConfigs:
 
     def _targets_by_address(self, rollout: Rollout) -> dict[str, list[str]]:
         """Return the instances of a rollout by address, cached until the rollout or its service changes."""
-        catalog, table = self._registry.state.catalog, self._registry.state.kv_rollouts
+        catalog = self._registry.state.catalog
+        table = self._registry.state.kv_rollouts
         index = max(rollout.modify_index, catalog.service_index(rollout.service))
         if self._address_cache.get(rollout.id, (0,))[0] != index:
             chosen: dict[str, list[str]] = {}
@@ -218,7 +225,10 @@ class _Listener(NacosSubscription):
 
     def __init__(self, configs: NacosConfigs, call: NacosCall, key: str, names: Json, md5: str) -> None:
         super().__init__(call.connection, call.secret)
-        self._configs, self._key, self._names, self._md5 = configs, key, names, md5
+        self._configs = configs
+        self._key = key
+        self._names = names
+        self._md5 = md5
         self._step = configs.step_of(call.connection, key)
 
     def watched_topics(self) -> tuple[Topic, ...]:
@@ -227,7 +237,8 @@ class _Listener(NacosSubscription):
     async def push(self, registry: Registry | None) -> None:
         if registry is not None and registry.may("key", "read", self._key):
             md5 = self._configs.md5_for(self.connection, self._key)
-            step, previous = self._configs.step_of(self.connection, self._key), self._step
+            step = self._configs.step_of(self.connection, self._key)
+            previous = self._step
             self._step = step
             # A client may have the value before a step chooses its instance. A notification makes it confirm that.
             if md5 != self._md5 or step not in (0, previous):

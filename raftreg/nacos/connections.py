@@ -37,7 +37,8 @@ class NacosSubscription(ABC):
     """A client's interest in a service or a configuration. `secret` is the token with which it subscribed."""
 
     def __init__(self, connection: "NacosConnection", secret: str) -> None:
-        self.connection, self.secret = connection, secret
+        self.connection = connection
+        self.secret = secret
         self.topics: tuple[Topic, ...] = ()  # maintained by NacosSubscriptions
 
     @abstractmethod
@@ -61,7 +62,9 @@ class NacosConnection:
     """One TCP connection. Its calls carry no ID: they belong to the stream on the same connection."""
 
     def __init__(self, connection_id: str, peer: str, now: float) -> None:
-        self.id, self.peer, self.client_ip = connection_id, peer, ""
+        self.id = connection_id
+        self.peer = peer
+        self.client_ip = ""
         self.heard_at = now
         self.client_version = ""
         self.probed_at: float | None = None  # when the unanswered ClientDetectionRequest was sent

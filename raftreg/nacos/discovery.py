@@ -41,19 +41,22 @@ class NacosDiscovery:
     """Shows the catalog to Nacos clients."""
 
     def __init__(self, registry: Registry, subscriptions: NacosSubscriptions) -> None:
-        self._registry, self._subscriptions = registry, subscriptions
+        self._registry = registry
+        self._subscriptions = subscriptions
         self._encoding = asyncio.Lock()  # so that the subscribers of a service share one encoding
         self._stamp = self._stamped_index = 0  # the last `lastRefTime`, and the state's index at that time
 
     async def query(self, call: NacosCall, request: NacosNamingRequest) -> Json:
         """ServiceQueryRequest."""
-        name, clusters = _readable_name(call, request), request.cluster or ""
+        name = _readable_name(call, request)
+        clusters = request.cluster or ""
         info = await self.service_info(call.registry, name, clusters, healthy_only=bool(request.healthy_only))
         return {"serviceInfo": info}
 
     async def subscribe(self, call: NacosCall, request: NacosNamingRequest) -> Json:
         """SubscribeServiceRequest, which also ends a subscription."""
-        name, clusters = _readable_name(call, request), request.clusters or ""
+        name = _readable_name(call, request)
+        clusters = request.clusters or ""
         self._subscriptions.remove(call.connection, (name, clusters))
         info = await self.service_info(call.registry, name, clusters)
         if request.subscribe:
@@ -115,7 +118,9 @@ class _ServiceSubscription(NacosSubscription):
 
     def __init__(self, discovery: NacosDiscovery, call: NacosCall, name: NacosName, clusters: str) -> None:
         super().__init__(call.connection, call.secret)
-        self._discovery, self._name, self._clusters = discovery, name, clusters
+        self._discovery = discovery
+        self._name = name
+        self._clusters = clusters
         self._sent_hash: int | None = None
 
     def watched_topics(self) -> tuple[Topic, ...]:
@@ -135,7 +140,8 @@ class _ServiceSubscription(NacosSubscription):
 async def _encode_hosts(
     registry: Registry, name: NacosName, instances: Iterable[Instance], clusters: str, healthy_only: bool
 ) -> bytes:
-    cluster_names, rows = set(clusters.split(",")), []
+    cluster_names = set(clusters.split(","))
+    rows = []
     async for instance in paced(listed(registry, name, instances), _AT_ONCE):
         if instance is None:
             continue

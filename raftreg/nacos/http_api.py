@@ -32,7 +32,8 @@ _UNKNOWN: Final = (
 
 def create_protocol(context: ApiContext, access: AclResolver) -> HttpProtocol:
     subscriptions = NacosSubscriptions(access)
-    configs, naming = HttpConfigs(access, subscriptions), HttpNaming(context, access, subscriptions)
+    configs = HttpConfigs(access, subscriptions)
+    naming = HttpNaming(context, access, subscriptions)
     config = {"GET": configs.get, "POST": configs.publish, "DELETE": configs.remove}
     client = {"POST": naming.register, "DELETE": naming.deregister}
     table: dict[str, Mapping[str, _Handler]] = {

@@ -32,7 +32,9 @@ class HttpConfigs:
     """Translates HTTP requests for `NacosConfigs`. A long poll is a connection that ends with its first push."""
 
     def __init__(self, access: AclResolver, subscriptions: NacosSubscriptions) -> None:
-        self._access, self._registry, self._subscriptions = access, access.registry, subscriptions
+        self._access = access
+        self._registry = access.registry
+        self._subscriptions = subscriptions
         self._configs = NacosConfigs(access.registry, self._subscriptions)
         self._polls: set[NacosConnection] = set()
         self._is_ticking = False
@@ -63,7 +65,8 @@ class HttpConfigs:
 
     async def listen(self, http: HttpCall) -> Response:
         """Return the configurations whose MD5 is outdated. If there are none, wait for one."""
-        request, connection = await _listeners(http.form.required("Listening-Configs")), http.call.connection
+        request = await _listeners(http.form.required("Listening-Configs"))
+        connection = http.call.connection
         wait_s = _wait_s(http)
         try:
             changed = (await self._configs.listen(http.call, request))["changedConfigs"]
@@ -110,12 +113,14 @@ class HttpConfigs:
 
 
 def _request(http: HttpCall, *, has_content: bool = False) -> NacosConfigRequest:
-    form, request = http.form, http.request
+    form = http.form
+    request = http.request
     headers = request.headers
     for name in _UNSUPPORTED:
         if form.get(name) not in ("", "false") or (name == "betaIps" and headers.get("betaIps")):
             raise Refused(501, f"raftreg does not support the parameter {name}: send the request without it")
-    tenant, group = form.get("tenant", "namespaceId"), form.required("group", "groupName")
+    tenant = form.get("tenant", "namespaceId")
+    group = form.required("group", "groupName")
     request.subject = config_key(tenant, group, form.required("dataId"))
     return NacosConfigRequest(
         tenant,
@@ -129,7 +134,8 @@ def _request(http: HttpCall, *, has_content: bool = False) -> NacosConfigRequest
 
 async def _listeners(text: str) -> NacosListenRequest:
     """Parse lines of data ID, group, MD5 and an optional namespace. Raises Refused (400, 413)."""
-    lines, contexts = text.removesuffix(_LINE).split(_LINE, ENTRIES_MAX), []
+    lines = text.removesuffix(_LINE).split(_LINE, ENTRIES_MAX)
+    contexts = []
     if len(lines) > ENTRIES_MAX:
         raise Refused(413, f"a request may have up to {ENTRIES_MAX} listeners")
     async for line in paced(lines, _AT_ONCE):

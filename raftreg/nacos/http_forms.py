@@ -92,7 +92,8 @@ def _decode(value: str) -> Iterator[bytes]:
         # An escape must stay in one chunk.
         if (escape := value.find("%", end - 2, end)) >= 0:
             end = escape
-        chunk, start = value[start:end], end
+        chunk = value[start:end]
+        start = end
         if not escapes_are_valid(chunk):
             raise Refused(400, "a parameter has an invalid escape: encode it, as curl --data-urlencode does")
         yield decode_percent(chunk.replace("+", " ")).encode(errors="surrogateescape")

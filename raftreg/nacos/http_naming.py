@@ -31,7 +31,9 @@ from raftreg.state.queries import ServiceHealth, ServiceTags
 T = TypeVar("T")
 
 # Nacos's result codes
-_BEAT_OK, _BEAT_NOT_FOUND, _INSTANCE_NOT_FOUND = 10200, 20404, 21003
+_BEAT_OK = 10200
+_BEAT_NOT_FOUND = 20404
+_INSTANCE_NOT_FOUND = 21003
 _POLL_MS: Final = 3000  # raftreg sends no UDP pushes, so clients must poll often.
 _JSON_MAX: Final = 128 * 1024  # characters of metadata or of a beat
 _NOT_IN_LABEL: Final = re.compile(r"^(?=\d|$)|\W", re.ASCII)
@@ -46,7 +48,8 @@ class HttpNaming:
         self._discovery = NacosDiscovery(access.registry, subscriptions)
 
     async def register(self, http: HttpCall) -> Response:
-        name, instance = _writable_name(http), _instance(http.form)
+        name = _writable_name(http)
+        instance = _instance(http.form)
         if http.version < 3 or not http.form.flag("heartBeat"):
             await self._registrations.register(http.call.registry, name, instance)
         elif await self._beat(http, name, instance) is None:
@@ -71,7 +74,9 @@ class HttpNaming:
 
     async def beat(self, http: HttpCall) -> Response:
         """A beat that describes its instance registers it if it is missing. npm's client relies on that."""
-        name, registry, instance = _writable_name(http), http.call.registry, _beat_instance(http.form)
+        name = _writable_name(http)
+        registry = http.call.registry
+        instance = _beat_instance(http.form)
         service = await self._beat(http, name, instance)
         is_registered = service is not None
         if not is_registered and http.form.get("beat"):
@@ -96,7 +101,8 @@ class HttpNaming:
         return False
 
     async def instances(self, http: HttpCall) -> Response:
-        name, form = _readable_name(http), http.form
+        name = _readable_name(http)
+        form = http.form
         info = await self._discovery.service_info(
             http.call.registry,
             name,
@@ -107,7 +113,8 @@ class HttpNaming:
         return http.result(info["hosts"] if http.version == 3 else info)
 
     async def detail(self, http: HttpCall) -> Response:
-        name, registry = _readable_name(http), http.call.registry
+        name = _readable_name(http)
+        registry = http.call.registry
         found = await self._registrations.at_address(name, _instance(http.form))
         for instance in filter(None, listed(registry, name, found)):
             host = host_json(name, instance)

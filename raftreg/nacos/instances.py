@@ -82,10 +82,12 @@ def registration_of(
     """
     if not 0 <= instance.port <= 65535 or not 0 <= instance.weight < math.inf:
         raise Refused(400, "the port must be between 0 and 65535, and the weight must not be negative")
-    service_id, cluster = instance_id(name, instance), instance.cluster_name or DEFAULT_CLUSTER
+    service_id = instance_id(name, instance)
+    cluster = instance.cluster_name or DEFAULT_CLUSTER
     owner = connection.id if connection else BY_BEATS if by_beats else ""
     own: Json = {"Weight": instance.weight, "Cluster": cluster, "Connection": owner}
-    meta, address = checked_meta(instance.metadata or {}), bare_address(instance.ip)
+    meta = checked_meta(instance.metadata or {})
+    address = bare_address(instance.ip)
     if " " in address:
         raise Refused(400, f'the IP address "{address}" contains a space: give exactly one address')
     if address != instance.ip.strip():
@@ -200,7 +202,8 @@ def listed(registry: Registry, name: NacosName, records: Iterable[Instance]) -> 
     Only Nacos distinguishes names by case. A process that has also registered through another protocol counts once.
     Each other step yields None, so that the caller can yield to the event loop.
     """
-    endpoints, foreign = set(), []
+    endpoints = set()
+    foreign = []
     for record in records:
         node, service, checks = record
         if connection_of(service) is None:
@@ -224,11 +227,13 @@ def host_json(name: NacosName, instance: Instance) -> Json:
     checks = [check for check in all_checks if not check.id.startswith(_MAINTENANCE)]
     maintenance = [check.id for check in all_checks if check.id.startswith(_MAINTENANCE)]
     zero_weights = sum(check_id.startswith(ZERO_WEIGHT) for check_id in maintenance)
-    state, weights = state_of(checks), fair_weights(service.weights)
+    state = state_of(checks)
+    weights = fair_weights(service.weights)
     weight = 0.0 if zero_weights else exact_weight(service)
     if weight is None:
         weight = float(weights.warning if state == "warning" else weights.passing)
-    ip, cluster = service.address or node.address, cluster_of(service)
+    ip = service.address or node.address
+    cluster = cluster_of(service)
     if stored_fields(service).get("Brackets"):
         ip = f"[{ip}]"
     grouped = f"{name.group}@@{name.name}"

@@ -89,7 +89,8 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 def _field(number: int, value: bytes) -> bytes:
-    head, size = [number << 3 | _BYTES], len(value)
+    head = [number << 3 | _BYTES]
+    size = len(value)
     while size > 0x7F:
         head.append(size & 0x7F | 0x80)
         size >>= 7

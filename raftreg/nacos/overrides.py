@@ -39,7 +39,8 @@ def update_steps(service: Service, checks: Sequence[Check], update: InstanceUpda
 
     Only the instances of Nacos clients get the metadata, because the other protocols have their own rules for it.
     """
-    added, removed = [], []
+    added = []
+    removed = []
     if update.weight is not None:
         service = _with_weight(service, update.weight)
         removed += [check for check in checks if check.id.startswith(ZERO_WEIGHT)]
@@ -64,7 +65,8 @@ def with_overrides(command: Register, previous: Service, checks: Sequence[Check]
     if not has_overrides(previous, checks):
         return command
     assert command.service is not None
-    service, own = command.service, list(map(_with_retention, command.checks))
+    service = command.service
+    own = list(map(_with_retention, command.checks))
     weight = _operator_weight(previous)
     if weight is not None:
         service = replace(_with_weight(service, weight), weights=previous.weights)

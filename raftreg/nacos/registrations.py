@@ -48,7 +48,9 @@ from raftreg.state.wire import decode_outcome
 
 log = logging.getLogger(__name__)
 
-_REGISTER, _DEREGISTER, _BATCH = "registerInstance", "deregisterInstance", "batchRegisterInstance"
+_REGISTER = "registerInstance"
+_DEREGISTER = "deregisterInstance"
+_BATCH = "batchRegisterInstance"
 _BATCH_MAX: Final = 1000  # instances
 _AT_ONCE: Final = 50  # instances per event loop iteration
 _RENEWED_AT_ONCE: Final = 200  # checks per message to the leader
@@ -60,19 +62,23 @@ class NacosRegistrations:
     """The writes to the catalog for the clients of one node."""
 
     def __init__(self, context: ApiContext, access: AclResolver) -> None:
-        self._context, self._access, self._registry = context, access, access.registry
+        self._context = context
+        self._access = access
+        self._registry = access.registry
 
     async def instance(self, call: NacosCall, request: NacosNamingRequest) -> Json:
         """InstanceRequest. A deregistration ends the connection's registration, whichever instance it names."""
         if request.instance is not None and not request.instance.ephemeral:
             return await self.persistent(call, request)
-        name, instance = _writable_name(call, request), _instance_of(request)
+        name = _writable_name(call, request)
+        instance = _instance_of(request)
         await self._replace(call, name, [instance] if request.type == _REGISTER else [])
         return {"type": request.type}
 
     async def batch(self, call: NacosCall, request: NacosNamingRequest) -> Json:
         """BatchInstanceRequest."""
-        name, instances = _writable_name(call, request), request.instances or []
+        name = _writable_name(call, request)
+        instances = request.instances or []
         if request.type != _BATCH or not all(instance.ephemeral for instance in instances):
             raise Refused(400, f"a batch needs the type {_BATCH}, and only ephemeral instances")
         if len(instances) > _BATCH_MAX:
@@ -82,7 +88,8 @@ class NacosRegistrations:
 
     async def persistent(self, call: NacosCall, request: NacosNamingRequest) -> Json:
         """PersistentInstanceRequest."""
-        name, instance = _writable_name(call, request), _instance_of(request)
+        name = _writable_name(call, request)
+        instance = _instance_of(request)
         if request.type == _REGISTER:
             await self.register(call.registry, name, replace(instance, ephemeral=False))
         else:
@@ -155,7 +162,8 @@ class NacosRegistrations:
 
     async def at_address(self, name: NacosName, instance: NacosInstance) -> list[Instance]:
         """Return the records of all protocols with the instance's address and port, that of a Nacos client first."""
-        ids, found = set(self._ids_of(name, instance)), list[Instance]()
+        ids = set(self._ids_of(name, instance))
+        found = list[Instance]()
         # The instances of other protocols are in the default cluster.
         if not ids and instance.cluster_name not in _ANY_CLUSTER:
             return []
@@ -198,7 +206,8 @@ class NacosRegistrations:
 
     async def _replace(self, call: NacosCall, name: NacosName, instances: list[NacosInstance]) -> None:
         """Make these the connection's instances of a service. The new ones are added first, so there is no gap."""
-        connection, node = call.connection, self._context.node_name
+        connection = call.connection
+        node = self._context.node_name
         desired = {}
         async for instance in paced(instances, _AT_ONCE):
             service_id = instance_id(name, instance)
@@ -211,7 +220,8 @@ class NacosRegistrations:
             if desired and name.in_catalog not in current and len(current) >= ENTRIES_MAX:
                 raise Refused(413, f"a connection may register up to {ENTRIES_MAX} services")
             registration = current.setdefault(name.in_catalog, NacosRegistration())
-            registration.secret, registration.desired = call.secret, desired
+            registration.secret = call.secret
+            registration.desired = desired
             registration.written.update(desired)
             await _run_all(self._register(call.registry, command) for command in desired.values())
             dropped = registration.written.difference(desired)
@@ -279,7 +289,8 @@ class NacosRegistrations:
     async def renew(self, connections: Iterable[NacosConnection]) -> None:
         """Renew the TTL checks, without a write. An instance that has expired or is missing is registered again."""
         await self._access.catch_up()
-        leases, expired = [], []
+        leases = []
+        expired = []
         for count, (connection, name, service_id) in enumerate(self._renewable(connections), 1):
             # Not `paced`, whose queue any client can fill.
             if count % _AT_ONCE == 0:

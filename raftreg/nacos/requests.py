@@ -57,13 +57,16 @@ class NacosRequests:
     def __init__(
         self, context: ApiContext, access: AclResolver, audit: AuditFile | None, rate: float | None
     ) -> None:
-        self._context, self._access, self._audit = context, access, audit
+        self._context = context
+        self._access = access
+        self._audit = audit
         self._limiter = None if rate is None else RateLimiter(rate)
         self.subscriptions = NacosSubscriptions(access)
         self.registrations = writer = NacosRegistrations(context, access)
         services = NacosDiscovery(access.registry, self.subscriptions)
         configs = NacosConfigs(access.registry, self.subscriptions)
-        naming, config = NacosNamingRequest, NacosConfigRequest
+        naming = NacosNamingRequest
+        config = NacosConfigRequest
         self._operations = {
             "InstanceRequest": _Operation("InstanceResponse", naming, writer.instance, True, True),
             "BatchInstanceRequest": _Operation("BatchInstanceResponse", naming, writer.batch, True, True),
@@ -94,7 +97,8 @@ class NacosRequests:
                 "connectionId": connection.id,
                 "supportAbilityNegotiation": True,
             }
-        verdict, operation = AccessVerdict(), self._operations.get(payload.type)
+        verdict = AccessVerdict()
+        operation = self._operations.get(payload.type)
         if operation is None:
             self._note(connection, payload, None, verdict, _UNKNOWN_TYPE)
             return "ErrorResponse", _failure(_UNKNOWN_TYPE, f"raftreg does not support {payload.type}")
@@ -146,7 +150,9 @@ class NacosRequests:
     ) -> None:
         if self._audit is None:
             return
-        context, secret, state = self._context, payload.secret, self._access.registry.state
+        context = self._context
+        secret = payload.secret
+        state = self._access.registry.state
         event = AuditEvent(
             time=context.clock.wall(),
             id=context.clock.uuid(),

@@ -56,9 +56,12 @@ class NacosServer:
         budgets: ClientBudgets | None = None,
     ) -> None:
         """The port is not opened until `start`."""
-        self._listen, self._tls, self._connections_max = listen, tls, limits.connections
+        self._listen = listen
+        self._tls = tls
+        self._connections_max = limits.connections
         access = cast("AclResolver", context.access)
-        self._registry, self._clock = access.registry, context.clock
+        self._registry = access.registry
+        self._clock = context.clock
         self._requests = NacosRequests(context, access, audit, limits.rate)
         methods = {
             "/Request/request": GrpcMethod(self._call, streams=False),
@@ -145,7 +148,8 @@ class NacosServer:
     async def _tick(self) -> None:
         while True:
             await asyncio.sleep(TICK_S)
-            now, should_redirect = self._clock.now(), self._should_redirect()
+            now = self._clock.now()
+            should_redirect = self._should_redirect()
             for transport, connection in tuple(self._connections.items()):
                 if should_redirect:
                     _redirect_client(connection, now)
@@ -189,7 +193,8 @@ class NacosServer:
             payload = decode_payload(message)
         except ValueError as error:
             raise GRPCError(Status.INVALID_ARGUMENT, f"the message is not a Nacos Payload: {error}") from None
-        connection.heard_at, connection.probed_at = self._clock.now(), None
+        connection.heard_at = self._clock.now()
+        connection.probed_at = None
         connection.client_ip = payload.client_ip or connection.client_ip
         return payload
 

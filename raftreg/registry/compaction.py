@@ -49,7 +49,8 @@ class Compaction:
 
     def __init__(self, registry: Registry, data_dir: Path | None) -> None:
         """Create it before the log is replayed, so that a member that was down sees the requests that it missed."""
-        self._registry, self._data_dir = registry, data_dir
+        self._registry = registry
+        self._data_dir = data_dir
         consensus = registry.consensus
         self._storage = consensus if isinstance(consensus, Compactable) else None
         self._requested = asyncio.Event()
@@ -89,7 +90,8 @@ class Compaction:
             awaited = [peer.name for peer in pending if peer.id == members.id or _responds(peer)]
             if not awaited or registry.stopping or registry.clock.now() > end:
                 break
-        late, down = ["it did not report in time"], ["it is unreachable"]
+        late = ["it did not report in time"]
+        down = ["it is unreachable"]
         return [
             CompactionResult(peer.name, *done.get(peer.name, late if peer.name in awaited else down))
             for peer in members.peers
@@ -120,7 +122,8 @@ class Compaction:
         registry = self._registry
         if self._requested.is_set():
             self._requested.clear()
-            index, result = registry.state.index, await self._compact("on request")
+            index = registry.state.index
+            result = await self._compact("on request")
             error = result.error or await asyncio.to_thread(self._old_files_warning)
             await registry.tell_leader(_REPORTS_CALL, [index, error, result.bytes_before, result.bytes_after])
         elif reason := self._reason():
@@ -128,7 +131,8 @@ class Compaction:
 
     def _reason(self) -> str:
         """Return why an automatic compaction is due, or ""."""
-        registry, quota = self._registry, self._registry.quota
+        registry = self._registry
+        quota = self._registry.quota
         if quota.disk is None or registry.clock.now() < self._paused_until:
             return ""
         used = quota.used
@@ -145,10 +149,12 @@ class Compaction:
         return (self._registry.quota.disk_usage() or 0.0) >= _LOW_USAGE
 
     async def _compact(self, reason: str) -> CompactionResult:
-        registry, storage = self._registry, self._storage
+        registry = self._registry
+        storage = self._storage
         if storage is None:
             return CompactionResult(registry.node_name, "", 0, 0)
-        before, used = await self._measure(), registry.quota.used
+        before = await self._measure()
+        used = registry.quota.used
         try:
             if self._is_disk_low:
                 await self._make_room(storage)

@@ -25,7 +25,8 @@ NOTICE_S: Final = 0.01
 PAUSE_S: Final = 0.1
 _CHANGE_BYTES: Final = 400  # typical size of a change, excluding a key's value
 _KEY_FIELDS: Final = 2 + len(FIELDS["key"])  # of a change that sets a key, without its author
-_KEY, _SIZE = 2 + FIELDS["key"].index("Key"), 2 + FIELDS["key"].index("Size")
+_KEY = 2 + FIELDS["key"].index("Key")
+_SIZE = 2 + FIELDS["key"].index("Size")
 
 Row = tuple[int, tuple[Change, ...], int, int]  # State index, changes, size in bytes, time in milliseconds.
 
@@ -61,7 +62,8 @@ class EventBuffer:
 
     def begin(self, floor: int) -> deque[Row]:
         """Reset the buffer after a snapshot replaced the state. Return the old rows, to be freed incrementally."""
-        old, self._rows = self._rows, deque()
+        old = self._rows
+        self._rows = deque()
         self._bytes = 0
         self.floor = floor
         self.notify()
@@ -69,7 +71,8 @@ class EventBuffer:
 
     def add(self, applied: Iterable[Applied], time_ms: int) -> int:
         """Append the changes of one log entry and return their size in bytes."""
-        rows, taken = self._rows, 0
+        rows = self._rows
+        taken = 0
         for one in applied:
             if changes := one.records:
                 size = 0

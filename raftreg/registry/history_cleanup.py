@@ -20,7 +20,8 @@ _BATCH_CHARACTERS: Final = 64 * 1024
 
 async def _histories(registry: Registry, prefix: str) -> AsyncIterator[KeyHistory]:
     await registry.whole.read(Nothing())
-    name, table = as_name(prefix), registry.state.kv_history
+    name = as_name(prefix)
+    table = registry.state.kv_history
     deleted = [history for key, history in table.deleted.items() if key.startswith(name)]
     async for history in paced(chain(table.live.under(name).rows, deleted), _SCANNED_AT_ONCE):
         yield history
@@ -51,6 +52,7 @@ async def trim_histories(registry: Registry, prefix: str) -> None:
         characters += len(history.key)
         if len(batch) == _BATCH_KEYS or characters > _BATCH_CHARACTERS:
             await registry.write(HistoryTrim(tuple(batch)))
-            batch, characters = [], 0
+            batch = []
+            characters = 0
     if batch:
         await registry.write(HistoryTrim(tuple(batch)))

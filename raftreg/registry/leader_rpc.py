@@ -58,7 +58,8 @@ class LeaderChanges:
             self._timer = asyncio.get_running_loop().call_later(RETRY_S, self._poll_for_leader)
 
     def _wake(self) -> None:
-        waiters, self._waiters = self._waiters, {}
+        waiters = self._waiters
+        self._waiters = {}
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)
@@ -188,7 +189,8 @@ class LeaderRpc:
         for message in queue:
             if len(batch) == BATCH_MESSAGES_MAX or (batch and size + len(message.data) > BATCH_BYTES_MAX):
                 self._spawn(batch)
-                batch, size = [], 0
+                batch = []
+                size = 0
             batch.append(message)
             size += len(message.data)
         self._spawn(batch)

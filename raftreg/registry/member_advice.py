@@ -32,7 +32,9 @@ class LeaderContact:
     """
 
     def __init__(self, consensus: Consensus, clock: Clock, timeout_s: float) -> None:
-        self._consensus, self._clock, self._timeout_s = consensus, clock, timeout_s
+        self._consensus = consensus
+        self._clock = clock
+        self._timeout_s = timeout_s
         self.has_caught_up = False  # at least once since the start
         self.on_caught_up: list[Callable[[], None]] = []  # called when that happens
         self._is_leader = False
@@ -192,7 +194,8 @@ def advice_notes(status: Status) -> list[Note]:
     if outside:
         command = what_to_run(status.name, status.id, {peer.id for peer in status.peers})
         return [*too_old, Note("outside", outside, {"Command": command})]
-    no_majority, level = _quorum_notes(status), _level_delay_note(status)
+    no_majority = _quorum_notes(status)
+    level = _level_delay_note(status)
     notes = [*too_old, *no_majority, *([level] if level else [])]
     notes += [
         _pending_node_note(status, pending_node)

@@ -154,7 +154,8 @@ class Encodings:
 
     def inherit(self, previous: "Encodings") -> None:
         """Take over the rows of the query's previous result. Those that this result does not use are not passed on."""
-        self._old_rows, self._rows = previous._rows or previous._old_rows, {}
+        self._old_rows = previous._rows or previous._old_rows
+        self._rows = {}
 
     def row(self, key: Hashable, record: T, encode: Callable[[T], bytes]) -> bytes:
         """Return the encoding of a record, which is reused while the record under `key` is unchanged."""
@@ -262,7 +263,8 @@ class ResultCache:
     def _find_long_lived(self, query: Any) -> tuple[QueryResult[Any], Encodings]:
         cached = self._long_lived.get(query)
         if cached is None or cached[0].index != query.index(self._state):
-            previous, cached = cached, self._run(query)
+            previous = cached
+            cached = self._run(query)
             if previous is not None:
                 cached[1].inherit(previous[1])
             put_bounded(self._long_lived, query, cached, _RESULTS_MAX)

@@ -29,7 +29,8 @@ class FetchReporter:
     """The fetches that this node has served and not yet committed, one for each instance."""
 
     def __init__(self, state: State, write: Callable[[Command], Awaitable[object]]) -> None:
-        self._state, self._write = state, write
+        self._state = state
+        self._write = write
         self._pending: dict[tuple[str, str], TargetFetch] = {}
         self._task: asyncio.Task[None] | None = None
 
@@ -55,7 +56,8 @@ class FetchReporter:
         self, rollout: Rollout, instance: str, client: str, index: int, was_read: Callable[[str], bool]
     ) -> bool:
         """Queue the fetch, and return True, if it adds evidence."""
-        table, catalog = self._state.kv_rollouts, self._state.catalog
+        table = self._state.kv_rollouts
+        catalog = self._state.catalog
         target = table.find_reader(catalog, rollout, instance, client)
         if target is None or not target.modify_index <= index <= self._state.index:
             return False

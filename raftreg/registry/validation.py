@@ -184,7 +184,8 @@ def _validate_slice(candidates: Sequence[Candidate]) -> list[str]:
     """Return the error, or "", for each of the first candidates that have the same rule. Blocks."""
     now = SystemClock().now
     reasons: list[str] = []
-    end, first_rule = now() + _SLICE_S, candidates[0][3]
+    end = now() + _SLICE_S
+    first_rule = candidates[0][3]
     for _, key, value, rule in candidates:
         if reasons and (rule.prefix != first_rule.prefix or now() > end):
             break

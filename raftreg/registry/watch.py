@@ -110,7 +110,8 @@ class Watches:
     def _wake_tree(self, prefix: bytes) -> None:
         """Wake the waiters of keys and prefixes that a deletion of all keys with `prefix` may have changed."""
         for topic in tuple(self._waiters):
-            kind, name = topic[0], as_name(topic[1])
+            kind = topic[0]
+            name = as_name(topic[1])
             if (kind in (KEY, UNDER, BESIDE) and name.startswith(prefix)) or (
                 kind in _PREFIX_KINDS and prefix.startswith(name)
             ):

@@ -13,7 +13,10 @@ class BatchTiming:
     __slots__ = ("_text", "applied", "by_leader", "committed", "proposed")
 
     def __init__(self, proposed: float, committed: float, applied: float, *, by_leader: bool) -> None:
-        self.proposed, self.committed, self.applied, self.by_leader = proposed, committed, applied, by_leader
+        self.proposed = proposed
+        self.committed = committed
+        self.applied = applied
+        self.by_leader = by_leader
         self._text = ""
 
     def __str__(self) -> str:
@@ -39,7 +42,8 @@ class WriteTiming:
 
     def __init__(self, span: Span | None = None) -> None:
         self._accepted_at = self._sent_at = 0.0
-        self._batch, self._traceparent = _NOT_DONE, ""
+        self._batch = _NOT_DONE
+        self._traceparent = ""
         self.span = span
         if span is not None:
             span.writes += (self,)
@@ -49,12 +53,14 @@ class WriteTiming:
         if self.span is None:
             return ""
         if not self._traceparent:  # All attempts are one span.
-            self._traceparent, self._sent_at = self.span.begin_below(), now
+            self._traceparent = self.span.begin_below()
+            self._sent_at = now
         return self._traceparent
 
     def note(self, taken: float, batch: BatchTiming) -> None:
         """Record when the write was accepted, and the timestamps of its batch."""
-        self._accepted_at, self._batch = taken, batch
+        self._accepted_at = taken
+        self._batch = batch
 
     @property
     def seconds(self) -> float:

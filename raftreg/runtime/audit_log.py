@@ -66,7 +66,8 @@ class AuditFile:
         self._options = options
         self._waiting: deque[bytes] = deque()
         self._is_awake = True  # the thread will check the queue without being woken
-        self._wake, self._stopping = threading.Event(), threading.Event()
+        self._wake = threading.Event()
+        self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="audit", daemon=True)
         self._lock = threading.Lock()  # guards the file
         self._file = -1
@@ -161,8 +162,10 @@ class AuditFile:
 
         A failed write leaves no partial line.
         """
-        state, limit = os.fstat(self._file), self._options.rotate_bytes
-        size, count = state.st_size, len(lines)
+        state = os.fstat(self._file)
+        limit = self._options.rotate_bytes
+        size = state.st_size
+        count = len(lines)
         if limit and stat.S_ISREG(state.st_mode):
             if size and size + len(lines[0]) > limit and self._rotate():
                 size = 0
@@ -202,7 +205,8 @@ class AuditFile:
         self._replace_file(_open_file(self._options))
 
     def _replace_file(self, file: int) -> None:
-        previous, self._file = self._file, file
+        previous = self._file
+        self._file = file
         if previous >= 0:
             os.close(previous)
 

@@ -106,7 +106,8 @@ class ConnectionBudget:
             displaced = oldest if is_overdue else next(iter(self._idle_transports), oldest)
             self.release(displaced)
             displaced.abort()
-        self._reserve[transport], self._idle_transports[transport] = now, None
+        self._reserve[transport] = now
+        self._idle_transports[transport] = None
 
     def note_request(self, transport: asyncio.Transport) -> None:
         """Record that a connection in the reserve has begun its request."""

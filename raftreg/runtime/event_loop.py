@@ -60,7 +60,8 @@ def _fan_out(
     # Not a closure: one that schedules itself is a reference cycle.
     if sum(1 for _ in islice(responses, at_once)) < at_once:
         return
-    loop, since_pause = asyncio.get_running_loop(), since_pause + at_once
+    loop = asyncio.get_running_loop()
+    since_pause = since_pause + at_once
     if since_pause >= between_pauses and may_pause():
         loop.call_later(_PAUSE_S, _fan_out, responses, at_once, between_pauses, may_pause, 0)
     else:
@@ -88,7 +89,8 @@ class Wake(asyncio.Future[None]):
         else:
             self.set_exception(error)
         # Break the cycle: the callback refers to the coroutine, which refers to this future.
-        resume, self.go_on = self.go_on, None
+        resume = self.go_on
+        self.go_on = None
         if resume is None:
             return
         if asyncio.current_task() is None:

@@ -178,7 +178,8 @@ def _top_usage(facts: Mapping[str, Any]) -> str:
 
 def _full_disks(reports: Reports) -> Iterator[Finding]:
     for name, facts in _facts_by_node(reports):
-        free, usage = facts["DiskFree"], facts.get("DiskUsage") or 0.0
+        free = facts["DiskFree"]
+        usage = facts.get("DiskUsage") or 0.0
         if (inodes := facts.get("InodesFree")) is not None and inodes < _INODES_MIN:
             yield Finding(
                 "disk-room",
@@ -217,7 +218,8 @@ def _low_file_limit(reports: Reports) -> Iterator[Finding]:
     for name, facts in _facts_by_node(reports):
         limit = facts["OpenFilesMax"]
         # Nodes of the previous release report no connections.
-        used, allowed = facts.get("ClientConnections", 0), facts.get("ClientConnectionsMax", 1)
+        used = facts.get("ClientConnections", 0)
+        allowed = facts.get("ClientConnectionsMax", 1)
         if used >= 0.8 * allowed:
             fix = "find the client that holds them, or spread the clients over more nodes"
             if limit >= 0:

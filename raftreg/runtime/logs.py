@@ -102,7 +102,8 @@ class BackgroundHandler(logging.Handler):
                 self.dropped += lost
                 if not lost and not self._lines and self.dropped > self._reported:
                     text = "%d log lines were dropped, because standard error was blocked or not writable"
-                    count, self._reported = self.dropped - self._reported, self.dropped
+                    count = self.dropped - self._reported
+                    self._reported = self.dropped
                     self.emit(_PACKAGE_LOG.makeRecord(__name__, logging.WARNING, "", 0, text, (count,), None))
                 self._changed.notify_all()
 

@@ -13,7 +13,8 @@ class BlockingMeasurement(Generic[T]):
     """Holds the latest result of `measure` in `value`. A call that hangs takes only one thread."""
 
     def __init__(self, measure: Callable[[], T], value: T) -> None:
-        self._measure, self.value = measure, value
+        self._measure = measure
+        self.value = value
         self._running: asyncio.Future[T] | None = None
 
     async def update(self) -> bool:

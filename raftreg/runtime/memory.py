@@ -47,7 +47,8 @@ YOUNG_POLL_S = 0.1  # only with the incremental collector of Python 3.14.0 to 3.
 _NEVER = 1 << 30  # as the generation 2 threshold, disables automatic full collections
 
 untrack = ctypes.pythonapi.PyObject_GC_UnTrack  # only for objects that cannot be part of a cycle
-untrack.argtypes, untrack.restype = [ctypes.py_object], None
+untrack.argtypes = [ctypes.py_object]
+untrack.restype = None
 
 # Call `collect_young` after this many bytes of applied log entries and changes; it then takes 0.5 ms.
 APPLIED_BYTES = 1 << 18
@@ -103,7 +104,9 @@ def forget(tables: object) -> Iterator[None]:
 
     The tables themselves stay tracked, so that the next call finds their new records.
     """
-    waiting, large, visited = [tables], [], 0
+    waiting = [tables]
+    large = []
+    visited = 0
     while waiting:
         obj = waiting.pop()
         if gc.is_tracked(obj) and not type(obj).__module__.startswith("raftreg.state."):

@@ -33,7 +33,8 @@ class Metrics(MetricValues):
         self, method: str, family: str, status: int, *, is_timed: bool
     ) -> Callable[[float], None]:
         """Return a function that does what `count_request` does for these labels, given the latency."""
-        key, requests = (method, family, status), self.requests
+        key = (method, family, status)
+        requests = self.requests
         requests.setdefault(key, 0)
         times = self.request_times.setdefault(family, Durations()) if is_timed else None
 

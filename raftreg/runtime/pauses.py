@@ -18,7 +18,8 @@ class PauseDetector:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._ticked_at, self._resumed_at = math.inf, -math.inf
+        self._ticked_at = math.inf
+        self._resumed_at = -math.inf
         self._timer: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:

@@ -95,7 +95,9 @@ def _masked_jwt(found: re.Match[str]) -> str:
 
 
 def _without_uuids(text: str, hides: Callable[[str], bool] | None) -> str:
-    parts, done, position = [], 0, 0
+    parts = []
+    done = 0
+    position = 0
     while found := _UUID.search(text, position):
         if found[1] is None or _is_secret(found[0]) or (hides is not None and hides(found[0])):
             parts.append(text[done : found.start()])

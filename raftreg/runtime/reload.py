@@ -135,7 +135,8 @@ class Reloads:
             return False
         while True:
             await asyncio.sleep(SETTLE_S)
-            previous, found = found, await self._stat_files()
+            previous = found
+            found = await self._stat_files()
             if found == previous:
                 return True
 

@@ -38,7 +38,8 @@ class RequestQueue:
         self.waits = Durations()
         self.is_blocked: Callable[[], bool] = bool  # whether requests must wait although there is time
         self.on_backlog: Callable[[], object] = bool  # called in each iteration while requests wait long
-        self._at_once, self._budget_s = at_once, budget_s
+        self._at_once = at_once
+        self._budget_s = budget_s
         self._started = 0  # requests in this iteration
         self._began: float | None = None  # when the first of them started
         self._backlog_s = 0.0  # how long the queue has not been empty, without pauses
@@ -62,11 +63,14 @@ class RequestQueue:
         self._waiting.append((request, stopwatch(), self._backlog_s))
 
     def _next_iteration(self) -> None:
-        previous, waiting = self._began, self._waiting
+        previous = self._began
+        waiting = self._waiting
         if previous is None or not waiting:
-            self._began, self._backlog_s = None, 0.0
+            self._began = None
+            self._backlog_s = 0.0
             return
-        loop, is_blocked = asyncio.get_running_loop(), self.is_blocked()
+        loop = asyncio.get_running_loop()
+        is_blocked = self.is_blocked()
         if is_blocked:
             loop.call_later(_BLOCKED_POLL_S, self._next_iteration)
         else:
@@ -85,7 +89,9 @@ class RequestQueue:
                 return
             request, arrived_at, _ = waiting.popleft()
             self.waits.add(now - arrived_at)
-            is_shed, before, now = request(is_late), now, stopwatch()
+            is_shed = request(is_late)
+            before = now
+            now = stopwatch()
             if is_shed:
                 shedding_s += now - before
             else:

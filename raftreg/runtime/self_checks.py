@@ -100,7 +100,8 @@ def open_files_max() -> int:
 
 def resolve(clock: Clock, host: str) -> dict[str, object]:
     """Resolve `host`, and return the time taken and any error. Blocks; run in a thread."""
-    begun, error = clock.now(), None
+    begun = clock.now()
+    error = None
     try:
         socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError as failure:

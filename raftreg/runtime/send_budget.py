@@ -44,7 +44,10 @@ class Transfer:
         body: Hashable = None,
         has_window: bool = False,
     ) -> None:
-        self.transport, self.size, self.waiting, self.has_window = transport, size, waiting, has_window
+        self.transport = transport
+        self.size = size
+        self.waiting = waiting
+        self.has_window = has_window
         self.body = id(self) if body is None else body
         self.since = self.read_at = self._measured_at = asyncio.get_running_loop().time()
         self.is_too_slow = False
@@ -52,7 +55,9 @@ class Transfer:
 
     def begin(self, waiting: int) -> None:
         """Start the client's time, if the data was counted before it could be sent."""
-        self.waiting, self._bytes_left, self.is_too_slow = waiting, None, False
+        self.waiting = waiting
+        self._bytes_left = None
+        self.is_too_slow = False
         self.since = self.read_at = asyncio.get_running_loop().time()
 
     def is_abandoned(self) -> bool:
@@ -68,12 +73,14 @@ class Transfer:
         left = unread + self.waiting
         if self._bytes_left is not None:
             # A client that has read everything is waiting for the node.
-            is_behind, read = unread > 0 or self.has_window, abs(self._bytes_left - left)
+            is_behind = unread > 0 or self.has_window
+            read = abs(self._bytes_left - left)
             if read or not is_behind:
                 self.read_at = now
             remaining_s = left * elapsed_s / read if read else math.inf
             self.is_too_slow = is_behind and now + remaining_s > self.since + SEND_TIMEOUT_S
-        self._bytes_left, self._measured_at = left, now
+        self._bytes_left = left
+        self._measured_at = now
 
 
 def unread_bytes(transport: asyncio.Transport) -> int:
@@ -140,7 +147,9 @@ class SendBudget:
         spread(self._check(), _MEASURED_AT_ONCE)
 
     def _check(self) -> Iterator[None]:
-        loop, transfers, largest = asyncio.get_running_loop(), tuple(self._transfers), 0
+        loop = asyncio.get_running_loop()
+        transfers = tuple(self._transfers)
+        largest = 0
         for transfer in transfers:
             if transfer.is_abandoned():
                 self.remove(transfer)

@@ -84,9 +84,16 @@ class Frontends:
         tracer: Tracer | None,
         compaction: Compaction | None = None,
     ) -> None:
-        self._config, self._clock, self._access, self._duties = config, clock, access, duties
-        self._metrics, self._reloads, self._audit, self._tracer = metrics, reloads, audit, tracer
-        self._certificate, self._compaction = certificate, compaction
+        self._config = config
+        self._clock = clock
+        self._access = access
+        self._duties = duties
+        self._metrics = metrics
+        self._reloads = reloads
+        self._audit = audit
+        self._tracer = tracer
+        self._certificate = certificate
+        self._compaction = compaction
         self._budgets = ClientBudgets()
         self._budgets.add_metrics(metrics)
         pauses = access.registry.standing.pauses
@@ -103,7 +110,10 @@ class Frontends:
         Shutdown steps are pushed on `parts`, and those of the listener on `doors`, which is closed later. `end` is
         called after the node has left its cluster.
         """
-        config, access, metrics, certificate = self._config, self._access, self._metrics, self._certificate
+        config = self._config
+        access = self._access
+        metrics = self._metrics
+        certificate = self._certificate
         registry = access.registry
         doors.enter_context(redacting_secrets(partial(is_token_secret, access)))
         datacenters = await self._start_links(doors)
@@ -215,7 +225,8 @@ def _nacos_protocol(config: Config, context: ApiContext, access: AclResolver) ->
 
 async def _listen(config: Config, listener: Listener) -> None:
     """Listen for HTTP and HTTPS. Raises StartRefused if an address cannot be bound."""
-    what, address = "HTTP (--http)", config.http
+    what = "HTTP (--http)"
+    address = config.http
     try:
         await listener.start()
         what, address = "HTTPS (--https)", config.https_address

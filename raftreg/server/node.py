@@ -187,7 +187,8 @@ class Server:
         """
         self.config = config
         self._clock = clock
-        self._on_fatal, self._on_left = on_fatal, on_left
+        self._on_fatal = on_fatal
+        self._on_left = on_left
         self._parts = ComponentStack()
         self.state = State()
         self.reloads = Reloads(config, load)
@@ -217,7 +218,8 @@ class Server:
         await self._parts.aclose()
 
     async def _start(self) -> None:
-        config, clock = self.config, self._clock
+        config = self.config
+        clock = self._clock
         _check_ports(config)
         metrics = Metrics()
         metrics.add_counter(

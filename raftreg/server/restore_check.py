@@ -34,7 +34,8 @@ async def dry_run_restore(archive: list[bytes]) -> Restored:
     """Restore a snapshot, consuming its list of chunks. Raises Refused if a cluster would reject it."""
     if sum(map(len, archive)) > BODY_MAX:
         raise Refused(413, f"the file is larger than {BODY_MAX >> 20} MiB")
-    clock, state = SystemClock(), State()
+    clock = SystemClock()
+    state = State()
     replica = Replica(state)
     consensus = LocalConsensus(replica, clock, name=_NAME)
     registry = Registry(consensus, replica, clock, node_name=_NAME, datacenter=_NAME)

@@ -37,7 +37,8 @@ def follow_reloads(registry: Registry, holds: RemovalHolds, config: Config, relo
         return f"max-state-bytes {limit or 'off'}" if registry.quota.use_limit(limit) else ""
 
     async def reload_hold(config: Config) -> str:
-        is_new, holds.percent = config.hold_removals_above != holds.percent, config.hold_removals_above
+        is_new = config.hold_removals_above != holds.percent
+        holds.percent = config.hold_removals_above
         effective[_HOLD_SETTING] = setup_of(config).settings[_HOLD_SETTING]
         return f"{_HOLD_SETTING} {effective[_HOLD_SETTING]}" if is_new else ""
 

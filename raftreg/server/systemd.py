@@ -26,7 +26,8 @@ class Systemd:
     """Polls the node every second, pings the watchdog and reports changes."""
 
     def __init__(self, registry: Registry, clock: Clock, environ: Mapping[str, str]) -> None:
-        self._registry, self._clock = registry, clock
+        self._registry = registry
+        self._clock = clock
         path = environ.get("NOTIFY_SOCKET", "")
         self._address = "\0" + path[1:] if path.startswith("@") else path  # "@" marks an abstract socket
         self._socket: socket.socket | None = None
@@ -51,7 +52,9 @@ class Systemd:
         self._socket.close()
 
     async def _notify_loop(self) -> None:
-        began, is_ready, last_status = self._clock.now(), False, [""]
+        began = self._clock.now()
+        is_ready = False
+        last_status = [""]
         while True:
             failure = await self._not_ready_reason()
             status = self._registry.consensus.status()

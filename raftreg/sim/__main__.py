@@ -75,14 +75,18 @@ def _find_mutants(seeds: range, seconds: float) -> None:
     """Run seeds against each mutant until one detects it. Exit with 1 if a mutant survives."""
     missed = []
     for name in MUTANTS:
-        begun, rule, tried = _cpu_s(), None, 0
+        begun = _cpu_s()
+        rule = None
+        tried = 0
         for outcome in sweep(SweepPlan(ALL, seconds, name), seeds):
-            tried, rule = tried + 1, outcome.rule
+            tried = tried + 1
+            rule = outcome.rule
             if rule is not None:
                 break
         found = f"{rule} (seed {seeds.start + tried - 1})" if rule is not None else "NOT FOUND"
         if rule is not None and not _is_finding(outcome):
-            found, rule = f"BROKEN: the mutant does not fit the code any more, {outcome.failure}", None
+            found = f"BROKEN: the mutant does not fit the code any more, {outcome.failure}"
+            rule = None
         click.echo(f"{name:<28} {found}, {_cpu_s() - begun:.1f} s")
         if rule is None:
             missed.append(name)
@@ -142,7 +146,9 @@ def main(
 
 def _run_all(plan: SweepPlan, seeds: range, jobs: int, keep_going: bool, within: float | None) -> Sum:
     """Run the seeds, printing progress periodically, and return the totals."""
-    clock, cpu_begun, total = SystemClock(), _cpu_s(), Sum()
+    clock = SystemClock()
+    cpu_begun = _cpu_s()
+    total = Sum()
     begun = reported_at = clock.now()
     for outcome in sweep(plan, seeds, jobs):
         total.add(outcome)
@@ -154,7 +160,8 @@ def _run_all(plan: SweepPlan, seeds: range, jobs: int, keep_going: bool, within:
             click.echo(f"so far {total}; {len(total.failed)} violations")
         if within is not None and now - begun > within:
             break
-    took, cpu = clock.now() - begun, _cpu_s() - cpu_begun
+    took = clock.now() - begun
+    cpu = _cpu_s() - cpu_begun
     speed = f"{total.simulated_s / took:.0f} simulated seconds per second"
     per_core = f"{total.simulated_s / cpu:.0f} per second of one core" if cpu else "no time at all"
     click.echo(f"{total}; {len(total.failed)} violations")

@@ -42,9 +42,11 @@ class Locker:
     """In a loop: creates a session, tries to acquire the lock, holds it briefly, and releases it."""
 
     def __init__(self, cluster: HostGroup, number: int) -> None:
-        self.cluster, self.loop = cluster, cluster.loop
+        self.cluster = cluster
+        self.loop = cluster.loop
         self.chance = cluster.chance.stream("locker", number)
-        self.number, self._round = number, 0
+        self.number = number
+        self._round = 0
         self._schedule(1.0 + self.chance.random(), self._begin)
 
     def _schedule(self, seconds: float, step: object, *args: object) -> None:
@@ -113,7 +115,8 @@ class SimulatedClient:
     """A sequential client. After a call times out it takes a new number, like a new process."""
 
     def __init__(self, cluster: HostGroup, number: int) -> None:
-        self.cluster, self.loop = cluster, cluster.loop
+        self.cluster = cluster
+        self.loop = cluster.loop
         self.chance = cluster.chance.stream("client", number)
         self.number = number
         self._seen: dict[str, int] = {}  # register -> its last observed index
@@ -193,7 +196,9 @@ class SimulatedClient:
         self, host: SimulatedHost, registry: Registry, kind: str, key: str, argument: object, command: Command
     ) -> Any:
         """Write, and record the outcome in the history. Return the result, or None on an error."""
-        cluster, number, invoked = self.cluster, self.number, self.loop.now
+        cluster = self.cluster
+        number = self.number
+        invoked = self.loop.now
         slot = cluster.open_call(Operation(number, kind, key, argument, None, invoked, None, None))
         try:
             read_result = await in_time(cluster, registry, registry.write(command), TIMEOUT_S)
@@ -222,13 +227,15 @@ class SimulatedClient:
         return f"{self.number}-{self._count}".encode()
 
     async def _write(self, host: SimulatedHost, registry: Registry) -> None:
-        key, value = self.chance.choice(REGISTERS), self._value()
+        key = self.chance.choice(REGISTERS)
+        value = self._value()
         result = await self._change(host, registry, "write", key, value, KVSet(key, value))
         if result is not None:
             self._seen[key] = result.index
 
     async def _cas(self, host: SimulatedHost, registry: Registry) -> None:
-        key, value = self.chance.choice(REGISTERS), self._value()
+        key = self.chance.choice(REGISTERS)
+        value = self._value()
         expected = self._seen.get(key, 0)
         result = await self._change(
             host, registry, "cas", key, (expected, value), KVSet(key, value, cas=expected)
@@ -242,7 +249,8 @@ class SimulatedClient:
 
     async def _create_unique_key(self, host: SimulatedHost, registry: Registry) -> None:
         """Create a unique key with CAS. A result of False would mean that the write was applied twice."""
-        cluster, key = self.cluster, f"ledger/{self.number}-{self._count}"
+        cluster = self.cluster
+        key = f"ledger/{self.number}-{self._count}"
         self._count += 1
         slot = len(cluster.ledger)
         cluster.ledger.append((key, False))
@@ -256,7 +264,8 @@ class SimulatedClient:
 
     async def _restore(self, host: SimulatedHost, registry: Registry) -> None:
         """Take a snapshot on one host, and restore the cluster from it."""
-        dump, number = b"".join(registry.state.freeze_archive()()), f"{self.number}-{self._count}"
+        dump = b"".join(registry.state.freeze_archive()())
+        number = f"{self.number}-{self._count}"
         self._count += 1
         begin = RestoreBegin(number, registry.state.index)
         commit = RestoreCommit(number, sha256(dump[1:]).hexdigest())
@@ -303,15 +312,19 @@ class SimulatedClient:
     async def _read(self, host: SimulatedHost, registry: Registry) -> None:
         key = self.chance.choice(REGISTERS)
         mode = self.chance.choice(("default", "default", "consistent", "stale"))
-        cluster, number, invoked = self.cluster, self.number, self.loop.now
-        needed, process = cluster.checks.acked_index, host.life
+        cluster = self.cluster
+        number = self.number
+        invoked = self.loop.now
+        needed = cluster.checks.acked_index
+        process = host.life
         least = self._acked_index if mode == "stale" and self.chance.random() < 0.5 else 0
         try:
             options = ReadOptions(mode=mode, min_index=least)  # type: ignore[arg-type]  # one of three
             read_result = await in_time(cluster, registry, registry.read(KVGet(key), options), TIMEOUT_S)
         except (NotApplied, Refused):
             return
-        entry, now = read_result.value, self.loop.now
+        entry = read_result.value
+        now = self.loop.now
         result = None if entry is None else (entry.value, entry.modify_index)
         if mode == "stale":
             self._check_own_writes(registry, least)
@@ -330,7 +343,8 @@ class Watcher:
     """Makes blocking queries on random hosts."""
 
     def __init__(self, cluster: HostGroup, number: int) -> None:
-        self.cluster, self.loop = cluster, cluster.loop
+        self.cluster = cluster
+        self.loop = cluster.loop
         self.chance = cluster.chance.stream("watcher", number)
         self._next()
 
@@ -352,7 +366,8 @@ class Watcher:
 
     async def _watch(self, host: SimulatedHost, registry: Registry) -> None:
         """Make stale blocking queries, which must return as soon as the local value changes."""
-        key, process = self.chance.choice(WATCHED_KEYS), f"{host.name}/{host.life.number}"
+        key = self.chance.choice(WATCHED_KEYS)
+        process = f"{host.name}/{host.life.number}"
         first = registry.local(KVGet(key))
         if first.value is None or not registry.standing.has_caught_up:
             return

@@ -56,7 +56,8 @@ class Cluster(HostGroup):
     def elected(self, name: str) -> None:
         """Send reads to a new leader at once, and resume the faults that wait for an election."""
         self.probe_reads(name, 0.008, 0.001)
-        waiting, self.when_elected = self.when_elected, []
+        waiting = self.when_elected
+        self.when_elected = []
         for callback in waiting:
             self.loop.soon(self.loop.world, callback, name)
 
@@ -76,7 +77,8 @@ class Cluster(HostGroup):
 
     def _probe(self, name: str, mode: ReadMode | None) -> None:
         """Make a read, or a write if `mode` is None."""
-        host, client = self.hosts[name], self.clients[0]
+        host = self.hosts[name]
+        client = self.clients[0]
         if host.up and host.registry is not None and self.busy and client.probing < PROBES_MAX:
             if mode is None:
                 self.loop.soon(host.life, client.overwrite_now, host, host.registry)

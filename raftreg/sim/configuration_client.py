@@ -32,7 +32,8 @@ class ConfigurationClient:
     """Each write has a unique reason. `acknowledged` has the key, index and value of those that made a version."""
 
     def __init__(self, cluster: HostGroup) -> None:
-        self.cluster, self.loop = cluster, cluster.loop
+        self.cluster = cluster
+        self.loop = cluster.loop
         self.chance = cluster.chance.stream("configuration", 0)
         self.acknowledged: list[tuple[str, int, bytes | None]] = []
         self._rejected: set[str] = set()  # the reasons of writes that definitely failed
@@ -99,7 +100,8 @@ class ConfigurationClient:
         return self.chance.choice((b"", _INVALID)) + b"%d" % self._count
 
     async def _set(self, registry: Registry) -> None:
-        key, value = self.chance.choices((*_KEYS, _ROLLOUT_KEY), (20, 20, 1))[0], self._value()
+        key = self.chance.choices((*_KEYS, _ROLLOUT_KEY), (20, 20, 1))[0]
+        value = self._value()
         if self.chance.random() < 0.1:
             await self._write(registry, KVDelete(key))
         elif written := await self._write(registry, KVSet(key, value)):
@@ -107,7 +109,8 @@ class ConfigurationClient:
 
     async def _roll_back(self, registry: Registry) -> None:
         key = self.chance.choice(_KEYS)
-        versions, entry = _versions(registry.state, key), registry.state.kv.get(key)
+        versions = _versions(registry.state, key)
+        entry = registry.state.kv.get(key)
         if entry is not None and len(versions) > 1:
             change = KeyChange(key, versions[-2].value, cas=entry.modify_index)
             written = await self._write(registry, KVRollback((change,)))
@@ -144,7 +147,8 @@ class ConfigurationClient:
 
     def _check_entry(self, host: SimulatedHost, state: State, topics: Sequence[Topic]) -> None:
         """After each entry, check that no value has bypassed its rule, and that no promotion came too early."""
-        checks, rule = self.cluster.checks, state.kv_rules.index.find(_PREFIX.encode())
+        checks = self.cluster.checks
+        rule = state.kv_rules.index.find(_PREFIX.encode())
         for entry in state.kv.under(_PREFIX).rows if rule is not None and rule.format else ():
             if entry.modify_index > state.kv_rules.changed and entry.value.startswith(_INVALID):
                 checks.violated(

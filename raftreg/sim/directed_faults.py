@@ -92,7 +92,8 @@ class DirectedFaultInjector(FaultInjector):
             return
         for other in self._others(old):
             pace = self.cluster.hosts[other].pace
-            pace.slow_until, pace.slow_s = self.loop.now + 1.5, 1.0
+            pace.slow_until = self.loop.now + 1.5
+            pace.slow_s = 1.0
         ways = [way for other in self._others(old) for way in ((old, other), (other, old))]
         for way in ways:
             self.network.cut(*way)

@@ -53,7 +53,8 @@ class SimEnvironment(ABC):
 
     def copied(self, name: str) -> None:
         """Resume the faults that wait for a host to write a snapshot."""
-        waiting, self.on_snapshot = self.on_snapshot, []
+        waiting = self.on_snapshot
+        self.on_snapshot = []
         for callback in waiting:
             self.loop.soon(self.loop.world, callback, name)
 

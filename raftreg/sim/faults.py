@@ -29,9 +29,11 @@ def schedule(profile: Profile, chance: Stream, seconds: float) -> list[Simulated
     """Return the faults of one run, up to `seconds`."""
     if not profile.faults:
         return []
-    kinds, weights = list(profile.faults), list(profile.faults.values())
+    kinds = list(profile.faults)
+    weights = list(profile.faults.values())
     begin = 0.02 if profile.name.endswith("bootstrap") else 1.5
-    at, faults = begin + chance.expovariate(profile.fault_rate), []
+    at = begin + chance.expovariate(profile.fault_rate)
+    faults = []
     while at < seconds:
         kind = chance.choices(kinds, weights)[0]
         lasts = min(chance.lognormvariate(-0.3, 0.9), 5.0) * profile.timing / 2
@@ -48,7 +50,8 @@ def schedule(profile: Profile, chance: Stream, seconds: float) -> list[Simulated
 class FaultInjector:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
-        self.loop, self.network = cluster.loop, cluster.network
+        self.loop = cluster.loop
+        self.network = cluster.network
         self._healed = False
         self._is_repeating = False  # whether a fault has begun that repeats until the run is healed
         kinds: dict[str, Callable[[SimulatedFault, str, Stream], None]] = {
@@ -81,17 +84,20 @@ class FaultInjector:
 
     def do(self, fault: SimulatedFault) -> None:
         names = list(self.cluster.hosts)
-        name, kind = names[fault.host % len(names)], fault.kind
+        name = names[fault.host % len(names)]
+        kind = fault.kind
         base, _, aim = kind.rpartition("-")
         targets = [name]
         if aim == "leader":
-            kind, targets = base, [self.cluster.leader() or name]
+            kind = base
+            targets = [self.cluster.leader() or name]
             if kind in ("kill", "power"):
                 self._crash_mid_write(fault, kind, targets[0])
                 return
             self._probe(fault, targets[0])
         elif aim in ("all", "stop"):
-            kind, targets = ("kill" if aim == "stop" else base), names
+            kind = "kill" if aim == "stop" else base
+            targets = names
         for target in targets:
             self.kinds[kind](fault, target, self.cluster.chance.stream("fault", fault.dice, target))
 
@@ -201,7 +207,8 @@ class FaultInjector:
         """Repeatedly cut and restore a host's links."""
         if self._healed or fault.lasts_s <= 0:
             return
-        at, end = 0.0, fault.lasts_s * 2
+        at = 0.0
+        end = fault.lasts_s * 2
         ways = [way for other in self._others(name) for way in ((name, other), (other, name))]
         while at < end:
             down = rng.uniform(0.01, 0.3)
@@ -251,12 +258,14 @@ class FaultInjector:
     def _slow_down(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         pace = self.cluster.hosts[name].pace
         pace.slow_until = self.loop.now + fault.lasts_s * 2
-        pace.slow_s, pace.hangs = rng.choice((0.05, 0.5, 3.0)), False
+        pace.slow_s = rng.choice((0.05, 0.5, 3.0))
+        pace.hangs = False
 
     def _hang(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         """Block disk I/O until the fault ends."""
         pace = self.cluster.hosts[name].pace
-        pace.slow_until, pace.hangs = self.loop.now + fault.lasts_s, True
+        pace.slow_until = self.loop.now + fault.lasts_s
+        pace.hangs = True
 
     def _io_error(self, fault: SimulatedFault, name: str, rng: Stream) -> None:
         self.cluster.hosts[name].disk.failing = True

@@ -43,7 +43,8 @@ class _Targets:
     """The probes of one host."""
 
     def __init__(self, fleet: "Fleet", host: SimulatedHost) -> None:
-        self._fleet, self._host = fleet, host
+        self._fleet = fleet
+        self._host = host
 
     def make(self, probe: Probe) -> Ask:
         return partial(self._probe, str((probe.options or {})["TCP"]))
@@ -52,8 +53,10 @@ class _Targets:
         pass
 
     async def _probe(self, target: str) -> CheckOutcome:
-        cluster, name = self._fleet.cluster, self._host.name
-        began, is_isolated = cluster.loop.now, cluster.network.within_reach(name, _OUTAGE_S) == {name}
+        cluster = self._fleet.cluster
+        name = self._host.name
+        began = cluster.loop.now
+        is_isolated = cluster.network.within_reach(name, _OUTAGE_S) == {name}
         await asyncio.sleep(_PROBE_S)
         if not target.startswith("api-"):
             return self._fleet.applications.probe(name, target)
@@ -73,7 +76,8 @@ class Fleet:
     """
 
     def __init__(self, cluster: HostGroup) -> None:
-        self.cluster, self.loop = cluster, cluster.loop
+        self.cluster = cluster
+        self.loop = cluster.loop
         self.probed_at: dict[str, float] = {}  # by target
         self.applications = Applications(cluster)
         self.without_route: str | None = None  # the host that reaches its peers, but no instance
@@ -91,7 +95,8 @@ class Fleet:
         self._tick()
 
     def _tick(self) -> None:
-        cluster, now = self.cluster, self.loop.now
+        cluster = self.cluster
+        now = self.loop.now
         self.loop.at(now + _TICK_S, self.loop.world, self._tick)
         self._ticks += 1
         for name, host in cluster.hosts.items():
@@ -155,7 +160,8 @@ class Fleet:
 
     async def _hold_lock(self, registry: Registry, name: str) -> None:
         """Take a lock, and believe in it until a blocking query fails or shows that it is gone."""
-        key, session = f"lock of {name}", f"pinned {name}"
+        key = f"lock of {name}"
+        session = f"pinned {name}"
         await registry.write(KVLock(key, b"", 0, session))
         found = await registry.read(KVGet(key))
         try:
@@ -203,13 +209,15 @@ class Fleet:
             self.cluster.checks.violated("shares", f"the instances of {lost} were spread as {dict(counts)}")
 
     def _never_absent(self, name: str) -> bool:
-        host, others = self.cluster.hosts[name], (one for one in self.cluster.names if one not in self._lost)
+        host = self.cluster.hosts[name]
+        others = (one for one in self.cluster.names if one not in self._lost)
         links = [self.cluster.network.calm_since(name, other) for other in others if other != name]
         return max(host.calm_since(), *links) < min(self._ready.values())
 
     def _check_reaction(self) -> None:
         """Check what a majority must have achieved after a while without faults."""
-        cluster, now = self.cluster, self.loop.now
+        cluster = self.cluster
+        now = self.loop.now
         since, majority = cluster.progress.most_stable_majority()
         is_ready = len(self._ready) == len(cluster.names)
         if not is_ready or now - max(since, *self._ready.values()) < _REACTION_S:

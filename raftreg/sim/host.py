@@ -35,7 +35,8 @@ class SimulatedHost:
     """A simulated host. `node` and `registry` belong to the running process, and are None while it is down."""
 
     def __init__(self, cluster: "HostGroup", name: str) -> None:
-        self.cluster, self.name = cluster, name
+        self.cluster = cluster
+        self.name = name
         rng = cluster.chance.stream("host", name)
         drift = cluster.profile.drift
         self.clock = HostClock(cluster.loop, rng, 1.0 + rng.uniform(-drift, drift))
@@ -101,7 +102,8 @@ class SimulatedHost:
         """Start a process, unless one runs."""
         if self.life.alive:
             return
-        cluster, loop = self.cluster, self.cluster.loop
+        cluster = self.cluster
+        loop = self.cluster.loop
         self.life = SimProcess(self.name, self.life.number + 1, self.clock.monotonic)
         self.stopping = False
         self.troubled_at = loop.now
@@ -111,7 +113,9 @@ class SimulatedHost:
         loop.soon(self.life, self._start)
 
     def _start(self) -> None:
-        cluster, profile, settings = self.cluster, self.cluster.profile, self._settings()
+        cluster = self.cluster
+        profile = self.cluster.profile
+        settings = self._settings()
         process = self.life
         environment = Environment(
             self.disk,
@@ -143,7 +147,8 @@ class SimulatedHost:
 
         A sole initial member bootstraps the cluster only once. With a replaced disk it joins like the others.
         """
-        profile, founders = self.cluster.profile, self.cluster.founders
+        profile = self.cluster.profile
+        founders = self.cluster.founders
         bootstraps = self.name in founders and (len(founders) > 1 or self._disks == 1)
         hosts = self.cluster.names if self.name in founders and not bootstraps else founders
         peers = {name: address_of(name) for name in hosts if bootstraps or name != self.name}
@@ -174,7 +179,8 @@ class SimulatedHost:
 
     def _check_durability(self) -> None:
         """Check that the entries, term and vote that were durable before the restart are still there."""
-        before, now = self.media.journal, self.journal
+        before = self.media.journal
+        now = self.journal
         if before is None or now is None or now is before or not before.entries or not now.entries:
             return
         for index in range(max(before.first, now.first), before.durable + 1):
@@ -229,7 +235,8 @@ class SimulatedHost:
         self.cluster.loop.spawn(self._stop())
 
     async def _stop(self) -> None:
-        node, registry = self.node, self.registry
+        node = self.node
+        registry = self.registry
         if node is None or registry is None:
             return
         self.stopping = True

@@ -36,7 +36,8 @@ class Checks:
 
     def __init__(self, cluster: SimEnvironment, rules: frozenset[str] | None = None) -> None:
         """`rules` limits checking to the named invariants; None uses the profile's."""
-        self.cluster, self.rules = cluster, rules
+        self.cluster = cluster
+        self.rules = rules
         self.entries: dict[int, bytes] = {}  # index -> data, from the first node that applied it
         self.leaders: dict[int, Raft] = {}
         self.digests: dict[int, tuple[str, str]] = {}  # index -> (host, digest)
@@ -61,7 +62,8 @@ class Checks:
 
     # -- state machines --
     def applied(self, replica: "WatchedReplica", index: int, data: bytes, before: int) -> None:
-        name, state = replica.host.name, replica.state
+        name = replica.host.name
+        state = replica.state
         existing = self.entries.get(index)
         if existing is None:
             self.entries[index] = data
@@ -77,7 +79,8 @@ class Checks:
     def compare_digest(self, replica: "WatchedReplica", index: int) -> None:
         """Check that states which applied the same entries are equal."""
         self.sums += 1
-        name, digest = replica.host.name, replica.state.digest()
+        name = replica.host.name
+        digest = replica.state.digest()
         who, first_digest = self.digests.setdefault(index, (name, digest))
         if first_digest != digest:
             self.violated("digests", f"{name} and {who} differ after entry {index}")
@@ -157,7 +160,8 @@ class Checks:
         """Check a node that becomes leader."""
         self.elections += 1
         self.elected_at_s = self.cluster.loop.now
-        term, name = int(raft.member.term), name_of(raft.member.id)
+        term = int(raft.member.term)
+        name = name_of(raft.member.id)
         self.terms_began_s[term] = self.elected_at_s
         self.cluster.log(name, f"leads term {term}")
         existing = self.leaders.setdefault(term, raft)
@@ -173,7 +177,9 @@ class Checks:
         """Check that a node campaigns only if it could have won a pre-vote from a majority."""
         if raft.member.overrides_leader:
             return  # A leadership transfer skips the pre-vote.
-        name, network, voters = name_of(raft.member.id), self.cluster.network, raft.member.members.voters
+        name = name_of(raft.member.id)
+        network = self.cluster.network
+        voters = raft.member.members.voters
         reached = network.within_reach(name, CAMPAIGN_S * self.cluster.profile.timing)
         reach = sum(name_of(voter) in reached for voter in voters)
         if not 2 * reach > len(voters):
@@ -210,7 +216,8 @@ class Checks:
 
 def differ_at(first: RaftLog, second: RaftLog) -> int | None:
     """Return the index of the first difference below an entry with the same term in both logs, or None."""
-    begin, end = max(first.first, second.first), min(first.last, second.last)
+    begin = max(first.first, second.first)
+    end = min(first.last, second.last)
     while end >= begin and first.term_at(end) != second.term_at(end):
         end -= 1
     if end < begin:
@@ -232,7 +239,8 @@ class WatchedReplica(Replica):
 
     def __init__(self, state: State, checks: Checks, host: _Host) -> None:
         super().__init__(state)
-        self.checks, self.host = checks, host
+        self.checks = checks
+        self.host = host
         self.node: RaftNode | None = None
         self.life = host.life
         self.on_topics(self._changed)

@@ -202,7 +202,8 @@ class SimLoop(asyncio.AbstractEventLoop):
             asyncio._set_running_loop(None)
 
     def _run(self, end: float) -> None:
-        ready, heap = self._ready, self._heap
+        ready = self._ready
+        heap = self._heap
         iterations = 0
         while self.failure is None:
             if ready:
@@ -216,7 +217,8 @@ class SimLoop(asyncio.AbstractEventLoop):
                 handle = heappop(heap)
                 when, _, callback, args, process = handle
                 if when > self.now:
-                    self.now, iterations = when, 0
+                    self.now = when
+                    iterations = 0
             else:
                 self.now = max(self.now, end)
                 return

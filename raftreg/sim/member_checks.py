@@ -61,7 +61,8 @@ class MemberChecks:
             self.committed[1] = (placed.members, placed.term)
         existing = self.newest
         if existing is not None and existing.cluster_id != placed.members.cluster_id:
-            mine, name = placed.members.cluster_id, name_of(raft.member.id)
+            mine = placed.members.cluster_id
+            name = name_of(raft.member.id)
             text = f"{name} is in cluster {mine}, others are in {existing.cluster_id}"
             self.cluster.checks.violated("one cluster", text)
 
@@ -89,7 +90,8 @@ class MemberChecks:
 
     def ticked(self, raft: Raft, before: int) -> None:
         """Check a leader whose commit index may have advanced from `before`."""
-        index, checks = int(raft.member.commit_index), self.cluster.checks
+        index = int(raft.member.commit_index)
+        checks = self.cluster.checks
         if index <= max(before, self._durable_to) or not raft.member.leading:
             return
         self._durable_to = index
@@ -105,8 +107,10 @@ class MemberChecks:
 
     def elected(self, raft: Raft) -> None:
         """Check that a new leader won a majority of its configuration, and that this overlaps the committed one."""
-        term, placed = int(raft.member.term), raft.member.log.latest
-        name, members = name_of(raft.member.id), placed.members
+        term = int(raft.member.term)
+        placed = raft.member.log.latest
+        name = name_of(raft.member.id)
+        members = placed.members
         votes = {voter for vote_term, voter in raft.replication.votes if vote_term == term} | {raft.member.id}
         if raft.member.id not in members.voters or not members.majority(votes):
             text = f"{name} leads term {term} by {sorted(map(name_of, votes))} of {format_members(members)}"

@@ -77,7 +77,8 @@ class MemberFaultInjector(DirectedFaultInjector):
     # -- disks --
     def _keeps_quorum_without(self, host: SimulatedHost, back: str | None = None) -> bool:
         """Return whether every current or possible configuration keeps a majority without the host's disk."""
-        checks, member = self.cluster.member_checks, host.media.member
+        checks = self.cluster.member_checks
+        member = host.media.member
         if self.cluster.operator.waits:
             return False  # A pending change was chosen assuming the current disks.
         if not self.cluster.checks.newest:
@@ -120,7 +121,8 @@ class MemberFaultInjector(DirectedFaultInjector):
 
         The other members must reject it, although some may be slow and some have never met that process.
         """
-        host, leader = self.cluster.hosts[name], self.cluster.leader()
+        host = self.cluster.hosts[name]
+        leader = self.cluster.leader()
         if leader in (None, name) or not self._keeps_quorum_without(host) or not self._all_connected(host):
             return
         timing = self.cluster.profile.timing
@@ -167,7 +169,8 @@ class MemberFaultInjector(DirectedFaultInjector):
 
     def _all_connected(self, host: SimulatedHost) -> bool:
         """Return whether all voters are fault-free and connected to the host's current process."""
-        newest, member = self.cluster.member_checks.newest, host.media.member
+        newest = self.cluster.member_checks.newest
+        member = host.media.member
         if newest is None or member not in newest.voters or len(self.cluster.member_checks.live()) > 1:
             return False
         since = self.loop.now - CALM_S * self.cluster.profile.timing

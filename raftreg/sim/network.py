@@ -55,7 +55,8 @@ class Path:
     )
 
     def __init__(self, source: str, target: str, weather: NetworkConditions, chance: Stream) -> None:
-        self.source, self.target = source, target
+        self.source = source
+        self.target = target
         self.weather = weather
         self.chance = chance
         self.cut_at = 0.0  # when the present cut began
@@ -69,7 +70,8 @@ class Path:
 
     def delay_s(self) -> float:
         """Return how long the next packet takes."""
-        conditions, random = self.weather, self.chance.random
+        conditions = self.weather
+        random = self.chance.random
         draw = random()
         delay = conditions.delay_s + random() * conditions.spread_s
         if draw < conditions.loss:
@@ -123,7 +125,8 @@ class Network:
         path.cuts = max(0, path.cuts - 1)
         path.troubled_at = self.loop.now
         if not path.cuts:
-            held, path.held = path.held, []
+            held = path.held
+            path.held = []
             for send in held:
                 send()
 
@@ -283,18 +286,21 @@ class End:
         if self.packet_at == now and self.packet:
             self.packet.append(message)
             return
-        self.packet, self.packet_at = [message], now
+        self.packet = [message]
+        self.packet_at = now
         self.under_way += 1
         self._post(self.packet)
 
     def _post(self, packet: Packet | None) -> None:
         """Send a packet, or a close if it is None. Packets queue in order while the path is cut."""
-        path, loop = self.path, self.loop
+        path = self.path
+        loop = self.loop
         if path.cuts:
             path.held.append(lambda: self._post(packet))
             return
         delay = path.delay_s() + path.slow_s + (path.detour_s if self.leaks else 0.0)
-        when, after = loop.now + delay, self.arrives_at + 1e-9
+        when = loop.now + delay
+        after = self.arrives_at + 1e-9
         if when < after:
             when = after
         if when < path.stalled_until:
@@ -335,7 +341,8 @@ class End:
         if self.other.packet is packet:
             self.other.packet = []
         transport.network.note(self, packet)
-        delegate, member = transport.delegate, self.peer.member_id
+        delegate = transport.delegate
+        member = self.peer.member_id
         for message in packet:
             if not self.live:
                 return
@@ -381,7 +388,11 @@ class SimTransport:
     def __init__(
         self, network: Network, life: SimProcess, delegate: Delegate, clock: Clock, name: str
     ) -> None:
-        self.network, self.life, self.delegate, self.clock, self.name = network, life, delegate, clock, name
+        self.network = network
+        self.life = life
+        self.delegate = delegate
+        self.clock = clock
+        self.name = name
         self.live: dict[str, End] = {}
         self.heard: dict[str, float] = {}
         self.aims: set[str] = set()  # hosts that it dials
@@ -389,7 +400,8 @@ class SimTransport:
 
     def aim(self, targets: Iterable[DialTarget]) -> None:
         """Set the peers to dial. The host part of each address is a simulated host's name."""
-        before, self.aims = self.aims, {target.address[0] for target in targets} - {self.name}
+        before = self.aims
+        self.aims = {target.address[0] for target in targets} - {self.name}
         if self.network.wires.get(self.name) is self:
             for name in sorted(self.aims - before):
                 self.network.want(self.name, name)
@@ -446,7 +458,9 @@ class SimulatedHandshake:
     """One attempt to connect two processes. It is retried if a path is cut meanwhile."""
 
     def __init__(self, network: Network, dialer: SimTransport, acceptor: SimTransport) -> None:
-        self.network, self.dialer, self.acceptor = network, dialer, acceptor
+        self.network = network
+        self.dialer = dialer
+        self.acceptor = acceptor
 
     def begin(self) -> None:
         """Send the dialer's hello."""
@@ -454,7 +468,8 @@ class SimulatedHandshake:
 
     def _deliver_step(self, at: SimTransport, step: Any) -> None:
         """Run a step on one side after its packet has travelled. Give up if it cannot arrive."""
-        network, loop = self.network, self.network.loop
+        network = self.network
+        loop = self.network.loop
         source = self.acceptor if at is self.dialer else self.dialer
         path = network.paths[source.name, at.name]
         if network.is_open(source.name, at.name) and self._alive():
@@ -510,7 +525,8 @@ class SimulatedHandshake:
 
         The connection is live there at once, and on the other side after one network delay.
         """
-        network, loop = self.network, self.network.loop
+        network = self.network
+        loop = self.network.loop
         network.connections += 1
         end.number = end.other.number = network.connections
         end.arrives_at = max(loop.now + end.path.delay_s(), end.path.stalled_until)

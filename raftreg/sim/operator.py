@@ -38,7 +38,8 @@ class Operator:
     """Changes a cluster's membership. `told` counts the responses by kind and outcome."""
 
     def __init__(self, cluster: HostGroup) -> None:
-        self.cluster, self.loop = cluster, cluster.loop
+        self.cluster = cluster
+        self.loop = cluster.loop
         self.told: Counter[str] = Counter()
         # Pending changes: each lasts until its process exits or until its deadline.
         self._waiting: dict[int, tuple[SimProcess, float]] = {}
@@ -83,7 +84,8 @@ class Operator:
         """Return the possible changes, repeated by weight. None stands for a leadership transfer."""
         assert leader.raft is not None
         assert self.cluster.profile.membership is not None
-        bounds, members = self.cluster.profile.membership, leader.raft.member.members
+        bounds = self.cluster.profile.membership
+        members = leader.raft.member.members
         options: list[MemberChange | None] = [None]
         for member in self._running_non_members(members):
             old = _same_name_member(members, member)
@@ -215,7 +217,8 @@ class Operator:
     def _next_repair(self, leader: SimulatedHost) -> MemberChange | None:
         """Return the next change that repairs the configuration."""
         assert leader.raft is not None
-        members, present = leader.raft.member.members, self._running_non_members(leader.raft.member.members)
+        members = leader.raft.member.members
+        present = self._running_non_members(leader.raft.member.members)
         for old in sorted(members.all & self.cluster.lost()):
             successors = [member for member in present if name_of(member) == name_of(old)]
             return MemberChange("replace", successors[0], old) if successors else MemberChange("remove", old)

@@ -25,7 +25,8 @@ async def in_time(cluster: HostGroup, registry: Registry, answer: Awaitable[T], 
 
     The timer restarts after a pause of the process. A process that has exited or is stopping need not respond.
     """
-    loop, host = cluster.loop, cluster.hosts[registry.node_name]
+    loop = cluster.loop
+    host = cluster.hosts[registry.node_name]
     process = host.life
     timers: list[SimHandle] = []
 
@@ -59,7 +60,8 @@ class ClusterProgress:
     """Periodically checks a cluster's progress, from its first commit until `ended` is set."""
 
     def __init__(self, cluster: HostGroup) -> None:
-        self.cluster, self.loop = cluster, cluster.loop
+        self.cluster = cluster
+        self.loop = cluster.loop
         self.stall_limit_s = STILL_S * cluster.profile.timing
         self.lag_s = LAG_S * cluster.profile.timing
         self._commits: list[tuple[float, int]] = []  # (time, newest committed index) at each check
@@ -70,7 +72,8 @@ class ClusterProgress:
         if self.ended:
             return
         self.loop.after(POLL_S, self._check_periodically)
-        checks, now = self.cluster.checks, self.loop.now
+        checks = self.cluster.checks
+        now = self.loop.now
         self._commits.append((now, checks.newest))
         if not checks.newest or not self.cluster.busy:
             return
@@ -119,7 +122,8 @@ class ClusterProgress:
         return HUNG_DISK_S * (1 << max((raft.election.disks.transfers for raft in rafts if raft), default=0))
 
     def _check_progress(self, now: float, since: float, majority: tuple[str, ...]) -> None:
-        checks, cluster = self.cluster.checks, self.cluster
+        checks = self.cluster.checks
+        cluster = self.cluster
         idle_s = now - max(since, checks.committed_at_s)
         allowed = self.stall_limit_s + (self._hung_disk_s() if self._some_disk_hangs() else 0.0)
         if idle_s > allowed:

@@ -116,7 +116,8 @@ def run(
 @contextmanager
 def quietly() -> Iterator[None]:
     """Within the context, turn off logging and the garbage collector."""
-    gc_was_enabled, level = gc.isenabled(), logging.root.manager.disable
+    gc_was_enabled = gc.isenabled()
+    level = logging.root.manager.disable
     gc.disable()
     logging.disable(logging.CRITICAL)
     try:
@@ -155,7 +156,8 @@ def small_sizes() -> Patches:
 
 
 def _simulate(cluster: Cluster, faults: list[SimulatedFault], seconds: float) -> BaseException | None:
-    loop, injector = cluster.loop, MemberFaultInjector(cluster)
+    loop = cluster.loop
+    injector = MemberFaultInjector(cluster)
     cluster.begin()
     for fault in faults:
         loop.at(fault.at_s, loop.world, _inject, cluster, injector, fault)
@@ -219,7 +221,8 @@ def shrink(
     failed: RunOutcome, again: Callable[[list[SimulatedFault]], RunOutcome], runs_max: int = RUNS_MAX
 ) -> RunOutcome:
     """Return the failing outcome with the fewest faults that was found. `again` runs the seed with other faults."""
-    best, left = failed, runs_max
+    best = failed
+    left = runs_max
     happened = [fault for fault in failed.faults if fault.at_s <= failed.at_s]
     chunks = 1
     while happened and left > 0:
@@ -229,7 +232,8 @@ def shrink(
             left -= 1
             outcome = again(candidate)
             if outcome.rule == failed.rule:
-                best, happened = outcome, [fault for fault in candidate if fault.at_s <= outcome.at_s]
+                best = outcome
+                happened = [fault for fault in candidate if fault.at_s <= outcome.at_s]
                 chunks = max(1, chunks - 1)
                 break
             if left <= 0:

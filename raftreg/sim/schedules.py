@@ -435,7 +435,8 @@ def _all_disks_slow(script: Script) -> None:
 def _one_fast_disk(script: Script) -> None:
     """A leader with a slow disk stays while every quorum has one, and transfers leadership once that changes."""
     script.begin("n1")
-    hosts, term = script.cluster.hosts, script.raft("n1").member.term
+    hosts = script.cluster.hosts
+    term = script.raft("n1").member.term
     hosts["n1"].pace.least_s = hosts["n3"].pace.least_s = 3.0
     _keep_writing(script, 7)
     _expect(script, script.raft("n1").member.term == term, "there was an election")

@@ -209,7 +209,8 @@ class Script:
 
         Its result is appended to `results`.
         """
-        host, checks = self.cluster.hosts[name], self.cluster.checks
+        host = self.cluster.hosts[name]
+        checks = self.cluster.checks
         acknowledged: list[bool] = []
 
         async def put() -> None:
@@ -228,7 +229,8 @@ class Script:
 
     def read(self, name: str) -> None:
         """Start a read with default consistency, and check that it reflects all earlier acknowledged writes."""
-        host, checks = self.cluster.hosts[name], self.cluster.checks
+        host = self.cluster.hosts[name]
+        checks = self.cluster.checks
         needed = checks.acked_index
 
         async def get() -> None:

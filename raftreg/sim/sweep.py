@@ -80,7 +80,8 @@ def sweep(plan: SweepPlan, seeds: range, jobs: int = 1) -> Iterator[RunOutcome]:
     if jobs == 1:
         yield from map(plan.run, seeds)
         return
-    pool, pending = ProcessPoolExecutor(jobs), set[Future[RunOutcome]]()
+    pool = ProcessPoolExecutor(jobs)
+    pending = set[Future[RunOutcome]]()
     try:
         for seed in seeds:
             pending.add(pool.submit(_run_seed, plan, seed))

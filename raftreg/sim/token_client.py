@@ -24,7 +24,8 @@ class TokenClient:
     """
 
     def __init__(self, cluster: HostGroup) -> None:
-        self.cluster, self.loop = cluster, cluster.loop
+        self.cluster = cluster
+        self.loop = cluster.loop
         self.chance = cluster.chance.stream("tokens", 0)
         self.mode: AclMode = "off"
         self.tokens: dict[str, bool] = {}
@@ -56,7 +57,8 @@ class TokenClient:
         access = self._access.get(registry.node_name)
         if access is None or access.registry is not registry:
             access = self._access[registry.node_name] = AclResolver(registry, registry.clock)
-        secret, is_write = self.chance.choice(deleted[-_RECENT_TOKENS:]), self.chance.random() < 0.5
+        secret = self.chance.choice(deleted[-_RECENT_TOKENS:])
+        is_write = self.chance.random() < 0.5
         if access.mode == "off" and not (is_write and registry.state.level >= PRECONDITIONS):
             return  # For these requests, the HTTP layer rechecks the mode after a read barrier.
         try:
@@ -99,12 +101,14 @@ class TokenClient:
 
     async def _check_tokens(self, registry: Registry) -> None:
         """After a read barrier, check the host's ACL mode and every token that did not change meanwhile."""
-        mode, tokens = self.mode, dict(self.tokens)
+        mode = self.mode
+        tokens = dict(self.tokens)
         try:
             await in_time(self.cluster, registry, registry.read(Nothing()), TIMEOUT_S)
         except NotApplied:
             return
-        acl, violated = registry.state.acl, self.cluster.checks.violated
+        acl = registry.state.acl
+        violated = self.cluster.checks.violated
         if stricter(acl.mode, mode) != acl.mode:
             violated(
                 "access control",

@@ -38,7 +38,9 @@ class SimWriter:
     """A simulated `DiskThread`. A job runs at once, but its writes and callbacks take effect when it ends."""
 
     def __init__(self, loop: SimLoop, disk: SimDisk, pace: DiskLatency) -> None:
-        self._loop, self._disk, self._pace = loop, disk, pace
+        self._loop = loop
+        self._disk = disk
+        self._pace = pace
         self._jobs: deque[Callable[[], None]] = deque()
         self._busy = False
         self._idle: list[asyncio.Future[None]] = []
@@ -72,9 +74,11 @@ class SimWriter:
         self._loop.call_later(1e-5, self._run)  # the thread wakes up
 
     def _run(self) -> None:
-        loop, disk = self._loop, self._disk
+        loop = self._loop
+        disk = self._disk
         syncs = disk.syncs
-        ops, reports = disk.begin_job(), loop.begin_reports()
+        ops = disk.begin_job()
+        reports = loop.begin_reports()
         try:
             self._jobs.popleft()()
         finally:

@@ -61,7 +61,8 @@ def target_of(catalog: Catalog, alias: Check, own: Service | None = None) -> tup
     match on the same node, or else the only one in the catalog. `own` is the alias's service if that is not registered
     yet.
     """
-    node, name = option(alias, "AliasNode"), option(alias, "AliasService")
+    node = option(alias, "AliasNode")
+    name = option(alias, "AliasService")
     host = catalog.host(node or alias.node)
     if node and (moved := moved_service(catalog, node, name)):
         return moved, False

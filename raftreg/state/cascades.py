@@ -24,7 +24,8 @@ _KINDS: Final = frozenset(
 )
 _EXAMINED_BYTES_MAX: Final = 4096  # Only a few larger commands fit into one entry anyway.
 # In the unit of `commands.effort`: for changing a record, and for raising the index of a service.
-_RECORD_EFFORT, _INDEX_EFFORT = 128, 4
+_RECORD_EFFORT = 128
+_INDEX_EFFORT = 4
 _BATCH_RECORDS: Final = 32  # that one step of a large node's removal takes
 
 
@@ -140,12 +141,14 @@ def removal_batches(host: Host) -> Iterator[Transaction]:
     """
     steps: list[TxnOperation] = []
     records = 0
-    services, checks = host.hold()[1], host.node_checks
+    services = host.hold()[1]
+    checks = host.node_checks
     everything: list[Service | Check] = [*services, *checks]
     for record in everything:
         if records >= _BATCH_RECORDS:
             yield Transaction(tuple(steps))
-            steps, records = [], 0
+            steps = []
+            records = 0
         if isinstance(record, Service):
             steps.append(TxnOperation("delete", service=Service(record.node, record.id, "")))
             records += 1 + len(host.checks_of(record.id))

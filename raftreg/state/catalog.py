@@ -370,7 +370,8 @@ class Catalog:
 
     def _add_service(self, host: Host, service: Service) -> None:
         self.sources.put_service(host, service)
-        place, old = fold(service.node), host.services.get(service.id)
+        place = fold(service.node)
+        old = host.services.get(service.id)
         self.size_bytes += service_size(service) if old is None else service_growth(service, old)
         if old is not None and _lookup_fields(old) == _lookup_fields(service) and not destinations(service):
             host.put_service(service)
@@ -391,7 +392,8 @@ class Catalog:
 
     def _forget_service(self, service: Service) -> None:
         """Remove an old record from the indexes of tags and of Connect."""
-        tags, given = self._tags[fold(service.name)], (service.name, service.tags or ())
+        tags = self._tags[fold(service.name)]
+        given = (service.name, service.tags or ())
         tags[given] -= 1
         if not tags[given]:
             del tags[given]
@@ -449,7 +451,8 @@ def _add_id(places_of: dict[str, ServiceIds], key: str, service: Service) -> Non
 
 
 def _drop_id(places_of: dict[str, ServiceIds], key: str, service: Service) -> None:
-    places, place = places_of[key], fold(service.node)
+    places = places_of[key]
+    place = fold(service.node)
     remove(places[place], service.id)
     if not places[place]:
         del places[place]
@@ -465,7 +468,9 @@ def destinations(service: Service) -> set[str]:
     extra = service.extra
     if not extra:
         return set()
-    names, connect, proxy = set(), extra.get("Connect"), extra.get("Proxy")
+    names = set()
+    connect = extra.get("Connect")
+    proxy = extra.get("Proxy")
     if isinstance(connect, dict) and connect.get("Native"):
         names.add(fold(service.name))
     if extra.get("Kind") == "connect-proxy":

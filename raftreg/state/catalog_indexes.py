@@ -43,7 +43,8 @@ class SourceIndex:
 
     def put_service(self, host: Host, service: Service) -> None:
         """Index a service that is about to be added or replaced."""
-        old, source = host.services.get(service.id), service_source(service)
+        old = host.services.get(service.id)
+        source = service_source(service)
         if old is not None:
             if service_source(old) == source:
                 return
@@ -58,7 +59,8 @@ class SourceIndex:
 
     def put_check(self, host: Host, check: Check) -> None:
         """Index a check that is about to be added or replaced."""
-        old, source = host.checks.get(check.id), check_source(check)
+        old = host.checks.get(check.id)
+        source = check_source(check)
         if old is not None:
             if check_source(old) == source and old.service_id == check.service_id:
                 return
@@ -78,7 +80,8 @@ def _add(index: _Index, source: str, record: Service | Check) -> None:
 
 def _remove(index: _Index, source: str, record: Service | Check) -> None:
     if source:
-        by_node, node = index[source], fold(record.node)
+        by_node = index[source]
+        node = fold(record.node)
         by_node[node].remove(record.id)
         if not by_node[node]:
             del by_node[node]

@@ -141,7 +141,8 @@ def shape_of(kind: type[T]) -> Shape[T]:
 
 def _field_of(hint: Any) -> Field:
     """Return the check for an annotation. In `Annotated[T, function]`, the function is the check."""
-    origin, args = get_origin(hint), get_args(hint)
+    origin = get_origin(hint)
+    args = get_args(hint)
     if origin is Annotated:
         if SIGNED in args:
             return integer

@@ -102,7 +102,8 @@ class Host(MutableStruct):
         A caller that replaces all checks of a service passes `regroup=False`, and then calls `regroup` once.
         """
         self._copy_on_write()
-        old, at = self.checks.get(check.id), bisect_left(self.ordered_checks, check.id)
+        old = self.checks.get(check.id)
+        at = bisect_left(self.ordered_checks, check.id)
         if old is None:
             self.ordered_checks.insert(at, check.id)
             self.listed_checks.insert(at, check)

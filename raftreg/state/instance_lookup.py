@@ -69,7 +69,8 @@ def is_id_taken(host: Host, service: Service) -> bool:
 
     A record without a source may be replaced only from the node's own machine.
     """
-    other, source = host.services.get(service.id), (service.extra or {}).get(SOURCE)
+    other = host.services.get(service.id)
+    source = (service.extra or {}).get(SOURCE)
     if other is None or source is None:
         return False
     if other_source := service_source(other):
@@ -105,7 +106,8 @@ def previous_instances(catalog: Catalog, host: Host, service: Service) -> list[S
     On other nodes, a service without an address runs on that node's machine, and is another instance. The exception
     is a client behind a proxy, whose service has a node's address only because its own is unknown.
     """
-    source, here = (service.extra or {}).get(SOURCE), place_of(host, service)
+    source = (service.extra or {}).get(SOURCE)
+    here = place_of(host, service)
     found = []
     for node, ids in catalog.sources.services(str(source)).items() if source else ():
         at = catalog.hosts[node]

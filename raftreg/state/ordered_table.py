@@ -255,7 +255,9 @@ class OrderedTable(Generic[Row]):
 
     def _by_block(self, names: Sequence[bytes]) -> list[tuple[int, Sequence[bytes]]]:
         """Group sorted names by the number of their block."""
-        found, begin, starts = [], 0, self._starts
+        found = []
+        begin = 0
+        starts = self._starts
         while begin < len(names):
             after = bisect_right(starts, names[begin])
             end = len(names) if after == len(starts) else bisect_left(names, starts[after], begin)

@@ -65,7 +65,8 @@ def settle(
         return host, _with_ids(host, command, None)
     if _is_settled(core, host, service, command.checks):
         return host, command
-    name, here = service.id, place_of(host, service)
+    name = service.id
+    here = place_of(host, service)
     if any_node and (at := _replace_previous(core, changes, host, service)) is not None:
         return at, _with_ids(at, command, service)
     existing = _services_at(core, name, here)
@@ -110,7 +111,8 @@ def _replace_previous(core: Core, changes: Changes, host: Host, service: Service
 
     Further instances of that host are removed. Return the node if the registration simply overwrites the record there.
     """
-    catalog, name = core.catalog, service.id
+    catalog = core.catalog
+    name = service.id
     previous = previous_instances(catalog, host, service)
     reused = previous.pop() if previous and not _services_at(core, name, place_of(host, service)) else None
     for old in previous:
@@ -144,7 +146,8 @@ def rehome(core: Core, changes: Changes, command: Rehome, *, marks: bool = False
     One command moves at most MOVED_MAX, so that it does not block the event loop. The sender repeats it until none is
     left. With `marks`, each service records the node through which it was registered (see `outages`).
     """
-    source, target = core.catalog.host(command.node), core.catalog.host(command.to)
+    source = core.catalog.host(command.node)
+    target = core.catalog.host(command.to)
     if source is None or target is None or source is target:
         return 0
     some = islice((one.id for one in source.listed_services if one.address), MOVED_MAX)
@@ -156,7 +159,8 @@ def move(core: Core, changes: Changes, command: Move, level: int = 0) -> int:
 
     A session moves by itself only if it depends on nothing but the health of its node.
     """
-    source, target = core.catalog.host(command.node), core.catalog.host(command.to)
+    source = core.catalog.host(command.node)
+    target = core.catalog.host(command.to)
     if source is None or target is None or source is target:
         return 0
     named = (one for one in command.services if one in source.services and source.services[one].address)
@@ -248,8 +252,10 @@ def _is_settled(core: Core, host: Host, service: Service, checks: Sequence[Check
 
     This is the common case: most services are new, or are registered again through the same node.
     """
-    services, places = core.catalog.service_nodes, core.catalog.check_nodes
-    found, service_id = host.services.get(service.id), service.id
+    services = core.catalog.service_nodes
+    places = core.catalog.check_nodes
+    found = host.services.get(service.id)
+    service_id = service.id
     if MARK in service_id:
         return False
     is_same_address = found is not None and found.address == service.address
@@ -273,7 +279,8 @@ def _service_id(host: Host, service: Service, *, exists: bool) -> str:
     As with a Consul agent, an instance with an existing ID and a new address replaces the old one. The exceptions:
     either of the two was registered by its own host, or the new one already exists on another node.
     """
-    service_id, place = service.id, place_of(host, service)
+    service_id = service.id
+    place = place_of(host, service)
     while (other := host.services.get(service_id)) is not None and place_of(host, other) != place:
         if not (exists or OWN_HOST in (other.extra or ()) or OWN_HOST in (service.extra or ())):
             break

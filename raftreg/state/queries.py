@@ -167,7 +167,8 @@ class NodeServices(_NodeQuery, CacheableQuery, frozen=True):
     node: str
 
     def run(self, state: State) -> QueryResult[tuple[Node, tuple[Service, ...]] | None]:
-        host, index = state.catalog.host(self.node), self.index(state)
+        host = state.catalog.host(self.node)
+        index = self.index(state)
         if host is None:
             return QueryResult(index, None)
         return QueryResult(index, (host.node, tuple(host.listed_services)))
@@ -222,7 +223,8 @@ class NodeChecks(_NodeQuery, CacheableQuery, frozen=True):
     node: str
 
     def run(self, state: State) -> QueryResult[Sequence[tuple[Node, Check]]]:
-        host, index = state.catalog.host(self.node), self.index(state)
+        host = state.catalog.host(self.node)
+        index = self.index(state)
         return QueryResult(index, PairRows([] if host is None else [(host.node, host.listed_checks.copy())]))
 
 
@@ -268,7 +270,8 @@ class CheckById(_NodeQuery, FrozenStruct, frozen=True):
     check_id: str
 
     def run(self, state: State) -> QueryResult[Check | None]:
-        host, index = state.catalog.host(self.node), self.index(state)
+        host = state.catalog.host(self.node)
+        index = self.index(state)
         return QueryResult(index, None if host is None else host.checks.get(self.check_id))
 
 
@@ -321,7 +324,8 @@ class InstanceById(_NodeQuery, FrozenStruct, frozen=True):
     service_id: str
 
     def run(self, state: State) -> QueryResult[Instance | None]:
-        host, index = state.catalog.host(self.node), self.index(state)
+        host = state.catalog.host(self.node)
+        index = self.index(state)
         exists = host is not None and self.service_id in host.services
         return QueryResult(index, host.instance(self.service_id) if host is not None and exists else None)
 
@@ -411,7 +415,8 @@ class ChecksSince(FrozenStruct, frozen=True):
         return (("node", fold(self.node)),)
 
     def run(self, state: State) -> QueryResult[dict[str, Check | None] | None]:
-        changes, place = state.catalog.check_changes, fold(self.node)
+        changes = state.catalog.check_changes
+        place = fold(self.node)
         has_overflowed = len(changes) == changes.maxlen and changes[0][0] > self.since
         if has_overflowed or state.catalog.unlisted_check_change > self.since:
             return QueryResult(state.index, None)
@@ -493,7 +498,8 @@ class HeldLocks(CacheableQuery, frozen=True):
         return max(state.kv.locks_changed, state.sessions.changed)
 
     def run(self, state: State) -> QueryResult[tuple[LockRow, ...]]:
-        entries, sessions = state.kv.entries, state.sessions.sessions
+        entries = state.kv.entries
+        sessions = state.sessions.sessions
         held = sorted((name, holder) for holder, names in state.kv.held.items() for name in names)
         rows: list[LockRow] = []
         for name, holder in held:

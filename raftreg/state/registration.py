@@ -129,7 +129,8 @@ def rehome(catalog: Catalog, changes: Changes, command: Rehome) -> int:
     If the ID of a service or one of its checks is taken there, all of them get the old node's name as a suffix
     (`web@n1`), so that both instances stay registered.
     """
-    source, target = catalog.host(command.node), catalog.host(command.to)
+    source = catalog.host(command.node)
+    target = catalog.host(command.to)
     if source is None or target is None or source is target:
         return 0
     moved = 0
@@ -209,7 +210,8 @@ def put_node(catalog: Catalog, changes: Changes, host: Host | None, node: Node) 
 def put_service(catalog: Catalog, changes: Changes, host: Host, service: Service) -> None:
     """Add or update the service. An equal record changes nothing."""
     old = host.services.get(service.id)
-    place, index = host.node.name, changes.index
+    place = host.node.name
+    index = changes.index
     if old is None:
         service = replace(service, node=place, create_index=index, modify_index=index)
     else:
@@ -278,7 +280,8 @@ def _move(
     """
     checks = source.checks_of(service.id)
     catalog.drop_service(changes, source, service)
-    place, service_id = target.node.name, service.id.removesuffix(drop) + add
+    place = target.node.name
+    service_id = service.id.removesuffix(drop) + add
     moved = replace(service, id=service_id, node=place, modify_index=changes.index)
     catalog.put_service(changes, target, moved)
     for check in checks:
@@ -290,7 +293,8 @@ def _move(
 
 def drop_sidecars(catalog: Catalog, changes: Changes, host: Host, service: Service) -> None:
     """Remove the sidecars of a service that is about to be removed, whichever node has their records."""
-    name, ending = service.id, ending_of(host, service)
+    name = service.id
+    ending = ending_of(host, service)
     while name.endswith(ending):
         name = name.removesuffix(ending)
     for _, sidecar in services_called(catalog, name + SIDECAR_ENDING):

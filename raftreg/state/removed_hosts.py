@@ -75,7 +75,8 @@ def _rows_of(host: Host, service: Service | None, check: Check | None) -> list[t
     sources = {"" if check is None else check_source(check)}
     row = _digest("")
     if service is not None:
-        source, place = service_source(service), place_of(host, service)
+        source = service_source(service)
+        place = place_of(host, service)
         sources.add(source)
         if _may_be_ip(place) and (service.address or not source):
             sources.add(place)

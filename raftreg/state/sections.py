@@ -100,7 +100,8 @@ def record_section(
     number: int, kind: type[Any], path: str, load: Callable[[Any, Rows], object]
 ) -> SnapshotSection:
     """Declare the section for the `SizedDict` of records at an attribute path. Rows are sorted by its keys."""
-    records, row = attrgetter(path), shape_of(kind).row
+    records = attrgetter(path)
+    row = shape_of(kind).row
     return SnapshotSection(
         number,
         lambda table: (row(record) for _, record in sorted_pairs_of(records(table))),

@@ -89,7 +89,8 @@ class SessionTable:
         """Remove sessions. One node may take thousands with it, and most of them depend on the same checks."""
         for _, group in groupby(sessions, _depends_on):
             grouped = list(group)
-            ids, place = [session.id for session in grouped], fold(grouped[0].node)
+            ids = [session.id for session in grouped]
+            place = fold(grouped[0].node)
             for session_id in ids:
                 del self.sessions[session_id]
             _discard(self._on_node, place, ids)

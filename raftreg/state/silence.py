@@ -82,7 +82,8 @@ class SilenceIndex:
 
         `times` corrects the marks of a clock that was ahead, which would otherwise count until their date.
         """
-        begin_ms, end = _window_begin_ms(wall_s), len(self._times)
+        begin_ms = _window_begin_ms(wall_s)
+        end = len(self._times)
         if times is not None and end and times.corrected(self._times[-1]) < begin_ms:
             end = bisect_right(self._times, times.now)
         return end - bisect_left(self._times, begin_ms, hi=end)

@@ -87,7 +87,8 @@ def _size_without_extra(service: Service) -> int:
     texts: tuple[str, ...] = (service.node, service.id, service.name, service.address, *(service.tags or ()))
     size = SERVICE_BYTES
     if meta := service.meta:
-        size, texts = size + _MAPPING_BYTES, (*texts, *meta, *meta.values())
+        size = size + _MAPPING_BYTES
+        texts = (*texts, *meta, *meta.values())
     if service.tagged_addresses:
         size += _MAPPING_BYTES + sum(map(_address_size, service.tagged_addresses.items()))
     return size + _texts_size(texts)
@@ -114,7 +115,8 @@ def check_size(check: Check) -> int:
     """Return the size of a check, including its copy of the service's name and tags."""
     texts = check.node, check.id, check.name, check.notes, check.service_id, check.type
     health = max(HEALTH_BYTES, text_size(check.status) + text_size(check.output))
-    own, probe = _texts_size(texts), check.probe
+    own = _texts_size(texts)
+    probe = check.probe
     if probe is not None:
         own += _SEQUENCE_BYTES + _TEXT_BYTES + len(probe.kind)
     if check.definition or (probe is not None and probe.options):

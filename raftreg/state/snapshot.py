@@ -36,7 +36,8 @@ def freeze(tables: StateTables, *, backup: bool = False) -> Callable[[], Iterato
 
     Call that function once. It releases the records as it goes, because a restore may have made it their only owner.
     """
-    header, source = _header(tables, backup), SnapshotSource(tables)
+    header = _header(tables, backup)
+    source = SnapshotSource(tables)
     hosts = source.hosts
     sections = [
         (number, section.copy(section.table(source)))
@@ -57,7 +58,8 @@ def freeze(tables: StateTables, *, backup: bool = False) -> Callable[[], Iterato
 
 def _header(tables: StateTables, backup: bool) -> list[int]:
     """Omit trailing counters that have their defaults, so that releases without them can read the snapshot."""
-    values, length = [], _COUNTERS_WRITTEN_MIN
+    values = []
+    length = _COUNTERS_WRITTEN_MIN
     for number, counter in sorted(LAYOUT.counters.items()):
         values.append(counter.get(tables) if counter.in_backup or not backup else counter.default)
         if values[number] != counter.default:
@@ -86,7 +88,8 @@ def _slices(rows: Iterator[bytes]) -> Iterator[list[bytes]]:
         size += len(row)
         if chunk and (size > BYTES_PER_SLICE or len(chunk) == ROWS_PER_SLICE):
             yield chunk
-            chunk, size = [], len(row)
+            chunk = []
+            size = len(row)
         chunk.append(row)
     if chunk:
         yield chunk
@@ -232,11 +235,13 @@ def objects(pieces: Iterable[bytes]) -> Iterator[bytes]:
         size += len(chunk)
         if chunk and size < needed:
             continue
-        data, begin = b"".join(waiting), 0
+        data = b"".join(waiting)
+        begin = 0
         for end in _end_offsets(data):
             yield data[begin:end]
             begin = end
-        waiting, size = [data[begin:]], len(data) - begin
+        waiting = [data[begin:]]
+        size = len(data) - begin
         needed = 2 * size  # so that an object in many pieces is not scanned again for each piece
     if size:
         yield waiting[0]

@@ -115,9 +115,12 @@ class Tombstones:
 
     def _drop_oldest(self, count: int) -> None:
         """Fold the oldest `count` tombstones into the floor."""
-        index_of, dropped = self._index_of, []
+        index_of = self._index_of
+        dropped = []
         if count == self._size > 0:
-            self.floor, self._size, self._bytes = next(reversed(index_of.values())), 0, 0
+            self.floor = next(reversed(index_of.values()))
+            self._size = 0
+            self._bytes = 0
             self._index_of, self._order, self._runs = OrderedDict(), OrderedKeys(), []
             return
         while count > 0:

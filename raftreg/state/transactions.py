@@ -69,7 +69,8 @@ def check_work(catalog: Catalog, command: Transaction) -> None:
     for step in command.operations:
         if step.service is None or step.verb not in ("set", "cas"):
             continue
-        host, place = catalog.host(step.service.node), (fold(step.service.node), step.service.id)
+        host = catalog.host(step.service.node)
+        place = (fold(step.service.node), step.service.id)
         if host is not None and place in seen:
             rewritten += len(host.checks_of(step.service.id))
         seen.add(place)
@@ -80,7 +81,8 @@ def check_work(catalog: Catalog, command: Transaction) -> None:
 
 def transact(core: Core, changes: Changes, command: Transaction) -> bytes:
     """Apply a transaction and return its encoded outcome. Raises Refused if that is too large."""
-    operations, size = command.operations, 0
+    operations = command.operations
+    size = 0
     if _cannot_fail(operations):
         outcome = run(core, changes, operations)
         assert not outcome.errors, "unconditional operations never fail"
@@ -232,7 +234,8 @@ def _apply_operation(core: Core, changes: Changes, operation: TxnOperation) -> R
 
 
 def _write_key(core: Core, changes: Changes, verb: str, operand: KVOperand) -> Records:
-    key, kv = operand.key, core.kv
+    key = operand.key
+    kv = core.kv
     match verb:
         case "set":
             kv.set(changes, KVSet(key, operand.value, operand.flags))

@@ -150,7 +150,9 @@ def decode_request(data: bytes) -> WriteRequest:
     row = codec.unpack(data, "request")
     if type(row) is not list or len(row) not in (4, 5):
         raise ValueError("request: not an array of 4 or 5 fields")
-    identity, after, shape = raw(row[0]), unsigned(row[1]), _command_shape(row[2])
+    identity = raw(row[0])
+    after = unsigned(row[1])
+    shape = _command_shape(row[2])
     return WriteRequest(identity, after, shape.record(row[3]), *map(precondition_of, row[4:]))
 
 

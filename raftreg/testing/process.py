@@ -54,7 +54,9 @@ class Process:
     """One node and its process."""
 
     def __init__(self, name: str, folder: Path, arguments: list[str], http: Address) -> None:
-        self.name, self.data, self.http = name, folder / name, http
+        self.name = name
+        self.data = folder / name
+        self.http = http
         self.log = folder / f"{name}.log"
         self._arguments = ["--node", name, "--data-dir", str(self.data), "--http", str(http), *arguments]
         self._process: subprocess.Popen[bytes] | None = None
@@ -79,7 +81,8 @@ class Process:
         """Wait for the process to exit after a signal. On a timeout, kill it and raise CannotAct."""
         if self._process is None:
             return
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         try:
             await asyncio.to_thread(process.wait, STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
@@ -92,7 +95,8 @@ class Process:
     def end(self) -> None:
         """Kill the process and wait for it."""
         if self._process is not None:
-            process, self._process = self._process, None
+            process = self._process
+            self._process = None
             process.kill()
             process.wait()
 
@@ -100,7 +104,8 @@ class Process:
         """Describe an unexpected exit, or return "". Each exit is reported once."""
         if self._process is None or self._process.poll() is None:
             return ""
-        code, self._process = self._process.returncode, None
+        code = self._process.returncode
+        self._process = None
         return f"{self.name} exited unexpectedly with code {code}: {self.last_line()}"
 
     def last_line(self) -> str:

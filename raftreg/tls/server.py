@@ -195,7 +195,8 @@ class ServedCertificate:
         return "" if is_same else f"certificate for HTTPS until {self.expires:%Y-%m-%d}"
 
     def _serve(self, served: _ServedChain) -> None:
-        old, self._active_cert = self._active_cert, served
+        old = self._active_cert
+        self._active_cert = served
         if old.names - served.names:
             for callback in self.on_lost_names:
                 callback()
@@ -212,7 +213,8 @@ class ServedCertificate:
 
     def warnings(self) -> tuple[str, ...]:
         """Return a line for each certificate that expires soon or is unusable, and for a key that others can read."""
-        now, served = self._now(), self._active_cert
+        now = self._now()
+        served = self._active_cert
         # Expired certificates are reported as faults.
         endings = (ending.warning(now) for ending in served.endings if ending.at > now)
         return tuple(filter(None, (*served.doubts, *served.faults(now), *endings, self._reload_error)))
@@ -222,9 +224,11 @@ class ServedCertificate:
 
     async def _watch(self) -> None:
         """Renew the node's own certificate in time or after the clock was set back, and log warnings once a day."""
-        message, failure = None, ""
+        message = None
+        failure = ""
         while True:
-            now, leaf = self._now(), self._active_cert.chain[0]
+            now = self._now()
+            leaf = self._active_cert.chain[0]
             renew_at = self.expires - _RENEW_BEFORE
             if self._active_cert.is_own and not leaf.not_valid_before_utc <= now <= renew_at:
                 try:
@@ -259,7 +263,8 @@ class ServedCertificate:
         else:
             pair = read_pair(https.cert_file, https.key_file)
             pair.load(context)
-            chain, doubts = [pair.certificate, *pair.intermediates], pair.doubts
+            chain = [pair.certificate, *pair.intermediates]
+            doubts = pair.doubts
             names = [
                 f"the certificate {https.cert_file}",
                 *(chain_member(one, https.cert_file) for one in chain[1:]),

@@ -29,7 +29,8 @@ _SERVER: Final = b"\x30\x02"
 _FAILED: Final = b"\x7a\x02\x18\x02"  # Span.status, with the code ERROR
 _TIMES: Final = struct.Struct("<BQBQ")  # Span.start_time_unix_nano and end_time_unix_nano, with their tags
 _SMALL_VARINTS: Final = tuple(bytes((number,)) for number in range(0x80))
-_START, _END = 7 << 3 | 1, 8 << 3 | 1
+_START = 7 << 3 | 1
+_END = 8 << 3 | 1
 
 
 def encode_export(
@@ -99,7 +100,10 @@ class SpanSender:
     """Exports a tracer's finished spans from a background thread."""
 
     def __init__(self, clock: Clock, tracer: Tracer, collector: Collector, resource: Attributes) -> None:
-        self._clock, self._tracer, self._collector, self._resource = clock, tracer, collector, resource
+        self._clock = clock
+        self._tracer = tracer
+        self._collector = collector
+        self._resource = resource
         self._headers = {"Content-Type": "application/x-protobuf", **collector.headers}
         if collector.is_gzip:
             self._headers["Content-Encoding"] = "gzip"
@@ -117,7 +121,8 @@ class SpanSender:
         self._thread.join(_STOP_TIMEOUT_S)
 
     def _run(self) -> None:
-        is_last, body = False, b""
+        is_last = False
+        body = b""
         while not is_last:
             is_last = self._stopping.wait((self._retry_after_s or _RETRY_S) if body else _SEND_INTERVAL_S)
             if is_last and body and self._retry_after_s:
@@ -153,7 +158,8 @@ class SpanSender:
 
     def _post(self, body: bytes) -> tuple[str, bool]:
         """Return an error description, or "" on success, and whether the outcome is final."""
-        to, self._retry_after_s = self._collector, None
+        to = self._collector
+        self._retry_after_s = None
         request = urllib.request.Request(to.url, body, self._headers)
         try:
             with urllib.request.urlopen(request, timeout=to.timeout_s, context=to.tls) as response:

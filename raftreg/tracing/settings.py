@@ -82,7 +82,8 @@ def read_sampler(environ: Mapping[str, str]) -> Sampler:
     name = _read(environ, ("OTEL_TRACES_SAMPLER",), _one_of(*_SAMPLERS), "parentbased_always_on")
     if name == "parentbased_always_on":
         return follow_caller
-    follows, share = name.startswith("parentbased_"), 0.0 if name.endswith("always_off") else 1.0
+    follows = name.startswith("parentbased_")
+    share = 0.0 if name.endswith("always_off") else 1.0
     if name.endswith("traceidratio"):
         share = _read(environ, ("OTEL_TRACES_SAMPLER_ARG",), _share, 1.0)
     bound = share * 2**64

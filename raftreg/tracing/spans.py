@@ -90,7 +90,8 @@ class Span:
 
     def __init__(self, tracer: "Tracer", caller: str) -> None:
         """`caller` is a traceparent, or "" for none."""
-        self._tracer, self.caller = tracer, caller
+        self._tracer = tracer
+        self.caller = caller
         self._context: Context | None = None
         self.writes: tuple[TracedWrite, ...] = ()
         self.ended = 0.0
@@ -174,7 +175,9 @@ class Tracer:
     """Queues finished spans until they are exported."""
 
     def __init__(self, clock: Clock, sampler: Sampler = follow_caller) -> None:
-        self.now, self._token, self.sampler = clock.now, clock.token, sampler
+        self.now = clock.now
+        self._token = clock.token
+        self.sampler = sampler
         self.ended: deque[Span] = deque(maxlen=QUEUED_MAX)
 
     def new_id(self, size: int) -> str:

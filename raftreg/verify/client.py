@@ -78,7 +78,8 @@ class NodeConnection:
     ) -> None:
         """`token`, if set, is sent with every request. `tls` applies only to an HttpsAddress."""
         self._tls = tls if isinstance(address, HttpsAddress) else None
-        self._address, self._timeout_s = address, timeout_s
+        self._address = address
+        self._timeout_s = timeout_s
         self.connect_timeout_s = min(timeout_s, CONNECT_TIMEOUT_S)
         self._headers = f"Host: {address}\r\n" + (f"X-Consul-Token: {token}\r\n" if token else "")
         self._reader: asyncio.StreamReader | None = None
@@ -212,8 +213,11 @@ class RecordingClient:
 
     def __init__(self, world: SharedRun, workload: str, chance: Stream, period_s: float = 0.0) -> None:
         """`period_s` is the minimum interval between the starts of two requests."""
-        self.world, self.workload, self.chance = world, workload, chance
-        self._period_s, self._next_s = period_s, world.clock.now() + period_s * chance.random()
+        self.world = world
+        self.workload = workload
+        self.chance = chance
+        self._period_s = period_s
+        self._next_s = world.clock.now() + period_s * chance.random()
         self.number = next(world.numbers)
         self._counts = itertools.count(1)
         self._switch_node()
@@ -258,8 +262,11 @@ class RecordingClient:
         self, method: str, path: str, body: bytes, node: str | None, *, is_write: bool
     ) -> CallOutcome:
         await self._wait_for_slot()
-        world, node = self.world, node or self._choose_node()
-        process, client, invoked = world.life(node), self.number, world.clock.now()
+        world = self.world
+        node = node or self._choose_node()
+        process = world.life(node)
+        client = self.number
+        invoked = world.clock.now()
         response: NodeResponse | None = None
         ok: bool | None
         try:

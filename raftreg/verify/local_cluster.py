@@ -37,7 +37,9 @@ class LocalCluster:
 
         `flags` are passed to every node. Without `proxied`, nodes connect directly and network faults have no effect.
         """
-        self._keep, self._flags, self._proxied = keep, flags, proxied
+        self._keep = keep
+        self._flags = flags
+        self._proxied = proxied
         self._folder = Path(tempfile.mkdtemp(prefix="raftreg-verify-", dir=data))
         self._proxies: FaultProxies | None = None
         self._names = [f"n{number}" for number in range(1, count + 1)]

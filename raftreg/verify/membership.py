@@ -98,7 +98,8 @@ class MembersClient:
 def towards(view: MembershipView, wanted: list[str]) -> Step:
     """Return the next change towards a cluster whose voters are exactly the wanted nodes."""
     for name in wanted:
-        member, waiting = view.called(name), view.waits(name)
+        member = view.called(name)
+        waiting = view.waits(name)
         if member is None:
             return ("add", {"Member": waiting}) if waiting else _wait(name)
         _, votes, connected = view.members[member]

@@ -49,7 +49,8 @@ def halves(nodes: Sequence[str], victim: str, chance: Stream) -> Shape:
     """Put the victim into the smaller of two groups."""
     others = chance.sample([node for node in nodes if node != victim], len(nodes) - 1)
     size = (len(nodes) - 1) // 2
-    minority, majority = sorted([victim, *others[: size - 1]]), sorted(others[size - 1 :])
+    minority = sorted([victim, *others[: size - 1]])
+    majority = sorted(others[size - 1 :])
     return f"{' '.join(minority)} | {' '.join(majority)}", between([minority, majority])
 
 
@@ -57,7 +58,8 @@ def bridge(nodes: Sequence[str], victim: str, chance: Stream) -> Shape:
     """Make two groups that are connected through the victim only."""
     others = chance.sample([node for node in nodes if node != victim], len(nodes) - 1)
     half = len(others) // 2
-    left, right = sorted(others[:half]), sorted(others[half:])
+    left = sorted(others[:half])
+    right = sorted(others[half:])
     return f"{' '.join(left)} | {' '.join(right)}, both see {victim}", between([left, right])
 
 
@@ -104,7 +106,8 @@ class Monitor:
     """Polls every node during the load, and records crashes."""
 
     def __init__(self, world: SharedRun, target: VerifyTarget) -> None:
-        self._world, self._target = world, target
+        self._world = world
+        self._target = target
         self._latest: dict[str, NodeSample] = {}
         self._connections = {node: world.connect(node, TIMEOUT_S) for node in world.nodes}
 
@@ -144,7 +147,8 @@ class Monitor:
 
     async def _sample(self, node: str) -> NodeSample:
         path = "/v1/raftreg/status" if self._world.is_raftreg else "/v1/agent/self"
-        role, term = SILENT, 0
+        role = SILENT
+        term = 0
         try:
             response = await self._connections[node].request("GET", path)
             if response.status == 200:
@@ -184,12 +188,14 @@ class FaultStage:
 
     def victim(self, chance: Stream) -> str:
         """Choose a node: the leader with probability 1/2, otherwise any node."""
-        wants_leader, other = chance.random() < 0.5, chance.choice(self.names)
+        wants_leader = chance.random() < 0.5
+        other = chance.choice(self.names)
         return (self.monitor.leader or other) if wants_leader else other
 
     def victims(self, chance: Stream) -> list[str]:
         """Choose a minority of the nodes that includes `victim()`."""
-        victim, count = self.victim(chance), chance.randint(1, max(1, (len(self.names) - 1) // 2))
+        victim = self.victim(chance)
+        count = chance.randint(1, max(1, (len(self.names) - 1) // 2))
         others = chance.sample([node for node in self.names if node != victim], count - 1)
         return sorted([victim, *others])
 
@@ -248,7 +254,8 @@ def _on_victims(action: str, words: str) -> Begin:
 
 def _partition(shapes: tuple[ShapeMaker, ...], words: str, *, silently: bool | None = None) -> Begin:
     async def begin(stage: FaultStage, rng: Stream) -> tuple[str, tuple[str, ...]]:
-        shape, quiet = rng.choice(shapes), rng.random() < 0.5
+        shape = rng.choice(shapes)
+        quiet = rng.random() < 0.5
         victim = stage.victim(rng)
         text, pairs = shape(stage.names, victim, rng)
         is_quiet = quiet if silently is None else silently
@@ -261,7 +268,8 @@ def _partition(shapes: tuple[ShapeMaker, ...], words: str, *, silently: bool | N
 
 async def _delay_node(stage: FaultStage, rng: Stream) -> tuple[str, tuple[str, ...]]:
     """Delay all data from and to a node."""
-    delay_s, victim = rng.uniform(*SLOW_S), stage.victim(rng)
+    delay_s = rng.uniform(*SLOW_S)
+    victim = stage.victim(rng)
     pairs = [pair for node in stage.names if node != victim for pair in ((victim, node), (node, victim))]
     await stage.target.slow(pairs, delay_s)
     return f"links of {victim} delayed by {delay_s * 1000:.0f} ms", (victim,)
@@ -337,7 +345,9 @@ class Nemesis:
         waits_for_recovery: bool = False,
     ) -> None:
         self._waits_for_recovery = waits_for_recovery
-        self._stage, self._rng, self._report = stage, chance, tell
+        self._stage = stage
+        self._rng = chance
+        self._report = tell
         self._kinds = [KINDS[name] for name in kinds if KINDS[name].needs in stage.target.abilities]
         done = {kind.name for kind in self._kinds}
         self._skipped_kinds = tuple(name for name in kinds if name not in done)

@@ -136,7 +136,8 @@ class FaultProxies:
             return
         both = {writer, far_writer}
         self._writers[pair] |= both
-        there, back = self._gates[pair], self._gates[pair[1], pair[0]]
+        there = self._gates[pair]
+        back = self._gates[pair[1], pair[0]]
         pumps = [
             asyncio.ensure_future(_pump(reader, far_writer, there)),
             asyncio.ensure_future(_pump(far_reader, writer, back)),

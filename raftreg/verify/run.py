@@ -97,7 +97,8 @@ START_TIMEOUT_S = 60.0
 ABSENT_S = 3.0  # a node of an existing cluster counts as down after this long without a connection
 PATIENT_S = 15.0  # longer than a node's own timeout for a read
 READY_POLL_S = 0.1
-NOBODY, UNREACHED = "nothing listens at", "cannot connect to"
+NOBODY = "nothing listens at"
+UNREACHED = "cannot connect to"
 TOKEN_NEEDED = "set RAFTREG_HTTP_TOKEN, or pass --token-file FILE"
 POLICY_NEEDED = "give the token the policy that docs/acl.md lists for verify and bench"
 PROBE = "/v1/kv/raftreg-verify?consistent"
@@ -128,9 +129,12 @@ async def wait_until_served(world: SharedRun, target: VerifyTarget, *, may_be_ab
 
 async def _why_absent(world: SharedRun, target: VerifyTarget, node: str, may_be_absent: bool) -> str:
     """Return why the node is down, or "" once it is ready."""
-    address, clock = world.nodes[node], world.clock
+    address = world.nodes[node]
+    clock = world.clock
     began = clock.now()
-    connection, is_present, message = world.connect(node, PATIENT_S), not may_be_absent, ""
+    connection = world.connect(node, PATIENT_S)
+    is_present = not may_be_absent
+    message = ""
     try:
         while clock.now() < began + START_TIMEOUT_S:
             try:
@@ -271,8 +275,13 @@ class _Driver:
     """Runs the stages of a verification on a cluster that is ready."""
 
     def __init__(self, run: Run, target: VerifyTarget, world: SharedRun, tell: ProgressCallback) -> None:
-        self._run, self._target, self._world, self._report = run, target, world, tell
-        self._options, self._clock, self._record = run.options, world.clock, run.record
+        self._run = run
+        self._target = target
+        self._world = world
+        self._report = tell
+        self._options = run.options
+        self._clock = world.clock
+        self._record = run.record
         self._rng = RandomStreams(run.options.seed)
         self._monitor = Monitor(world, target)
         self._is_over = False
@@ -313,7 +322,9 @@ class _Driver:
     async def _load(self, monitoring: "asyncio.Task[None]") -> None:
         """Run clients and faults for the requested time."""
         stage = FaultStage(self._world, self._target, self._monitor)
-        faults, seconds, waits = self._options.faults, self._options.seconds, self._options.waits_for_recovery
+        faults = self._options.faults
+        seconds = self._options.seconds
+        waits = self._options.waits_for_recovery
         nemesis = Nemesis(stage, self._rng, faults, seconds, self._note, waits_for_recovery=waits)
         self._record.began_s = self._clock.now()
         clients = [
@@ -369,7 +380,8 @@ class _Driver:
 
     async def _stale_reader(self, registers: Registers, node: str) -> None:
         """Keep reading from one node. The other clients stall on a partitioned node, and would miss how it lags."""
-        rng, period_s = self._rng.stream("stale", node), 1 / self._options.stale_rate
+        rng = self._rng.stream("stale", node)
+        period_s = 1 / self._options.stale_rate
         with closing(RecordingClient(self._world, registers.name, rng, period_s)) as caller:
             while not self._is_over:
                 await registers.read_stale(caller, node)
@@ -408,7 +420,8 @@ class _Driver:
         self._fault = fault
 
     def _progress(self, share: float) -> None:
-        record, leader = self._record, self._monitor.leader
+        record = self._record
+        leader = self._monitor.leader
         self._report(RunProgress("running", share, len(record.calls), record.unknown, leader, self._fault))
 
 

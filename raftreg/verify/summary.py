@@ -74,7 +74,8 @@ def replay_command(options: VerifyOptions) -> str:
 
 def document(run: Run, verdicts: Sequence[Verdict], staleness: Staleness | None) -> dict[str, Any]:
     """Return the result as a JSON-serializable dict. Times are seconds since the start of the load."""
-    record, began = run.record, run.record.began_s
+    record = run.record
+    began = run.record.began_s
     return {
         "verdict": verdict_word(verdicts),
         "headline": headline(run, verdicts),

@@ -7,8 +7,17 @@ from raftreg.formats.addresses import Address
 from raftreg.verify.proxies import Pair
 
 # A target that supports an action also supports its inverse in UNDONE_BY. `heal` reverts cut and slow.
-KILL, STOP, PAUSE, CUT, SLOW, FILL = "kill", "stop", "pause", "cut", "slow", "fill"
-WIPE, REMOVE, ADD, REPLACE, REPAIR = "wipe", "remove", "add", "replace", "mend"
+KILL = "kill"
+STOP = "stop"
+PAUSE = "pause"
+CUT = "cut"
+SLOW = "slow"
+FILL = "fill"
+WIPE = "wipe"
+REMOVE = "remove"
+ADD = "add"
+REPLACE = "replace"
+REPAIR = "mend"
 MEMBERS = "members"  # the ability to wipe, remove, add and replace
 UNDONE_BY = {KILL: "start", STOP: "start", PAUSE: "resume", FILL: "room"} | dict.fromkeys(
     (WIPE, REMOVE, ADD, REPLACE), REPAIR

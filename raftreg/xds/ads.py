@@ -83,15 +83,19 @@ class ListenerWarming:
         has_loaded: Callable[[Collection[str]], bool],
     ) -> Steps[Selection]:
         """Return the listeners to send now. `found` has their final form."""
-        active, moves, replaced = {}, {}, {}
+        active = {}
+        moves = {}
+        replaced = {}
         for name in found.resources:
             latest = resources.host(name)
             if latest is None:
                 continue
-            host, move = self._active.get(name, latest), self._route_changes.get(name)
+            host = self._active.get(name, latest)
+            move = self._route_changes.get(name)
             # One change completes before the next begins, so frequent changes cannot postpone them all.
             if move is not None and now >= move.due:
-                host, move = move.host, None
+                host = move.host
+                move = None
             if move is None and latest.clusters <= host.clusters:
                 host = latest
             else:
@@ -102,7 +106,8 @@ class ListenerWarming:
                 replaced[name] = yield from resources.listener(name, host, standby)
             active[name] = host
             yield
-        self._active, self._route_changes = active, moves
+        self._active = active
+        self._route_changes = moves
         return Selection({**found.resources, **replaced}) if replaced else found
 
 
@@ -194,7 +199,8 @@ class Subscriptions(MutableStruct):
                 subscription.sent = subscription.sent.without(
                     sorted(subscription.sent.resources.keys() - asked.names)
                 )
-            subscription.seen, subscription.private = None, b""
+            subscription.seen = None
+            subscription.private = b""
         elif is_current and subscription.is_answered:
             # A repeated request: Envoy sends one after replacing a cluster.
             subscription.sent = subscription.seen = None
@@ -214,7 +220,8 @@ class Subscriptions(MutableStruct):
 
     def preparing(self, kind: Kind, resources: Resources, now: float) -> Steps[tuple[str, bytes] | None]:
         """Like `next`, in steps. Requests may arrive between them."""
-        subscription, whole = self.kinds.get(kind), resources.all_of(kind)
+        subscription = self.kinds.get(kind)
+        whole = resources.all_of(kind)
         is_warming = kind == "routes" and self._is_warming(resources, now)
         if is_warming and subscription and subscription.sent is not None:
             return None
@@ -233,7 +240,8 @@ class Subscriptions(MutableStruct):
         if subscription.asked.names != resource_request.names:
             return None
         sent = subscription.sent
-        subscription.sent, subscription.seen = found, whole
+        subscription.sent = found
+        subscription.seen = whole
         if found is sent or is_unsubscribed:
             return None
         names, news = found.news(sent or NOTHING)
@@ -263,14 +271,16 @@ class Subscriptions(MutableStruct):
 
     def _next_nonce(self, subscription: Subscription) -> str:
         self.responses += 1
-        subscription.nonce, subscription.is_answered = str(self.responses), False
+        subscription.nonce = str(self.responses)
+        subscription.is_answered = False
         return subscription.nonce
 
     def _on_clusters(self, changed: Collection[str], before: Selection | None, now: float) -> None:
         endpoints = self.kinds.get("endpoints")
         if endpoints is not None and endpoints.sent is not None:
             # Envoy waits for the endpoints of a changed cluster, so resend them.
-            endpoints.sent, endpoints.seen = endpoints.sent.without(changed), None
+            endpoints.sent = endpoints.sent.without(changed)
+            endpoints.seen = None
         if before is not None and "routes" in self.kinds:
             self.warming |= {name for name in changed if name not in before.resources}
             if self.warming:
@@ -333,7 +343,8 @@ class _Gate:
         Clients that were served reconnect soon and all at once; the others after a backoff of unknown length.
         """
         if len(self._reject_until) + len(self._hang_ups) >= _HOSTS_MAX:
-            self._reject_until, self._hang_ups = {}, {}
+            self._reject_until = {}
+            self._hang_ups = {}
         if was_served:
             self._reject_until[host] = asyncio.get_running_loop().time() + _REJECT_FOR_S
         else:
@@ -353,12 +364,14 @@ class _Gate:
 
 class _Client:
     def __init__(self, rejections: Rejections) -> None:
-        self.wanted, self.changed = Subscriptions(), asyncio.Event()
+        self.wanted = Subscriptions()
+        self.changed = asyncio.Event()
         self.form = WIRE
         self.is_envoy = False
         self.identity: ClientIdentity | None = None
         self.secrets_due = math.inf
-        self._id, self._rejections = "", rejections
+        self._id = ""
+        self._rejections = rejections
         self._has_rejected: set[Kind] = set()
 
     async def read(self, stream: IncomingCall) -> None:
@@ -428,7 +441,10 @@ class AdsServer:
         budgets: ClientBudgets | None = None,
     ) -> None:
         """`tls` enables TLS. The port is not opened until `start`."""
-        self._access, self._discovery, self._listen, self._tls = access, discovery, listen, tls
+        self._access = access
+        self._discovery = discovery
+        self._listen = listen
+        self._tls = tls
         self._gate = _Gate(access)
         self._listener = GrpcListener(
             "xDS",
@@ -466,7 +482,8 @@ class AdsServer:
 
     async def _authenticate(self, stream: IncomingCall, first: bytes) -> Callable[[], Registry]:
         """Authenticate the client. Return a function that returns the registry under its current permissions."""
-        access, secret = self._access, _secret_of(stream.headers, first)
+        access = self._access
+        secret = _secret_of(stream.headers, first)
         await access.registry.check_complete()  # Until then, this node may not know the token.
         if not access.is_settled:
             await access.wait_settled()
@@ -488,7 +505,8 @@ class AdsServer:
         self, stream: IncomingCall, client: _Client, find: Callable[[], Registry], first: bytes
     ) -> None:
         loop = asyncio.get_running_loop()
-        subscriptions, changed = client.wanted, client.changed
+        subscriptions = client.wanted
+        changed = client.changed
         find()  # Authorize first, so that a client without read access cannot report a NACK.
         request = DiscoveryRequest.FromString(first)
         client.identity = _identity_of(stream, request.node)
@@ -528,7 +546,9 @@ class AdsServer:
         self, stream: IncomingCall, client: _Client, registry: Registry, start_until: float
     ) -> bool:
         """Send all pending updates. Return whether there were any."""
-        form, subscriptions, responses = client.form, client.wanted, client.wanted.responses
+        form = client.form
+        subscriptions = client.wanted
+        responses = client.wanted.responses
         is_starting = asyncio.get_running_loop().time() < start_until
         identity = client.identity
         trust_domain = "" if identity is None else identity.authorize(registry).trust_domain
@@ -552,7 +572,8 @@ async def _send_private(
     stream: IncomingCall, client: _Client, identity: ClientIdentity, registry: Registry
 ) -> None:
     """Send the inbound rules and the secrets, if they changed. Without a leader the client keeps its secrets."""
-    subscriptions, loop = client.wanted, asyncio.get_running_loop()
+    subscriptions = client.wanted
+    loop = asyncio.get_running_loop()
     if INBOUND in subscriptions.names("routes") and (
         found := subscriptions.next_private("routes", identity.inbound_routes(registry, client.form))
     ):
@@ -572,7 +593,8 @@ async def _send_private(
 
 def _identity_of(stream: IncomingCall, node: Any) -> ClientIdentity | None:
     """Return the identity in a stream's first request. Later requests cannot change it."""
-    fields, transport = node.metadata.fields, stream.transport
+    fields = node.metadata.fields
+    transport = stream.transport
     is_tls = transport.get_extra_info("sslcontext") is not None
     is_private = is_private_channel(is_tls, stream.peer, (transport.get_extra_info("sockname") or (None,))[0])
     return parse_identity(

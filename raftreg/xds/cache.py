@@ -119,7 +119,8 @@ class Discovery:
         self, choose: Chooser, domains: tuple[str, ...] = (DOMAIN,), datacenters: Datacenters | None = None
     ) -> None:
         """`choose` evaluates subset filters. `domains` are the DNS domains that the node serves."""
-        self.choose, self._domains = choose, domains
+        self.choose = choose
+        self._domains = domains
         self._views: dict[Hashable, _View] = {}
         self.rejections = Rejections()
         self._datacenters = datacenters
@@ -202,7 +203,8 @@ class Discovery:
     async def _rebuild(self, view: _View, registry: Registry, form: ResourceEncoding) -> Resources:
         whole = registry.whole
         async with view.making:
-            index, previous = whole.local(TrafficChange()).index, view.resources
+            index = whole.local(TrafficChange()).index
+            previous = view.resources
             if previous is not None and view.remote_changed.is_set():
                 previous.until = -math.inf
             view.remote_changed.clear()
@@ -284,7 +286,8 @@ class Discovery:
                 if view.is_idle and began > view.polled_at + _LINGER_S:
                     break
                 resources = await self._rebuild(view, registry, form)
-                took_s, woken = clock.now() - began, 0
+                took_s = clock.now() - began
+                woken = 0
                 if previous is None or resources.serial != previous.serial:
                     woken = self._wake_streams(view) + await steps.run(self._wake_outdated(view, resources))
                 previous = resources
@@ -318,7 +321,8 @@ class Discovery:
     @staticmethod
     def _wake_streams(view: _View) -> int:
         """Wake all streams, a few per event loop iteration, and return their number."""
-        streams, view.streams = view.streams, {}
+        streams = view.streams
+        view.streams = {}
         spread(map(asyncio.Event.set, streams), _STREAMS_AT_ONCE)
         return len(streams)
 

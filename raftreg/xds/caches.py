@@ -28,6 +28,7 @@ class SizedCache(Generic[K, V]):
     def put(self, key: K, value: V, size: int) -> None:
         """Store a value that takes `size` bytes together with its key."""
         if self.size + size > self._bytes_max:
-            self._values, self.size = {}, 0
+            self._values = {}
+            self.size = 0
         self._values[key] = value
         self.size += size + _ENTRY_BYTES

@@ -24,7 +24,8 @@ def introduced(
         for destination in _destinations(entry):
             users.setdefault(destination.lower(), []).append(entry.name.lower())
             yield
-    affected, seen = [key], {key}
+    affected = [key]
+    seen = {key}
     for service in affected:
         affected += dict.fromkeys(user for user in users.get(service, ()) if user not in seen)
         seen.update(users.get(service, ()))

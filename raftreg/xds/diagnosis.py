@@ -104,7 +104,8 @@ async def _mesh_view(registry: Registry, entries: Sequence[ConfigEntry]) -> tupl
         await asyncio.sleep(0)
     catalog = registry.whole.local(ServiceOverview()).value
     rows = (await registry.read(ServiceOverview(), ReadOptions("stale"))).value
-    mesh, (services, _) = MeshInstances(entries), await steps.run(services_of(rows))
+    mesh = MeshInstances(entries)
+    (services, _) = await steps.run(services_of(rows))
     return mesh, await steps.run(mesh.replaced(services, catalog))
 
 

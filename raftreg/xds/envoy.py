@@ -280,7 +280,8 @@ _RETRIED_WRITES: Final = _retries(_CONNECT_FAILURES)
 
 def routes_of(action: Action) -> Iterator[Json]:
     """Yield the Envoy routes of an action: one for reads and one for the rest, unless it has a retry policy."""
-    to, edits = _destination(action), fields_of(action.edits)
+    to = _destination(action)
+    edits = fields_of(action.edits)
     if action.retries is not None:
         times, connect_failure, statuses, conditions = action.retries
         on = [_CONNECT_FAILURES] * connect_failure + ["retriable-status-codes"] * bool(statuses)

@@ -47,7 +47,9 @@ class ClientIdentity:
 
     def __init__(self, service: str, inbound: Address | None, *, is_private: bool) -> None:
         """`is_private` says whether the client's connection may carry a private key."""
-        self.service, self.inbound, self._is_private = service, inbound, is_private
+        self.service = service
+        self.inbound = inbound
+        self._is_private = is_private
         self._leaf: Leaf | None = None
         self._rules: tuple[int, InboundRules] | None = None
 
@@ -61,7 +63,8 @@ class ClientIdentity:
 
     def inbound_routes(self, registry: Registry, form: ResourceEncoding) -> bytes:
         """Return the encoded route configuration with the service's intentions, from the local state."""
-        ca, state = self.authorize(registry), registry.state
+        ca = self.authorize(registry)
+        state = registry.state
         index = MeshChange().run(state).index
         if self._rules is None or self._rules[0] != index:
             prefix = mutual_tls.id_prefix(ca.trust_domain, registry.datacenter)
@@ -72,7 +75,8 @@ class ClientIdentity:
         self, registry: Registry, form: ResourceEncoding, names: Collection[str]
     ) -> list[bytes]:
         """Return the encoded secrets of these names. Raises NoLeader, or Refused as the route for leaves does."""
-        ca, found = self.authorize(registry), []
+        ca = self.authorize(registry)
+        found = []
         if LEAF in names:
             if not self._is_private:
                 raise Refused(403, PLAIN_TEXT)

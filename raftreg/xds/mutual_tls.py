@@ -14,7 +14,8 @@ INBOUND: Final = "inbound"  # name of the listener for callers, and of its route
 SERVER_LISTENER: Final = "inbound/"  # followed by the address on which a gRPC server listens
 CERTIFICATE_PROVIDER: Final = "raftreg"  # its name in the bootstrap of gRPC programs
 # The clusters of the program, in the sidecar's bootstrap. No service's cluster has a colon in its name.
-_HTTP1, _HTTP2 = "local:http1", "local:http2"
+_HTTP1 = "local:http1"
+_HTTP2 = "local:http2"
 _RBAC: Final = "envoy.filters.http.rbac"
 # Marks the 503 of a sidecar that could not connect to its program, so that the caller tries another instance.
 _UNDELIVERED: Final = "x-raftreg-undelivered"

@@ -86,7 +86,8 @@ def _spliced(kind: Any, fields: Json) -> list[bytes]:
         inner = {name: value for name, value in fields.items() if name != "@type"}
         packed = _spliced(_class_of(fields["@type"]), inner)
         return [_encode(kind(), {"type_url": fields["@type"]}), *_field(_ANY_VALUE, packed)]
-    described, chunks = kind.DESCRIPTOR.fields_by_name, []
+    described = kind.DESCRIPTOR.fields_by_name
+    chunks = []
     ordered = sorted(fields.items(), key=lambda pair: described[pair[0]].number)
     for has_encoded, group in groupby(ordered, key=lambda pair: _has_encoded(pair[1])):
         if not has_encoded:
@@ -142,7 +143,8 @@ def _fill(message: Any, fields: Any) -> None:
 
 
 def _set(message: Any, name: str, value: Any) -> None:
-    present, described = getattr(message, name), message.DESCRIPTOR.fields_by_name[name]
+    present = getattr(message, name)
+    described = message.DESCRIPTOR.fields_by_name[name]
     if isinstance(value, list | tuple):
         if described.message_type is None:
             present.extend(value)

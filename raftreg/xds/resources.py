@@ -206,7 +206,8 @@ class Resources:
         self.pieces: dict[str, tuple[object, clusters.Encoded]] = {}  # by cluster, with its inputs
         self.draining: dict[Target, tuple[Rules, float]] = {}  # deleted subsets: their rules and expiry time
         self.cluster_added_at = 0.0  # when a cluster was last added
-        self._encoding, self._trust_domain = traffic.form, traffic.trust_domain
+        self._encoding = traffic.form
+        self._trust_domain = traffic.trust_domain
         # Weak, so that a selection lives only while a client refers to it.
         self._selections: WeakValueDictionary[ResourceRequest, Selection] = WeakValueDictionary()
         self._previous_selections: WeakValueDictionary[ResourceRequest, Selection] = self._selections
@@ -244,7 +245,8 @@ class Resources:
 
     def answering(self, resource_request: ResourceRequest) -> Steps[tuple[str, bytes]]:
         """Like `answer`, in steps."""
-        kind, names = resource_request.kind, resource_request.names
+        kind = resource_request.kind
+        names = resource_request.names
         is_all = kind != "listeners" and (
             not names or WILDCARD in names or (kind == "routes" and envoy.ROUTES in names)
         )
@@ -361,7 +363,8 @@ def json_response(kind: Kind, resources: Iterable[bytes]) -> Steps[tuple[str, by
 
 def services_of(rows: Iterable[ServiceRow]) -> Steps[tuple[Services, list[str]]]:
     """Return the instances of the routable services, and the names of the other services."""
-    services, others = {}, []
+    services = {}
+    others = []
     for name, _, instances in rows:
         if envoy.is_routable(name):
             services[name] = instances
@@ -422,10 +425,8 @@ def _make_clusters(
     for target in chain((target for target in map(Target, names) if target not in todo), todo):
         its_rules = made.draining[target][0] if target in made.draining else rules
         name = str(target)
-        candidates, options = (
-            its_rules.candidates(target, made.services, remote),
-            its_rules.options(target.service),
-        )
+        candidates = its_rules.candidates(target, made.services, remote)
+        options = its_rules.options(target.service)
         if mesh is not None:
             sources = dict.fromkeys(one.service.lower() for one in candidates if is_valid_name(one.service))
             peers = tuple(spiffe_id(traffic.trust_domain, traffic.datacenter, source) for source in sources)

@@ -107,7 +107,8 @@ class Rules:
         self._bodies: dict[tuple[str, str], Body] = {
             (entry.kind, entry.name.lower()): entry.body for entry in entries
         }
-        self._names, self._choose = names, choose
+        self._names = names
+        self._choose = choose
         self._defined_names = frozenset(name for _, name in self._bodies)
         self._routed = dict.fromkeys(name for kind, name in self._bodies if kind in ROUTING)
         shared = self._bodies.get(("proxy-defaults", "global"), {}).get("Config") or {}
@@ -159,13 +160,16 @@ class Rules:
         return self._resolve(service, subset).cluster
 
     def _resolve(self, service: str, subset: str) -> _Resolved:
-        path, subset_name = {service.lower(): service}, subset
-        at, datacenter = service, ""
+        path = {service.lower(): service}
+        subset_name = subset
+        at = service
+        datacenter = ""
         cluster: Target | None = None
         while True:
             resolver = self._body("resolver", at)
             redirect = resolver.get("Redirect") or {}
-            other, datacenter = redirect.get("Service") or at, redirect.get("Datacenter") or datacenter
+            other = redirect.get("Service") or at
+            datacenter = redirect.get("Datacenter") or datacenter
             if other.lower() == at.lower():
                 subset_name = (
                     redirect.get("ServiceSubset") or subset_name or resolver.get("DefaultSubset", "")
@@ -216,7 +220,8 @@ class Rules:
         """Yield the failover targets of a target in `datacenter`, each with its own datacenter."""
         failovers = self._body("resolver", target.service).get("Failover") or {}
         for one in failover_targets(failovers.get(target.subset) or failovers.get("*")):
-            service, named = one.get("Service") or target.service, one.get("Datacenter", "")
+            service = one.get("Service") or target.service
+            named = one.get("Datacenter", "")
             # As in Consul, a subset fails over to the same subset in another datacenter.
             same = target.subset if named and service.lower() == target.service.lower() else ""
             _, source, redirected = self._resolve(service, one.get("ServiceSubset") or same)
@@ -280,7 +285,8 @@ class Rules:
         shares: dict[tuple[Target, tuple[Edit, ...]], float] = {}
         depth = size = 0
         for split in splits[:SPLITS_MAX]:
-            other, subset = split.get("Service") or service, split.get("ServiceSubset", "")
+            other = split.get("Service") or service
+            subset = split.get("ServiceSubset", "")
             inner = yield from self._split(service, other, subset, path)
             depth = max(depth, inner.depth)
             if split["Weight"] < 0:
@@ -365,7 +371,8 @@ class Rules:
 
     def _action(self, service: str, number: int, route: Body) -> Steps[Action | None]:
         """Return a route without its invalid options, or None if its match is invalid."""
-        http, to = (route.get("Match") or {}).get("HTTP") or {}, route.get("Destination") or {}
+        http = (route.get("Match") or {}).get("HTTP") or {}
+        to = route.get("Destination") or {}
         error = validation.match_error(http)
         for pattern in validation.patterns_of(http):
             error = error or validation.pattern_error(pattern)
@@ -466,7 +473,8 @@ def _named_matcher(given: Body) -> Json:
 
 def _hash_policy(policy: Body) -> Json | None:
     """Return Envoy's hash policy for a header, cookie, query parameter or source IP; None if invalid."""
-    name, terminal = policy.get("FieldValue", ""), {"terminal": True} if policy.get("Terminal") else {}
+    name = policy.get("FieldValue", "")
+    terminal = {"terminal": True} if policy.get("Terminal") else {}
     if policy.get("SourceIP"):
         return {"connection_properties": {"source_ip": True}, **terminal}
     if not validation.is_token(name):

@@ -29,8 +29,11 @@ class XdsService:
         budgets: ClientBudgets | None = None,
     ) -> None:
         """`tls` enables TLS. The port is not opened until `start`."""
-        self._listen, self._access, self._discovery = config.xds, access, discovery
-        self._tls, self._budgets = tls, budgets
+        self._listen = config.xds
+        self._access = access
+        self._discovery = discovery
+        self._tls = tls
+        self._budgets = budgets
         self._server: AdsServer | None = None
 
     async def start(self) -> None:

@@ -141,7 +141,8 @@ async def get_nodes(context: LookupContext, request: Request) -> Response:
     """GET /v1/catalog/nodes: return all nodes."""
     options = parse_options(context, request)
     predicate = row_filter(context, options, selectors.NODE)
-    meta, near = node_meta(request), near_parameter(context, request)
+    meta = node_meta(request)
+    near = near_parameter(context, request)
     result = await read(context, options, Nodes())
 
     def row(node: Node) -> object:
@@ -207,7 +208,9 @@ async def _service_list(
     context: LookupContext, request: Request, options: RequestOptions, query: ServiceNodes | ConnectNodes
 ) -> Response:
     predicate = row_filter(context, options, selectors.FLAT_SERVICE)
-    tags, meta, near = required_tags(request), node_meta(request), near_parameter(context, request)
+    tags = required_tags(request)
+    meta = node_meta(request)
+    near = near_parameter(context, request)
     result, headers = await read_cached(context, options, with_config(request, query), (tags, meta))
     merged = merger(context, request)
 

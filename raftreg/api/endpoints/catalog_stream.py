@@ -30,11 +30,15 @@ async def get_catalog(context: ApiContext, request: Request) -> Response:
 
     `since=now` is a probe: it returns the name of this datacenter and, if there is a leader, the current index.
     """
-    query, registry, access = request.query, context.registry, context.access
+    query = request.query
+    registry = context.registry
+    access = context.access
     check_datacenter(context, query.get("dc"))
     if query.get("name") != context.datacenter:
         raise Refused(409, f'Wrong name: this is the datacenter "{context.datacenter}"')
-    consensus, state, mode = registry.consensus, registry.state, access and access.mode
+    consensus = registry.consensus
+    state = registry.state
+    mode = access and access.mode
     headers = _HEADERS | {DATACENTER_HEADER: context.datacenter}
     if query.get("since") == PROBE:
         is_current = consensus.has_leader() and await registry.try_catch_up()
@@ -45,7 +49,8 @@ async def get_catalog(context: ApiContext, request: Request) -> Response:
         raise Refused(400, "Invalid since: expected an index") from None
     if not consensus.has_leader() or not await registry.try_catch_up():
         raise NoLeader("no leader")
-    permissions, caller = registry.rights, registry.caller if isinstance(registry, GuardedRegistry) else None
+    permissions = registry.rights
+    caller = registry.caller if isinstance(registry, GuardedRegistry) else None
     # An older receiver would keep its copy after this error, so it gets an empty one.
     if caller is not None and "partial" in query and not caller.rights.reads_any("node"):
         advice = (
@@ -81,12 +86,16 @@ async def _stream(
     may_continue: Callable[[], bool],
     relaying: AbstractContextManager[None],
 ) -> AsyncGenerator[bytes]:
-    recent, scheduler, now = context.registry.recent, context.exports, asyncio.get_running_loop().time
-    poll_s, due = frames.HEARTBEAT_S / _POLLS_PER_HEARTBEAT, 0.0
+    recent = context.registry.recent
+    scheduler = context.exports
+    now = asyncio.get_running_loop().time
+    poll_s = frames.HEARTBEAT_S / _POLLS_PER_HEARTBEAT
+    due = 0.0
     with recent.reading(request.connection) as reading, relaying:
         while may_continue():
             if export.is_behind or now() >= due:
-                due, step = now() + frames.HEARTBEAT_S - poll_s, partial(next, export.catch_up(), None)
+                due = now() + frames.HEARTBEAT_S - poll_s
+                step = partial(next, export.catch_up(), None)
                 while (data := await scheduler.run(step)) is not None:
                     if not may_continue():
                         return

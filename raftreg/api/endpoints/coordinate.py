@@ -70,7 +70,8 @@ async def get_nodes(context: ApiContext, request: Request) -> Response:
 async def get_node(context: ApiContext, request: Request) -> Response:
     """GET /v1/coordinate/node/NODE: return the coordinates of a node, one per segment; 404 if it has none."""
     options = parse_options(context, request)
-    name, segment = request.rest, request.query.get("segment")
+    name = request.rest
+    segment = request.query.get("segment")
     context.registry.require("node", "read", name)
     result = await read(context, options, NodeCoordinates(name))
     rows = list(result.value)

@@ -62,7 +62,8 @@ async def _checks(
     query: NodeChecks | ServiceChecks | StateChecks,
 ) -> Response:
     predicate = row_filter(context, options, selectors.CHECK)
-    meta, near = node_meta(request), near_parameter(context, request)
+    meta = node_meta(request)
+    near = near_parameter(context, request)
     result: ReadResult[CheckRows] = await read(context, options, query)
     if isinstance(query, ServiceChecks) and not _is_remote(context, options):
         result = checks_for_host(cast("ApiContext", context), request, query.name, result)
@@ -92,7 +93,9 @@ async def _instances(
 ) -> Response:
     predicate = row_filter(context, options, selectors.HEALTH)
     passing = _parse_passing(request)
-    tags, meta, near = required_tags(request), node_meta(request), near_parameter(context, request)
+    tags = required_tags(request)
+    meta = node_meta(request)
+    near = near_parameter(context, request)
     result, headers = await read_cached(context, options, with_config(request, query), (tags, meta))
     merged = merger(context, request)
 

@@ -58,13 +58,18 @@ def read_key(
     """Return the status, header lines and body for the read of one key. None means that the body needs chunks."""
     query = request.query
     if entry is None:
-        status, content, body = 404, "", b""
+        status = 404
+        content = ""
+        body = b""
     elif len(entry.value) >= (LARGE_ROW_BYTES if "raw" in query else _ENCODED_VALUE_MAX):
         return None
     elif "raw" in query:
-        status, content, body = 200, _RAW_FIELDS, entry.value
+        status = 200
+        content = _RAW_FIELDS
+        body = entry.value
     else:
-        status, content = 200, "Content-Type: application/json\r\n"
+        status = 200
+        content = "Content-Type: application/json\r\n"
         body = json_bytes([entry_json(entry)], "pretty" in query)
     fields = (
         f"X-Consul-Index: {index}\r\nX-Consul-KnownLeader: {'true' if has_leader else 'false'}\r\n"

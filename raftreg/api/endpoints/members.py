@@ -102,7 +102,8 @@ async def post_replace(context: ApiContext, request: Request) -> Response:
     to the old member's value.
     """
     body = _body(context, request, _REPLACE)
-    old, new = str(body.get("Old", "")), str(body.get("New", ""))
+    old = str(body.get("Old", ""))
+    new = str(body.get("New", ""))
     standby = bool(body["Standby"]) if "Standby" in body else None
     return await _change(
         context, request, MemberChangeRequest("replace", old, new, standby, bool(body.get("Force")))

@@ -145,7 +145,8 @@ async def _last_indexes(
 async def delete_raft_peer(context: ApiContext, request: Request) -> Response:
     """DELETE /v1/operator/raft/peer: remove a member, named by its UUID, its member id or its address."""
     options = parse_options(context, request)
-    peer_id, address = request.query.get("id"), request.query.get("address")
+    peer_id = request.query.get("id")
+    address = request.query.get("address")
     if "id" not in request.query and "address" not in request.query:
         text = "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove"
         raise Refused(400, f"Bad request: {text}")
@@ -345,7 +346,8 @@ async def _instance_counts(rows: Sequence[tuple[Node, Service]]) -> Json:
     async for _, service in paced(rows, _COUNTED_AT_ONCE):
         names.add(service.name.lower())
         extra = service.extra or {}
-        kind, connect = extra.get("Kind"), extra.get("Connect")
+        kind = extra.get("Kind")
+        connect = extra.get("Connect")
         kinds[kind] += 1
         kinds[_NATIVE] += isinstance(connect, dict) and bool(connect.get("Native"))
         billable += not kind and service.name != SERVER_SERVICE
@@ -385,6 +387,7 @@ async def post_scale_down(context: ApiContext, request: Request) -> Response:
         raise Refused(
             400, "This request applies to all silent instances, so it takes no parameters and no body."
         )
-    accepted, hold = await accept_scale_down(context.registry), context.removal_hold
+    accepted = await accept_scale_down(context.registry)
+    hold = context.removal_hold
     document = {"Accepted": accepted, "RemovalsHeld": None if hold is None else hold.json()}
     return json_response(document, pretty=options.pretty)

@@ -265,14 +265,16 @@ async def execute(context: ApiContext, request: Request) -> Response:
     # As in Consul's recorded responses, the body has only the contact with the leader. The header adds a copy's age.
     freshness = _freshness(options, result)
     selected = await _select(service, result.value)
-    failovers, near = 0, request.query.get("near") or service.near
+    failovers = 0
+    near = request.query.get("near") or service.near
     for link in () if selected else failover_links(context.datacenters, service):
         failovers += 1
         copy = live_copy(context.datacenters, link.name, context.registry)
         if copy is None or not is_recent(link, options.read.max_stale_s):
             continue
         # `near` is the name of a local node.
-        context, near = replace(context, datacenter=link.name), ""
+        context = replace(context, datacenter=link.name)
+        near = ""
         remote = await copy.read(health, ReadOptions("stale"))
         age_ms = max(result.last_contact_ms, remote.last_contact_ms)
         is_filtered = result.filtered or remote.filtered

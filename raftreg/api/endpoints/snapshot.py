@@ -62,9 +62,12 @@ async def get(context: ApiContext, request: Request) -> Response:
         headers = index_headers(options, result, effective=False)
     else:
         progress = await registry.read(RestoreProgress(), ReadOptions(options.read.mode))
-        state, headers = registry.state, index_headers(options, progress, effective=False)
+        state = registry.state
+        headers = index_headers(options, progress, effective=False)
     postpone_collection()
-    index, encode, status = state.index, state.freeze_archive(), registry.consensus.status()
+    index = state.index
+    encode = state.freeze_archive()
+    status = registry.consensus.status()
     ids = node_ids(context)
     servers = [(ids.get(peer.name.lower(), peer.id), peer.address) for peer in status.peers if peer.voter]
 
@@ -87,10 +90,12 @@ async def _with_whole_log(registry: Registry) -> State:
     Only a leader can say which of them are committed, and after a restart none is applied. Raises NoLeader if the node
     has no data.
     """
-    state, entries = registry.state, list(registry.consensus.unapplied())
+    state = registry.state
+    entries = list(registry.consensus.unapplied())
     if entries:
         postpone_collection()
-        encode, state = state.freeze(), State()
+        encode = state.freeze()
+        state = State()
         state.become(await asyncio.to_thread(state.decode, with_rests(encode())))
         for entry in entries:
             try:
@@ -108,7 +113,9 @@ async def put(context: ApiContext, request: Request) -> Response:
     options = parse_options(context, request)
     check_datacenter(context, options.datacenter)
     # Drop the request's references, so that the body can be freed incrementally.
-    body, request.body, request.parts = request.parts or [request.body], b"", []
+    body = request.parts or [request.body]
+    request.body = b""
+    request.parts = []
     # One at a time, because even a small body may unpack to a large share of the node's memory.
     async with _restores.setdefault(context.node_id, asyncio.Lock()):
         await restore(context, body)
@@ -143,7 +150,8 @@ def _read(state: State, body: list[bytes], quota: int | None) -> tuple[deque[byt
 
 async def _replicate(context: ApiContext, chunks: deque[bytes], index: int) -> None:
     """Replicate the chunks and commit the restore. Pauses after each chunk if other clients are writing."""
-    write, now = context.registry.write, context.clock.now
+    write = context.registry.write
+    now = context.clock.now
     restore_id = context.clock.uuid()
     log.info("restoring a snapshot of index %d, %d bytes", index, sum(map(len, chunks)))
     latest = (await write(RestoreBegin(restore_id, index))).index
@@ -174,7 +182,8 @@ def chunks_of(dump: Iterable[bytes]) -> Iterator[bytes]:
             weight += len(each) * (_CATALOG_WEIGHT if is_of_catalog else 1)
             if weight >= CHUNK_BYTES:
                 yield b"".join(part)
-                part, weight = [], 0
+                part = []
+                weight = 0
     if part:
         yield b"".join(part)
 

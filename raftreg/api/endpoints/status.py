@@ -28,7 +28,8 @@ async def get_cluster_status(context: ApiContext, request: Request) -> Response:
     registry = context.registry
     is_ready = await _is_ready(context)
     view = registry.consensus.status()
-    addresses, certificate = http_addresses(context), context.certificate
+    addresses = http_addresses(context)
+    certificate = context.certificate
     advice = advice_notes(view)
     if not registry.standing.has_caught_up:
         # The feature level is that of the last snapshot, so it may be lower than the cluster's.

@@ -258,7 +258,8 @@ def parse_operations(bodies: list[Body], find_foreign: FindForeign | None = None
 
 
 def _kv(body: Body) -> TxnOperation:
-    verb, key = body.get("Verb", ""), body.get("Key", "")
+    verb = body.get("Verb", "")
+    key = body.get("Key", "")
     if not key and verb != "delete-tree":
         raise Refused(409, "Must provide key")
     if verb in ("set", "cas", "lock"):
@@ -274,7 +275,8 @@ def _kv(body: Body) -> TxnOperation:
 
 
 def _node(body: Body) -> TxnOperation:
-    verb, given = body.get("Verb", ""), body.get("Node", {})
+    verb = body.get("Verb", "")
+    given = body.get("Node", {})
     node_id = given.get("ID", "").lower()
     if verb == "get":
         return TxnOperation(verb, node=Node(given.get("Node", ""), node_id, ""))
@@ -297,8 +299,11 @@ def _node(body: Body) -> TxnOperation:
 
 
 def _service(body: Body, find_foreign: FindForeign | None = None) -> TxnOperation:
-    verb, place, given = body.get("Verb", ""), body.get("Node", ""), body.get("Service", {})
-    service_id, name = given.get("ID", ""), given.get("Service", "")
+    verb = body.get("Verb", "")
+    place = body.get("Node", "")
+    given = body.get("Service", {})
+    service_id = given.get("ID", "")
+    name = given.get("Service", "")
     if name and verb != "get":
         service = replace(service_record(place, given, find_foreign), modify_index=_index(given))
         return TxnOperation(verb, service=service)
@@ -308,8 +313,10 @@ def _service(body: Body, find_foreign: FindForeign | None = None) -> TxnOperatio
 
 
 def _check(body: Body) -> TxnOperation:
-    verb, given = body.get("Verb", ""), body.get("Check", {})
-    place, check_id = given.get("Node", ""), given.get("CheckID", "")
+    verb = body.get("Verb", "")
+    given = body.get("Check", {})
+    place = given.get("Node", "")
+    check_id = given.get("CheckID", "")
     if verb != "get" and (check_id or given.get("Name")):
         check = check_record(place, given)
         check = replace(check, type=given.get("Type", ""), modify_index=_index(given))

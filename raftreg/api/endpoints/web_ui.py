@@ -53,7 +53,8 @@ def view_of(path: str, local: str = "dc1") -> str:
     parts = [decode_percent(part) for part in path.split("/")]
     if parts[0][:1] in ("_", "~"):  # a namespace or a partition comes before the datacenter
         del parts[0]
-    url, datacenter = _view_url("".join(parts[1:2]), parts[2:]), "".join(parts[:1])
+    url = _view_url("".join(parts[1:2]), parts[2:])
+    datacenter = "".join(parts[:1])
     if datacenter in ("", local):
         return url
     return f"{url}{'&' if '?' in url else '?'}dc={_quoted(datacenter)}"

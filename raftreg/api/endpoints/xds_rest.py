@@ -66,7 +66,8 @@ _decode: Final = msgspec.json.Decoder(_DiscoveryRequest).decode
 
 async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
     """Return the xDS resources of one kind, or 304 if they do not change before the client's timeout."""
-    discovery_request, wait_s = _parse(request), _parse_wait(request)
+    discovery_request = _parse(request)
+    wait_s = _parse_wait(request)
     check_names(kind, discovery_request.resource_names or ())
     metadata = (discovery_request.node and discovery_request.node.metadata) or {}
     identity = parse_identity(metadata, is_private=kind == "secrets" and is_private_request(request))
@@ -78,7 +79,8 @@ async def _post(kind: Kind, context: ApiContext, request: Request) -> Response:
         resource_request = resource_request._replace(
             inbound=identity.inbound, detects_consul_proxy=has_extension
         )
-    registry, loop = context.registry, asyncio.get_running_loop()
+    registry = context.registry
+    loop = asyncio.get_running_loop()
     deadline = loop.time() + wait_s
     await registry.check_complete()
     await registry.read(TrafficChange(), ReadOptions("stale"))  # rejects unknown tokens

@@ -246,7 +246,8 @@ def _coerce(raw: str, kind: Kind, name: str) -> str | int | bool:
     if kind == ScalarField("int"):
         why, value = _parse_int(raw)
     elif kind == ScalarField("bool"):
-        why, value = ("" if raw in _TRUE | _FALSE else "strconv.ParseBool"), raw in _TRUE
+        why = "" if raw in _TRUE | _FALSE else "strconv.ParseBool"
+        value = raw in _TRUE
     else:
         return raw
     if why:

@@ -125,7 +125,8 @@ class _Parser:
     def __init__(self, text: str, comparisons_max: int | None) -> None:
         self.text = text
         self.at = 0
-        self._comparisons, self._comparisons_max = 0, comparisons_max
+        self._comparisons = 0
+        self._comparisons_max = comparisons_max
 
     def error(self, at: int | None = None, why: str = "no match found") -> FilterSyntaxError:
         """Return an error at an offset. Line, column and offset are counted as in Consul's parser."""

@@ -121,7 +121,8 @@ def parse_config(config: Mapping[str, object]) -> JwtConfig:
 
 def _source(fields: Mapping[str, Any]) -> KeySource | None:
     for name, ca_name in _KEY_URL_FIELDS.items():
-        url, ca = fields.get(name), fields.get(ca_name) or ""
+        url = fields.get(name)
+        ca = fields.get(ca_name) or ""
         if url:
             if not _is_url(url):
                 raise _invalid(f"{name} must be a URL that begins with https:// or http://")

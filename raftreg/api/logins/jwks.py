@@ -121,7 +121,8 @@ _UNAVAILABLE: Final = "the keys of the issuer cannot be downloaded: the node's l
 
 class _CachedKeys:
     def __init__(self, source: KeySource, clock: Clock) -> None:
-        self._source, self._clock = source, clock
+        self._source = source
+        self._clock = clock
         self.issuer = ""
         self.keys: tuple[SigningKey, ...] = ()
         self.failure = ""  # why the last download failed

@@ -45,7 +45,8 @@ def _load_key(number: int, text: str) -> "PublicKeyTypes":
     from cryptography.hazmat.primitives.serialization import load_pem_public_key
     from cryptography.x509 import load_pem_x509_certificate
 
-    data, message = text.encode("utf-8", "replace"), f"Invalid Auth Method: {_KEY_ERROR}[{number}]"
+    data = text.encode("utf-8", "replace")
+    message = f"Invalid Auth Method: {_KEY_ERROR}[{number}]"
     if "PRIVATE KEY" in text:
         raise Refused(
             500, f"{message}: this is a private key, which only the issuer may have: give the public one"

@@ -33,7 +33,8 @@ class Auditor:
     """Writes the requests of one node to its audit log."""
 
     def __init__(self, file: AuditFile, context: ApiContext) -> None:
-        self._file, self._context = file, context
+        self._file = file
+        self._context = context
         # Generated request IDs are a random prefix plus a counter.
         self._ids = map(f"{context.clock.token(8).hex()}-{{:x}}".format, count(1))
 
@@ -79,8 +80,11 @@ class Auditor:
         response.headers[REQUEST_ID] = facts.id
 
     def _request_fields(self, request: Request) -> _RequestFields:
-        context, given, secret = self._context, request.id, request.secret
-        state, access = context.registry.state, context.access
+        context = self._context
+        given = request.id
+        secret = request.secret
+        state = context.registry.state
+        access = context.access
         if not given or masked(given, secret, state) != given:
             given = next(self._ids)
         accessor = "" if access is None else access.accessor_of(secret)

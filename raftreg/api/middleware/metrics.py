@@ -32,7 +32,9 @@ def measured(
         )
 
     async def handle_and_count(request: Request) -> Response:
-        began, path, query = now(), request.path, request.query
+        began = now()
+        path = request.path
+        query = request.query
         waits = "index" in query or "hash" in query or path.startswith(LONG_POLLS)
         metrics.waiting += waits
         try:

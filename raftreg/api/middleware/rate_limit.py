@@ -59,7 +59,8 @@ def limited(
     answer: HttpHandler, context: ApiContext, rate: float, protocols: Sequence[HttpProtocol] = ()
 ) -> HttpHandler:
     """Wrap a handler to return 429 to clients that exceed the rate. Heartbeats are exempt."""
-    rates, now = RateLimiter(rate), context.clock.now
+    rates = RateLimiter(rate)
+    now = context.clock.now
     text = f"more than {rate:g} requests per second from one client: send fewer, or raise the setting client-rate"
 
     def client_of(request: Request) -> str:
@@ -67,7 +68,8 @@ def limited(
 
         Unknown tokens are ignored, or inventing them would evade the limit.
         """
-        access, secret = context.access, request.secret
+        access = context.access
+        secret = request.secret
         accessors = access.registry.state.acl.accessors if access is not None and access.mode != "off" else {}
         accessor = "" if secret == ANONYMOUS_SECRET else accessors.get(secret, "")
         return accessor or f"{request.peer} {context.proxies.relayed_client(request)}"

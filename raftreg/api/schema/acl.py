@@ -112,7 +112,8 @@ def linked(
     """Resolve links to policies or roles, by ID or name, into unique IDs. Raises Refused (500) for an unknown one."""
     found: dict[str, None] = {}
     for link in body.get(field, ()):
-        given, name = link.get("ID", "").lower(), link.get("Name", "")
+        given = link.get("ID", "").lower()
+        name = link.get("Name", "")
         if given and given not in known:
             raise Refused(500, f'No such ACL {what} with ID "{given}"')
         if not given and name not in ids:
@@ -125,7 +126,8 @@ def identities_of(body: Body, what: str) -> tuple[AclIdentity, ...]:
     """Return the identities in the body of a token or a role. Raises Refused for an invalid one."""
     found: list[AclIdentity] = []
     for given in body.get("ServiceIdentities", ()):
-        name, places = given.get("ServiceName", ""), tuple(given.get("Datacenters", ()))
+        name = given.get("ServiceName", "")
+        places = tuple(given.get("Datacenters", ()))
         if not name:
             raise Refused(500, f"Service identity is missing the service name field on this {what}")
         _check_name("Service", name)
@@ -135,14 +137,16 @@ def identities_of(body: Body, what: str) -> tuple[AclIdentity, ...]:
             )
         found.append(AclIdentity("service", name, places))
     for given in body.get("NodeIdentities", ()):
-        name, place = given.get("NodeName", ""), given.get("Datacenter", "")
+        name = given.get("NodeName", "")
+        place = given.get("Datacenter", "")
         if not name or not place:
             missing_permissions = "node name" if not name else "datacenter"
             raise Refused(500, f"Node identity is missing the {missing_permissions} field on this {what}")
         _check_name("Node", name)
         found.append(AclIdentity("node", name, (place,)))
     for given in body.get("TemplatedPolicies", ()):
-        template, name = given.get("TemplateName", ""), given.get("TemplateVariables", {}).get("Name", "")
+        template = given.get("TemplateName", "")
+        name = given.get("TemplateVariables", {}).get("Name", "")
         check_template(template, name)
         found.append(AclIdentity(template, name, tuple(given.get("Datacenters", ()))))
     return _merge_identities(found)

@@ -243,7 +243,8 @@ def _check(body: Body, node: str, *, check_id: str, name: str, service_id: str) 
 
 
 def _probe(body: Body, kind: str) -> Probe:
-    interval_s, deregister_s = body.get("Interval", 0.0), body.get("DeregisterCriticalServiceAfter", 0.0)
+    interval_s = body.get("Interval", 0.0)
+    deregister_s = body.get("DeregisterCriticalServiceAfter", 0.0)
     options = {
         name: value
         for name, value in body.items()
@@ -263,7 +264,8 @@ def _probe(body: Body, kind: str) -> Probe:
 
 def _validate(body: Body) -> None:
     """Raise Refused (400) if the kind of check, its interval and its TTL contradict each other."""
-    interval_s, ttl_s = body.get("Interval", 0.0), body.get("TTL", 0.0)
+    interval_s = body.get("Interval", 0.0)
+    ttl_s = body.get("TTL", 0.0)
     probed = any(
         body.get(field) for field in ("ScriptArgs", "HTTP", "TCP", "UDP", "GRPC", "H2PING", "OSService")
     )

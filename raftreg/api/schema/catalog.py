@@ -329,7 +329,8 @@ def tagged_addresses(body: Body) -> Body | None:
 
 
 def service_record(node_name: str, body: Body, find_foreign: FindForeign | None = None) -> Service:
-    service_id, name = body.get("ID", ""), body.get("Service", "")
+    service_id = body.get("ID", "")
+    name = body.get("Service", "")
     if service_id and not name:
         raise Refused(500, "Must provide service name with ID")
     if is_any_address(body.get("Address", "")):
@@ -374,7 +375,8 @@ def check_record(node_name: str, body: Body) -> Check:
     check_length(check_id)
     if body.get("Type") == "session" and not body.get("Definition", {}).get("SessionName"):
         raise Refused(400, "Invalid check: a check of type session needs Definition.SessionName")
-    tags, given = body.get("ServiceTags"), body.get("Definition")
+    tags = body.get("ServiceTags")
+    given = body.get("Definition")
     return Check(
         node=node_name,
         id=check_id,

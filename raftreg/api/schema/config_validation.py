@@ -67,7 +67,8 @@ def _check_count(name: str, elements: Sized, limit: int) -> None:
 def _check_router(body: Body) -> None:
     _check_count("Routes", body["Routes"] or (), validation.ROUTES_MAX)
     for number, route in enumerate(body["Routes"] or ()):
-        match, to = route.get("Match", {}).get("HTTP", {}), route.get("Destination", {})
+        match = route.get("Match", {}).get("HTTP", {})
+        to = route.get("Destination", {})
         if match.get("Methods"):
             match["Methods"] = [method.upper() for method in match["Methods"]]
         error = _path_error(match, to) or _matcher_error(match) or validation.match_error(match)
@@ -161,7 +162,8 @@ def _check_resolver(body: Body) -> None:
 
 
 def _check_balancer(balancer: Body) -> None:
-    policy, hashed = balancer.get("Policy", ""), balancer.get("HashPolicies", ())
+    policy = balancer.get("Policy", "")
+    hashed = balancer.get("HashPolicies", ())
     if policy and policy.lower() not in POLICIES:
         raise Refused(500, f'Bad LoadBalancer policy: "{policy}" is not supported')
     if hashed and policy.lower() not in HASH_POLICIES:
@@ -174,7 +176,8 @@ def _check_balancer(balancer: Body) -> None:
 
 
 def _hash_error(policy: Body) -> str | None:
-    field, value = policy.get("Field", ""), policy.get("FieldValue", "")
+    field = policy.get("Field", "")
+    value = policy.get("FieldValue", "")
     if field and field not in _HASHED_FIELDS:
         return f'"{field}" is not a supported field'
     if field and policy.get("SourceIP"):

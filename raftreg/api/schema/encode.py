@@ -100,9 +100,11 @@ def check_json(check: Check) -> Json:
         for name in _UNTYPED_DURATIONS:
             if not _is_duration(definition.get(name)):
                 del definition[name]
-    interval, timeout = definition.get("Interval", ""), definition.get("Timeout", "")
+    interval = definition.get("Interval", "")
+    timeout = definition.get("Timeout", "")
     if check.probe is not None:
-        interval, timeout = _duration(check.probe.interval_s), _duration(check.probe.timeout_s)
+        interval = _duration(check.probe.interval_s)
+        timeout = _duration(check.probe.timeout_s)
     beside = {name: definition.pop(name) for name in BESIDE_DEFINITION if name in definition}
     return {
         "Node": check.node,
@@ -212,7 +214,8 @@ def weights_json(weights: Weights) -> Json:
 
 
 def prepared_query_json(query: PreparedQuery) -> Json:
-    service, template = query.service, query.template
+    service = query.service
+    template = query.template
     later = service.extra or _NO_EXTRA
     return {
         "ID": query.id,

@@ -136,7 +136,8 @@ class EventView:
     def after(self, registry: Registry, index: int) -> Chunk:
         """Return the next chunk of events after `index`. Its `end` equals `index` if nothing has changed."""
         if self._purged != registry.state.kv_history.purged:
-            self._purged, self._chunks = registry.state.kv_history.purged, {}
+            self._purged = registry.state.kv_history.purged
+            self._chunks = {}
         cached = self._chunks.get(index)
         if cached is None:
             cached = self._make(registry, index)

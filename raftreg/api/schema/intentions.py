@@ -30,7 +30,8 @@ _UNSUPPORTED: Final = {
     "JWT": "JWT requirements",
 }
 
-_TEXT, _ANY_MAP = ScalarShape("text"), ScalarShape("any map")
+_TEXT = ScalarShape("text")
+_ANY_MAP = ScalarShape("any map")
 _SOURCE: Final = Fields(
     {
         **dict.fromkeys(("Name", "Action", "Type", "Description", "LegacyID"), _TEXT),
@@ -91,7 +92,9 @@ def _check_name(name: str, field: str) -> None:
 
 def _stored_source(destination: str, given: Mapping[str, Any], path: str = "") -> Json:
     """Validate an element of `Sources`. Without `path`, errors name the fields of a single intention."""
-    name, action, meta = given.get("Name", ""), given.get("Action"), given.get("LegacyMeta") or {}
+    name = given.get("Name", "")
+    action = given.get("Action")
+    meta = given.get("LegacyMeta") or {}
     reject_unsupported(given, path)
     _check_name(name, f"{path or 'Source'}Name")
     if action not in ("allow", "deny"):

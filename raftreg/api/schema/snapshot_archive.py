@@ -40,7 +40,9 @@ _FLAGS, _EXTRA = 3, 0x04  # offset of the gzip flags byte, and its FEXTRA bit
 # Deflate, FEXTRA, no mtime, fastest level, unknown OS; then XLEN, and the ID and length of the subfield.
 _HEAD: Final = bytes.fromhex("1f8b0804 00000000 04ff 2400") + b"RR" + bytes.fromhex("2000")
 _HEAD_SIZE: Final = len(_HEAD) + hashlib.sha256().digest_size
-_META, _STATE, _SUMS = "meta.json", "state.bin", "SHA256SUMS"
+_META = "meta.json"
+_STATE = "state.bin"
+_SUMS = "SHA256SUMS"
 
 
 class Meta(FrozenStruct, frozen=True):
@@ -55,7 +57,8 @@ class Meta(FrozenStruct, frozen=True):
 
 def pack(meta: Meta, dump: Iterable[bytes]) -> list[bytes]:
     """Build an archive from a state dump, both in chunks. This is slow: call it in a worker thread."""
-    state, digest = deque([MAGIC]), hashlib.sha256(MAGIC)
+    state = deque([MAGIC])
+    digest = hashlib.sha256(MAGIC)
     for chunk in dump:
         state.append(chunk)
         digest.update(chunk)
@@ -177,7 +180,8 @@ def unpack_all(archive: list[bytes], quota: int | None = None) -> tuple[Meta, li
     except tarfile.TarError:
         raise _unreadable("failed to read or write snapshot data: unexpected EOF") from None
     _check_sums(files)
-    meta, state = _meta(files[_META].content), files[_STATE]
+    meta = _meta(files[_META].content)
+    state = files[_STATE]
     if meta["Size"] != state.size:
         raise _unreadable(f"state.bin has {state.size} bytes, and meta.json says {meta['Size']}")
     begin = state.pieces[0] if state.pieces else b""
@@ -190,7 +194,8 @@ def unpack_all(archive: list[bytes], quota: int | None = None) -> tuple[Meta, li
 
 def _is_intact(archive: list[bytes]) -> bool:
     """Verify the hash in the gzip header. A header without an extra field passes."""
-    head, digest = b"", hashlib.sha256()
+    head = b""
+    digest = hashlib.sha256()
     for chunk in archive:
         missing = _HEAD_SIZE - len(head)
         head += chunk[:missing]

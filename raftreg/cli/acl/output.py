@@ -51,7 +51,8 @@ def text_of_all(kind: ObjectKind, rows: Iterable[dict[str, Any]], *, with_meta: 
     """Format a list in Consul's layout: tokens separated by blank lines, other objects indented under their key."""
     if kind is TOKEN:
         return "\n\n".join(text_of(kind, row, with_meta=with_meta) for row in rows)
-    heading, lines = "Name" if kind.has_names else kind.key, []
+    heading = "Name" if kind.has_names else kind.key
+    lines = []
     for row in rows:
         lines += [f"{plain(row[heading])}:"]
         lines += [_INDENT + line for line in _lines(kind, row, with_meta, heading)]

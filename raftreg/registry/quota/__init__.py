@@ -63,7 +63,10 @@ class Quota:
     """The limits of this node and of its peers. Without `configure` there are none."""
 
     def __init__(self, state: State, consensus: Consensus, node_name: str, now: Callable[[], float]) -> None:
-        self._state, self._consensus, self._name, self._now = state, consensus, node_name, now
+        self._state = state
+        self._consensus = consensus
+        self._name = node_name
+        self._now = now
         self.limit: int | None = None  # bytes: the smallest quota of all members
         self.limited_by = node_name
         self.rejected = 0
@@ -90,7 +93,8 @@ class Quota:
         """Apply the setting `max-state-bytes`, and watch the free space of the data directory. Blocks."""
         self._own_limit = limit_for(setting)
         self._data_dir = data_dir
-        self._disk.value, self._unmeasured_bytes = measure_disk(data_dir), 0
+        self._disk.value = measure_disk(data_dir)
+        self._unmeasured_bytes = 0
         self._file = None if data_dir is None else MemberQuotas(data_dir)
         for name, limit in self._file.saved.items() if self._file else ():
             self._members.setdefault(name, (limit, False, self._now() - _SAVED_AGE_S))
@@ -98,7 +102,8 @@ class Quota:
 
     def use_limit(self, limit: int | None) -> bool:
         """Change this node's quota to a result of `limit_for`. Return whether it differs."""
-        is_new, self._own_limit = limit != self._own_limit, limit
+        is_new = limit != self._own_limit
+        self._own_limit = limit
         self.refresh()
         return is_new
 
@@ -238,7 +243,8 @@ class Quota:
 
     def refresh(self) -> None:
         """Derive the limits of the cluster again. Writes since the last `measure` count as used disk space."""
-        now, self._refreshed_at_bytes = self._now(), self._unmeasured_bytes
+        now = self._now()
+        self._refreshed_at_bytes = self._unmeasured_bytes
         self._members[self._name] = self._own_limit, self._is_disk_low(), now
         voters = {peer.name: peer.voter for peer in self._consensus.status().peers} or {self._name: True}
         # Rows of other nodes are kept, because the list of members is incomplete until the Raft log is loaded.
@@ -253,7 +259,8 @@ class Quota:
             for name, (_, is_disk_low, at) in self._members.items()
             if voters.get(name) and now - at < _REPORT_VALID_S
         }
-        low, count = sorted(name for name, is_disk_low in recent.items() if is_disk_low), sum(voters.values())
+        low = sorted(name for name, is_disk_low in recent.items() if is_disk_low)
+        count = sum(voters.values())
         # A node with a full disk only falls behind. Writes go on as long as a quorum is reachable and can store them.
         # If too few voters have reported, this node may be cut off, and its clients should try another one.
         has_enough_reports = 2 * len(recent) > count or 2 * len(low) >= count
@@ -272,7 +279,8 @@ class Quota:
 
     def reports(self) -> dict[str, list[Any]]:
         """Return [quota, low disk, age in seconds] for each member, to send to other nodes."""
-        now, names = self._now(), {self._name, *(peer.name for peer in self._consensus.status().peers)}
+        now = self._now()
+        names = {self._name, *(peer.name for peer in self._consensus.status().peers)}
         return {
             name: [limit, low, now - at] for name, (limit, low, at) in self._members.items() if name in names
         }
@@ -331,7 +339,8 @@ def _is_maintenance_write(state: State, command: Command) -> bool:
         case IntentionSet():
             return command.source.get("Action") == "deny"
         case Register():
-            catalog, service = state.catalog, command.service
+            catalog = state.catalog
+            service = command.service
             host = catalog.host(command.node_name)
             if host is None:
                 return False

@@ -24,7 +24,8 @@ def measure_disk(data_dir: Path | None) -> DiskSpace | None:
     """Return None if there is no data directory. Blocks."""
     if data_dir is None or not data_dir.is_dir():
         return None
-    usage, stored = shutil.disk_usage(data_dir), 0
+    usage = shutil.disk_usage(data_dir)
+    stored = 0
     for path in (*data_dir.glob("snapshot-*"), *data_dir.glob("log/*")):
         # A snapshot may have replaced the file meanwhile.
         with suppress(FileNotFoundError):

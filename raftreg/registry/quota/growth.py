@@ -102,7 +102,9 @@ def _check(host: Host | None, check: Check, service: Service | None, *, keep_sta
 
 
 def _register(state: State, command: Register) -> int:
-    host, service, existing = state.catalog.host(command.node_name), command.service, set(command.keep_status)
+    host = state.catalog.host(command.node_name)
+    service = command.service
+    existing = set(command.keep_status)
     growth = sum(_check(host, one, service, keep_status=one.id in existing) for one in command.checks)
     growth += 0 if command.node is None else _node(host, command.node)
     return growth + (0 if service is None else _service(host, service))
@@ -140,7 +142,8 @@ def _operation_growth(state: State, step: TxnOperation, largest_service: Service
 
 def _version(state: State, key: str, value: bytes | None) -> int:
     """Return what a new version adds to the history of a key. A deletion counts as nothing, so it always works."""
-    rule, history = state.kv_rules.index.find(as_name(key)), state.kv_history.get(as_name(key))
+    rule = state.kv_rules.index.find(as_name(key))
+    history = state.kv_history.get(as_name(key))
     if rule is None or value is None:
         return 0
     if history is None:

@@ -21,7 +21,8 @@ class MemberQuotas:
     """The file of one node. Both creating this and `save` block."""
 
     def __init__(self, data_dir: Path) -> None:
-        self._path, self._has_failed = data_dir / _NAME, False
+        self._path = data_dir / _NAME
+        self._has_failed = False
         self.saved: Mapping[str, int | None] = {}  # bytes by name; None for no quota
         try:
             self.saved = msgspec.json.decode(self._path.read_bytes(), type=dict[str, int | None])
@@ -46,4 +47,5 @@ class MemberQuotas:
                 log.warning("cannot write %s, will retry: %s", self._path, error.strerror)
             self._has_failed = True
         else:
-            self.saved, self._has_failed = quotas, False
+            self.saved = quotas
+            self._has_failed = False

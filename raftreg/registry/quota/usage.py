@@ -55,17 +55,22 @@ class SpaceUsage:
     """Scans the state on demand. All callers share one scan, and its result while the state keeps its size."""
 
     def __init__(self, state: State, used: Callable[[], int], now: Callable[[], float]) -> None:
-        self._state, self._used, self._now = state, used, now
+        self._state = state
+        self._used = used
+        self._now = now
         self._scan: asyncio.Task[list[Consumer]] | None = None
-        self._scanned_at, self._scanned_size = 0.0, 0
+        self._scanned_at = 0.0
+        self._scanned_size = 0
 
     async def largest(self, may_read: Callable[[Consumer], bool], wait_s: float) -> list[Consumer]:
         """Return the largest consumers that the caller may see, or none if the scan takes longer than `wait_s`."""
-        now, used = self._now(), self._used()
+        now = self._now()
+        used = self._used()
         is_outdated = now - self._scanned_at > _VALID_S or abs(used - self._scanned_size) > used * _CHANGE_MAX
         if self._scan is None or (self._scan.done() and is_outdated):
             self._scan = asyncio.create_task(_consumers(self._state))
-            self._scanned_at, self._scanned_size = now, used
+            self._scanned_at = now
+            self._scanned_size = used
         scan = self._scan
         if not scan.done():
             await asyncio.wait([scan], timeout=wait_s)
@@ -74,7 +79,8 @@ class SpaceUsage:
 
 async def _consumers(state: State) -> list[Consumer]:
     def histories(prefix: str) -> Iterable[KeyHistory]:
-        table, key = state.kv_history, attrgetter("key")
+        table = state.kv_history
+        key = attrgetter("key")
         deleted = sorted((one for one in table.deleted.values() if one.key.startswith(prefix)), key=key)
         return merge(table.live.under(as_name(prefix)).rows, deleted, key=key)
 
@@ -108,12 +114,14 @@ async def _prefixes(
 async def _folders(rows: Iterable[Row], skip: int, size_of: Callable[[Row], int]) -> list[tuple[int, str]]:
     """Group sorted rows by the path segment after `skip` characters. Return the largest groups, largest first."""
     heap: list[tuple[int, str]] = []
-    name, size = "", 0
+    name = ""
+    size = 0
     for count, row in enumerate(rows, 1):
         folder = row.key[: row.key.find("/", skip) + 1] or row.key
         if folder != name:
             (heappush if len(heap) < _TOP_CONSUMERS else heappushpop)(heap, (size, name))
-            name, size = folder, 0
+            name = folder
+            size = 0
         size += size_of(row)
         if count % _AT_ONCE == 0:
             await asyncio.sleep(0)
@@ -121,7 +129,8 @@ async def _folders(rows: Iterable[Row], skip: int, size_of: Callable[[Row], int]
 
 
 async def _services(state: State) -> list[Consumer]:
-    sizes, count = Counter[str](), 0
+    sizes = Counter[str]()
+    count = 0
     for host in list(state.catalog.hosts.values()):
         _, services, checks, _ = host.hold()
         for name, size in chain(

@@ -35,7 +35,8 @@ def _leader_counts_undurable(patches: Patches) -> None:
 
     def count_acks(replication: Replication, only: str | None = None) -> None:
         log = replication.member.log
-        durable, log.durable = log.durable, log.last
+        durable = log.durable
+        log.durable = log.last
         original(replication, only)
         log.durable = durable
 
@@ -49,7 +50,8 @@ def _single_voter(patches: Patches) -> None:
 
     def advance(raft: Raft, *, is_due: bool = False) -> None:
         journal = raft.member.log
-        durable, journal.durable = journal.durable, journal.last
+        durable = journal.durable
+        journal.durable = journal.last
         original(raft, is_due=is_due)
         journal.durable = durable
 

@@ -41,7 +41,8 @@ def _lease_through_pause(patches: Patches) -> None:
     """The lease is measured on a clock that stops while the machine is suspended."""
 
     def lease_holds(reads: ReadIndex) -> bool:
-        member, progress = reads.member, reads.progress
+        member = reads.member
+        progress = reads.progress
         if progress.lease_distrusted or not member.settled:
             return False
         ahead = member.now() - syncobj.monotonic()
@@ -176,7 +177,8 @@ def _vote_in_memory(patches: Patches) -> None:
     """The term and vote are not persisted."""
 
     def set_current_term(journal: RaftLog, term: int, vote: str | None) -> None:
-        journal._term, journal._vote = term, vote
+        journal._term = term
+        journal._vote = vote
 
     patches.put(RaftLog, "setCurrentTerm", set_current_term)
 

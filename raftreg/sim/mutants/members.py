@@ -90,7 +90,8 @@ def _learner_votes_counted(patches: Patches) -> None:
         return original(replication, peer, message)
 
     def on_vote_granted(replication: Replication, peer: str, message: list[Any]) -> None:
-        term, vote = message[1], (message[1], peer)
+        term = message[1]
+        vote = (message[1], peer)
         if term == replication.member.term and vote not in replication.votes:
             replication.votes = {ballot for ballot in replication.votes if ballot[0] == term} | {vote}
             replication.member.deliver(peer, {"type": "response_vote", "term": term})
@@ -106,7 +107,8 @@ def _learners_campaign(patches: Patches) -> None:
 
     def tick(election: Election) -> None:
         member = election.member
-        real, me = member.members, {member.id}
+        real = member.members
+        me = {member.id}
         if me <= real.learners:
             member.members = replace(
                 real, voters=real.voters | me, learners=real.learners - me, standbys=real.standbys - me
@@ -120,7 +122,8 @@ def _learners_campaign(patches: Patches) -> None:
 @mutant("leader-writes-itself-out", "leader-goes")
 def _leader_writes_itself_out(patches: Patches) -> None:
     """A leader appends a configuration that excludes it, and keeps leading."""
-    begin, use_members = MemberChanges.begin, Raft._use_members
+    begin = MemberChanges.begin
+    use_members = Raft._use_members
 
     def begin_anyhow(changes: MemberChanges, change: MemberChange, committed: Committed) -> int:
         member = changes.member
@@ -132,7 +135,8 @@ def _leader_writes_itself_out(patches: Patches) -> None:
         return changes.append(members, committed)
 
     def use_anyhow(raft: Raft) -> None:
-        leading, raft.member.leading = raft.member.leading, False
+        leading = raft.member.leading
+        raft.member.leading = False
         use_members(raft)
         raft.member.leading = leading
 
@@ -197,7 +201,8 @@ def _dead_majority(patches: Patches) -> None:
 @mutant("learners-refuse-votes", "one-to-two")
 def _learners_refuse_votes(patches: Patches) -> None:
     """A node that believes it is not a voter ignores vote requests."""
-    vote, prevote = Replication.on_request_vote, Election.on_request_prevote
+    vote = Replication.on_request_vote
+    prevote = Election.on_request_prevote
 
     def on_request_vote(replication: Replication, peer: str, message: list[Any]) -> None:
         if replication.member.id in replication.member.members.voters:
@@ -267,7 +272,8 @@ def _cluster_made_again(patches: Patches) -> None:
     original = SimulatedHost._settings
 
     def settings(host: SimulatedHost) -> RaftSettings:
-        disks, host._disks = host._disks, 1
+        disks = host._disks
+        host._disks = 1
         reported = original(host)
         host._disks = disks
         return reported

@@ -117,7 +117,8 @@ def _request_numbers_reused(patches: Patches) -> None:
 @mutant("snapshot-commits-tail", "tails")
 def _snapshot_commits_tail(patches: Patches) -> None:
     """A snapshot message advances a follower's commit index over its own unverified entries."""
-    original, made = SnapshotTransfer.on_install_snapshot, Replication.__init__
+    original = SnapshotTransfer.on_install_snapshot
+    made = Replication.__init__
     replications: dict[int, Replication] = {}
 
     def init(replication: Replication, *parts: Any) -> None:
@@ -126,7 +127,9 @@ def _snapshot_commits_tail(patches: Patches) -> None:
 
     def on_install_snapshot(transfer: SnapshotTransfer, peer: str, message: list[Any]) -> None:
         original(transfer, peer, message)
-        member, term, index = transfer.member, message[1], message[2]
+        member = transfer.member
+        term = message[1]
+        index = message[2]
         if term == member.term and not member.leading:
             replication = replications[id(transfer)]
             replication._verified_term = term

@@ -137,7 +137,8 @@ def _snapshot_wakes_nobody(patches: Patches) -> None:
 def _timeout_without_barrier(patches: Patches) -> None:
     """A blocking query that times out returns without checking that the local state is still fresh."""
     blocked: ContextVar[bool] = ContextVar("blocked", default=False)
-    original_block, original_catch_up = Reader._block, Reader._catch_up
+    original_block = Reader._block
+    original_catch_up = Reader._catch_up
 
     async def block(reader: Reader, *query: Any) -> Any:
         blocked.set(True)

@@ -92,12 +92,14 @@ class KeyHistory(TableRow, frozen=True):
         return bool(self.versions) and self.versions[-1].value is not None
 
     def with_version(self, version: KeyVersion) -> "KeyHistory":
-        size, value_bytes = self.size + version.size(), self.value_bytes + len(version.value or b"")
+        size = self.size + version.size()
+        value_bytes = self.value_bytes + len(version.value or b"")
         return KeyHistory(self.key, self.since, (*self.versions, version), size, value_bytes)
 
     def closed(self, deletion: KeyVersion, deletion_size: int, earlier_max: int) -> "KeyHistory":
         """A faster `with_version(deletion).trimmed(earlier_max)`, for the many keys of a recursive delete."""
-        versions, value_bytes = self.versions, self.value_bytes
+        versions = self.versions
+        value_bytes = self.value_bytes
         history = KeyHistory(
             self.key, self.since, (*versions, deletion), self.size + deletion_size, value_bytes
         )
@@ -116,7 +118,10 @@ class KeyHistory(TableRow, frozen=True):
 
     def trimmed(self, earlier_max: int) -> "KeyHistory":
         """Drop the oldest versions that exceed the limits."""
-        versions, size, value_bytes, first = self.versions, self.size, self.value_bytes, 0
+        versions = self.versions
+        size = self.size
+        value_bytes = self.value_bytes
+        first = 0
         earlier = len(versions) - 1
         bytes_max = EARLIER_BYTES_MAX + (len(versions[-1].value or b"") if versions else 0)
         while earlier - first > earlier_max or (earlier - first > 1 and value_bytes > bytes_max):
@@ -246,7 +251,8 @@ class HistoryTable:
 
     def purge(self, changes: Changes, command: HistoryPurge, tables: _Tables) -> bool:
         name = as_name(command.key)
-        history, entry = self.get(name), tables.kv.entries.get(name)
+        history = self.get(name)
+        entry = tables.kv.entries.get(name)
         if history is None:
             return True
         if name in self.deleted or (entry is not None and history.versions[-1].matches(entry)):
@@ -260,7 +266,8 @@ class HistoryTable:
 
     def trim(self, changes: Changes, command: HistoryTrim, rules: RuleIndex) -> bool:
         for name in map(as_name, command.keys):
-            history, rule = self.get(name), rules.find(name)
+            history = self.get(name)
+            rule = rules.find(name)
             if history is not None and rule is not None:
                 self._shorten(name, history, rule.history)
         self._note_removal(changes)
@@ -288,7 +295,8 @@ class HistoryTable:
         """Drop histories of deleted keys that weigh `excess`: always the oldest of the rule whose weigh most."""
         if excess <= 0:
             return
-        deleted, by_rule = self.deleted, defaultdict[str, list[bytes]](list)
+        deleted = self.deleted
+        by_rule = defaultdict[str, list[bytes]](list)
         for name in reversed(deleted):
             by_rule[rule.prefix if (rule := rules.find(name)) else ""].append(name)
         heap = [
@@ -316,7 +324,8 @@ class HistoryTable:
 
     def after_restore(self, core: CoreTables, backup_index: int, restore_index: int) -> None:
         if core.level >= HISTORY_GAPS and cast("_Tables", core).kv_rules.rules:
-            self.backup_index, self.restore_index = backup_index, restore_index
+            self.backup_index = backup_index
+            self.restore_index = restore_index
 
     def _follow_sessions(self, changes: Changes, tables: _Tables) -> None:
         """Close the histories of keys that were deleted along with their session."""

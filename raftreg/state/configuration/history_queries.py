@@ -90,9 +90,13 @@ class KeyTimelines(_KeyQuery, frozen=True):
         return self._key_topic(), RULES, PURGES
 
     def run(self, state: State) -> QueryResult[Iterable[KeyTimeline]]:
-        name, table, rules, times = as_name(self.key), state.kv_history, state.kv_rules.index, state.times
+        name = as_name(self.key)
+        table = state.kv_history
+        rules = state.kv_rules.index
+        times = state.times
         current = self._current(state)
-        index, floor = max(current.index, state.kv_rules.changed, table.purged), table.floor
+        index = max(current.index, state.kv_rules.changed, table.purged)
+        floor = table.floor
 
         def timeline(name: bytes, entry: KVEntry | None, stored: KeyHistory) -> KeyTimeline:
             rule = rules.find(name)
@@ -107,7 +111,8 @@ class KeyTimelines(_KeyQuery, frozen=True):
         if not self.recurse:
             entry = state.kv.entries.get(name)
             return QueryResult(index, (timeline(name, entry, history_of(state, name, entry)),))
-        entries, live = state.kv.entries.under(name), table.live.under(name)
+        entries = state.kv.entries.under(name)
+        live = table.live.under(name)
         deleted = sorted(row for row in table.deleted.items() if row[0].startswith(name))
 
         def timelines() -> Iterator[KeyTimeline]:
@@ -118,7 +123,8 @@ class KeyTimelines(_KeyQuery, frozen=True):
             ]
             for name, rows in groupby(merge(*sources, key=itemgetter(0)), itemgetter(0)):
                 found = [row for _, row in rows]
-                first, last = found[0], found[-1]
+                first = found[0]
+                last = found[-1]
                 stored = last if isinstance(last, KeyHistory) else KeyHistory(last.key, last.modify_index)
                 yield timeline(name, first if isinstance(first, KVEntry) else None, stored)
 
@@ -130,7 +136,9 @@ class HistoryGaps:
 
     def __init__(self, state: State, prefix: str, begin: int, end: int) -> None:
         self._prefix = name = as_name(prefix)
-        table, rules, tombstones = state.kv_history, state.kv_rules.index, state.kv.tombstones
+        table = state.kv_history
+        rules = state.kv_rules.index
+        tombstones = state.kv.tombstones
         self._begin = begin
         self._gaps = [
             gap for gap in table.gaps if gap.created <= end and begin < gap.deleted and gap.overlaps(name)
@@ -141,8 +149,10 @@ class HistoryGaps:
         self._tombstones: Iterable[tuple[bytes, int]] = ()
         self._lost_tombstones = False
         if begin < max(table.floor, rules.recorded_since(name)):
-            self._lost_tombstones, self._tombstones = tombstones.floor > begin, tombstones.hold()
-        self._has_rule, self._deleted = rules.find, table.deleted
+            self._lost_tombstones = tombstones.floor > begin
+            self._tombstones = tombstones.hold()
+        self._has_rule = rules.find
+        self._deleted = table.deleted
 
     def covers(self, timeline: KeyTimeline) -> bool:
         """Return whether the state of a key at the first index is recorded."""
@@ -188,7 +198,8 @@ class InstanceValues(_KeyQuery, frozen=True):
         return as_name(key).startswith(as_name(self.key)) if self.recurse else key == self.key
 
     def run(self, state: State) -> QueryResult[Iterable[KVEntry]]:
-        table, current = state.kv_rollouts, self._current(state)
+        table = state.kv_rollouts
+        current = self._current(state)
         index = max(current.index, table.floor)
         staged: dict[bytes, KVEntry | None] = {}
         for rollout in table.rollouts.values():
@@ -204,7 +215,8 @@ class InstanceValues(_KeyQuery, frozen=True):
                 index = max(index, rollout.modify_index)
                 if not is_target:
                     continue
-                old, began = state.kv.entries.get(key), rollout.create_index
+                old = state.kv.entries.get(key)
+                began = rollout.create_index
                 flags, created = (old.flags, old.create_index) if old else (0, began)
                 value = change.value
                 staged[key] = (

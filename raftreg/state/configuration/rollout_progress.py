@@ -42,8 +42,10 @@ class TargetProgress(FrozenStruct, frozen=True):
 
 def progress_of(state: StateTables, rollout: Rollout, name: str) -> TargetProgress:
     """Examine one of the instances of a running rollout."""
-    catalog, table = state.catalog, state.kv_rollouts
-    target, service = table.target(rollout, name), fold(rollout.service)
+    catalog = state.catalog
+    table = state.kv_rollouts
+    target = table.target(rollout, name)
+    service = fold(rollout.service)
     by_identity = table.shared_ids.find(catalog, target.id).records
     if target.place:
         records = by_identity.get((service, target.place), [])

@@ -107,7 +107,8 @@ class SharedIdCache:
     def find(self, catalog: Catalog, instance_id: str) -> InstancesWithId:
         indexes = catalog.counters.services, catalog.counters.nodes
         if indexes != self._indexes or len(self._cached) > _CACHED_MAX:
-            self._indexes, self._cached = indexes, {}
+            self._indexes = indexes
+            self._cached = {}
         found = self._cached.get(instance_id) or InstancesWithId(catalog, instance_id)
         if len(found.records) > 1:
             self._cached[instance_id] = found

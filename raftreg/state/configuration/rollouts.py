@@ -158,7 +158,8 @@ class RolloutTable:
     def put_targets(self, targets: Iterable[RolloutTarget]) -> None:
         for target in targets:
             by_name = self.targets.setdefault(target.rollout, {})
-            old, by_name[target.name] = by_name.get(target.name), target
+            old = by_name.get(target.name)
+            by_name[target.name] = target
             self.target_bytes += target.size() - (0 if old is None else old.size())
 
     def target(self, rollout: Rollout, name: str) -> RolloutTarget:

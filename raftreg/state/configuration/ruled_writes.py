@@ -141,7 +141,8 @@ def history_of(state: StateTables, name: bytes, entry: KVEntry | None) -> KeyHis
         return history
     if entry is not None:
         return KeyHistory(entry.key, entry.modify_index)
-    since, rule = state.kv.tombstones.index(name), state.kv_rules.index.find(name)
+    since = state.kv.tombstones.index(name)
+    rule = state.kv_rules.index.find(name)
     if rule is not None:  # A later deletion would have left a history.
         since = min(since, max(state.kv_history.floor, rule.since))
     return KeyHistory(as_text(name), since)
@@ -192,7 +193,9 @@ class _Recorder:
     __slots__ = ("_before", "_state", "_trees")
 
     def __init__(self, state: StateTables, names: Iterable[bytes], prefixes: Sequence[bytes] = ()) -> None:
-        self._state, rules, entries = state, state.kv_rules.index, state.kv.entries
+        self._state = state
+        rules = state.kv_rules.index
+        entries = state.kv.entries
         self._before: dict[bytes, tuple[KVEntry | None, KeyHistory, int]] = {}
         for name in names:
             if (rule := rules.find(name)) is not None:
@@ -203,8 +206,11 @@ class _Recorder:
             self._trees += [(part, entries.under(part)) for part in rules.covered(prefix)]
 
     def finish(self, changes: Changes, author: Author, kind: VersionKind | None = None) -> None:
-        state, author, index = self._state, shared_author(author), changes.index
-        table, entries = state.kv_history, state.kv.entries
+        state = self._state
+        author = shared_author(author)
+        index = changes.index
+        table = state.kv_history
+        entries = state.kv.entries
         after = [(name, entries.get(name), *before) for name, before in self._before.items()]
         changed = [row for row in after if row[1] is not row[2]]
         together = len(changed) + sum([len(found.rows) for _, found in self._trees])
@@ -240,13 +246,16 @@ class _Recorder:
 
     def _delete_trees(self, changes: Changes, deletion: KeyVersion) -> None:
         """Visit only as many keys as keep their histories, however many were deleted."""
-        state, table = self._state, self._state.kv_history
+        state = self._state
+        table = self._state.kv_history
         last: list[tuple[bytes, KVEntry]] = []
         stored: dict[bytes, KeyHistory] = {}
         gaps = []
         for prefix, found in reversed(self._trees):
-            room, removed = DELETED_MAX - len(last), table.remove_between(changes, prefix, end_of(prefix))
-            first, first_stored = max(0, len(found.rows) - room), max(0, len(removed.rows) - room)
+            room = DELETED_MAX - len(last)
+            removed = table.remove_between(changes, prefix, end_of(prefix))
+            first = max(0, len(found.rows) - room)
+            first_stored = max(0, len(removed.rows) - room)
             last[:0] = zip(found.names[first:], found.rows[first:], strict=True)
             stored.update(zip(removed.names[first_stored:], removed.rows[first_stored:], strict=True))
             if first and state.level >= HISTORY_GAPS:
@@ -255,7 +264,9 @@ class _Recorder:
                 table.floor = changes.index
         if gaps:
             table.add_gaps(gaps)
-        closed, size, find_rule = {}, deletion.size(), state.kv_rules.index.find
+        closed = {}
+        size = deletion.size()
+        find_rule = state.kv_rules.index.find
         for name, entry in last:
             history = stored.get(name) or table.deleted.get(name) or KeyHistory(entry.key, entry.modify_index)
             if state.level >= HISTORY_GAPS:
@@ -371,7 +382,9 @@ def end_rollout(state: StateTables, changes: Changes, command: RolloutEnd) -> bo
 
 
 def set_rule(state: StateTables, changes: Changes, command: RuleSet) -> bool:
-    prefix, tombstones, unrecorded_index = as_name(command.rule.prefix), state.kv.tombstones, changes.index
+    prefix = as_name(command.rule.prefix)
+    tombstones = state.kv.tombstones
+    unrecorded_index = changes.index
     if state.level >= HISTORY_GAPS and state.kv_rules.index.find(prefix) is None:
         # Tombstones and the indexes of entries do not outlast other deletions and a restore, so note what they show.
         unrecorded_index = tombstones.newest_since(
@@ -381,7 +394,9 @@ def set_rule(state: StateTables, changes: Changes, command: RuleSet) -> bool:
 
 
 def delete_rule(state: StateTables, changes: Changes, command: RuleDelete) -> bool:
-    prefix, rules, table = as_name(command.prefix), state.kv_rules.index, state.kv_history
+    prefix = as_name(command.prefix)
+    rules = state.kv_rules.index
+    table = state.kv_history
     rule = state.kv_rules.rules.get(prefix)
     check_cas(command.cas, rule)
     if rule is None:

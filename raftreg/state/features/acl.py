@@ -244,7 +244,8 @@ class LoginTable:
 
     def put_rule(self, index: int, command: BindingRulePut) -> str:
         """Store a binding rule, or raise Refused."""
-        rule, old = command.rule, self.rules.get(command.rule.id)
+        rule = command.rule
+        old = self.rules.get(command.rule.id)
         if old is None and not command.is_new:
             raise Refused(500, f"cannot find binding rule {rule.id}")
         if rule.method not in self.methods:
@@ -282,7 +283,9 @@ class AclTable:
         roles: Iterable[AclRole] = (),
         logins: LoginTable | None = None,
     ) -> None:
-        self.changed, self.mode, self.bootstrapped = changed, mode, bootstrapped
+        self.changed = changed
+        self.mode = mode
+        self.bootstrapped = bootstrapped
         self.tokens = SizedDict((token.accessor, token) for token in (_ANONYMOUS, *tokens))
         self.policies = SizedDict((policy.id, policy) for policy in (_MANAGEMENT, *policies))
         self.roles = SizedDict((role.id, role) for role in roles)
@@ -422,7 +425,8 @@ class AclTable:
 
     def _apply_login(self, changes: Changes, command: LoginCommand) -> object:
         """Apply a command on auth methods, binding rules or logins. Return None if it changes nothing."""
-        logins, index = self.logins, changes.index
+        logins = self.logins
+        index = changes.index
         match command:
             case AuthMethodPut():
                 return logins.put_method(index, command.method)
@@ -453,7 +457,8 @@ class AclTable:
         return self._put_token(changes, TokenPut(token, is_new=True))
 
     def _put_token(self, changes: Changes, command: TokenPut) -> str:
-        token, old = command.token, self.tokens.get(command.token.accessor)
+        token = command.token
+        old = self.tokens.get(command.token.accessor)
         if command.is_new:
             if old is not None:
                 raise Refused(500, "Invalid Token: AccessorID is already in use")
@@ -652,7 +657,8 @@ class AclGet(FeatureQuery[AclTable, AclRecord | None], frozen=True):
 
 def _section(number: int, kind: type, path: str, key: str) -> SnapshotSection:
     """Declare a section that stays empty until ACLs are used, so that releases without them can read the snapshot."""
-    records, key_of = attrgetter(path), attrgetter(key)
+    records = attrgetter(path)
+    key_of = attrgetter(key)
     section = record_section(
         number, kind, path, lambda acl, rows: records(acl).put_all((key_of(row), row) for row in rows)
     )

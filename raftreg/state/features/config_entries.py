@@ -157,8 +157,10 @@ class ConfigEntries:
         return True
 
     def set_intention(self, changes: Changes, command: IntentionSet) -> str:
-        entry, new = self.get(INTENTIONS, command.destination), cast("Source", command.source)
-        same_name, legacy_id = find_source(entry, new["Name"]), new.get("LegacyID")
+        entry = self.get(INTENTIONS, command.destination)
+        new = cast("Source", command.source)
+        same_name = find_source(entry, new["Name"])
+        legacy_id = new.get("LegacyID")
         old = find_source(entry, command.replaces) if command.replaces else None if legacy_id else same_name
         check_cas(command.cas, None if old is None else entry)
         if command.replaces and (old is None or old.get("LegacyID") != legacy_id):

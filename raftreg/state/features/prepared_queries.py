@@ -122,7 +122,8 @@ class PreparedTable:
 
     def _refuse_taken_name(self, query: PreparedQuery) -> None:
         """Raise Refused if the name already resolves to another query."""
-        name, is_template = fold(query.name), bool(query.template.type)
+        name = fold(query.name)
+        is_template = bool(query.template.type)
         if not name and not is_template:
             return
         holder = self._id_of_name.get(name) or self._id_of_prefix.get(name)

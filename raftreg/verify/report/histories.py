@@ -6,8 +6,11 @@ from dataclasses import replace
 from raftreg.checkers.history import Operation
 from raftreg.verify.report.svg import Scale, box, drawing, line, seconds, text
 
-WIDTH, LEFT, RIGHT = 1180.0, 92.0, 12.0
-ROW, BAR = 34.0, 15.0
+WIDTH = 1180.0
+LEFT = 92.0
+RIGHT = 12.0
+ROW = 34.0
+BAR = 15.0
 DISPLAYED_MAX = 24
 CHARACTER = 6.2  # average width of a bold letter
 WORDS_MAX = 96
@@ -49,7 +52,8 @@ def history(operations: Sequence[Operation], began_s: float) -> str:
     moments = [each.invoked_s for each in displayed] + [
         each.returned_s for each in displayed if each.returned_s is not None
     ]
-    start, end = min(moments), max(moments)
+    start = min(moments)
+    end = max(moments)
     slack = max((end - start) * 0.04, 0.0005)
     x = Scale(start - slack, end + slack, LEFT, WIDTH - RIGHT)
     rows = _rows(displayed, x)
@@ -87,7 +91,8 @@ def _rows(operations: Sequence[Operation], x: Scale) -> list[tuple[int, list[Ope
     taken: list[float] = []
     for call in operations:
         begin, reach = _label_span(call, x)
-        begin, reach = min(begin, x(call.invoked_s)), max(reach, x(call.returned_s or call.invoked_s))
+        begin = min(begin, x(call.invoked_s))
+        reach = max(reach, x(call.returned_s or call.invoked_s))
         for number, (client, calls) in enumerate(rows):
             if client == call.client and taken[number] < begin:
                 calls.append(call)

@@ -102,9 +102,13 @@ def seconds(value_s: float) -> str:
 
 # --- Charts
 
-WIDTH, HEIGHT = 560.0, 330.0
-LEFT, RIGHT, BOTTOM = 62.0, 22.0, 44.0
-LEGEND_ROW, LABEL_ROW = 17.0, 14.0
+WIDTH = 560.0
+HEIGHT = 330.0
+LEFT = 62.0
+RIGHT = 22.0
+BOTTOM = 44.0
+LEGEND_ROW = 17.0
+LABEL_ROW = 14.0
 CHARACTER = 6.6
 
 
@@ -151,11 +155,13 @@ def cdf_series(name: str, cdf: Sequence[tuple[float, float]], style: str = "c0")
 
 def chart(x_axis: Axis, y_axis: Axis, series: Sequence[Series], notes: Annotations | None = None) -> str:
     """Return the SVG, or an empty string if there is no data."""
-    series, notes = [each for each in series if each.points], notes or Annotations()
+    series = [each for each in series if each.points]
+    notes = notes or Annotations()
     if not series:
         return ""
     parts, labels_top = _legend(series, notes)
-    top, floor = labels_top + LABEL_ROW * len(notes.lines), HEIGHT - BOTTOM
+    top = labels_top + LABEL_ROW * len(notes.lines)
+    floor = HEIGHT - BOTTOM
     x = x_axis.scale([point[0] for each in series for point in each.points], LEFT, WIDTH - RIGHT)
     y = y_axis.scale([point[1] for each in series for point in each.points], floor, top)
     for start, end in notes.bands.values():

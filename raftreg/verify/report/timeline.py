@@ -7,9 +7,14 @@ from raftreg.verify.history import FaultEvent, NodeSample, RecordedCall
 from raftreg.verify.report.svg import Scale, area, box, drawing, line, polyline, seconds, text
 from raftreg.verify.run import Run
 
-WIDTH, LEFT, RIGHT = 1180.0, 92.0, 12.0
+WIDTH = 1180.0
+LEFT = 92.0
+RIGHT = 12.0
 LABEL_ROW = 13.0
-CALLS_HEIGHT, LATENCY_HEIGHT, NODE_HEIGHT, GAP = 120.0, 120.0, 18.0, 40.0
+CALLS_HEIGHT = 120.0
+LATENCY_HEIGHT = 120.0
+NODE_HEIGHT = 18.0
+GAP = 40.0
 BUCKETS_MAX = 240
 LATENCIES_S = (0.0003, 10.0)
 
@@ -22,7 +27,8 @@ class Timeline:
     """Lays out the panels of one run over a shared time axis."""
 
     def __init__(self, run: Run) -> None:
-        self._record, self._nodes = run.record, run.nodes
+        self._record = run.record
+        self._nodes = run.nodes
         self._done = [fault for fault in run.record.faults if not fault.problem]
         self._length_s = max(0.1, run.record.ended_s - run.record.began_s)
         self._x = Scale(0.0, self._length_s, LEFT, WIDTH - RIGHT)
@@ -62,7 +68,8 @@ class Timeline:
 
     def _bands(self, top: float, bottom: float) -> None:
         for fault in self._done:
-            start, end = self._x_at(fault.since_s), self._x_at(self._end(fault))
+            start = self._x_at(fault.since_s)
+            end = self._x_at(self._end(fault))
             self._parts.append(box(start, top, max(1.5, end - start), bottom - top, "fault", fault.text))
 
     def _fault_labels(self) -> tuple[list[str], int]:
@@ -149,7 +156,8 @@ class Timeline:
             same = runs and (runs[-1][0].role, runs[-1][0].term) == (before.role, before.term)
             runs[-1:] = [(runs[-1][0], end)] if same else [*runs[-1:], (before, end)]
         for sample, until_s in runs:
-            start, end = self._x_at(sample.at_s), self._x_at(until_s)
+            start = self._x_at(sample.at_s)
+            end = self._x_at(until_s)
             hint = f"{sample.node}: {sample.role}, term {sample.term}"
             role_name = sample.role if sample.role in ("leader", "follower", "candidate") else "silent"
             self._parts.append(box(start, y, end - start, NODE_HEIGHT, role_name, hint))

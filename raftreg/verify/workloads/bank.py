@@ -13,7 +13,9 @@ ACCOUNTS = 5
 OPENING = 100
 MODES = ("default", "consistent", "stale")
 WEIGHTS = (4, 2, 2)
-LOST, TORN, OLD = ("twice", "unwritten"), ("total", "torn", "forked"), ("stale",)
+LOST = ("twice", "unwritten")
+TORN = ("total", "torn", "forked")
+OLD = ("stale",)
 
 
 class Bank(Workload):
@@ -67,7 +69,8 @@ class Bank(Workload):
 
     async def _transfer(self, caller: RecordingClient, rows: dict[str, Any]) -> None:
         payer, payee = caller.chance.sample(sorted(rows), 2)
-        amount, mark = caller.chance.randint(1, 9), caller.value()
+        amount = caller.chance.randint(1, 9)
+        mark = caller.value()
         replaced = {account: base64.b64decode(rows[account]["Value"]).decode() for account in (payer, payee)}
         written = {
             account: f"{int(replaced[account].partition(':')[0]) + change}:{mark}-{account[-1]}"

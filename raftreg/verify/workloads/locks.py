@@ -90,7 +90,8 @@ class Locks(Workload):
 
     async def _session(self, caller: RecordingClient) -> _Session | None:
         """Return the client's session, created or renewed as needed."""
-        session, now = self._sessions.get(caller.number), self.world.clock.now()
+        session = self._sessions.get(caller.number)
+        now = self.world.clock.now()
         if session is not None and session.sure_until_s - now > TTL_S - RENEW_S:
             return session
         if session is not None:
@@ -119,7 +120,8 @@ class Locks(Workload):
 
     async def _hold(self, caller: RecordingClient, lock: str, session: _Session, acquired: Operation) -> None:
         """Write under the lock, then release it explicitly or by destroying the session."""
-        client, fence = caller.number, await self._fence(caller, lock, session)
+        client = caller.number
+        fence = await self._fence(caller, lock, session)
         if fence is not None:
             await self._write(caller, lock, session, fence)
         await asyncio.sleep(caller.chance.random() * HOLD_S)
@@ -160,7 +162,8 @@ class Locks(Workload):
 
     def verdicts(self) -> list[Verdict]:
         """Check mutual exclusion and fencing tokens."""
-        exclusion, fencing = "locks: mutual exclusion", "locks: fencing tokens"
+        exclusion = "locks: mutual exclusion"
+        fencing = "locks: fencing tokens"
         sessions = {hold.session for hold in self.holds}
         if self.missing or len(sessions) < 2:
             reason = self.missing or f"{len(sessions)} sessions held a lock: too few to compare"

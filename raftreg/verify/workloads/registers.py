@@ -87,7 +87,8 @@ class Registers(Workload):
         return index
 
     async def _cas(self, caller: RecordingClient, key: str) -> None:
-        expected, value = self._seen[caller.number, key], caller.value()
+        expected = self._seen[caller.number, key]
+        value = caller.value()
         reply = await caller.write("PUT", f"{self._path(key)}?cas={expected}", value.encode())
         done = reply.answer is not None and reply.answer.text == "true"
         result = (done, self._write_index(reply) if done else None)

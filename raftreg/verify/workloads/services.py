@@ -86,7 +86,9 @@ class Services(Workload):
         return f"check-{generation:04}-{caller.chance.randrange(LASTING)}"
 
     async def _register(self, caller: RecordingClient) -> None:
-        service, client, instance = self._service(), caller.number, caller.value()
+        service = self._service()
+        client = caller.number
+        instance = caller.value()
         check = {"CheckID": f"alive-{instance}", "Name": "alive", "Status": "passing", "ServiceID": instance}
         body = _body(
             service, {"Service": {"ID": instance, "Service": service, "Port": 80}, "Checks": [check]}
@@ -116,7 +118,8 @@ class Services(Workload):
 
     async def _change(self, caller: RecordingClient, check: str) -> None:
         """Set a random status on a check, with a unique output."""
-        status, output = caller.chance.choice(STATES), caller.value()
+        status = caller.chance.choice(STATES)
+        output = caller.value()
         document = {"CheckID": check, "Name": check, "Status": status, "Output": output}
         reply = await caller.write(
             "PUT", "/v1/catalog/register", _body(self._checks_node, {"Check": document})

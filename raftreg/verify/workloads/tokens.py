@@ -94,7 +94,8 @@ class Tokens(Workload):
 
     async def _use_token(self, caller: RecordingClient, secret: str) -> tuple[str, CallOutcome]:
         """Read or write with a token at any node, also one that is paused or partitioned."""
-        path, node = f"/v1/kv/{self.world.prefix}/tokens/key", caller.chance.choice(list(self.world.nodes))
+        path = f"/v1/kv/{self.world.prefix}/tokens/key"
+        node = caller.chance.choice(list(self.world.nodes))
         mode = caller.chance.choice(("write", *FRESH_MODES))
         if mode == "write":
             return mode, await caller.write("PUT", f"{path}?token={secret}", caller.value().encode(), node)

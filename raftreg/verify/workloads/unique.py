@@ -56,7 +56,9 @@ class UniqueKeys(Workload):
 
     async def _add(self, caller: RecordingClient) -> None:
         self._group = next(self._added) // KEYS_PER_GROUP
-        group, key, client = self._prefix(self._group), caller.value(), caller.number
+        group = self._prefix(self._group)
+        key = caller.value()
+        client = caller.number
         reply = await caller.write("PUT", f"{self._path(group + key)}?cas=0", key.encode())
         was_refused = reply.answer is not None and reply.answer.text != "true"
         operation = reply.operation("add", group, key, "refused" if was_refused else None)

@@ -33,7 +33,8 @@ _LOOKUP_ERROR: Final = f"failed acl binding rule lookup: {MALFORMED}"
 
 async def get_list(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/binding-rules: return all binding rules; with `authmethod`, those of that auth method."""
-    options, method = listing_options(context, request), request.query.get("authmethod")
+    options = listing_options(context, request)
+    method = request.query.get("authmethod")
     result = await listed(context, options, "rules", BindingRule)
     rows = (rule_json(rule) for rule in result.value if not method or rule.method == method)
     return rows_response(options, result, lambda: rows, variant=method, effective=False)
@@ -62,7 +63,8 @@ async def put(context: ApiContext, request: Request) -> Response:
     """PUT /v1/acl/binding-rule: create a binding rule. PUT /v1/acl/binding-rule/ID: replace it."""
     check_size(request, "a binding rule")
     body = decoded(request, BINDING_RULE, "BindingRule")
-    rule_id, given = request.rest.lower(), str(body.get("ID", "")).lower()
+    rule_id = request.rest.lower()
+    given = str(body.get("ID", "")).lower()
     if given not in ("", rule_id):
         raise Refused(400, "Bad request: BindingRule ID in URL and payload do not match")
     await begin_change(context)
@@ -101,7 +103,8 @@ def _checked_rule(
 
     Raises Refused (500) if the rule is invalid.
     """
-    selector, kind = str(body.get("Selector", "")), str(body.get("BindType", ""))
+    selector = str(body.get("Selector", ""))
+    kind = str(body.get("BindType", ""))
     try:
         selector_error = login.check_selector(selector)
     except FilterError as error:

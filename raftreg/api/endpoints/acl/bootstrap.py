@@ -24,7 +24,8 @@ _DESCRIPTION: Final = "Bootstrap Token (Global Management)"
 
 async def put_bootstrap(context: ApiContext, request: Request) -> Response:
     """PUT /v1/acl/bootstrap: create the initial management token. `mode=allow` also enables ACLs."""
-    access, requested_mode = context.access, request.query.get("mode")
+    access = context.access
+    requested_mode = request.query.get("mode")
     if access is None or (requested_mode != "allow" and await is_off(context)):
         return await refuse(context, request)
     if access.brings_token and not context.registry.state.acl.bootstrapped:
@@ -89,7 +90,8 @@ async def get_summary(context: ApiContext, request: Request) -> Response:
 
 async def put_mode(context: ApiContext, request: Request) -> Response:
     """PUT /v1/raftreg/acl/mode: {Mode}. Set the cluster's ACL mode. Also works while ACLs are disabled."""
-    mode, access = str(decoded(request, _MODE, "Mode").get("Mode", "")), context.access
+    mode = str(decoded(request, _MODE, "Mode").get("Mode", ""))
+    access = context.access
     if mode not in MODES:
         raise Refused(400, f"the mode must be one of {', '.join(MODES)}")
     if access is None:

@@ -40,7 +40,8 @@ async def post_login(context: ApiContext, request: Request) -> Response:
     method = acl.logins.methods.get(str(body.get("AuthMethod", "")))
     if method is None:
         raise Refused(403, NOT_FOUND)
-    config, now_s = parse_config(method.config), context.registry.clock.confirmed_wall()
+    config = parse_config(method.config)
+    now_s = context.registry.clock.confirmed_wall()
     claims = await context.key_cache.claims(config, str(body.get("BearerToken", "")), context.clock, now_s)
     # Downloading keys may have taken seconds.
     acl = context.registry.state.acl

@@ -88,7 +88,8 @@ def _expected_index(context: ApiContext, request: Request, policy_id: str) -> in
 async def put(context: ApiContext, request: Request) -> Response:
     """PUT /v1/acl/policy[/ID]: create or replace a policy. Unknown keywords in the rules produce a hint."""
     body = decoded(request, POLICY, "Policy")
-    policy_id, given = request.rest.lower(), str(body.get("ID", "")).lower()
+    policy_id = request.rest.lower()
+    given = str(body.get("ID", "")).lower()
     if not policy_id and given:
         raise Refused(400, "Bad request: Cannot specify the ID when creating a new policy")
     if policy_id and given not in ("", policy_id):

@@ -30,7 +30,8 @@ async def get_list(context: ApiContext, request: Request) -> Response:
     """GET /v1/acl/roles: return all roles, or only those linked to `policy`."""
     options = listing_options(context, request)
     result = await listed(context, options, "roles", AclRole)
-    policy, acl = request.query.get("policy").lower(), context.registry.state.acl
+    policy = request.query.get("policy").lower()
+    acl = context.registry.state.acl
     rows = (role_json(acl, role) for role in result.value if not policy or policy in role.policies)
     return rows_response(options, result, lambda: rows, variant=policy, effective=False)
 

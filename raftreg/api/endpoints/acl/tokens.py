@@ -53,9 +53,13 @@ async def get_list(context: ApiContext, request: Request) -> Response:
     """
     options = listing_options(context, request)
     result = await listed(context, options, "tokens", AclToken)
-    acl, access, query = context.registry.state.acl, context.access, request.query
+    acl = context.registry.state.acl
+    access = context.access
+    query = request.query
     assert access is not None
-    policy, role, service = query.get("policy").lower(), query.get("role").lower(), query.get("servicename")
+    policy = query.get("policy").lower()
+    role = query.get("role").lower()
+    service = query.get("servicename")
     method = query.get("authmethod")
     rows = (
         token_json(acl, token)
@@ -77,7 +81,8 @@ async def get_one(context: ApiContext, request: Request) -> Response:
     options = parse_options(context, request)
     _check_accessor(request.rest)
     result = await found(context, options, "tokens", request.rest, AclToken)
-    token, access = result.value, context.access
+    token = result.value
+    access = context.access
     assert access is not None
     if token is None or access.is_over(token.expires_ns):
         return absent_response(options, result)
@@ -141,7 +146,8 @@ async def get_self(context: ApiContext, request: Request) -> Response:
 async def put(context: ApiContext, request: Request) -> Response:
     """PUT /v1/acl/token[/ACCESSOR]: create a token, or replace its mutable fields."""
     body = decoded(request, TOKEN, "Token")
-    accessor, given = request.rest, str(body.get("AccessorID", ""))
+    accessor = request.rest
+    given = str(body.get("AccessorID", ""))
     if accessor and given not in ("", accessor):
         raise Refused(400, "Bad request: Token Accessor ID in URL and payload do not match")
     await begin_change(context)
@@ -164,7 +170,8 @@ def _new_token(context: ApiContext, acl: AclTable, body: Body, accessor: str) ->
         raise Refused(500, "Invalid Token: SecretID is not a valid UUID")
     if body.get("AuthMethod"):
         raise Refused(500, "AuthMethod field is disallowed outside of Login")
-    clock, expires = context.registry.clock, body.get("ExpirationTTL") or body.get("ExpirationTime")
+    clock = context.registry.clock
+    expires = body.get("ExpirationTTL") or body.get("ExpirationTime")
     now = round((clock.confirmed_wall() if expires else clock.wall()) * _NS)
     token = AclToken(
         accessor=accessor or context.clock.uuid(),
@@ -189,7 +196,8 @@ def _token_from_body(acl: AclTable, token: AclToken, body: Body) -> AclToken:
 
 def _expiry_ns(body: Body, now: int) -> int:
     """Return the requested expiry time in Unix nanoseconds, or 0 if the token never expires."""
-    ttl_s, text = body.get("ExpirationTTL", 0.0), body.get("ExpirationTime", "")
+    ttl_s = body.get("ExpirationTTL", 0.0)
+    text = body.get("ExpirationTime", "")
     if ttl_s < 0:
         raise Refused(500, f"Token Expiration TTL '{format_duration(ttl_s)}' should be > 0")
     if ttl_s and text:

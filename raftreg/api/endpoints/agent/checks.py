@@ -91,10 +91,12 @@ async def register(context: ApiContext, request: Request) -> Response:
 
 def _node_check(context: ApiContext, check: Check) -> Check:
     """Return the node check, with its source address appended to the ID if another host uses that ID."""
-    host, source = context.registry.state.catalog.host(context.node_name), check_source(check)
+    host = context.registry.state.catalog.host(context.node_name)
+    source = check_source(check)
     if host is None or not source:
         return check
-    other, own_id = host.checks.get(check.id), check.id + MARK + source
+    other = host.checks.get(check.id)
+    own_id = check.id + MARK + source
     is_taken = other is not None and _registered_by(host, other) not in ("", source)
     return replace(check, id=own_id) if is_taken or own_id in host.checks else check
 
@@ -148,7 +150,8 @@ async def put_update(context: ApiContext, request: Request) -> Response:
 
 
 async def _heartbeat(context: ApiContext, request: Request, status: str, output: str) -> Response:
-    output, interval_s = truncate_output(output), heartbeat_interval_s(request.connection)
+    output = truncate_output(output)
+    interval_s = heartbeat_interval_s(request.connection)
     unchanged = await heartbeat(HttpCaller(context, request), request.rest, status, output, interval_s)
     if unchanged is not None:
         context.check_outputs.note(unchanged, output)

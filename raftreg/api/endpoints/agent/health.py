@@ -88,7 +88,9 @@ async def _instances(context: ApiContext, source: str, name: str) -> list[Instan
 
 async def _node_instances(context: ApiContext, source: str, name: str) -> list[Instance]:
     """Return the instances registered by `source` or on this node. If there are none, return the other nodes'."""
-    node, here, elsewhere = context.node_name.lower(), list[Instance](), list[Instance]()
+    node = context.node_name.lower()
+    here = list[Instance]()
+    elsewhere = list[Instance]()
     async for instance in paced(context.registry.whole.local(ServiceHealth(name)).value, _INSTANCES_AT_ONCE):
         service = instance[1]
         if service.name != name:

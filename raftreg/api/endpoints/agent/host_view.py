@@ -50,8 +50,10 @@ class _Listing(Generic[Record]):
                 self._claims[record.id] = rank, ending
                 self._records[record.id], record = record, self._records[record.id]
                 ending = claim[1]
-            record, rank = replace(record, id=record.id + ending), 0
-        self._records[record.id], self._claims[record.id] = record, (rank, ending)
+            record = replace(record, id=record.id + ending)
+            rank = 0
+        self._records[record.id] = record
+        self._claims[record.id] = (rank, ending)
 
     def records(self) -> list[Record]:
         """Return the records, ordered by ID unless there are too many."""
@@ -61,7 +63,8 @@ class _Listing(Generic[Record]):
 
 
 async def visible_services(context: ApiContext, request: Request) -> list[Service]:
-    source, listing = source_address(context, request), _Listing[Service]()
+    source = source_address(context, request)
+    listing = _Listing[Service]()
     async for host, (service, _) in paced(_entries(context, source), _BATCH):
         if service.id != SERVER_SERVICE:
             rank = _rank(context, host, service, source)
@@ -71,11 +74,13 @@ async def visible_services(context: ApiContext, request: Request) -> list[Servic
 
 async def visible_checks(context: ApiContext, request: Request) -> list[Check]:
     """Return the checks for /v1/agent/checks, with their newest outputs."""
-    source, listing = source_address(context, request), _Listing[Check]()
+    source = source_address(context, request)
+    listing = _Listing[Check]()
     separate = {(check.node, check.id): (host, check) for host, check in _separate_checks(context, request)}
     own_ids = await _own_ranks(context, source)
     async for host, (service, checks) in paced(_entries(context, source), _BATCH):
-        rank, ending = _rank(context, host, service, source), ending_of(host, service)
+        rank = _rank(context, host, service, source)
+        ending = ending_of(host, service)
         service_id = given_service_id(host, service) if rank else service.id
         if own_ids.get(service_id, 0) > rank:
             service_id += ending
@@ -110,7 +115,8 @@ def _entries(context: ApiContext, source: str, *, with_node: bool = True) -> Ite
     own = catalog.sources.services(source)
     if node is not None:
         ids = node.ordered_services
-        begin, end = bisect_left(ids, NOMAD_PREFIX), bisect_left(ids, _AFTER_NOMAD)
+        begin = bisect_left(ids, NOMAD_PREFIX)
+        end = bisect_left(ids, _AFTER_NOMAD)
         own_ids = own.get(fold(node.node.name), frozenset())
         parts.append((node, chain(ids[:begin], ids[end:])))
         if begin < end:
@@ -121,7 +127,8 @@ def _entries(context: ApiContext, source: str, *, with_node: bool = True) -> Ite
 
 def _separate_checks(context: ApiContext, request: Request) -> list[tuple[Host, Check]]:
     """Return the visible node checks, and the checks that the client added to other hosts' services."""
-    catalog, source = context.registry.state.catalog, source_address(context, request)
+    catalog = context.registry.state.catalog
+    source = source_address(context, request)
     found = [
         (catalog.hosts[name], catalog.hosts[name].checks[check_id])
         for name, ids in sorted(catalog.sources.checks(source).items())

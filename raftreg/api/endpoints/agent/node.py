@@ -91,7 +91,8 @@ async def put_force_leave(context: ApiContext, request: Request) -> Response:
 
     A live member is rejected (409): unlike in Serf, it would not rejoin by itself.
     """
-    name, registry = request.rest, context.registry
+    name = request.rest
+    registry = context.registry
     status = (await registry.membership.view()).status
     members = [peer for peer in status.peers if peer.name.lower() == name.lower()]
     for peer in members:

@@ -43,7 +43,8 @@ def foreign_instance(context: ApiContext, node: str, body: Body) -> Service | No
     Name, address and port must be unchanged. Otherwise the registration replaces the instance with an ordinary one.
     Raises Refused (409) for new weights that would have no effect.
     """
-    name, catalog = body.get("Service") or body.get("Name", ""), context.registry.state.catalog
+    name = body.get("Service") or body.get("Name", "")
+    catalog = context.registry.state.catalog
     service_id = body.get("ID") or name
     if not node:
         found = [service for _, service in services_called(catalog, service_id)]

@@ -38,7 +38,8 @@ def expects_local_agent(context: ApiContext, request: Request) -> bool:
 
 def default_address(context: ApiContext, request: Request) -> str | None:
     """Return the default address for a service registered without one. None means the node's address."""
-    source, own = source_address(context, request), fold_address(context.advertise_address)
+    source = source_address(context, request)
+    own = fold_address(context.advertise_address)
     # Other machines could not reach a loopback address, so this is for a cluster on one machine only.
     if is_loopback_alias(source) and own.startswith("127.") and source != own:
         return source if context.register_address == "client" else None

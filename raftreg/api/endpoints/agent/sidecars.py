@@ -100,7 +100,8 @@ async def register_sidecar(context: ApiContext, parent: Service, sidecar: Body, 
             keep_status=tuple(check.id for check in checks),
         )
         await context.registry.write(scope_aliases(context, command))
-        taken, port = port, _port(context, sidecar, mark)
+        taken = port
+        port = _port(context, sidecar, mark)
         if port == taken:
             return
 

@@ -46,7 +46,8 @@ _VERSIONS, _VERSIONS_MAX = 1000, 10_000  # in the history of a prefix: by defaul
 
 async def get_history(context: ApiContext, request: Request) -> Response:
     """GET /v1/raftreg/kv/history/KEY: list the versions of a key, or with `recurse` of a prefix, newest first."""
-    options, query = parse_options(context, request), request.query
+    options = parse_options(context, request)
+    query = request.query
     limit = parse_count(query, "limit", _VERSIONS)
     if not 1 <= limit <= _VERSIONS_MAX:
         raise Refused(400, f"Invalid limit: it must be between 1 and {_VERSIONS_MAX}")
@@ -75,12 +76,15 @@ async def _prefix_history(
     limit: int,
 ) -> Response:
     """With `since`, the response also names the keys that may have changes which are not listed."""
-    registry, prefix = context.registry, request.rest
+    registry = context.registry
+    prefix = request.rest
     state = registry.state
     check_has_rule(state, prefix, recurse=True)
-    gaps, omitted = HistoryGaps(state, prefix, since, NOW), Omissions(registry, prefix)
+    gaps = HistoryGaps(state, prefix, since, NOW)
+    omitted = Omissions(registry, prefix)
     newest: list[tuple[int, int, str, KeyVersion]] = []
-    total, order = 0, count(0, -1)
+    total = 0
+    order = count(0, -1)
     async for timeline in paced(result.value, AT_ONCE):
         if since and not timeline.is_lock and not gaps.covers(timeline):
             omitted.add(timeline.key, NO_HISTORY if timeline.has_rule else NO_RULE)
@@ -120,8 +124,11 @@ async def get_diff(context: ApiContext, request: Request) -> Response:
 
     `to` defaults to now, and `from` to just before the last change up to `to`.
     """
-    options, query, registry = parse_options(context, request), request.query, context.registry
-    key, recurse = request.rest, "recurse" in query
+    options = parse_options(context, request)
+    query = request.query
+    registry = context.registry
+    key = request.rest
+    recurse = "recurse" in query
     result = await read(context, options, KeyTimelines(key, recurse))
     timelines = result.value
     check_has_rule(registry.state, key, recurse=recurse)
@@ -135,7 +142,8 @@ async def get_diff(context: ApiContext, request: Request) -> Response:
     else:
         old = await _last_change(timelines, new) - 1
     gaps_by_side = [HistoryGaps(registry.state, key, index, index) for index in (old, new)]
-    differences, omitted = [], Omissions(registry, key)
+    differences = []
+    omitted = Omissions(registry, key)
     async for timeline in paced(timelines, AT_ONCE):
         if timeline.is_lock and not timeline.history:
             continue
@@ -160,7 +168,9 @@ async def _last_change(timelines: Iterable[KeyTimeline], until: int) -> int:
 
 async def delete_history(context: ApiContext, request: Request) -> Response:
     """DELETE /v1/raftreg/kv/history/KEY: purge the earlier versions of a key, or with `recurse` of a prefix."""
-    key, recurse, registry = request.rest, "recurse" in request.query, context.registry
+    key = request.rest
+    recurse = "recurse" in request.query
+    registry = context.registry
     if not key and not recurse:
         raise Refused(400, "Missing key name")
     registry.require("operator", "write")
@@ -176,7 +186,9 @@ async def delete_history(context: ApiContext, request: Request) -> Response:
 
 async def get_value(context: ApiContext, request: Request) -> Response:
     """GET /v1/raftreg/kv/value/KEY: read like /v1/kv, but `at` an earlier point, or as an `instance` in a rollout."""
-    query, key, recurse = request.query, request.rest, "recurse" in request.query
+    query = request.query
+    key = request.rest
+    recurse = "recurse" in request.query
     if "at" not in query and "instance" not in query:
         return await get_key(context, request)
     if "at" in query and "instance" in query:
@@ -192,7 +204,8 @@ async def get_value(context: ApiContext, request: Request) -> Response:
     result = await read(context, options, KeyTimelines(key, recurse))
     index = await parse_recorded_point(context, result.value, query.get("at"), "at", allow_future=True)
     entries = []
-    gaps, missing = HistoryGaps(context.registry.state, key, index, index), Omissions(context.registry, key)
+    gaps = HistoryGaps(context.registry.state, key, index, index)
+    missing = Omissions(context.registry, key)
     first_missing = None
     async for timeline in paced(result.value, AT_ONCE):
         if gaps.covers(timeline):
@@ -217,7 +230,8 @@ def _entries_response(
     entries: Iterable[KVEntry],
     at: int | None = None,
 ) -> Response:
-    first, headers = next(iter(entries), None), index_headers(options, result, effective=False)
+    first = next(iter(entries), None)
+    headers = index_headers(options, result, effective=False)
     if first is None:
         return Response(404, headers)
     if "raw" in request.query and "recurse" not in request.query:

@@ -58,7 +58,8 @@ class _Plan:
     """The changes of a rollback, the keys that it leaves out, and what prevents it."""
 
     def __init__(self, context: ApiContext, request: Request) -> None:
-        self._context, self._registry = context, context.registry
+        self._context = context
+        self._registry = context.registry
         body: dict[str, Any] = decode_body(request.body, _ROLLBACK)
         _check_rollback(body)
         self.body = body
@@ -79,7 +80,8 @@ class _Plan:
         self._error: Refused | None = None
 
     async def make(self) -> None:
-        registry, scope = self._registry, self.scope
+        registry = self._registry
+        scope = self.scope
         if not scope.recurse:
             registry.require("key", "write", scope.key)
         result = await registry.whole.read(scope)
@@ -117,7 +119,8 @@ class _Plan:
 
     async def command(self) -> KVRollback:
         """Raises Refused if the rollback cannot abort the rollouts under its prefix."""
-        command, registry = KVRollback(tuple(self.changes), self.force), self._registry
+        command = KVRollback(tuple(self.changes), self.force)
+        registry = self._registry
         if self.scope.recurse:
             command = with_rollout_aborts(registry.state, command, self.scope.key)
             await registry.authorize(command)
@@ -129,7 +132,8 @@ class _Plan:
         return max(len(self.changes), len(self._changed_keys)) > ROLLBACK_KEYS_MAX
 
     async def _restore_all(self) -> None:
-        key, recurse = self.scope.key, self.scope.recurse
+        key = self.scope.key
+        recurse = self.scope.recurse
         if "To" in self.body:
             index = await parse_recorded_point(self._context, self.timelines, self.body["To"], "To")
         else:
@@ -151,7 +155,8 @@ class _Plan:
             await self._skip_deleted_without_rule(state, index)
 
     async def _skip_deleted_without_rule(self, state: State, index: int) -> None:
-        prefix, rules = as_name(self.scope.key), state.kv_rules.index
+        prefix = as_name(self.scope.key)
+        rules = state.kv_rules.index
         async for name, deleted in paced(
             () if rules.find(prefix) else state.kv.tombstones.hold(), 4 * AT_ONCE
         ):
@@ -160,7 +165,8 @@ class _Plan:
 
     def _restore(self, timeline: KeyTimeline, index: int, gaps: HistoryGaps, unchanged_since: int) -> None:
         """Add the change that gives a key its state at that index, unless it has that already."""
-        entry, is_covered = timeline.entry, gaps.covers(timeline)
+        entry = timeline.entry
+        is_covered = gaps.covers(timeline)
         difference = Difference.of(timeline, NOW, index)
         if is_covered and difference is None:
             return
@@ -175,7 +181,8 @@ class _Plan:
         elif not is_covered or difference is None:
             self._add_missing(timeline)
         else:
-            old, cas = difference.after, 0 if entry is None else entry.modify_index
+            old = difference.after
+            cas = 0 if entry is None else entry.modify_index
             value, flags = (None, 0) if old is None else (old.value, old.flags)
             self.changes.append(KeyChange(timeline.key, value, flags, cas))
             self.differences.append(difference)
@@ -187,16 +194,19 @@ class _Plan:
         self._first_missing = self._first_missing or timeline
 
     async def _undo(self, index: int) -> None:
-        state, prefix = self._registry.state, self.scope.key
+        state = self._registry.state
+        prefix = self.scope.key
         before = HistoryGaps(state, prefix, index - 1, index - 1)
         undo_gaps = HistoryGaps(state, prefix, index - 1, index)
         unchanged_since = min(self.body.get("UnchangedSince", NOW), NOW if self.force else index)
-        found, together = 0, 1
+        found = 0
+        together = 1
         short_timelines: list[KeyTimeline] = []
         async for timeline in paced(self.timelines, AT_ONCE):
             version = next((one for one in timeline.history if one.index == index), None)
             if version is not None:
-                found, together = found + 1, version.together
+                found = found + 1
+                together = version.together
                 self._restore(timeline, index - 1, before, unchanged_since)
             elif timeline.history and not timeline.reaches(index):
                 short_timelines.append(timeline)
@@ -228,7 +238,8 @@ def _check_rollback(body: dict[str, Any]) -> None:
 
 async def post_rollback(context: ApiContext, request: Request) -> Response:
     """POST /v1/raftreg/kv/rollback: give a key or the keys under a prefix their earlier values, as one new change."""
-    registry, plan = context.registry, _Plan(context, request)
+    registry = context.registry
+    plan = _Plan(context, request)
     author = parse_author(request, plan.body)
     if "dry-run" in request.query or plan.body.get("DryRun"):
         raise Refused(400, "This route has no dry run. Use /v1/raftreg/kv/rollback/preview.")
@@ -251,11 +262,13 @@ async def post_preview(context: ApiContext, request: Request) -> Response:
 
     Sending the `Index` of the response as `UnchangedSince` makes sure that the rollback changes nothing else.
     """
-    registry, plan = context.registry, _Plan(context, request)
+    registry = context.registry
+    plan = _Plan(context, request)
     await plan.make()
     if (rejection := await plan.rejection()) is not None:
         return rejection
-    command, staged = await plan.command(), registry.state.kv_rollouts.staged
+    command = await plan.command()
+    staged = registry.state.kv_rollouts.staged
     if errors := await registry.validator.errors_of(registry.state, command):
         raise InvalidValues(errors)
     names = map(as_name, [*(change.key for change in command.changes), *(command.overruled or ())])

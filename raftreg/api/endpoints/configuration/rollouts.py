@@ -96,8 +96,11 @@ async def post_rollout(context: ApiContext, request: Request) -> Response:
 async def get_rollouts(context: ApiContext, request: Request) -> Response:
     """GET /v1/raftreg/kv/rollouts: list rollouts, newest first, optionally those of a `service` or a `key`."""
     options = parse_options(context, request)
-    service, key = fold(request.query.get("service")), request.query.get("key")
-    result, state, rows = await read(context, options, RolloutList()), context.registry.state, []
+    service = fold(request.query.get("service"))
+    key = request.query.get("key")
+    result = await read(context, options, RolloutList())
+    state = context.registry.state
+    rows = []
     for rollout in result.value:
         if service in ("", fold(rollout.service)) and (
             not key or any(one.key == key for one in rollout.changes)
@@ -115,7 +118,8 @@ async def get_rollout(context: ApiContext, request: Request) -> Response:
     """GET /v1/raftreg/kv/rollouts/ID: return one rollout with its instances, and with its changes while it runs."""
     if not request.rest:
         return await get_rollouts(context, request)
-    options, state = parse_options(context, request), context.registry.state
+    options = parse_options(context, request)
+    state = context.registry.state
     result = await read(context, options, RolloutGet(request.rest))
     rollout = result.value
     if rollout is None:
@@ -187,10 +191,13 @@ async def read_as_instance(
     """
     # The result depends on the client's address, and every read may be evidence.
     request.shared = None
-    options, registry = parse_options(context, request), context.registry
-    instance, client = request.query.get("instance"), source_address(context, request)
+    options = parse_options(context, request)
+    registry = context.registry
+    instance = request.query.get("instance")
+    client = source_address(context, request)
     query = InstanceValues(request.rest, "recurse" in request.query, instance, client)
-    counts, confirms = "peek" not in request.query, "confirm" in request.query
+    counts = "peek" not in request.query
+    confirms = "confirm" in request.query
     rejected = set(request.query.get_all("rejected"))
 
     def was_read(key: str) -> bool:
@@ -208,7 +215,8 @@ async def read_as_instance(
 
 def with_rollout_aborts(state: State, command: KVRollback, prefix: str) -> KVRollback:
     """Make the rollback of a prefix abort all rollouts below it, even those whose keys it leaves unchanged."""
-    changed, keys = {change.key for change in command.changes}, []
+    changed = {change.key for change in command.changes}
+    keys = []
     for rollout in state.kv_rollouts.running():
         below = [one.key for one in rollout.changes if as_name(one.key).startswith(as_name(prefix))]
         if below and changed.isdisjoint(below):
@@ -271,7 +279,8 @@ def _parse_rollout(rollout_id: str, body: dict[str, Any]) -> Rollout:
     if percents != sorted(set(percents)) or not all(1 <= percent <= 100 for percent in percents):
         raise Refused(400, "Percent and Steps must be between 1 and 100, and Steps must increase")
     default = Rollout("", "", ())
-    wait_s, grace_s = body.get("Wait", default.wait_s), body.get("Grace", default.grace_s)
+    wait_s = body.get("Wait", default.wait_s)
+    grace_s = body.get("Grace", default.grace_s)
     if min(wait_s, grace_s) < 0:
         raise Refused(400, "Wait and Grace must not be negative")
     if body.get("HealthOnly") and not steps:

@@ -75,7 +75,8 @@ async def post_validate(context: ApiContext, request: Request) -> Response:
     """
     check_datacenter(context, request.query.get("dc"))
     body: dict[str, Any] = decode_body(request.body, _VALIDATE)
-    changes, registry = body.get("Changes", []), context.registry
+    changes = body.get("Changes", [])
+    registry = context.registry
     if len(changes) > OPERATIONS_MAX:
         raise Refused(413, f"The request has too many changes ({len(changes)} > {OPERATIONS_MAX})")
     for change in changes:
@@ -87,7 +88,8 @@ async def post_validate(context: ApiContext, request: Request) -> Response:
     rows: list[dict[str, object]] = []
     candidates: list[Candidate] = []
     for place, change in enumerate(changes):
-        key, value = change["Key"], change.get("Base64")
+        key = change["Key"]
+        value = change.get("Base64")
         rule = state.kv_rules.index.find(as_name(key))
         error = "" if value is None else _size_error(key, value)
         if not error and value is not None and rule is not None and rule.format:
@@ -117,7 +119,8 @@ def _size_error(key: str, value: bytes) -> str:
 
 
 def _parse_rule(prefix: str, body: dict[str, Any]) -> KeyRule:
-    history, schema = body.get("History", KeyRule("").history), body.get("Schema")
+    history = body.get("History", KeyRule("").history)
+    schema = body.get("Schema")
     format_name: Any = body.get("Format") or ("" if schema is None else "json")
     if not 0 <= history <= HISTORY_MAX:
         raise Refused(400, f"Invalid History: it must be between 0 and {HISTORY_MAX}")
@@ -133,7 +136,8 @@ def _parse_rule(prefix: str, body: dict[str, Any]) -> KeyRule:
 
 async def _invalid_values(registry: Registry, rule: KeyRule) -> list[dict[str, str]]:
     """Validate the values that the rule applies to and the token may read, up to FAILING_MAX failures."""
-    entries, rules = (await registry.read(KVList(rule.prefix))).value, registry.state.kv_rules.index
+    entries = (await registry.read(KVList(rule.prefix))).value
+    rules = registry.state.kv_rules.index
     failing: list[dict[str, str]] = []
     batch: list[Candidate] = []
 

@@ -23,7 +23,10 @@ from raftreg.structs import FrozenStruct
 
 AT_ONCE: Final = 250  # keys per event loop iteration
 # Why a key is left out. With DELETED_KEYS, the name is a prefix of keys whose own names are lost.
-NO_HISTORY, DELETED_KEYS, NO_RULE, LOCKED = "no-history", "deleted-keys", "no-rule", "locked"
+NO_HISTORY = "no-history"
+DELETED_KEYS = "deleted-keys"
+NO_RULE = "no-rule"
+LOCKED = "locked"
 HELD: Final = "held"  # a setting that a session holds, whereas a LOCKED key is only a lock
 RESTORED: Final = "restored"  # The name is a prefix, whose changes between a backup and its restore are lost.
 _LISTED_MAX: Final = 1000
@@ -35,7 +38,8 @@ _UNIX_TIMES: Final = range(10**9, 10**10)
 
 
 def check_has_rule(state: State, key: str, *, recurse: bool) -> None:
-    name, rules = as_name(key), state.kv_rules.index
+    name = as_name(key)
+    rules = state.kv_rules.index
     if not (rules.covered(name) if recurse else rules.find(name)):
         raise Refused(404, f'"{key}" has no rule, so it has no history')
 
@@ -72,7 +76,8 @@ async def parse_point(
 
     With `allow_future`, a later time means now. Elsewhere, a wrong time zone would look as if nothing had changed.
     """
-    text, state = str(given), context.registry.state
+    text = str(given)
+    state = context.registry.state
     if text.isascii() and text.isdigit() and len(text) <= len(str(NOW)):
         if (index := int(text)) <= state.index:
             return index
@@ -104,7 +109,8 @@ def _parse_time(text: str, now_ms: int) -> int | None:
 async def _index_at(state: State, timelines: Iterable[KeyTimeline], time_ms: int) -> int:
     """The cluster's own times are approximate, and do not apply to a restored backup. Those of versions are exact."""
     estimate = bisect_right(range(1, state.index + 1), time_ms, key=lambda index: state.times.of(index) or 0)
-    before, after = 0, NOW
+    before = 0
+    after = NOW
     async for timeline in paced(timelines, AT_ONCE):
         for version in timeline.versions:
             # The time of a value from before the rule is an estimate too.
@@ -142,7 +148,8 @@ class Difference(FrozenStruct, frozen=True):
     @classmethod
     def of(cls, timeline: KeyTimeline, old: int, new: int) -> "Difference | None":
         """Compare a key at two indexes. Return None if it has the same value and flags."""
-        before, after = timeline.last_version(old), timeline.last_version(new)
+        before = timeline.last_version(old)
+        after = timeline.last_version(new)
         contents = {(None, 0) if one is None else (one.value, one.flags) for one in (before, after)}
         return cls(timeline.key, before, after) if len(contents) == 2 else None
 
@@ -155,7 +162,8 @@ class Omissions:
     """The keys under a prefix that a response leaves out, with reasons, as far as the token may read them."""
 
     def __init__(self, registry: Registry, prefix: str) -> None:
-        self._registry, self._prefix = registry, prefix
+        self._registry = registry
+        self._prefix = prefix
         self.listed: dict[str, str] = {}
         self.count = 0  # including those that are too many to list
         self._characters = 0

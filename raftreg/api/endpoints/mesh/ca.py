@@ -154,7 +154,8 @@ async def _apply(context: ApiContext, request: Request, change: CaChange) -> Non
 
 async def get_roots(context: ApiContext, request: Request) -> Response:
     """GET /v1/connect/ca/roots and /v1/agent/connect/ca/roots."""
-    options, is_pem = parse_options(context, request), _flag(request, "pem")
+    options = parse_options(context, request)
+    is_pem = _flag(request, "pem")
     if options.read.index and context.registry.state.mesh_ca.record is None:
         enabled((await context.registry.read(MeshCaGet())).value)
     found, cache_headers = await read_cached(context, options, MeshCaGet())
@@ -177,7 +178,8 @@ def _roots_json(ca: MeshCa) -> dict[str, object]:
 def _root_json(ca: MeshCa, root: CaRoot) -> dict[str, object]:
     from raftreg.mesh.certificates import describe_root
 
-    details, is_active = describe_root(root.pem), root is ca.roots[0]
+    details = describe_root(root.pem)
+    is_active = root is ca.roots[0]
     return {
         "ID": details.id,
         "Name": "Consul CA Root Cert",
@@ -198,7 +200,8 @@ def _root_json(ca: MeshCa, root: CaRoot) -> dict[str, object]:
 
 async def get_leaf(context: ApiContext, request: Request) -> Response:
     """GET /v1/agent/connect/ca/leaf/NAME. The read is never stale, since the response holds a private key."""
-    registry, options = context.registry, parse_options(context, request)
+    registry = context.registry
+    options = parse_options(context, request)
     check_datacenter(context, options.datacenter)
     mode = options.read.mode
     fresh = ReadOptions("default" if mode == "stale" else mode, min_index=options.read.min_index)
@@ -226,14 +229,16 @@ async def get_leaf(context: ApiContext, request: Request) -> Response:
     }
     response = json_response(body | _indexes(leaf.index, leaf.index), pretty=options.pretty)
     response.headers["X-Consul-Index"] = str(leaf.index)
-    response.headers["X-Consul-KnownLeader"], response.headers["X-Consul-LastContact"] = "true", "0"
+    response.headers["X-Consul-KnownLeader"] = "true"
+    response.headers["X-Consul-LastContact"] = "0"
     response.headers["Cache-Control"] = "no-store"
     return response
 
 
 def is_private_request(request: Request) -> bool:
     """Return whether the response is encrypted wherever it leaves a machine. A proxy must say that it uses HTTPS."""
-    connection, headers = request.connection, request.headers
+    connection = request.connection
+    headers = request.headers
     if connection is None:
         return True
     if request.is_proxied or "X-Forwarded-For" in headers or "Forwarded" in headers:

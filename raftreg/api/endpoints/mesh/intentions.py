@@ -141,7 +141,8 @@ async def get_list(context: ApiContext, request: Request) -> Response:
 
 async def get_match(context: ApiContext, request: Request) -> Response:
     """Return the intentions that apply to each `name`, as a source or as a destination."""
-    options, by = parse_options(context, request), request.query.get("by")
+    options = parse_options(context, request)
+    by = request.query.get("by")
     if by not in ("source", "destination"):
         raise Refused(500, "'by' parameter must be one of 'source' or 'destination'")
     names = {text: fold(_parse_name(text, "name")) for text in request.query.get_all("name") or [""]}
@@ -155,7 +156,8 @@ async def get_match(context: ApiContext, request: Request) -> Response:
     matches: dict[str, list[Json]] = {text: [] for text in names}
     async for rule in paced(_in_order(result.value, selected if by == "source" else None), _STEPS_AT_ONCE):
         if isinstance(rule, IntentionRule):
-            row, end = rule_json(rule), fold(rule.source if by == "source" else rule.destination)
+            row = rule_json(rule)
+            end = fold(rule.source if by == "source" else rule.destination)
             for text, name in names.items():
                 if end in (name, WILDCARD):
                     matches[text].append(row)
@@ -173,7 +175,8 @@ def _reason(rule: IntentionRule | None) -> str:
 
 async def get_check(context: ApiContext, request: Request) -> Response:
     """Return whether a call is allowed. A header names the deciding rule, if the token may read it."""
-    options, registry = parse_options(context, request), context.registry
+    options = parse_options(context, request)
+    registry = context.registry
     source, destination = _parse_pair(request)
     if request.query.get("source-type") not in ("", "consul"):
         raise Refused(400, "Invalid source-type: it must be consul")
@@ -240,7 +243,8 @@ async def _find(
     context: ApiContext, request: Request, options: RequestOptions
 ) -> tuple[ReadResult[Any], IntentionRule | None]:
     """Look up the ID in the path. Raises Denied if the token may read neither end of that intention."""
-    identifier, registry = request.rest.lower(), context.registry
+    identifier = request.rest.lower()
+    registry = context.registry
     if len(identifier) != _ID_LENGTH:
         raise Refused(400, "Bad request: failed intention lookup: index error: UUID must be 36 characters")
     check_datacenter(context, options.datacenter)
@@ -282,7 +286,8 @@ async def post(context: ApiContext, request: Request) -> Response:
     record = decode_record(request.body)
     if record.get("ID"):
         raise Refused(500, "ID must be empty when creating a new intention")
-    source, destination = source_of(record), record["DestinationName"]
+    source = source_of(record)
+    destination = record["DestinationName"]
     source["LegacyID"] = intention_id(destination, context.clock.token(8))
     source["LegacyCreateTime"] = source["LegacyUpdateTime"] = _now(context)
     return json_response({"ID": await _store(context, request, IntentionSet(destination, source))})
@@ -290,7 +295,8 @@ async def post(context: ApiContext, request: Request) -> Response:
 
 async def put_by_id(context: ApiContext, request: Request) -> Response:
     record = decode_record(request.body)
-    source, rule = source_of(record), await _existing(context, request, "modify")
+    source = source_of(record)
+    rule = await _existing(context, request, "modify")
     if fold(record["DestinationName"]) != fold(rule.destination):
         raise Refused(500, "Cannot modify DestinationName for an intention once it exists.")
     if "LegacyID" in rule.fields:

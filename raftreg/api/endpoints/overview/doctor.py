@@ -41,7 +41,9 @@ async def get_doctor(context: ApiContext, request: Request) -> Response:
 
     `findings` adds the problems that can be diagnosed from this node alone.
     """
-    view, setup, clock = context.registry.consensus.status(), context.setup, context.clock
+    view = context.registry.consensus.status()
+    setup = context.setup
+    clock = context.clock
     late_s = await self_checks.lateness_s(clock)
     round_trip_s = await _round_trip_s(context, view)
     # The measurements of the host are valid at any node, but an incomplete state would give false findings.
@@ -155,7 +157,9 @@ async def _critical_checks(context: ApiContext) -> list[dict[str, object]]:
 
 async def _flapping(context: ApiContext) -> list[dict[str, object]]:
     """Return the checks whose status changed most often within _FLAPPING_S, with the number of changes."""
-    registry, counts, last = context.registry, Counter[tuple[str, str, str]](), 0
+    registry = context.registry
+    counts = Counter[tuple[str, str, str]]()
+    last = 0
     begin_ms = (context.clock.wall() - _FLAPPING_S) * 1000
     while rows := list(islice(registry.recent.after(last), _COMMANDS_AT_ONCE)):
         for _, changes, _, time_ms in rows:

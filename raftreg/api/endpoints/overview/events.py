@@ -29,7 +29,8 @@ async def get_events(context: ApiContext, request: Request) -> Response:
     Returns 410 if they are no longer buffered. With `reset`, a `reset` message is sent instead.
     """
     check_datacenter(context, request.query.get("dc"))
-    event_filter, recent = parse_filter(request.query), context.registry.recent
+    event_filter = parse_filter(request.query)
+    recent = context.registry.recent
     await context.registry.check_complete()
     given = request.headers.get("Last-Event-ID", "") or request.query.get("since")
     newest = context.registry.state.index
@@ -53,10 +54,12 @@ def _parse_since(text: str) -> int:
 
 def _members_message(context: ApiContext) -> bytes:
     """Return the `cluster` message with this node's view of leader, term and members. Cached for all streams."""
-    views, now = context.event_views, asyncio.get_running_loop().time()
+    views = context.event_views
+    now = asyncio.get_running_loop().time()
     made_at, data = views.members
     if now - made_at > _MEMBERS_AGE_S:
-        status, addresses = context.registry.consensus.status(), http_addresses(context)
+        status = context.registry.consensus.status()
+        addresses = http_addresses(context)
         members = [
             {
                 "Name": peer.name,
@@ -79,7 +82,9 @@ class _EventReader:
     def __init__(
         self, context: ApiContext, event_filter: EventFilter, since: int, *, may_reset: bool
     ) -> None:
-        self._context, self._filter, self._may_reset = context, event_filter, may_reset
+        self._context = context
+        self._filter = event_filter
+        self._may_reset = may_reset
         self._registry = context.registry
         self._mode = "" if context.access is None else context.access.mode
         self.position = since

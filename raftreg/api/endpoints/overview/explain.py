@@ -64,14 +64,17 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
     options = parse_options(context, request)
     name = required(request, "service name")
     result = await read(context, options, ServiceReasons(name))
-    service_id, node = request.query.get("id"), request.query.get("node")
+    service_id = request.query.get("id")
+    node = request.query.get("node")
     rejected = _rejections_json(context, name, service_id)
-    rows, service_names = [], []
+    rows = []
+    service_names = []
     async for row in paced(result.value, _ROWS_AT_ONCE):
         service_names.append(row[1].id)
         if service_id in ("", row[1].id) and node.lower() in ("", row[0].name.lower()):
             rows.append(row)
-    display_name, call = rows[0][1].name if rows else name, None
+    display_name = rows[0][1].name if rows else name
+    call = None
     if "from" in request.query:
         call = await explain_call(
             context.discovery, context.registry, request.query.get("from"), display_name
@@ -85,7 +88,8 @@ async def get_explain(context: ApiContext, request: Request) -> Response:
             {"Service": name, "Similar": similar} | rejected, pretty=options.pretty, status=404
         )
     fault = _fault(context, name)
-    catalog, hold = context.registry.state.catalog, context.removal_hold
+    catalog = context.registry.state.catalog
+    hold = context.removal_hold
     outages = outages_of(catalog, (peer.name for peer in context.registry.consensus.status().peers))
     reachable = await reachable_if_strict(context.registry, display_name)
     instances = [
@@ -216,7 +220,9 @@ def _reasons_of(instance: Json) -> list[Json]:
 def _instance(row: ReasonsRow, caveats: list[Json]) -> Json:
     """Explain one instance. `Since` is when its first check failed or, if it is healthy, when the last one passed."""
     node, service, checks, created, times = row
-    state, protocol, nacos_weight = state_of(checks), protocol_of(service), exact_weight(service)
+    state = state_of(checks)
+    protocol = protocol_of(service)
+    nacos_weight = exact_weight(service)
     failing = [(check, time) for check, time in zip(checks, times, strict=True) if check.status != "passing"]
     failure_times = [time for check, time in failing if state != "critical" or check.status == "critical"]
     since = None

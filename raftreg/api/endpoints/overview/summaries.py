@@ -182,7 +182,8 @@ async def get_services(context: ApiContext, request: Request) -> Response:
 
 def _row(state: State, name: str, index: int, instances: Iterable[Instance]) -> Iterator[object]:
     """Yield a service's row, preceded by LEFT_OUT padding in proportion to its number of instances."""
-    states, tags = Counter[str](), set[str]()
+    states = Counter[str]()
+    tags = set[str]()
     nodes: dict[str, Mapping[str, int]] = {}  # node -> check ID -> time of its last status change
     times = defaultdict[str, list[int]](list)  # status -> times of the last status changes
     for count, (node, service, checks) in enumerate(instances, 1):
