@@ -54,7 +54,10 @@ ANSWER_TIMEOUT_S = 30.0
 CONNECT_TIMEOUT_S = 5.0
 SNAPSHOT_ENTRIES = 2000
 USUAL = frozenset((b"200", b"404"))
-TOP, SHORTEST_S, LONGEST_S = 12.0, 0.0001, 10.0  # of the old chart of stale reads
+# Of the old chart of stale reads.
+TOP = 12.0
+SHORTEST_S = 0.0001
+LONGEST_S = 10.0
 READING_BYTES = BATCH_BYTES_MAX // 8
 Hosts = tuple[tuple[Node, tuple[Service, ...]], ...]
 Places = set[str]

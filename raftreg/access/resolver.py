@@ -203,7 +203,8 @@ class AclResolver:
                 self.registry.recheck_blocking_queries()
 
     def _use_table(self, acl: AclTable) -> None:
-        self.acl, self._seen = acl, (acl, acl.changed)
+        self.acl = acl
+        self._seen = (acl, acl.changed)
         self.mode = stricter(acl.mode, self.least)
         self._forget_callers()
 

@@ -23,7 +23,9 @@ from raftreg.state.configuration.rules import NOBODY, Author
 from raftreg.state.features.prepared_queries import QueryDelete, QueryPut
 
 T = TypeVar("T")
-WHO_MAX, WHY_MAX = 64, 256  # characters
+# Characters.
+WHO_MAX = 64
+WHY_MAX = 256
 _WHO = istr("X-Raftreg-Who")
 _WHY = istr("X-Raftreg-Why")
 _IDEMPOTENCY_KEY = istr("Idempotency-Key")

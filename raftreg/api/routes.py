@@ -62,7 +62,10 @@ EAGER = (
     "/v1/agent/service",
     "/v1/agent/check",
 )
-OPEN, REGISTRY, NAMED = "open", "registry", "named"  # see `Route.guard`
+# See `Route.guard`.
+OPEN = "open"
+REGISTRY = "registry"
+NAMED = "named"
 _CONSUL_OPTIONS = "https://www.consul.io/docs/agent/options.html#"  # linked in Consul's error texts
 
 

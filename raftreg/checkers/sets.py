@@ -82,7 +82,8 @@ def _lifetimes(operations: Iterable[Operation]) -> dict[Hashable, _Lifetime]:
         assert isinstance(each.argument, Hashable)
         lifetime = lives.setdefault(each.argument, _Lifetime())
         if each.kind == "add":
-            lifetime.may_be_s, lifetime.must_be_s = each.invoked_s, each.ended_s
+            lifetime.may_be_s = each.invoked_s
+            lifetime.must_be_s = each.ended_s
         else:
             lifetime.may_go_s = min(lifetime.may_go_s, each.invoked_s)
             lifetime.must_go_s = min(lifetime.must_go_s, each.ended_s)

@@ -52,7 +52,8 @@ def _options_for_host(check: Check, host: str) -> Options:
 def _retargeted_http(options: Options, host: str) -> Options:
     try:
         parts = urlsplit(str(options["HTTP"]))
-        old_host, port = parts.hostname or "", parts.port
+        old_host = parts.hostname or ""
+        port = parts.port
     except ValueError:  # the check's output will report the invalid URL
         return {}
     if not is_localhost(old_host):

@@ -79,7 +79,8 @@ class UDPProbe:
                 except TimeoutError:
                     pass  # Most services do not reply to an empty datagram.
                 except OSError as error:
-                    here, peer_address = connection.getsockname(), connection.getpeername()
+                    here = connection.getsockname()
+                    peer_address = connection.getpeername()
                     pair = f"{Address(*here[:2])}->{Address(*peer_address[:2])}"
                     raise ProbeFailed(f"read udp {pair}: read: {system_text(error)}") from None
 

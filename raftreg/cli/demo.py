@@ -103,9 +103,11 @@ def _handler(name: str, new_client: Callable[[], Client]) -> type[BaseHTTPReques
             """Respond with the instance's name. An `order` instance adds the `user` instance that it called."""
             try:
                 calls_upstream = name.startswith("order") and self.path != "/health"
-                status, text = 200, f"{name} asked {ask(new_client(), 'user')}" if calls_upstream else name
+                status = 200
+                text = f"{name} asked {ask(new_client(), 'user')}" if calls_upstream else name
             except CommandFailed as failed:
-                status, text = 503, str(failed)
+                status = 503
+                text = str(failed)
             self.send_response(status)
             self.end_headers()
             self.wfile.write(text.encode())

@@ -20,7 +20,9 @@ BYTES_MAX: Final = 64 << 20  # of the file, and of its unpacked entries
 _METADATA: Final = ".metadata.yml"
 _METADATA_MAX: Final = 4 << 20  # bytes
 _IGNORED_FILES: Final = (".meta.yml", ".DS_Store")
-_ENCRYPTED, _UTF8_NAME = 0x1, 0x800  # flags of an entry
+# Flags of an entry.
+_ENCRYPTED = 0x1
+_UTF8_NAME = 0x800
 _SPLIT_HINT: Final = "export fewer configurations at a time"
 
 

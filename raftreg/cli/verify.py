@@ -245,7 +245,8 @@ def fault_options(function: F) -> F:
 def verify(**given: Any) -> None:
     """See HELP."""
     try:
-        options, target = _options(given), remote_target(given)
+        options = _options(given)
+        target = remote_target(given)
     except (ValueError, ConflictingOptions) as error:
         raise click.UsageError(str(error)) from None
     # Imported here, because no other command needs it.

@@ -21,7 +21,9 @@ REGULAR = b"\x00"  # pysyncobj's type byte of an entry that is applied
 NO_OP = b"\x01"  # pysyncobj's type byte of a new leader's no-op entry
 APP = REGULAR + b"\x00"  # prefix of an entry for the state machine
 CONFIG = REGULAR + b"\x01"  # prefix of an entry that holds the member set
-_BASE_FORMAT, _STANDBYS_FORMAT = 1, 2  # format versions; the second is written only if there are standbys
+# Format versions; the second is written only if there are standbys.
+_BASE_FORMAT = 1
+_STANDBYS_FORMAT = 2
 _CONFLICT = 409
 
 

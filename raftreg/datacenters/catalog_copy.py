@@ -116,7 +116,8 @@ class CatalogCopy:
 
     def _replace(self, state: State, epoch: str | None) -> None:
         self.replaced_index = max(self.replaced_index, self.state.index)
-        self.epoch, self.generation = epoch, next(_generations)
+        self.epoch = epoch
+        self.generation = next(_generations)
         self.state.become(Decoded(state.tables(), None))
         self._changed((EVERYTHING,))
         _free(self.state.garbage)

@@ -39,7 +39,8 @@ class Datacenters:
         secure = {name for name, some in options.addresses.items() if HttpsAddress in map(type, some)}
         if secure or options.ca_file is not None:
             tls = await asyncio.to_thread(self._tls_context, options)
-        self.warnings, self.translates = options.warnings, options.translates
+        self.warnings = options.warnings
+        self.translates = options.translates
         changed = sorted(self.links.keys() - options.addresses.keys())
         for name in changed:
             await self.links.pop(name).close()

@@ -84,7 +84,8 @@ class Endpoint:
 
     def note_stream(self, response: aiohttp.ClientResponse) -> None:
         """Record that the address has started a stream, which it does only under the right name."""
-        self._verified_at, self.is_legacy = self._now(), DATACENTER_HEADER not in response.headers
+        self._verified_at = self._now()
+        self.is_legacy = DATACENTER_HEADER not in response.headers
 
     @asynccontextmanager
     async def connections(self) -> AsyncIterator[ConnectionPool]:
@@ -103,7 +104,9 @@ class Endpoint:
 
     async def reset(self, *, is_broken: bool) -> None:
         """Require a new proof and new connections. With `is_broken`, the requests in flight give up theirs too."""
-        pool, self._pool, self._verified_at = self._pool, None, -math.inf
+        pool = self._pool
+        self._pool = None
+        self._verified_at = -math.inf
         for used in self._active_pools if is_broken else ():
             used.is_broken = True
         if pool is not None and not pool.users:

@@ -155,7 +155,9 @@ class CatalogExport:
             if is_last or (entries[count][0] != index and (len(units) >= UNITS_MAX or count >= batch_end)):
                 *first, last = _chunks(units)
                 yield from (encode_frame(CatalogFrame("changes", 0, chunk)) for chunk in first)
-                self.position, units, batch_end = index, [], count + _CHANGES_BATCH
+                self.position = index
+                units = []
+                batch_end = count + _CHANGES_BATCH
                 yield encode_frame(CatalogFrame("changes", index, last, tuple(counters))) if last else b""
                 if not self._can_resume():
                     return

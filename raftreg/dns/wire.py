@@ -143,7 +143,8 @@ def _find_edns(question: Question, data: bytes, at: int, others: int, additional
             if question.udp_size is not None or data[start] != 0:
                 raise Malformed("more than one OPT record, or one with a name")
             _check_options(data[at - length : at])
-            question.udp_size, question.edns_version = klass, ttl >> 16 & 0xFF
+            question.udp_size = klass
+            question.edns_version = ttl >> 16 & 0xFF
 
 
 def _skip_name(data: bytes, at: int) -> int:

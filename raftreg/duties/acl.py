@@ -69,7 +69,8 @@ class AclDuty:
         wall = clock.wall()
         if self._origin is None or abs(wall - now - self._origin) > _CLOCK_JUMP_S:
             self._clock_stable_since = now
-        self._origin, clock_stable_s = wall - now, now - self._clock_stable_since
+        self._origin = wall - now
+        clock_stable_s = now - self._clock_stable_since
         # Expired tokens are rejected and hidden anyway, so their deletion can wait.
         is_unproven = clock.is_alone and clock_stable_s < _CLOCK_STABLE_S
         after_ns = (wall - clock_stable_s - _CLOCK_JUMP_S) * 1e9 if is_unproven else 0

@@ -63,7 +63,8 @@ class ClusterDuty:
         now = registry.clock.now()
         index = registry.state.index
         self._track_leader()
-        (since, before), leads = self._seen, status.role == "leader"
+        (since, before) = self._seen
+        leads = status.role == "leader"
         if now - since < 0.9:  # Woken early by a leader change.
             return 1.0 - (now - since)
         self._seen = now, index

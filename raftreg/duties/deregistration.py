@@ -43,7 +43,9 @@ class RemovalHolds:
         self._outages_until: deque[tuple[str, Outage, float]] = deque(maxlen=_OUTAGES_MAX)
 
     def clear(self) -> None:
-        self._is_held, self._held_until, self._outages = False, -math.inf, {}
+        self._is_held = False
+        self._held_until = -math.inf
+        self._outages = {}
         self._outages_until.clear()
 
     def current(self) -> RemovalHold | None:

@@ -190,4 +190,7 @@ class ServiceMetrics:
             instances.update(states)
             if name == SYNC_SERVICE:
                 syncs.update(states)
-        self._services, self._instances, self._syncs, self._seen = services, instances, syncs, found.index
+        self._services = services
+        self._instances = instances
+        self._syncs = syncs
+        self._seen = found.index

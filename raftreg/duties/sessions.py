@@ -42,7 +42,9 @@ TIMES_MAX: Final = 5_000  # sessions per call (2 ms)
 _IDLE_S: Final = 5.0
 CHANGES_AT_ONCE: Final = 250  # sessions or lock delays to process per event loop iteration
 _CUT_OFF_S: Final = 0.5  # a member that is silent for this long may be cut off
-_TTL, _DELAY = "ttl", "delay"  # kinds of deadlines
+# Kinds of deadlines.
+_TTL = "ttl"
+_DELAY = "delay"
 _KINDS: Final = frozenset(("session", "lock-delay", MANY_DELAYS[0], EVERYTHING[0]))
 
 
@@ -154,7 +156,8 @@ class SessionDuty:
         if is_new_epoch or (self._takeover_index is not None and not self._owns_deadlines()):
             self._drop_deadlines()
             self._leading = self._all_dirty = True
-            self._epoch, self._began = epoch, self._clock.now()
+            self._epoch = epoch
+            self._began = self._clock.now()
         await self._process_changes()
         if not self._registry.is_leader():
             return 0.0

@@ -60,11 +60,13 @@ class DutyWorker:
                 pause_s = _PAUSE_S_MIN
             except (NotApplied, OutcomeUnknown) as error:
                 log.debug("%s: %s; trying again", duty.name, error)
-                wait_s, pause_s = pause_s, min(pause_s * 2, _PAUSE_S_MAX)
+                wait_s = pause_s
+                pause_s = min(pause_s * 2, _PAUSE_S_MAX)
             except Exception:
                 log.exception("%s: a step failed; trying again in %.1f s", duty.name, pause_s)
                 await asyncio.sleep(pause_s)  # A failing duty must not spin when it is woken.
-                wait_s, pause_s = 0.0, min(pause_s * 2, _PAUSE_S_MAX)
+                wait_s = 0.0
+                pause_s = min(pause_s * 2, _PAUSE_S_MAX)
             # Not asyncio.wait_for: in Python 3.11 it swallows a cancellation that comes together with the event.
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):

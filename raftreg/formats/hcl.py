@@ -60,7 +60,10 @@ def grouped(members: Iterable[tuple[str, Any]]) -> dict[str, Any]:
 
 def _tokens(text: str) -> list[_Token]:
     tokens: list[_Token] = []
-    position, line, new = 0, 1, tuple.__new__  # twice as fast as the constructor of a NamedTuple
+    # Twice as fast as the constructor of a NamedTuple.
+    position = 0
+    line = 1
+    new = tuple.__new__
     while position < len(text):
         match = _TOKENS.match(text, position)
         if match is None:

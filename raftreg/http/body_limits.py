@@ -247,7 +247,8 @@ class BodyReader:
                 if rejection is not None:
                     return rejection
             if size > UNCOUNTED and request.forwarded_to:  # The other datacenter applies the limits.
-                request.parts, request.upload = [*chunks, chunk], incoming.content.iter_any()
+                request.parts = [*chunks, chunk]
+                request.upload = incoming.content.iter_any()
                 return None
             if size > UNCOUNTED and not self._reserve(request, size):
                 return _too_many(is_snapshot=size > BODY_MAX)

@@ -324,7 +324,8 @@ class _Connection(H2Protocol, AbstractHandler):
         self._unread: Transfer | None = None  # exists while the transport's buffer is full
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport, listener = cast("asyncio.Transport", transport), self.listener
+        self.transport = cast("asyncio.Transport", transport)
+        listener = self.listener
         self.peer = str((transport.get_extra_info("peername") or ("",))[0])
         if not (
             listener.budgets.connections.admit(self.transport) and listener.accepts(self.transport, self.peer)

@@ -106,7 +106,8 @@ class HeadCache:
         found = _HEAD.match(data, 0, _WHOLE_HEAD_MAX)
         if found is None:
             return None
-        (line, method, target), end = found.groups(), found.end()
+        (line, method, target) = found.groups()
+        end = found.end()
         head = self._head(data, len(line), end)
         if head is None or end + head.body_size != len(data) or head.body_size > self._body_max:
             return None

@@ -177,7 +177,8 @@ class Listener:
             max_field_size=LINE_MAX,
         )
         self._http_connections.budgets = self._budgets
-        self._http_connections.may_stream, self._http_connections.proxies = self.may_stream, self.proxies
+        self._http_connections.may_stream = self.may_stream
+        self._http_connections.proxies = self.proxies
         host, port = self._address
         if host is None:
             return

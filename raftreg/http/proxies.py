@@ -63,7 +63,8 @@ class TrustedProxies:
     def identify(self, request: Request) -> None:
         """Set `is_proxied` and `forwarded_for` if the request comes from a trusted proxy."""
         if self.is_proxy(request.connection):
-            request.is_proxied, request.forwarded_for = True, self._client(request.headers)
+            request.is_proxied = True
+            request.forwarded_for = self._client(request.headers)
 
     def _client(self, headers: Mapping[str, str]) -> str:
         """Return the client's address, or "" if the headers do not identify a host."""

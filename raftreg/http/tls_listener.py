@@ -69,7 +69,8 @@ class TlsListener:
 
         Pending handshakes count against `budget`. The protocols are responsible for counting their connections.
         """
-        self._protocol_factory, self._budget = connect, budget or self._budget
+        self._protocol_factory = connect
+        self._budget = budget or self._budget
         hosts, port = dual_stack(*self._address)
         found = [
             one

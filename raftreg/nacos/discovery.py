@@ -103,10 +103,8 @@ class NacosDiscovery:
         state = self._registry.state
         idle = int(self._registry.clock.earliest_wall() * 1000) - 2 * STEP_MS
         least = self._stamp + (state.index != self._stamped_index)
-        self._stamp, self._stamped_index = (
-            max(state.times.distinct_time(state.index), idle, least),
-            state.index,
-        )
+        self._stamp = max(state.times.distinct_time(state.index), idle, least)
+        self._stamped_index = state.index
         return self._stamp
 
 

@@ -21,7 +21,9 @@ _UNSUPPORTED: Final = (
     *("beta", "betaIps", "tag", "grayName", "encryptedDataKey"),
     *("search", "show", "export", "exportV2", "import", "clone", "delType"),
 )
-_FIELD, _LINE = "\x02", "\x01"  # separators in a list of listeners
+# Separators in a list of listeners.
+_FIELD = "\x02"
+_LINE = "\x01"
 _POLL_MARGIN_S: Final = 0.5  # A poll ends this long before the client's timeout.
 _WAIT_MAX_S: Final = 300.0
 _TICK_S: Final = 0.25

@@ -20,7 +20,9 @@ Json = dict[str, Any]
 _FIELDS_MAX: Final = 256  # of one protobuf message
 _VALUES_MAX: Final = 100_000  # of one JSON body
 _SECRET_MAX: Final = 1024  # bytes; each subscription keeps its token
-_VARINT, _BYTES = 0, 2  # protobuf wire types
+# Protobuf wire types.
+_VARINT = 0
+_BYTES = 2
 _FIXED_SIZES: Final = {1: 8, 5: 4}  # by wire type
 
 

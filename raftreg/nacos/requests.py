@@ -27,7 +27,9 @@ from raftreg.nacos.registrations import NacosRegistrations
 from raftreg.runtime.audit_log import AuditEvent, AuditFile
 
 _OK: Final = {"resultCode": 200, "errorCode": 0, "success": True}
-_RECONNECT, _UNKNOWN_TYPE = 301, 302  # Nacos's error codes
+# Nacos's error codes.
+_RECONNECT = 301
+_UNKNOWN_TYPE = 302
 _SETUP_S: Final = 2.0  # Clients without ability negotiation do not wait until their stream is set up.
 _RETRYABLE_CODES: Final = (429, 503)
 _THROTTLE_S_MAX: Final = 1.0  # the longest delay of a 429

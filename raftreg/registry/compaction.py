@@ -166,7 +166,8 @@ class Compaction:
         finally:
             self._paused_until = registry.clock.now() + _PAUSE_S
         after = await self._measure()
-        registry.quota.peak, self._stored = max(used, registry.quota.used), after or 0
+        registry.quota.peak = max(used, registry.quota.used)
+        self._stored = after or 0
         log.info("compacted the data directory from %s to %s bytes, %s", before, after, reason)
         return CompactionResult(registry.node_name, "", before, after)
 

@@ -183,7 +183,10 @@ class LeaderRpc:
         if self._flush_handle is None:
             return
         self._flush_handle.cancel()
-        queue, self._queue, self._flush_handle, self._flush_at = self._queue, [], None, math.inf
+        queue = self._queue
+        self._queue = []
+        self._flush_handle = None
+        self._flush_at = math.inf
         batch: list[Message] = []
         size = 0
         for message in queue:

@@ -149,7 +149,8 @@ class Encodings:
     def within(self, key: Hashable) -> "Encodings":
         """Return a cache for the subset of this result that `key` identifies."""
         subset = Encodings(self._charge, self._shared_bodies, (self._subject, key))
-        subset._rows, subset._old_rows = self._rows, self._old_rows
+        subset._rows = self._rows
+        subset._old_rows = self._old_rows
         return subset
 
     def inherit(self, previous: "Encodings") -> None:

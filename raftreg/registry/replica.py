@@ -53,7 +53,8 @@ class Replica:
     def apply(self, index: int, data: bytes | memoryview) -> list[Result]:
         """Apply one log entry, which is a batch of requests. Return the result of each."""
         began = self.now()
-        (prepared, entry), self._predecoded = self._predecoded, _NO_ENTRY
+        (prepared, entry) = self._predecoded
+        self._predecoded = _NO_ENTRY
         applied = self.state.apply_entry(entry if prepared == index else data)
         self._free_deleted()
         self._uncollected += len(data) + self.recent.add(applied, self.state.times.now)

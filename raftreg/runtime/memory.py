@@ -70,7 +70,8 @@ def drop_tracebacks(error: BaseException) -> None:
     """
     link: BaseException | None = error
     while link is not None:
-        link.__traceback__, link = None, link.__context__
+        link.__traceback__ = None
+        link = link.__context__
 
 
 def collect_young() -> None:
@@ -227,7 +228,10 @@ def _packed_parts(value: object) -> Iterator[bytes]:
 
 _AT_ONCE: Final = 4  # chunks to free per event loop iteration (0.25 ms)
 _BASE_BYTES: Final = 512 << 20  # for the interpreter, caches, requests in flight and the Raft log
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8  # from malloc.h
+# From malloc.h.
+_M_TRIM_THRESHOLD = -1
+_M_MMAP_THRESHOLD = -3
+_M_ARENA_MAX = -8
 _MMAP_MIN_BYTES: Final = 2 << 20
 
 

@@ -50,7 +50,8 @@ class RequestQueue:
         """Return whether a request may start now. If not, the caller must `add` it."""
         if self._began is None:
             asyncio.get_running_loop().call_soon(self._next_iteration)
-            self._started, self._began = 0, stopwatch()
+            self._started = 0
+            self._began = stopwatch()
         elif self._waiting or self._started >= self._at_once or stopwatch() - self._began >= self._budget_s:
             return False
         if self.is_blocked():

@@ -144,7 +144,8 @@ class Frontends:
         protocols = [create_protocol(mirror), _nacos_protocol(config, context, access)]
         calls = listener_calls(context, metrics, config.limits, self._audit, self._tracer, protocols)
         listener = _make_listener(config, calls, access, https, protocols, self._budgets)
-        listener.may_stream, listener.proxies = partial(may_stream, config.dc), context.proxies
+        listener.may_stream = partial(may_stream, config.dc)
+        listener.proxies = context.proxies
         listener.cluster_id = context.cluster_id
         doors.push_async_callback(listener.stop, DRAIN_S)
         doors.push_async_callback(_drain, registry, datacenters)
@@ -163,7 +164,8 @@ class Frontends:
         await parts.start(self._reloads.start, self._reloads.stop)
         systemd = Systemd(registry, self._clock, os.environ)
         await parts.start(systemd.start, systemd.stop)
-        self.http_port, self.https_port = listener.port, https.port if https is not None else 0
+        self.http_port = listener.port
+        self.https_port = https.port if https is not None else 0
         add_gauges(metrics, registry, self._duties)
         diagnosis.add_metrics(metrics, context.discovery, registry)
         metrics.add_gauge("checks_probed", "Health checks that this node probes.", lambda: len(prober))
@@ -229,7 +231,8 @@ async def _listen(config: Config, listener: Listener) -> None:
     address = config.http
     try:
         await listener.start()
-        what, address = "HTTPS (--https)", config.https_address
+        what = "HTTPS (--https)"
+        address = config.https_address
         listener.start_https()
     except OSError as error:
         assert address is not None

@@ -269,7 +269,9 @@ class Server:
             compaction=compaction,
         )
         await front.start(self._parts, frontends, node_id, self._on_left)
-        self.http_port, self.https_port, self.dns_port = front.http_port, front.https_port, front.dns_port
+        self.http_port = front.http_port
+        self.https_port = front.https_port
+        self.dns_port = front.dns_port
         self.datacenters = front.datacenters
 
     async def _read_certificate(self, metrics: Metrics) -> "ServedCertificate | None":

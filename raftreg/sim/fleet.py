@@ -139,7 +139,8 @@ class Fleet:
             if registry.state.level == LEVEL_MAX:
                 with suppress(RaftregError):  # Until the host is ready, this is tried again.
                     await self._register(registry, name)
-                    self._ready[name], self._index = self.loop.now, max(self._index, registry.state.index)
+                    self._ready[name] = self.loop.now
+                    self._index = max(self._index, registry.state.index)
                     await self._hold_lock(registry, name)
 
     async def _register(self, registry: Registry, name: str) -> None:
@@ -175,7 +176,8 @@ class Fleet:
         """Check a state when the first host reaches it."""
         if state.index <= self._index or len(self._ready) < len(self.cluster.names):
             return
-        self._index, violated = state.index, self.cluster.checks.violated
+        self._index = state.index
+        violated = self.cluster.checks.violated
         self.applications.check_state(state)
         row = state.catalog.row("api")
         instances = () if row is None else row[2]

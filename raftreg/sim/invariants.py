@@ -67,7 +67,8 @@ class Checks:
         existing = self.entries.get(index)
         if existing is None:
             self.entries[index] = data
-            self.committed_at_s, self.newest = self.cluster.loop.now, max(self.newest, index)
+            self.committed_at_s = self.cluster.loop.now
+            self.newest = max(self.newest, index)
             self._note_commit(replica, index)
         elif existing != data:
             self.violated("state-machine safety", f"{name} applies a different entry at index {index}")

@@ -226,7 +226,8 @@ class SimLoop(asyncio.AbstractEventLoop):
                 continue
             if process.paused_until > self.now:
                 self._order += 1
-                handle[0], handle[1] = process.paused_until, self._order
+                handle[0] = process.paused_until
+                handle[1] = self._order
                 heappush(heap, handle)
                 continue
             self.events += 1

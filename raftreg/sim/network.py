@@ -151,7 +151,8 @@ class Network:
         for source, target in ((one, other), (other, one)):
             transport = self.wires.get(source)
             path = self.paths[source, target]
-            path.detour_s, path.troubled_at = detour_s, self.loop.now + detour_s
+            path.detour_s = detour_s
+            path.troubled_at = self.loop.now + detour_s
             for end in list(transport.live.values()) if transport is not None else []:
                 if end.other.wires.name == target:
                     end.leaks = end.other.leaks = True
@@ -514,7 +515,8 @@ class SimulatedHandshake:
         network = self.network
         self.near = End(self.dialer, self.answer, network.paths[self.dialer.name, self.acceptor.name])
         self.far = End(self.acceptor, self.hello, network.paths[self.acceptor.name, self.dialer.name])
-        self.near.other, self.far.other = self.far, self.near
+        self.near.other = self.far
+        self.far.other = self.near
         if self.dialer.name > self.acceptor.name:
             self._assign_number(self.near)
         else:

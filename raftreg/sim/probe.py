@@ -10,7 +10,9 @@ from raftreg.consensus.storage.raft_log import RaftLog
 from raftreg.sim.invariants import Checks
 from raftreg.sim.patches import Patches
 
-_CANDIDATE, _LEADER = 1, 2  # pysyncobj's numbers for the role
+# pysyncobj's numbers for the role.
+_CANDIDATE = 1
+_LEADER = 2
 
 
 @contextmanager

@@ -421,7 +421,8 @@ def _keep_writing(script: Script, seconds: int) -> None:
 def _all_disks_slow(script: Script) -> None:
     """A leader whose fsync hangs stays if the other disks are as slow, because an election would only stop reads."""
     script.begin("n1")
-    script.campaigners, term = set(script.cluster.names), script.raft("n1").member.term
+    script.campaigners = set(script.cluster.names)
+    term = script.raft("n1").member.term
     for sync_s in (2.5, 5.0):
         for host, share in zip(script.cluster.hosts.values(), (1.0, 0.9, 0.8), strict=True):
             host.pace.least_s = sync_s * share
@@ -449,7 +450,8 @@ def _one_fast_disk(script: Script) -> None:
 def _dead_among_slow_disks(script: Script) -> None:
     """A leader with a dead disk transfers leadership to a slow member, and does not disturb that election."""
     script.begin("n1")
-    script.campaigners, term = set(script.cluster.names), script.raft("n1").member.term
+    script.campaigners = set(script.cluster.names)
+    term = script.raft("n1").member.term
     for name, host in script.cluster.hosts.items():
         host.pace.least_s = 1000.0 if name == "n1" else 2.5
     _keep_writing(script, 25)

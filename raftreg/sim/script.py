@@ -47,7 +47,8 @@ class Script:
     def __init__(self, profile: Profile, rules: frozenset[str] | None = None) -> None:
         self.cluster = Cluster(0, profile, rules)
         self.cluster.busy = False  # only the script makes calls
-        self.loop, self.network = self.cluster.loop, self.cluster.network
+        self.loop = self.cluster.loop
+        self.network = self.cluster.network
         self.campaigners: set[str] = set(self.cluster.names)
         self.answers: list[str] = []  # the outcome of each membership change, in order of completion
         self.results: list[object] = []  # the result of each acknowledged write, in that order

@@ -100,4 +100,5 @@ def add_feature(feature: Feature[Any]) -> None:
     HANDLERS.update({kind: (name, handler) for kind, handler in feature.commands.items()})
     FIELDS.update(feature.events)
     for query in feature.queries:
-        query.feature_name, query.topic = name, feature.topic
+        query.feature_name = name
+        query.topic = feature.topic

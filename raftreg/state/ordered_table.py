@@ -185,8 +185,10 @@ class OrderedTable(Generic[Row]):
         table = OrderedTable[Row](self._size_of)
         for block in self._blocks:
             block.shared = True
-        table._starts, table._blocks = self._starts.copy(), self._blocks.copy()
-        table._length, table.size_bytes = self._length, self.size_bytes
+        table._starts = self._starts.copy()
+        table._blocks = self._blocks.copy()
+        table._length = self._length
+        table.size_bytes = self.size_bytes
         return table
 
     def __contains__(self, name: bytes) -> bool:

@@ -90,7 +90,8 @@ class Results:
         self._dropped_count += 1
         if self._dropped_count == PART:
             self._parts.popleft()
-            self._dropped_count, self._dropped = 0, self._dropped + 1
+            self._dropped_count = 0
+            self._dropped = self._dropped + 1
 
     def _drop_oldest_outcome(self) -> None:
         request_id, number, place = self._large_results.popleft()

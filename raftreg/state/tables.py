@@ -118,8 +118,10 @@ def empty(limits: Limits) -> StateTables:
     tables.index = tables.level = 1
     tables.kv = KVTable(Tombstones(limits.tombstones_max))
     tables.catalog = Catalog(Tombstones(limits.tombstones_max), Tombstones(limits.tombstones_max), Counters())
-    tables.sessions, tables.results = SessionTable(), Results(limits.results_max)
-    tables.times, tables.departures = Times(), Departures()
+    tables.sessions = SessionTable()
+    tables.results = Results(limits.results_max)
+    tables.times = Times()
+    tables.departures = Departures()
     for feature in FEATURES:
         setattr(tables, feature.name, feature.empty())
     return tables

@@ -121,12 +121,15 @@ class Tombstones:
             self.floor = next(reversed(index_of.values()))
             self._size = 0
             self._bytes = 0
-            self._index_of, self._order, self._runs = OrderedDict(), OrderedKeys(), []
+            self._index_of = OrderedDict()
+            self._order = OrderedKeys()
+            self._runs = []
             return
         while count > 0:
             oldest = next(iter(index_of))
             if isinstance(oldest, _Run):
-                self.floor, drop_count = index_of[oldest], min(count, len(oldest.names))
+                self.floor = index_of[oldest]
+                drop_count = min(count, len(oldest.names))
                 self._remove_from_run(oldest, 0, drop_count)
                 count -= drop_count
             else:

@@ -120,7 +120,8 @@ def _cannot_fail(operations: Sequence[TxnOperation]) -> bool:
 
 def read(core: Core, index: int, operations: Sequence[TxnOperation]) -> TxnOutcome:
     """Run a read-only transaction. Raises Refused if it repeats records so often that the result outgrows the state."""
-    size, size_max = 0, core.kv.entries.size_bytes + core.catalog.size_bytes + REPEATED_BYTES_MAX
+    size = 0
+    size_max = core.kv.entries.size_bytes + core.catalog.size_bytes + REPEATED_BYTES_MAX
 
     def is_full(operation: TxnOperation, found: Records) -> bool:
         nonlocal size

@@ -280,7 +280,8 @@ def decode_outcome(data: bytes) -> TxnOutcome:
 # An outcome that consists of key-value entries.
 _ENTRY_ROW: Final = codec.PLANS[shape_of(KVEntry).record].type
 _decode_entries = row_decoder(list[tuple[Literal[0], _ENTRY_ROW]], tuple[()])  # type: ignore[valid-type]
-_outcome_records, _outcome_errors = many(record_from_row), many(shape_of(OperationError).record)
+_outcome_records = many(record_from_row)
+_outcome_errors = many(shape_of(OperationError).record)
 
 
 def precondition_of(row: object) -> Precondition:

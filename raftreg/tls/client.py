@@ -83,7 +83,8 @@ def client_tls(
         _trust_folder(context, Path(ca_path))
     trust_like_go(context)
     if not verify:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     if certificate or key:
         _load(context, certificate or str(key), key or str(certificate))
     return ClientTls(context, server_name)

@@ -26,7 +26,8 @@ class Traces:
         self._sender: SpanSender | None = None
         if is_enabled(environ):
             try:
-                collector, sampler = read_collector(environ), read_sampler(environ)
+                collector = read_collector(environ)
+                sampler = read_sampler(environ)
             except ConfigError as error:
                 log.warning("tracing is disabled: %s", error)
                 return

@@ -144,7 +144,8 @@ async def _why_absent(world: SharedRun, target: VerifyTarget, node: str, may_be_
                 if not is_present and clock.now() > began + ABSENT_S:
                     return f"{NOBODY if message == REFUSED else UNREACHED} {address.url} ({message})"
             except NoResponse as error:
-                is_present, message = True, str(error)
+                is_present = True
+                message = str(error)
             else:
                 if response.status in (200, 404):
                     return ""
@@ -152,7 +153,8 @@ async def _why_absent(world: SharedRun, target: VerifyTarget, node: str, may_be_
                     raise CannotVerify(
                         f"{address.url} rejected the request: {response.text[:200]}; {TOKEN_NEEDED}"
                     )
-                is_present, message = True, f"it returns {response.status}: {response.text[:200]}"
+                is_present = True
+                message = f"it returns {response.status}: {response.text[:200]}"
             if dead := target.deaths():
                 raise CannotVerify(dead[0])
             await asyncio.sleep(READY_POLL_S)

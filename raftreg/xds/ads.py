@@ -297,7 +297,8 @@ class Subscriptions(MutableStruct):
         )
         if now < self.warming_until and not (self.kinds["clusters"].is_answered and has_endpoints):
             return True
-        self.warming, self.warming_until = frozenset(), math.inf
+        self.warming = frozenset()
+        self.warming_until = math.inf
         return False
 
     def _has_endpoints(self, clusters: Collection[str]) -> bool:
@@ -417,7 +418,8 @@ class _Client:
         return self.wanted.on_request(kind, parsed, nonce)
 
     def _note_node(self, node: Any) -> None:
-        self._id, self.is_envoy = node.id[:_ID_MAX], node.user_agent_name == "envoy"
+        self._id = node.id[:_ID_MAX]
+        self.is_envoy = node.user_agent_name == "envoy"
         if node.user_agent_name.lower().startswith("grpc"):
             self.form = PROXYLESS
         self.wanted.detects_consul_proxy = any(one.name == REQUIRED_EXTENSION for one in node.extensions)

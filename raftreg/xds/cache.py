@@ -234,7 +234,8 @@ class Discovery:
                 catalog,
             )
             made = await steps.run(make(traffic, previous))
-            made.index, made.until = index, min(made.until, until)
+            made.index = index
+            made.until = min(made.until, until)
             # A subset that is hidden from the token would be wrongly reported as undefined.
             made.problems = [
                 one
@@ -280,7 +281,8 @@ class Discovery:
         """While clients wait, rebuild the resources after each change and wake the affected clients."""
         clock = registry.clock
         try:
-            permissions, seen = registry.rights, _admission_state(registry)
+            permissions = registry.rights
+            seen = _admission_state(registry)
             while not registry.stopping and registry.rights == permissions:
                 began = clock.now()
                 if view.is_idle and began > view.polled_at + _LINGER_S:

@@ -9,7 +9,9 @@ from raftreg.mesh.names import spiffe_id
 from raftreg.xds import consul_proxy, envoy
 from raftreg.xds.envoy import SOURCES, Action, Json, Source, typed
 
-LEAF, ROOTS = "leaf", "roots"  # names of the secrets
+# Names of the secrets.
+LEAF = "leaf"
+ROOTS = "roots"
 INBOUND: Final = "inbound"  # name of the listener for callers, and of its route configuration
 SERVER_LISTENER: Final = "inbound/"  # followed by the address on which a gRPC server listens
 CERTIFICATE_PROVIDER: Final = "raftreg"  # its name in the bootstrap of gRPC programs

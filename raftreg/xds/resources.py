@@ -386,7 +386,9 @@ def make(traffic: Traffic, former: Resources | None = None) -> Generator[None, N
         services = yield from mesh.replaced(services, traffic.catalog, is_grpc=traffic.form.source == "grpc")
     routing = yield from _build_routes(traffic, services, before.routing)
     made = Resources(traffic, {"routes": routing.routes})
-    made.routing, made.hosts, made.services = routing, routing.hosts, services
+    made.routing = routing
+    made.hosts = routing.hosts
+    made.services = services
     made.draining = _draining_rules(traffic.now, routing.rules, before)
     made.until = min((end for _, end in made.draining.values()), default=math.inf)
     yield from _make_clusters(traffic, routing.rules, made, before, mesh)

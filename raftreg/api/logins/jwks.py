@@ -151,7 +151,8 @@ class _CachedKeys:
                 log.warning("the keys for logins cannot be downloaded from %s: %s", self._source.url, error)
             self.failure = str(error)
         else:
-            self.failure, self._loaded_at = "", self._clock.now()
+            self.failure = ""
+            self._loaded_at = self._clock.now()
         finally:
             self._download = None
 

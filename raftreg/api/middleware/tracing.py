@@ -27,8 +27,10 @@ def traced(answer: HttpHandler, tracer: Tracer, routes: Iterable[Route] = ROUTES
             span.status = response.status
             return response
         finally:
-            found, connection = find(request.path), request.connection
-            span.method, span.route = request.method, found[0].path if found else ""
+            found = find(request.path)
+            connection = request.connection
+            span.method = request.method
+            span.route = found[0].path if found else ""
             span.is_tls = connection is not None and connection.get_extra_info("sslcontext") is not None
             span.end()
 

@@ -36,7 +36,9 @@ _GZIP_LEVEL: Final = 1
 _CHUNK_BYTES: Final = 256 * 1024  # bytes per chunk; larger copies hold the GIL for too long
 _DEFLATE_BYTES: Final = 64 * 1024  # bytes to compress between pauses, which leave CPU time for writes
 _GZIP_HEAD: Final = 10  # bytes
-_FLAGS, _EXTRA = 3, 0x04  # offset of the gzip flags byte, and its FEXTRA bit
+# Offset of the gzip flags byte, and its FEXTRA bit.
+_FLAGS = 3
+_EXTRA = 0x04
 # Deflate, FEXTRA, no mtime, fastest level, unknown OS; then XLEN, and the ID and length of the subfield.
 _HEAD: Final = bytes.fromhex("1f8b0804 00000000 04ff 2400") + b"RR" + bytes.fromhex("2000")
 _HEAD_SIZE: Final = len(_HEAD) + hashlib.sha256().digest_size
@@ -68,7 +70,9 @@ def pack(meta: Meta, dump: Iterable[bytes]) -> list[bytes]:
     packed = _Gzip()
     for name, content in ((_META, deque([described])), (_STATE, state), (_SUMS, deque([sums]))):
         header = tarfile.TarInfo(name)
-        header.size, header.mode, header.mtime = sum(map(len, content)), 0o600, int(meta.wall_s)
+        header.size = sum(map(len, content))
+        header.mode = 0o600
+        header.mtime = int(meta.wall_s)
         packed.write(header.tobuf(tarfile.USTAR_FORMAT))
         while content:  # Free each chunk once it is compressed.
             packed.write(content.popleft())
@@ -312,7 +316,8 @@ def _meta(data: bytes) -> dict[str, Any]:
     """Parse meta.json. Raises Refused unless it has a supported version and a size."""
     try:
         meta = json.loads(data)
-        version, size = meta["Version"], meta["Size"]
+        version = meta["Version"]
+        size = meta["Size"]
     except (ValueError, KeyError, TypeError, RecursionError) as error:
         raise _unreadable(f"failed to decode snapshot metadata: {error}") from None
     if version != _VERSION or not isinstance(size, int):

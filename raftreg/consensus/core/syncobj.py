@@ -21,7 +21,10 @@ from raftreg.consensus.storage.raft_log import Entry, RaftLog
 # Undo pysyncobj's import-time monkey patch, which is meant for another operating system.
 socket.inet_ntop = _socket.inet_ntop
 
-FOLLOWER, CANDIDATE, LEADER = 0, 1, 2  # pysyncobj's numbers for the role
+# pysyncobj's numbers for the role.
+FOLLOWER = 0
+CANDIDATE = 1
+LEADER = 2
 
 METHODS = {
     "_SyncObj__applyLogEntries": "overridden: bounded time per tick, and no pickle",
@@ -185,7 +188,8 @@ class SyncObjCore(SyncObj):  # type: ignore[misc]  # pysyncobj is untyped
         return self._core_transport
 
     def _role_changed(self, old: int, new: int) -> None:
-        self.role, self.leading = new, new == LEADER
+        self.role = new
+        self.leading = new == LEADER
         self.on_role(old, new)
 
     def _peer(self, member: str) -> Peer:

@@ -138,7 +138,8 @@ class Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass.
         address = transport.get_extra_info("peername")
         if isinstance(address, tuple):
-            self.remote, self.remote_host = f"{address[0]}:{address[1]}", address[0]
+            self.remote = f"{address[0]}:{address[1]}"
+            self.remote_host = address[0]
         connected = transport.get_extra_info("socket")
         if connected is not None:
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

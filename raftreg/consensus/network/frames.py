@@ -105,7 +105,8 @@ class FrameDecoder:
             end = min(self._filled + len(data), len(self._large_buffer))
             count = end - self._filled
             self._large_buffer[self._filled : end] = data[:count]
-            self._filled, data = end, data[count:]
+            self._filled = end
+            data = data[count:]
         self._unparsed += data
 
     @property

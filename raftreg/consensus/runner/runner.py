@@ -110,7 +110,9 @@ class RaftRunner:
         self._run_or_exit = guarded
         self._on_fatal = on_fatal
         self.applied = AppliedWaiters()
-        self.disk_full, self._write_error = False, ""  # `_write_error`: why writes fail, for error messages
+        # `_write_error`: why writes fail, for error messages.
+        self.disk_full = False
+        self._write_error = ""
         self._ticking = self._wants_tick = self._closed = False
         self._is_congested = False  # whether a member's send buffer was full at the last step
         self._has_appended = False  # a large entry was just appended: yield before sending it
@@ -204,7 +206,9 @@ class RaftRunner:
             return
         raft = self.raft
         if (late_s := self.loop.time() - self._timer_due_s) > _STALL_S:
-            self._timer_due_s, self._wants_tick = inf, True  # The overdue timer is replaced before it fires.
+            # The overdue timer is replaced before it fires.
+            self._timer_due_s = inf
+            self._wants_tick = True
             raft.election.held_up(late_s)
         if self._wants_tick or not raft.is_steady:
             self._wants_tick = False

@@ -249,7 +249,8 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
     def _keep(self, entries: list[LogEntry]) -> None:
         """Replace the entries; `free_some` frees the old ones."""
         self._dropped.append(self.entries)
-        self.entries, self.size_bytes = entries, _size(entries)
+        self.entries = entries
+        self.size_bytes = _size(entries)
 
     def free_some(self) -> bool:
         """Free a batch of dropped entries and return whether more remain. Freeing all could block the loop."""

@@ -178,8 +178,10 @@ class SegmentReader:
             if len(payload) != length or crc32c(payload) != payload_sum:
                 return
             records = [payload[4:]] if count == 1 else _split(payload, count)
-            self.last, offset = offset, start + length
-            self.end, self.next_batch = offset, batch + 1
+            self.last = offset
+            offset = start + length
+            self.end = offset
+            self.next_batch = batch + 1
             if top > self.top:
                 self.top = top
             yield records

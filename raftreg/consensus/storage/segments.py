@@ -242,7 +242,9 @@ class Segments:
             raise
         if self._number:
             self._older_segments.append(_ClosedSegment(self._number, self._max_index))
-        self._handle, self._number, self._seed = handle, number, header.seed()
+        self._handle = handle
+        self._number = number
+        self._seed = header.seed()
         self._batches = self._max_index = 0
         self._end = self._allocated = len(encoded)
         self._marked = False

@@ -87,7 +87,9 @@ class Quota:
         self._in_flight: OrderedDict[bytes, tuple[int, float]] = OrderedDict()  # by request id: growth, time
         self._in_flight_bytes = 0
         self._warned_at = float("-inf")
-        self._used_bytes, self._used_index = 0, -1  # the size of the state at an index
+        # The size of the state at an index.
+        self._used_bytes = 0
+        self._used_index = -1
 
     def configure(self, setting: int, data_dir: Path | None = None) -> None:
         """Apply the setting `max-state-bytes`, and watch the free space of the data directory. Blocks."""
@@ -111,7 +113,8 @@ class Quota:
     def used(self) -> int:
         """The estimated bytes of the state."""
         if self._used_index != self._state.index:
-            self._used_bytes, self._used_index = size_of(self._state), self._state.index
+            self._used_bytes = size_of(self._state)
+            self._used_index = self._state.index
             self.peak = max(self.peak, self._used_bytes)
         return self._used_bytes
 

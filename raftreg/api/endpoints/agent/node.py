@@ -206,7 +206,9 @@ _PROTOCOL = {
     "DelegateCur": 4,
 }
 _TOKEN = Object("AgentToken", {"Token": STRING})
-_ALIVE, _FAILED = 1, 4  # Serf member states
+# Serf member states.
+_ALIVE = 1
+_FAILED = 4
 _NOT_SERVED = -1  # port number of a disabled listener
 
 

@@ -41,7 +41,9 @@ from raftreg.state.configuration.history import HistoryPurge, KeyVersion
 from raftreg.state.configuration.history_queries import NOW, HistoryGaps, KeyTimeline, KeyTimelines
 from raftreg.state.queries import KVGet
 
-_VERSIONS, _VERSIONS_MAX = 1000, 10_000  # in the history of a prefix: by default, and at most
+# In the history of a prefix: by default, and at most.
+_VERSIONS = 1000
+_VERSIONS_MAX = 10_000
 
 
 async def get_history(context: ApiContext, request: Request) -> Response:

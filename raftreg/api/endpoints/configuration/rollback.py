@@ -85,7 +85,8 @@ class _Plan:
         if not scope.recurse:
             registry.require("key", "write", scope.key)
         result = await registry.whole.read(scope)
-        self.timelines, self.index = result.value, result.index
+        self.timelines = result.value
+        self.index = result.index
         try:
             check_has_rule(registry.state, scope.key, recurse=scope.recurse)
             await (self._undo(self.body["Undo"]) if "Undo" in self.body else self._restore_all())
