@@ -30,11 +30,14 @@ _RECENT_SESSIONS_MAX: Final = 256
 # will do with the body.
 read_ahead: ContextVar[Literal["none", "small", "all"]] = ContextVar("read_ahead", default="small")
 
+# The URL that the application asked for. aiohttp does not tell a middleware whether a request follows a redirect.
+_requested_url: ContextVar[URL] = ContextVar("requested_url")
+
 _Tried = tuple[ServiceInstance, ...]
 
 
 class _BalancingMiddleware:
-    """Sends the requests for a service to its instances, and all others unchanged."""
+    """Sends requests to the instances of a service, except after a redirect to another host."""
 
     def __init__(
         self,
@@ -47,13 +50,13 @@ class _BalancingMiddleware:
         self._tls = tls
 
     async def __call__(self, request: ClientRequest, handler: ClientHandlerType) -> ClientResponse:
-        if request.url.host not in self._hosts or not request.url.is_default_port():
+        if not self._is_for_service(request.url):
             return await handler(request)
+        has_own_host = request.headers.get("Host") != request.url.host_port_subcomponent
         if self._tls is not None:
             # Also after a redirect to `http://`. aiohttp has no setter for a request's context.
             request.url = request.url.with_scheme("https")
             request._ssl = self._tls
-        has_own_host = request.headers.get("Host") not in self._hosts
         is_repeatable = request.method in SAFE_METHODS and isinstance(
             request.body, bytes | aiohttp.BytesPayload
         )
@@ -77,6 +80,12 @@ class _BalancingMiddleware:
                 attempts.finish(response.status)
                 _keep_redirect_in_service(response, request.url)
                 return response
+
+    def _is_for_service(self, url: URL) -> bool:
+        if url.host in self._hosts and url.is_default_port():
+            return True
+        requested = _requested_url.get()
+        return url.host == requested.host and url.port == requested.port
 
 
 def _classify(error: Exception) -> AttemptFailure:
@@ -134,8 +143,14 @@ class _WithoutFinalizer:
         pass
 
 
-class _BorrowingSession(_WithoutFinalizer, aiohttp.ClientSession):
-    """A session that owns no connections, and so may be dropped without being closed."""
+class _BalancedSession(_WithoutFinalizer, aiohttp.ClientSession):
+    """A session for `_BalancingMiddleware`. If it borrows its connector, it may be dropped without being closed."""
+
+    def _build_url(self, str_or_url: str | URL) -> URL:
+        """aiohttp calls this once for each request of the application, and not for its redirects."""
+        url = super()._build_url(str_or_url)
+        _requested_url.set(url)
+        return url
 
 
 class ServiceSessions:
@@ -185,7 +200,7 @@ class ServiceSessions:
             tls = self._contexts[service, identity]
         if service not in self._connectors:
             self._connectors[service] = aiohttp.TCPConnector()
-        session = _BorrowingSession(
+        session = _BalancedSession(
             f"{'http' if tls is None else 'https'}://{_PLACEHOLDER_HOST}",
             connector=self._connectors[service],
             connector_owner=False,
@@ -217,4 +232,4 @@ def http_session(lookups: Lookups, service: str, choose: Choose) -> aiohttp.Clie
         return ChosenInstance(await choose(tried), found.healthy, lookups.calls(service))
 
     middleware = _BalancingMiddleware(service, choose_with_statistics)
-    return aiohttp.ClientSession(f"http://{_PLACEHOLDER_HOST}", middlewares=(middleware,), timeout=_TIMEOUT)
+    return _BalancedSession(f"http://{_PLACEHOLDER_HOST}", middlewares=(middleware,), timeout=_TIMEOUT)

@@ -288,6 +288,30 @@ async def test_aiohttp_connects_again_to_the_only_instance_after_a_lost_packet(s
             assert 200 == response.status
 
 
+@pytest.mark.parametrize("location", ["/end", "http://{instance}/end", "http://{other}/end"])
+def test_http_sends_an_absolute_url_and_its_redirects_to_the_service(service, node, location):
+    async def redirects(request):
+        if request.path == "/end":
+            return web.Response(text=f"{request.host} {request.headers['Authorization']}")
+        raise web.HTTPFound(location.format(instance=instance, other=other))
+
+    other = f"127.0.0.1:{service.serve(unavailable)}"
+    service.add(redirects)
+    with Client(node.address) as registry:
+        instance = registry.pick(service.name)
+        response = registry.http(service.name).get(f"http://{other}/", headers={"Authorization": "Bearer x"})
+    assert f"{instance} Bearer x" == response.text
+
+
+def test_http_keeps_a_host_header_that_names_the_service(service, node):
+    async def echoes_host(request):
+        return web.Response(text=request.host)
+
+    service.add(echoes_host)
+    with Client(node.address) as registry:
+        assert service.name == registry.http(service.name).get("/", headers={"Host": service.name}).text
+
+
 def test_a_redirect_that_is_not_followed_keeps_its_fragment(service, node):
     async def redirects(request):
         return web.Response(status=302, headers={"Location": f"http://{request.host}/a%2Fb?c=d#e"})
