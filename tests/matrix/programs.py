@@ -293,7 +293,7 @@ class MeshCerts(Program):
 class KubernetesSync(Program):
     """The version is in the address of an instance that the sync imports, and of a pod that it registers."""
 
-    watches = 4  # its lock, its check, its catalog node and the imported service
+    watches = 5  # its lock's session and key, its check, its catalog node and the imported service
 
     def __init__(self, row, deployment):
         super().__init__(row, deployment)

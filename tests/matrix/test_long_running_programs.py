@@ -44,6 +44,7 @@ COLUMNS = {
     "fork": faults.forked,
 }
 
+# The columns 404 and cert close all connections at once, so a heartbeat may be late behind the TLS handshakes.
 MATRIX = """
                         | none  kill froze hole 404   quorum down  429   backup new    quota rotate token  policy cert  pause fork
 lookup                  | quiet on   on    on   quiet warns  warns warns quiet  warns  quiet quiet  warns  warns  quiet on    quiet
@@ -63,21 +64,21 @@ events                  | quiet on   on    on   quiet warns  warns warns ends   
 async events            | quiet on   on    on   quiet warns  warns warns ends   ends   quiet quiet  warns  ends   quiet on    -
 identity                | quiet on   on    on   quiet warns  warns warns quiet  warns  quiet quiet  denies denies quiet on    quiet
 async identity          | quiet on   on    on   quiet warns  warns warns quiet  warns  quiet quiet  denies denies quiet on    -
-registered              | quiet on   on    on   quiet warns  warns warns quiet  on     quiet quiet  warns  warns  quiet on    quiet
-async registered        | quiet on   on    on   quiet warns  warns warns quiet  on     quiet quiet  warns  warns  quiet on    -
-ready                   | quiet on   on    on   quiet warns  warns warns quiet  on     quiet quiet  warns  warns  quiet on    quiet
-async ready             | quiet on   on    on   quiet warns  warns warns quiet  on     quiet quiet  warns  warns  quiet on    -
-lock                    | quiet on   on    on   quiet ends   ends  ends  quiet  ends   quiet quiet  ends   ends   quiet ends  quiet
-async lock              | quiet on   on    on   quiet ends   ends  ends  quiet  ends   quiet quiet  ends   ends   quiet ends  -
-leader                  | quiet on   on    on   quiet ends   ends  ends  quiet  ends   quiet quiet  ends   ends   quiet ends  quiet
-async leader            | quiet on   on    on   quiet warns  warns warns quiet  on     quiet quiet  warns  warns  quiet on    -
-raftreg run             | quiet on   on    on   quiet warns  warns warns quiet  on     quiet quiet  warns  warns  quiet on    -
-raftreg run --mesh      | quiet on   on    on   quiet warns  warns warns quiet  warns  quiet quiet  warns  warns  quiet on    -
-raftreg lock            | quiet on   on    on   quiet ends   ends  ends  quiet  ends   quiet quiet  ends   ends   quiet ends  -
+registered              | quiet on   on    on   on    warns  warns warns quiet  on     quiet quiet  warns  warns  on    on    quiet
+async registered        | quiet on   on    on   on    warns  warns warns quiet  on     quiet quiet  warns  warns  on    on    -
+ready                   | quiet on   on    on   on    warns  warns warns quiet  on     quiet quiet  warns  warns  on    on    quiet
+async ready             | quiet on   on    on   on    warns  warns warns quiet  on     quiet quiet  warns  warns  on    on    -
+lock                    | quiet on   on    on   on    ends   ends  ends  quiet  ends   quiet quiet  ends   ends   on    ends  quiet
+async lock              | quiet on   on    on   on    ends   ends  ends  quiet  ends   quiet quiet  ends   ends   on    ends  -
+leader                  | quiet on   on    on   on    ends   ends  ends  quiet  ends   quiet quiet  ends   ends   on    ends  quiet
+async leader            | quiet on   on    on   on    warns  warns warns quiet  on     quiet quiet  warns  warns  on    on    -
+raftreg run             | quiet on   on    on   on    warns  warns warns quiet  on     quiet quiet  warns  warns  on    on    -
+raftreg run --mesh      | quiet on   on    on   on    warns  warns warns quiet  warns  quiet quiet  warns  warns  on    on    -
+raftreg lock            | quiet on   on    on   on    ends   ends  ends  quiet  ends   quiet quiet  ends   ends   on    ends  -
 raftreg watch           | quiet on   on    on   quiet warns  warns warns quiet  warns  quiet quiet  warns  warns  quiet on    -
 raftreg events          | quiet on   on    on   quiet warns  warns warns resets resets quiet quiet  warns  warns  quiet on    -
 raftreg mesh certs      | quiet on   on    on   quiet warns  warns warns quiet  warns  quiet quiet  warns  warns  quiet on    -
-raftreg kubernetes sync | quiet on   on    on   quiet warns  warns warns on     warns  quiet quiet  warns  warns  quiet on    -
+raftreg kubernetes sync | quiet on   on    on   on    warns  warns warns on     warns  on    quiet  warns  warns  on    on    -
 """  # noqa: E501
 
 
