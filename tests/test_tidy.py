@@ -379,6 +379,9 @@ def _asserts(function: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
     for node in ast.walk(function):
         if isinstance(node, ast.Assert):
             return True
+        # These fail unless their condition becomes true.
+        if isinstance(node, ast.Call) and ast.unparse(node.func) in ("until", "wait_until"):
+            return True
         if isinstance(node, ast.Call):
             name = ast.unparse(node.func).rpartition(".")[2].lstrip("_")
             if name in ("raises", "warns") or name.startswith(("assert", "check", "expect")):

@@ -334,7 +334,8 @@ class SessionLock:
         """Watch the key until the lock is released or lost. After an error, a non-blocking read allows failover."""
         while not self._ended.is_set() and not self.is_lost:
             began = self._clock.now()
-            index, previous = call_with_timeout(WATCH_TIMEOUT_S, partial(self._verify, index)) or 0, index
+            previous = index
+            index = call_with_timeout(WATCH_TIMEOUT_S, partial(self._verify, index)) or 0
             if index in (0, previous):
                 self._ended.wait(max(0.0, began + RETRY_S - self._clock.now()))
 

@@ -76,6 +76,13 @@ def pydantic_converter(hint: Any, model_config: Mapping[str, Any], *, prefers_no
     members = [without_metadata(member) for member in union_members(without_metadata(hint))]
     is_binary = all(member in (bytes, pydantic.SecretBytes, types.NoneType) for member in members)
 
+    def is_valid(reading: Any) -> bool:
+        try:
+            adapter.validate_python([reading])
+        except Exception:  # Outside its model, a validator that needs other fields may raise anything.
+            return False
+        return True
+
     def convert(stored: bytes) -> Any:
         if is_binary:
             return stored
@@ -86,9 +93,7 @@ def pydantic_converter(hint: Any, model_config: Mapping[str, Any], *, prefers_no
             # pydantic would take True for the number 1.
             if isinstance(reading, bool) and bool not in members:
                 continue
-            # Outside its model, a validator that needs other fields may raise anything.
-            with contextlib.suppress(Exception):
-                adapter.validate_python([reading])
+            if is_valid(reading):
                 return reading
         if usual == "" and types.NoneType in members:
             return None

@@ -150,8 +150,9 @@ def _validate(operation: object) -> None:
         raise ValueError(f"`key` must be a string that is not empty, not {key!r}")
     if isinstance(operation, Put) and not isinstance(operation.value, str | bytes | bytearray | memoryview):
         raise TypeError(f"`value` of {key} must be bytes or text, not {type(operation.value).__name__}")
-    if isinstance(operation, Put) and not (isinstance(operation.flags, int) and 0 <= operation.flags < 2**64):
-        raise ValueError(f"`flags` of {key} must be an unsigned 64-bit integer, not {operation.flags!r}")
+    flags: object = operation.flags if isinstance(operation, Put) else 0
+    if not isinstance(flags, int) or not 0 <= flags < 2**64:
+        raise ValueError(f"`flags` of {key} must be an unsigned 64-bit integer, not {flags!r}")
     if isinstance(operation, Get) or (operation.cas is None and not isinstance(operation, Expect)):
         return
     if type(operation.cas) is not int or operation.cas < 0:

@@ -126,29 +126,22 @@ class Duties:
         level_worker = DutyWorker()
         rollouts = RolloutDuty(registry, rollout_worker.wake)
         levels = LevelDuty(registry, level_hold, level_worker.wake)
-        workers: dict[Duty, DutyWorker] = {
-            levels: level_worker,
-            rollouts: rollout_worker,
-            checks: check_worker,
-            self.sessions: session_worker,
-            own_node: own_node_worker,
-        }
-        duties: list[Duty] = [
-            checks,
-            self.sessions,
-            LivenessDuty(registry, lost_after_s, member_grace_s, self.sessions),
-            own_node,
-            health,
-            RestoreDuty(registry),
-            AutopilotDuty(registry, rejoin=rejoin, admit=admit),
-            levels,
-            self._acl,
-            self.cluster,
-            NodeStatsDuty(registry, free_bytes, self.cluster.take_over, self.cluster.copy_latencies),
-            QuotaDuty(registry),
-            rollouts,
+        node_stats = NodeStatsDuty(registry, free_bytes, self.cluster.take_over, self.cluster.copy_latencies)
+        self._worker_duties: list[tuple[DutyWorker, Duty]] = [
+            (check_worker, checks),
+            (session_worker, self.sessions),
+            (DutyWorker(), LivenessDuty(registry, lost_after_s, member_grace_s, self.sessions)),
+            (own_node_worker, own_node),
+            (DutyWorker(), health),
+            (DutyWorker(), RestoreDuty(registry)),
+            (DutyWorker(), AutopilotDuty(registry, rejoin=rejoin, admit=admit)),
+            (level_worker, levels),
+            (DutyWorker(), self._acl),
+            (DutyWorker(), self.cluster),
+            (DutyWorker(), node_stats),
+            (DutyWorker(), QuotaDuty(registry)),
+            (rollout_worker, rollouts),
         ]
-        self._worker_duties = [(workers.get(duty) or DutyWorker(), duty) for duty in duties]
         self._tasks: list[asyncio.Task[None]] = []
         self._subscribe(checks, health)
 

@@ -168,9 +168,7 @@ class Frontends:
         self.https_port = https.port if https is not None else 0
         add_gauges(metrics, registry, self._duties)
         diagnosis.add_metrics(metrics, context.discovery, registry)
-        metrics.add_gauge("checks_probed", "Health checks that this node probes.", lambda: len(prober))
-        text = "Probes of health checks that run now."
-        metrics.add_gauge("checks_in_flight", text, lambda: prober.in_flight)
+        self._add_probe_gauges(prober)
         self.dns_port = dns.address.port if dns.address is not None else 0
         _log_listeners(config, (self.http_port, self.https_port), dns.address)
 
@@ -187,6 +185,13 @@ class Frontends:
             lambda config: config.links.files,
         )
         return datacenters
+
+    def _add_probe_gauges(self, prober: Prober) -> None:
+        metrics = self._metrics
+        metrics.add_gauge("checks_probed", "Health checks that this node probes.", lambda: len(prober))
+        metrics.add_gauge(
+            "checks_in_flight", "Probes of health checks that run now.", lambda: prober.in_flight
+        )
 
     def _create_prober(self, context: ApiContext) -> Prober:
         unreachable = context.unreachable_checks

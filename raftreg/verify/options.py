@@ -69,7 +69,8 @@ def parse_urls(text: str) -> dict[str, Address]:
     for number, part in enumerate(text.split(","), 1):
         name, equals, url = part.strip().partition("=")
         if not equals:
-            name, url = f"n{number}", name
+            url = name
+            name = f"n{number}"
         scheme, separator, rest = url.rpartition("://")
         if separator and scheme not in _PORTS:
             raise ValueError(f'"{url}": only http:// and https:// are supported')
