@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
 
 from raftreg.client.threads import DaemonExecutor
 
@@ -18,6 +19,14 @@ def check_synchronous(ready: ReadyFunction | None) -> None:
         raise TypeError("`ready` must be a synchronous function here. For `async def`, use AsyncClient.")
 
 
+def _call_in_thread(ready: ReadyFunction) -> bool | Awaitable[bool]:
+    try:
+        return ready()
+    except (StopIteration, SystemExit) as error:
+        # asyncio would never deliver the first, and the second would stop the event loop.
+        raise RuntimeError(f"`ready` raised {type(error).__name__}") from error
+
+
 class Readiness:
     """Calls `ready`, one call at a time. A synchronous function runs in a thread, so it may block."""
 
@@ -26,41 +35,46 @@ class Readiness:
         self._service = service
         self._ready = ready
         self._timeout_s = timeout_s
-        self._thread_call: asyncio.Future[bool | Awaitable[bool]] | None = None
+        self._thread_call: Future[bool | Awaitable[bool]] | None = None
 
     @property
     def status(self) -> str:
         return "critical" if self.problem else "passing"
 
     async def update(self) -> None:
-        """Call the function. An exception or a timeout means not ready, and is logged once."""
+        """Call the function. A false result, an exception or a timeout means not ready, and is logged once."""
         if self._ready is None:
             return
+        if self._thread_call is not None and not self._thread_call.done():
+            return  # The last call has timed out. A thread cannot be cancelled, so do not add another.
         deadline = asyncio.timeout(self._timeout_s)
         try:
             async with deadline:
                 is_ready = await self._call(self._ready)
-        except Exception as error:
+        except (Exception, asyncio.CancelledError) as error:
+            task = asyncio.current_task()
+            if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
+                raise  # The heartbeats were cancelled, and not just something that `ready` awaited.
             if deadline.expired():
                 self._fail(f"`ready` did not return within {self._timeout_s:.1f} s.", None)
             else:
                 # Everyone who may look up the service sees this text, and the error's message may hold a secret.
                 self._fail(f"`ready` raised {type(error).__name__}.", error)
         else:
-            if is_ready and self.problem:
+            if not is_ready:
+                self._fail("The application is not ready.", None)
+            elif self.problem:
                 log.info("This instance of %s is ready.", self._service)
-            self.problem = "" if is_ready else "The application is not ready."
+                self.problem = ""
 
     async def _call(self, ready: ReadyFunction) -> bool:
         if inspect.iscoroutinefunction(ready):
             return bool(await ready())
-        # A thread cannot be cancelled, so wait for a call that hangs instead of adding another.
-        if self._thread_call is None or self._thread_call.done():
-            self._thread_call = asyncio.wrap_future(DaemonExecutor().submit(ready))
-        result = await asyncio.shield(self._thread_call)
+        self._thread_call = DaemonExecutor().submit(_call_in_thread, ready)
+        result = await asyncio.wrap_future(self._thread_call)
         return bool(await result if inspect.isawaitable(result) else result)
 
-    def _fail(self, problem: str, error: Exception | None) -> None:
+    def _fail(self, problem: str, error: BaseException | None) -> None:
         if problem != self.problem:
             log.warning("This instance of %s is critical. %s", self._service, problem, exc_info=error)
         self.problem = problem

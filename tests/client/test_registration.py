@@ -11,6 +11,7 @@ import time
 import pytest
 
 from raftreg.client import AsyncClient, Client, Denied, Unavailable, registration
+from raftreg.client.readiness import Readiness
 from tests.client.following import eventually, logged
 from tests.client.listening import Program
 from tests.client.test_hidden_data import Secured
@@ -238,6 +239,31 @@ def test_ready_decides_the_status(registry, port, caplog):
         released.set()
         eventually(lambda: registry.lookup("readiness"))
     assert 1 == len(logged(caplog, "WARNING", "ZeroDivisionError"))
+    assert 1 == len(logged(caplog, "WARNING", "is not ready"))
+
+
+@pytest.mark.parametrize("error", [asyncio.CancelledError, StopIteration, SystemExit])
+async def test_ready_recovers_from_an_exception_that_is_special_to_asyncio(error):
+    def ready():
+        if errors:
+            raise errors.pop()
+        return True
+
+    errors = [error]
+    readiness = Readiness("web", ready, timeout_s=10)
+    await readiness.update()
+    assert "raised" in readiness.problem
+    await readiness.update()
+    assert "passing" == readiness.status
+
+
+async def test_a_late_result_of_ready_does_not_count():
+    released = threading.Event()
+    readiness = Readiness("web", released.wait, timeout_s=0.2)
+    await readiness.update()
+    asyncio.get_running_loop().call_soon(released.set)
+    await readiness.update()
+    assert "critical" == readiness.status
 
 
 async def test_ready_may_be_asynchronous_only_for_the_async_client(node, registry, port):
