@@ -22,7 +22,7 @@ from pysyncobj.journal import Journal as PysyncobjJournal
 from raftreg.consensus.members import Members
 from raftreg.consensus.storage.segment_format import LargeRecord
 from raftreg.errors import Fatal, NewerFormat, StartRefused
-from raftreg.runtime.memory import LARGE_BYTES, pack_chunks
+from raftreg.runtime.memory import LARGE_BYTES, pack_chunks, untrack
 from raftreg.structs import FrozenStruct
 
 SLICE_ENTRIES = 1024
@@ -199,7 +199,10 @@ class RaftLog(PysyncobjJournal):  # type: ignore[misc]  # pysyncobj is untyped
         """Append one entry. Its index must follow the last one."""
         if self.entries and idx != self.entries[-1].index + 1:
             raise Fatal(f"append at index {idx} after {self.entries[-1].index}")
-        self.entries.append(LogEntry(command, idx, term))
+        entry = LogEntry(command, idx, term)
+        # Python does this only for plain tuples. A long log would add tens of milliseconds to a full collection.
+        untrack(entry)
+        self.entries.append(entry)
         self.size_bytes += len(command)
         record = (_ADD, idx, term, command)
         is_large = len(command) >= LARGE_BYTES

@@ -1,5 +1,7 @@
 """The Raft log: bounded slices, member sets and replay after a restart."""
 
+import gc
+
 import msgpack
 import pytest
 
@@ -27,6 +29,13 @@ def test_an_empty_log_begins_with_the_genesis() -> None:
     fresh = journal()
     assert (1, 0, GENESIS) == (fresh.last, fresh.term_at(1), fresh.entries[0][0])
     assert CLUSTER == fresh.latest.members
+
+
+def test_the_garbage_collector_does_not_scan_appended_entries() -> None:
+    log = journal()
+    log.add(b"x", 2, 1)
+    gc.collect(0)
+    assert not gc.is_tracked(log.entries[-1])
 
 
 def test_an_open_slice_is_bounded_by_entries() -> None:
