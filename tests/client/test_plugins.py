@@ -283,6 +283,20 @@ def test_a_grpc_channel_follows_the_instances(node):
     assert [{b"one"}, {b"one", b"other"}, [True, True], {b"other"}, {b"one", b"other"}] == asyncio.run(run())
 
 
+def test_a_grpc_call_may_stream_in_one_direction(node):
+    async def run():
+        server, port = _greeter(b"one")
+        await server.start()
+        node.register("streamer", port)
+        async with AsyncClient() as registry, plugins.grpc.channel("streamer", registry=registry) as channel:
+            responses = channel.unary_stream("/shop.Greeter/Chat")(b"a ")
+            assert [b"a one"] == [response async for response in responses]
+            assert b"b one" == await channel.stream_unary("/shop.Greeter/Chat")(iter([b"b "]))
+        await server.stop(None)
+
+    asyncio.run(run())
+
+
 @pytest.mark.parametrize("kind", ["unary_unary", "stream_stream"])
 @pytest.mark.parametrize(
     ("has_node", "wait_for_ready", "code"),
