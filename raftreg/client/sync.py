@@ -121,7 +121,8 @@ def iterated(
         loop_thread = shared_loop_thread()
         try:
             while True:
-                self._wrapped()  # The consumer may have forked.
+                # If the consumer has forked since the last value, this moves the client to the child's own loop.
+                self._wrapped()
                 loop_thread = shared_loop_thread()
                 try:
                     yield loop_thread.run(values.__anext__())

@@ -249,7 +249,9 @@ class Progress:
         if window.held_from is None:
             if not entries or not window.full:
                 return True
-            _, window.held_from, _ = entries[0]
+            _data, first_index, _term = entries[0]
+            window.held_from = first_index
+        # Later entries must not overtake the held ones, so stop pysyncobj from offering the rest of the log.
         self.member.set_next_index(member, self.member.log.last + 1)
         return False
 
