@@ -15,6 +15,7 @@ from raftreg.duties.cluster_history import STATS_CALL, VIEW_CALL
 from raftreg.duties.feature_levels import LEVEL_CALL
 from raftreg.duties.messages import AGAIN_CALL, RENEWAL_CALL, TTL_CALL
 from raftreg.duties.sessions import TIMES_CALL
+from raftreg.duties.ttl_handover import HANDOVER_CALL
 from raftreg.errors import Denied
 from raftreg.model import (
     Check,
@@ -351,6 +352,7 @@ MESSAGES: Final[Mapping[str, Rule]] = {
     HEALTH_CALL: _needs("operator", "read"),
     VIEW_CALL: _needs("operator", "read"),
     STATS_CALL: _needs("operator", "write"),
+    HANDOVER_CALL: _needs("operator", "write"),
     LEVEL_CALL: _needs("operator", "write"),
 }
 

@@ -34,7 +34,7 @@ from tests.access.populated_node import rule
 from tests.access.test_each_route import INTENTION, ROWS, by_guard, target_of
 from tests.api.in_process import NODE_ID
 from tests.api.trio import Member
-from tests.asynchronous import async_test
+from tests.asynchronous import async_test, until
 from tests.fake_cluster import FakeCluster
 
 ADMIN = "bbbbbbbb-2222-3333-4444-555555555555"
@@ -119,7 +119,7 @@ async def test_every_route_rejects_a_token_whose_deletion_the_node_has_not_appli
     session = await pair.send("PUT", "/v1/session/create", {"TTL": "60s"})
     query = await pair.send("POST", "/v1/query", {"Name": "q", "Service": {"Service": "web"}})
     ids = {"session": json.loads(session.body)["ID"], "query": json.loads(query.body)["ID"]}
-    if "/connect/" in name:
+    if "/connect/" in name or "/mesh/" in name:
         assert 200 == (await pair.send("PUT", "/v1/connect/ca/configuration", {"Provider": "consul"})).status
         intention = await pair.send("POST", "/v1/connect/intentions", INTENTION)
         ids["intention"] = json.loads(intention.body)["ID"]
@@ -229,7 +229,7 @@ async def test_a_write_does_not_reach_a_record_that_got_another_owner_on_its_way
     await pair.leader.write(Register("n1", service=Service("n1", "x", "web")))
     pair.cluster.faults = ["hang"]
     response = pair.send("PUT", "/v1/catalog/deregister", {"Node": "n1", "ServiceID": "x"})
-    await asyncio.sleep(0.02)
+    await until(lambda: not pair.cluster.faults)
     await pair.leader.write(Register("n1", service=Service("n1", "x", "db")))
     pair.cluster.released.set()
     assert 403 == (await response).status

@@ -58,6 +58,7 @@ def test_startup_scans_the_log_for_every_acl_command():
 
 def test_each_query_has_a_rule():
     core = {one for one in classes(raftreg.state, "topics", "run") if one.__name__ != "StateQuery"}
+    core |= set(classes(raftreg.state.configuration, "topics", "run"))
     of_features = {query for feature in FEATURES for query in feature.queries}
     assert of_features == set(FeatureQuery.__subclasses__())
     # WithConfig has the rule of the query that it wraps.
