@@ -171,8 +171,8 @@ export function access(app) {
   const code = (content) => html`<code>${content}</code>`;
   const cells = {
     tokens: (one) => [name(one.Description || "–"), code(one.AccessorID), grants(one), dateTime(t, one.ExpirationTime) || t.never, actions(one)],
-    policies: (one) => [name(one.Name), one.Description, code(one.ID), actions(one)],
-    roles: (one) => [name(one.Name), one.Description, grants(one), actions(one)],
+    policies: (one) => [name(one.Name), html`<bdi>${one.Description}</bdi>`, code(one.ID), actions(one)],
+    roles: (one) => [name(one.Name), html`<bdi>${one.Description}</bdi>`, grants(one), actions(one)],
     missing: (one) => [name(one.Who), code([one.Needs].flat().join(", ")), t.number(one.Count), t.ago(age(t, one.Last))],
   }[tab];
   const row = (record, position) =>
