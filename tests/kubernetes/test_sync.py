@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from raftreg.client.lock_keys import acquire_operations
 from raftreg.errors import Denied, Refused
 from raftreg.kubernetes import pod_sync
 from raftreg.kubernetes.plan import SideUnreachable
@@ -223,3 +224,23 @@ async def test_a_rejected_token_is_logged_once_for_all_services(kubernetes, cata
     async with sync(reject):
         await until(lambda: catalog.has_health("critical", "Failed pods are still removed"))
     assert 1 == caplog.text.count("ACL not found")
+
+
+async def test_writes_that_resemble_those_of_the_sync_cannot_fill_the_headroom_of_the_quota(catalog, sync):
+    async with sync():
+        await until(lambda: catalog.has_health("passing"))
+    session = catalog.call("PUT", "session/create", {})["ID"]
+    fill_quota(catalog)
+
+    def status_of(path, body):
+        return request(catalog.port, "PUT", f"/v1/{path}", json.dumps(body).encode()).status
+
+    instance = {"Service": "raftreg-sync", "ID": "raftreg-sync-prod-shop"}
+    sessions = [{"Name": "raftreg/kubernetes/prod/shop", "TTL": "1h"}] * 20
+    statuses = {
+        # The sessions come first, because they use up the last bytes below the quota.
+        "session": [status_of("session/create", one) for one in sessions][-1],
+        "key": status_of("txn", acquire_operations("raftreg/kubernetes/prod/SHOP", session, 0, None)),
+        "instance": status_of("catalog/register", {"Node": "vm", "Address": MACHINE, "Service": instance}),
+    }
+    assert {"key": 507, "instance": 507, "session": 507} == statuses
