@@ -93,6 +93,10 @@ class AgentTokens:
         """Return the secret of that kind, or "". The DNS token falls back to the default token."""
         return self._tokens.get(kind) or (self._tokens.get("default", "") if kind == "dns" else "")
 
+    def is_set(self, kind: str) -> bool:
+        """Return whether that kind has its own secret, rather than a fallback."""
+        return bool(self._tokens.get(kind))
+
     def set(self, kind: str, secret: str) -> None:
         """Store a secret, or remove it if it is empty."""
         self._tokens[kind] = secret

@@ -88,11 +88,14 @@ class RemoteQueries:
         )
 
     def _token(self) -> str:
-        """A local token never leaves its datacenter, and one that this node does not know could be local."""
-        secret = self._access.tokens.get("dns") or ANONYMOUS_SECRET
+        """Return the secret to send. The default token and local tokens never leave their datacenter."""
+        if not self._access.tokens.is_set("dns"):
+            return ANONYMOUS_SECRET
+        secret = self._access.tokens.get("dns")
         token = self._access.acl.find(secret)
-        may_be_local = self._access.mode != "off" if token is None else token.local
-        return ANONYMOUS_SECRET if may_be_local else secret
+        if token is None and self._access.mode != "off":
+            raise Refused(403, "this node's DNS token does not exist in its own datacenter. Set another one.")
+        return ANONYMOUS_SECRET if token is not None and token.local else secret
 
 
 def _instance(row: dict[str, Any], *, translate: bool) -> Instance:

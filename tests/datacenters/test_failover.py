@@ -294,3 +294,22 @@ async def test_a_remote_prepared_query_runs_with_the_dns_token_unless_that_is_lo
         assert await dig(dc1, "find.query.dc2") == ["10.2.0.1"]
         await dc2.create_token(rules, await use_new_token(Local=True))
         assert await dig(dc1, "find.query.dc2") == "NXDOMAIN"
+
+
+@pytest.mark.slow
+async def test_a_remote_prepared_query_never_uses_the_default_token_and_fails_with_a_deleted_one(tmp_path):
+    async with Sites(tmp_path) as sites:
+        dc2 = await sites.start("dc2", acl="deny")
+        dc1 = await start_with_dns(sites, {"dc2": dc2}, {"dc2": ROOT}, acl="deny")
+        await dc1.until_up("dc2")
+        await dc2.register("web", address="10.2.0.1")
+        await create_query(dc2, "find", {}, token=ROOT)
+        token = (await dc1.put("/v1/acl/token", {}, token=ROOT)).json
+        await dc2.create_token(EVERY + 'service "web" { policy = "read" }', token["SecretID"])
+        answers = {}
+        for kind in ("default", "dns"):
+            await dc1.put(f"/v1/agent/token/{kind}", {"Token": token["SecretID"]}, token=ROOT)
+            answers[kind] = await dig(dc1, "find.query.dc2")
+        await dc1.request("DELETE", f"/v1/acl/token/{token['AccessorID']}", token=ROOT)
+        answers["deleted"] = await dig(dc1, "find.query.dc2")
+        assert answers == {"default": "NXDOMAIN", "dns": ["10.2.0.1"], "deleted": "SERVFAIL"}
