@@ -4,6 +4,7 @@
 spaces around an address were kept too. Each conversion is a compare-and-set, so several nodes may attempt it at once.
 """
 
+import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -114,12 +115,20 @@ class MigrationDuty:
         return _POLL_S
 
     async def _convert_all(self) -> int:
-        """Return the number of records whose conversion was attempted."""
+        """Return the number of records whose conversion was attempted. A rejection is raised after all attempts."""
         state = self._registry.state
         services = [service for host in state.catalog.hosts.values() for service in host.services.values()]
         attempted = 0
+        rejection = None
         async for service in paced(services, _AT_ONCE):
             if steps := conversion_steps(state.catalog, service):
-                await self._registry.write(Transaction(tuple(steps)))
                 attempted += 1
+                try:
+                    await self._registry.write(Transaction(tuple(steps)))
+                except Refused as refused:
+                    rejection = refused
+                    # A rejection comes without any wait, and there may be thousands.
+                    await asyncio.sleep(0)
+        if rejection is not None:
+            raise rejection
         return attempted

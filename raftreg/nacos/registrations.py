@@ -27,6 +27,7 @@ from raftreg.nacos.instances import (
     BY_BEATS,
     DEFAULT_CLUSTER,
     LEASE,
+    bare_address,
     connection_of,
     endpoint_of,
     find_record,
@@ -105,10 +106,12 @@ class NacosRegistrations:
         if self._is_connected(service_id):
             raise Refused(409, "a connected gRPC client has registered this instance: change it with PUT")
         command = registration_of(self._context.node_name, name, instance, None, by_beats=instance.ephemeral)
-        # During an upgrade, `MigrationDuty` has not run yet.
+        # During an upgrade, `MigrationDuty` has not run yet. A record with the same address is simply replaced.
         old, _ = self._find(unconverted_id(name, instance))
-        if old is not None and (steps := conversion_steps(self._registry.state.catalog, old)):
-            await _transact(registry, steps)
+        if old is not None and old.address != bare_address(instance.ip):
+            steps = conversion_steps(self._registry.state.catalog, old)
+            if steps:
+                await _transact(registry, steps)
         await self._register(registry, command)
 
     def takes_beats(self, service_id: str) -> bool:

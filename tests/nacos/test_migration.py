@@ -31,6 +31,12 @@ async def send(node, method, ip, port, **fields):
     assert "ok" == (await node.form(method, "v1/ns/instance", **instance, **fields)).text
 
 
+async def fill_quota(node):
+    await node.api("PUT", "kv/fill", b"x" * 100_000)
+    quota = node.server.datacenters._local.quota
+    quota.use_limit(quota.used - 5000)
+
+
 async def addresses(node, query=""):
     rows = await node.api("GET", f"health/service/web?{query}")
     return sorted((row["Service"]["Port"], row["Service"]["Address"]) for row in rows)
@@ -69,3 +75,31 @@ async def test_requests_find_an_old_record_during_an_upgrade():
         await send(node, "POST", IPV6, 1)
         await send(node, "DELETE", IPV6, 2)
         assert [(1, "2001:db8::1")] == await addresses(node)
+
+
+async def test_a_token_for_the_service_alone_registers_an_old_record_again():
+    async with nacos_node(max_feature_level=KEY_RULES, acl="deny") as node:
+        secret, _ = await node.token('service "web" { policy = "write" }')
+        await store_old(node, IPV6, 1, is_drained=True)
+        await send(node, "POST", IPV6, 1, accessToken=secret)
+        assert [(1, "2001:db8::1")] == await addresses(node)
+        assert [] == await addresses(node, "passing")
+
+
+async def test_a_full_quota_does_not_reject_an_old_record_that_registers_again():
+    async with nacos_node(max_feature_level=KEY_RULES) as node:
+        await store_old(node, "192.0.2.4", 4, weight=0.0)
+        await fill_quota(node)
+        await send(node, "POST", "192.0.2.4", 4, weight=0)
+        assert [] == await addresses(node, "passing")
+
+
+async def test_a_rejected_conversion_does_not_hold_back_the_others(caplog):
+    async with nacos_node() as node:
+        await store_old(node, "192.0.2.4", 4, weight=0.0)
+        await send(node, "POST", IPV6, 6)
+        await store_old(node, IPV6, 6)
+        await fill_quota(node)
+        await node.api("PUT", "snapshot", (await node.http("GET", "/v1/snapshot")).body)
+        await until(lambda: "cannot be converted yet: storage quota exceeded" in caplog.text)
+        assert [(4, "192.0.2.4"), (6, "2001:db8::1")] == await addresses(node)
