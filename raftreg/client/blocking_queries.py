@@ -29,6 +29,7 @@ async def responses(requests: Requests, request: RegistryRequest, state: WatchSt
     """
     clock = requests.clock
     index = 0
+    # Until a query has succeeded, a rejection is reported at once.
     grace_s = 0.0
     while True:
         began = clock.now()
@@ -59,6 +60,7 @@ async def responses(requests: Requests, request: RegistryRequest, state: WatchSt
 
 
 async def _next_response(requests: Requests, request: RegistryRequest, index: int) -> Reply:
+    """Run a blocking query on `index`. If that is 0 or the node fails, read from any node without blocking."""
     reply = await requests.watch_once(request, index) if index else None
     # After a failure, only a read that does not block can tell a silent node from an unchanged result.
     return reply or await requests.send(request, OUTAGE_S)
@@ -200,6 +202,7 @@ class FollowedRows:
         self, reply: Reply, previous: dict[Hashable, Row]
     ) -> tuple[Reply, list[Row], dict[Hashable, set[str]]]:
         """Return the response to use, its rows, and the permissions that the token lacks for each vanished row."""
+        # Vanished rows that the token may read. If the next response lacks them too, they were deleted.
         readable: set[Hashable] = set()
         while True:
             current = self._parse(reply)

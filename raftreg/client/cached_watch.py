@@ -65,11 +65,12 @@ class CachedWatch:
         """Keep the data current. Pass this to `WatchSupervisor.start`."""
         # After a fork, the previous lock may be held by a task that never continues.
         self._updating = asyncio.Lock()
-        latest = self._latest
+        latest_when_sent = self._latest
+        # Each iteration sends a query. `refresh` may accept a newer response while that query is in flight.
         async for reply in responses(self._requests, self._rows.request, self.state):
-            await self._accept(reply, latest_when_sent=latest)
+            await self._accept(reply, latest_when_sent=latest_when_sent)
             await self._store()
-            latest = self._latest
+            latest_when_sent = self._latest
 
     async def stop(self) -> None:
         """End the watch, its iterators and its subscriptions."""
@@ -136,12 +137,14 @@ class CachedWatch:
         return subscription
 
     def _error(self, timeout_s: float) -> RaftregError:
+        """Return why there is no data: the watch's own error, such as Denied, or else Unavailable."""
         failure = self.state.failure
         if isinstance(failure, RaftregError) and not isinstance(failure, Unavailable):
             return failure.with_traceback(None)
         return Unavailable(self.state.subject, timeout_s, tuple(self._rows.request.tries.values()))
 
     async def _accept(self, reply: Reply, latest_when_sent: Reply | None) -> None:
+        """Use a response, unless it was overtaken. `latest_when_sent` is what `_latest` was when its query began."""
         async with self._updating:
             latest = self._latest
             if latest is not None and latest is not latest_when_sent and reply.index < latest.index:
@@ -150,6 +153,7 @@ class CachedWatch:
                 # The disk cache shows whether the data was lost with its cluster.
                 await self._assume_stored()
             self._latest = await self._rows.update(reply)
+            # A first result that is empty because of a problem is not data, so that `load` raises the problem.
             if self._rows.rows or self._rows.problem is None or self.has_data:
                 await self._apply_rows()
             self._rows.report(self.state)
@@ -186,6 +190,7 @@ class CachedWatch:
         return cluster_id
 
     async def _store(self) -> None:
+        """Write the rows in use to the disk cache."""
         reply = self._latest
         rows = self._rows.rows
         if reply is not None and self._rows.problem is None:

@@ -37,13 +37,14 @@ class _SettingsRows(FollowedRows):
         self._model = model
 
     async def _why_incomplete(self, reply: Reply, current: list[Row]) -> Denied | None:
+        """Return an error if ACLs may hide the key of a field that has no value in the response."""
         model = self._model
         if reply.is_filtered and not model.has_fixed_keys:
             return Denied(
                 "key:read", text="ACLs hide some keys under the prefix, for which the token lacks key:read"
             )
-        visible = [model.find(relative_key(entry_of(row), self._prefix)) for row in current]
-        unset_keys = [key for key in model.field_keys() if model.find(key) not in visible]
+        visible_fields = [model.find(relative_key(entry_of(row), self._prefix)) for row in current]
+        unset_keys = [key for key in model.field_keys() if model.find(key) not in visible_fields]
         folder = f"{self._prefix}/" if self._prefix[-1:].isalnum() else self._prefix
         missing = await missing_permissions(self._requests, [f"key:read:{folder}{key}" for key in unset_keys])
         if missing:
@@ -132,6 +133,7 @@ class FollowedSettings(Generic[T]):
     async def _apply(self, rows: list[Row]) -> None:
         # The application's validators may be slow, and must not delay heartbeats.
         await run_blocking(self._settings.update, [entry_of(row) for row in rows])
+        # The watch's request shares this dictionary, so its next query reports the outcome.
         self._parameters |= self._confirmation()
         rejected = [f"{key} is not in use: {reason}" for key, reason in self._settings.rejected.items()]
         self._watch.state.invalid_data = "; ".join(rejected) or None

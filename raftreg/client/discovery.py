@@ -165,6 +165,7 @@ class Lookups:
         return watched.watch.subscribe(partial(watched.result, tag), _are_same, callback)
 
     async def _load(self, name: str) -> _WatchedService:
+        """Return the cached service. If its watch is not running yet, start it and wait for data."""
         self._requests.watches.before_use()
         watched = self._watched.get(name)
         if watched is None or not watched.is_loaded:
@@ -187,6 +188,7 @@ class Lookups:
         return watched
 
     async def _follow_until_idle(self, watched: _WatchedService) -> None:
+        """Run the watch until the service has no listeners and has not been looked up for `_IDLE_S`."""
         loop = asyncio.get_running_loop()
         timer: asyncio.TimerHandle
 

@@ -80,11 +80,11 @@ class DiskCache:
                 return
         file.parent.mkdir(parents=True, exist_ok=True)
         # Another process or client may be writing the same entry.
-        new = file.with_suffix(f".{os.getpid()}-{threading.get_ident()}")
+        temporary = file.with_suffix(f".{os.getpid()}-{threading.get_ident()}")
         # Settings may be secrets.
-        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as handle:
+        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as handle:
             handle.write(body)
-        new.replace(file)
+        temporary.replace(file)
 
     def _load(self, file: Path) -> tuple[bytes, float]:
         body = file.read_bytes()

@@ -87,6 +87,7 @@ class EventStream:
             await asyncio.sleep(_PAUSE_S * requests.clock.uniform(0.2, 1.0))
 
     async def _read_from_one_node(self) -> AsyncGenerator[StreamMessage]:
+        """Yield messages until the node's stream ends. A connection error is recorded, and not raised."""
         requests = self._requests
         node = requests.nodes.in_order()[0]
         try:
@@ -122,6 +123,7 @@ class EventStream:
             raise error
 
     async def _newest_index(self, node: KnownNode) -> int:
+        """Return the node's newest index, which is the first ID in a stream without `since`."""
         request = RegistryRequest("GET", _PATH, self._filters)
         async with self._requests.streamed(node, request, _SILENT_S) as response:
             async for message in _messages(response):
@@ -130,6 +132,7 @@ class EventStream:
         raise aiohttp.ClientError("the stream ended before its first event")
 
     async def _read(self, node: KnownNode) -> AsyncGenerator[StreamMessage]:
+        """Yield the messages after the current position, and advance it. Raises TooOld at a gap."""
         request = RegistryRequest("GET", _PATH, {**self._filters, "since": self._position})
         async with self._requests.streamed(node, request, _SILENT_S) as response:
             if response.status == 410:
@@ -162,6 +165,7 @@ class EventStream:
                     yield message
 
     def _report(self, missing: set[str]) -> None:
+        """Report the missing permissions, except for prefixes under which a key was delivered anyway."""
         missing = missing - {
             f"key:read:{prefix}" for prefix, key in self._visible_keys.items() if key != prefix
         }
@@ -196,6 +200,7 @@ def _barrier() -> RegistryRequest:
 
 
 async def _messages(response: aiohttp.ClientResponse) -> AsyncIterator[StreamMessage]:
+    """Parse server-sent events, each of which ends with an empty line."""
     rest = b""
     async for chunk in response.content.iter_any():
         *messages, rest = (rest + chunk).split(b"\n\n")

@@ -179,14 +179,14 @@ class AsyncKeyValues:
         previous: dict[str, Entry] = {}
         async with aclosing(follow_keys(self._requests, prefix)) as results:
             async for entries in results:
-                now = {entry.key: entry for entry in entries}
+                current = {entry.key: entry for entry in entries}
                 for key, entry in previous.items():
-                    if key not in now:
+                    if key not in current:
                         yield Entry(key, b"", entry.modify_index, entry.create_index, deleted=True)
-                for key, entry in now.items():
+                for key, entry in current.items():
                     if entry != previous.get(key):
                         yield entry
-                previous = now
+                previous = current
 
 
 class KeyUpdate:

@@ -96,6 +96,7 @@ class RetryBudget:
         return True
 
     def _decay(self) -> None:
+        """Move the balance toward zero, so that old requests and retries stop counting."""
         now = self._clock.now()
         self._balance *= math.exp((self._updated_at - now) / _RETRY_WINDOW_S)
         self._updated_at = now
@@ -225,8 +226,8 @@ def choose_instance(
         candidates = [one for one in untried if not calls.is_ejected(one)] or untried or calls.usable(healthy)
     else:
         candidates = calls.usable(healthy)
-    near = [one for one in candidates if prefer.items() <= one.meta.items()] if prefer else candidates
-    return by(near or candidates, calls)
+    preferred = [one for one in candidates if prefer.items() <= one.meta.items()] if prefer else candidates
+    return by(preferred or candidates, calls)
 
 
 def healthy_with_tag(found: Instances, tag: str | None) -> Sequence[ServiceInstance]:

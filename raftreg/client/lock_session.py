@@ -80,6 +80,7 @@ class LockSession:
             task.cancel()
 
     def _remaining_s(self) -> float:
+        """Return how long the holder may still rely on the lock. That takes both a renewal and a read of the key."""
         return min(self._renewed_at, self._seen_at) + self._ttl_s * VALID_TTL_RATIO - self._clock.now()
 
     def _start(self, step: _Step) -> None:
@@ -121,6 +122,7 @@ class LockSession:
             self._renewed_at = sent_at
 
     async def _watch_key(self) -> None:
+        """Run one query on the key, and give up the lock if this session no longer holds it."""
         began = self._clock.now()
         index = self._index
         # After a failure, the next read does not block, so that it fails over to the other nodes.

@@ -120,6 +120,7 @@ class Lock:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        """Release the lock. If it was lost, raise LockLost, unless the block has an exception of its own."""
         if self.held:
             await self._exit(_RELEASE_S)
             return
@@ -170,6 +171,7 @@ class Lock:
                     try:
                         await self._attempt()
                     except RaftregError as error:
+                        # This excludes the subclass Denied, because the permission may still be granted.
                         if type(error) is Refused and error.status in (409, 413):
                             raise  # This key cannot be locked.
                         self._state.fail(error, grace_s=REJECTION_GRACE_S)

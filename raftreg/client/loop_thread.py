@@ -168,6 +168,7 @@ def shared_loop_thread() -> LoopThread:
 
 
 def _before_fork() -> None:
+    """Pause the loop. The lock stays held until `_after_in_parent`, so that no thread starts a loop meanwhile."""
     process = _this_process()
     process.lock.acquire()
     process.fork_depth += 1

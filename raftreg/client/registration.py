@@ -154,6 +154,7 @@ class RegisteredProgram:
         if self._leaving is None:
             self._leaving = asyncio.create_task(self._deregister(told), name=f"raftreg: {self.id} ends")
         was_registered = await asyncio.shield(self._leaving)
+        # Without a signal, a worker's server has stopped serving already, so there is nothing to drain.
         if is_first and was_registered and (told or self._worker is None):
             await asyncio.sleep(self._spec.drain)
 
@@ -171,12 +172,12 @@ class RegisteredProgram:
                 return False  # Another worker may have registered the instance.
             # A worker that exits before registering was signalled before our handler was installed.
             is_explicit = is_explicit or not was_registered
-            left = AfterWorkerExit.NOTHING
+            remaining = AfterWorkerExit.NOTHING
             if self._worker is not None:
-                left = await self._worker.leave(told=is_explicit)
-            if left is AfterWorkerExit.NOTHING:
+                remaining = await self._worker.leave(told=is_explicit)
+            if remaining is AfterWorkerExit.NOTHING:
                 await self._send_deregistration()
-            elif left is AfterWorkerExit.A_GAP and self._maybe_registered:
+            elif remaining is AfterWorkerExit.A_GAP and self._maybe_registered:
                 await self._register(max(self._spec.ttl, _STARTUP_TTL_S))
         except RaftregError as failure:
             log.warning("cannot deregister %s, so it expires with its TTL: %s", self.id, failure)
@@ -200,6 +201,7 @@ class RegisteredProgram:
         await self._requests.send(request, _DEREGISTER_S)
 
     async def _run(self, started: asyncio.Future[None]) -> None:
+        """Try to register, resolve `started`, and then send heartbeats until the program leaves."""
         with self._requests.watches.including(self._state):
             try:
                 await self._start()
@@ -300,6 +302,7 @@ class RegisteredProgram:
         body = json.dumps(self._definition(ttl_s)).encode()
         request = RegistryRequest("PUT", "/v1/agent/service/register", body=body)
         maybe_registered_before = self._maybe_registered
+        # Set before the request, which may take effect even if it is cancelled or its outcome is unknown.
         self._maybe_registered = True
         try:
             await self._requests.send(request, self._timeout_s, once=once)
@@ -327,7 +330,7 @@ class RegisteredProgram:
             log.info("The registry has lost %s, so it is registered again.", self.id)
 
     def _definition(self, ttl_s: float) -> dict[str, Any]:
-        what = self._spec
+        spec = self._spec
         check = {
             "CheckID": f"service:{self.id}",
             "Name": "heartbeat",
@@ -336,12 +339,12 @@ class RegisteredProgram:
             "DeregisterCriticalServiceAfter": _DEREGISTER_AFTER,
         }
         return {
-            "Name": what.service,
+            "Name": spec.service,
             "ID": self.id,
             "Address": self._address,
-            "Port": what.port,
-            "Tags": list(what.tags),
-            "Meta": dict(what.meta),
-            "Weights": {"Passing": what.weight, "Warning": 1},
+            "Port": spec.port,
+            "Tags": list(spec.tags),
+            "Meta": dict(spec.meta),
+            "Weights": {"Passing": spec.weight, "Warning": 1},
             "Check": check,
         }

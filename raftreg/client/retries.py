@@ -95,6 +95,7 @@ class HttpAttempts:
         return has_time and not all(map(self._calls.keeps_failing, untried))
 
     def _may_send_again(self) -> bool:
+        """Return whether to repeat a request that an instance may have received. If so, charge the retry budget."""
         if not self._is_repeatable or len(self.tried) >= _ATTEMPTS_MAX:
             return False
         if all(map(self._calls.keeps_failing, self._eligible)):

@@ -191,6 +191,7 @@ class SettingsModel(Generic[T]):
         return name.lower() if self._ignores_case else name
 
     def _read_pydantic(self) -> Iterator[SettingsField]:
+        """Yield the fields of a pydantic model, and set `_accepts_any_name`."""
         if hasattr(self._model, "model_rebuild"):
             self._model.model_rebuild(raise_errors=False)  # resolves types that are defined below the model
         config = _pydantic_config(self._model)
@@ -212,6 +213,7 @@ class SettingsModel(Generic[T]):
             )
 
     def _read_signature(self) -> Iterator[SettingsField]:
+        """Yield a field for each of the constructor's keyword arguments, and set `_accepts_any_name`."""
         try:
             parameters = inspect.signature(self._model).parameters
         except ValueError:

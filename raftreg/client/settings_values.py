@@ -43,16 +43,16 @@ def msgspec_converter(hint: Any) -> Converter | None:
     members = _supported_members(hint)
     if members in ([], [types.NoneType]):
         return None
-    binary = next((one for one in map(without_metadata, members) if one in (bytes, bytearray)), None)
+    binary_type = next((one for one in map(without_metadata, members) if one in (bytes, bytearray)), None)
 
     def convert(stored: bytes) -> Any:
-        if binary is None:
+        if binary_type is None:
             return _convert(_text(stored), members)
         with contextlib.suppress(ValueError):
             value = _convert(_text(stored), members)
-            if not isinstance(value, binary):
+            if not isinstance(value, binary_type):
                 return value
-        return binary(stored)  # unchanged, even if it is not text
+        return binary_type(stored)  # unchanged, even if it is not text
 
     return convert
 
@@ -179,6 +179,7 @@ def _readings(text: str) -> Iterator[Any]:
 
 def _supported_members(hint: Any) -> list[Any]:
     """Return the alternatives of a type that a value can be converted to, in the order in which to try them."""
+    # Keep `Annotated` only if it has constraints for msgspec to check.
     if not any(isinstance(one, msgspec.Meta) for one in get_args(hint)):
         hint = without_metadata(hint)
     if hint is object:
@@ -188,11 +189,14 @@ def _supported_members(hint: Any) -> list[Any]:
         return [hint] if _is_supported(hint) else []
     # Every value is a valid string, so `int | str` must try `int` first.
     supported = [one for member in members for one in _supported_members(member)]
+    # The order is None, all other types as declared, str, bytes.
     return sorted(supported, key=lambda one: (one is not types.NoneType, one is bytes, one is str))
 
 
 def _is_supported(hint: Any) -> bool:
+    """Return whether a stored value can be converted to this type."""
     if get_origin(hint) in _CONTAINERS:
+        # This module converts the items, so one supported member of a union is enough. `...` is that of a tuple.
         return all(_supported_members(item) for item in get_args(hint) if item is not ...)
     try:
         info = msgspec.inspect.type_info(without_metadata(hint))
@@ -201,6 +205,7 @@ def _is_supported(hint: Any) -> bool:
     if isinstance(info, msgspec.inspect.CustomType):
         return _is_pydantic_type(info.cls) or _is_built_from_text(info.cls)
     if isinstance(info, msgspec.inspect.CollectionType | msgspec.inspect.DictType):
+        # msgspec converts other collections as a whole, such as `Sequence[int]`.
         return all(_is_supported(item) for item in get_args(without_metadata(hint)) if item is not ...)
     return True
 

@@ -123,6 +123,7 @@ class GracefulShutdown:
             if result is not None:
                 log.error("cannot deregister an instance, so it expires with its TTL", exc_info=result)
         if number in self._received_signals:
+            # `_on_signal` takes this for a repeated signal, and passes it to the server's handler.
             os.kill(os.getpid(), number)
 
     def _restore_handlers(self) -> None:

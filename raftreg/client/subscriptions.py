@@ -66,6 +66,7 @@ class ChangeSubscription:
                 self._has_thread = True
 
     def _deliver(self) -> None:
+        """Call back until no notification is pending. The thread then ends, and `_notify` starts another."""
         while True:
             with self._lock:
                 if self._is_closed or not self._has_news:

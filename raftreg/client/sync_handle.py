@@ -73,6 +73,7 @@ class ClientHandle:
         requests = self._client._requests
         began = requests.clock.now()
         while (waited_s := requests.clock.now() - began) < _CATCH_UP_S:
+            # Data that is younger than this wait was confirmed after the fork.
             if all(watch.age < waited_s for watch in requests.watches.health().watches):
                 return
             await asyncio.sleep(_POLL_S)

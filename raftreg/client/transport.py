@@ -243,13 +243,14 @@ class Requests(Sender[ProgramAttempt]):
     async def _exchange(
         self, node: KnownNode, request: RegistryRequest, headers: Mapping[str, str]
     ) -> Reply | NodeFailure:
-        named = {**headers, **self._headers(node)}
+        """Return the response, or a failure that says whether the node may have applied the request."""
+        all_headers = {**headers, **self._headers(node)}
         try:
             async with self._open_session().request(
                 request.method,
                 self._url(node, request),
                 data=request.body or None,
-                headers=named,
+                headers=all_headers,
                 allow_redirects=False,
                 **self._tls_arguments(node),
             ) as response:

@@ -118,6 +118,7 @@ class ValidSettings(Generic[T]):
                 self.rejected[old_and_new[culprit].key] = error
                 return
         if not self.has_value:
+            # There is no valid model to change yet, so begin with one that has only the required fields.
             required = {
                 path: setting
                 for path, setting in settings.items()
@@ -178,6 +179,7 @@ def _reason(error: Exception, settings: Iterable[_Setting]) -> str:
     reason = "; ".join(details) or str(error) or type(error).__name__
     for setting in settings:
         if contains_secret(setting.fields[-1].hint):
+            # Longest first, or masking a part of a secret would leave the rest of it visible.
             for spelling in sorted(filter(None, _spellings(setting.stored)), key=len, reverse=True):
                 reason = reason.replace(spelling, "***")
     return reason

@@ -131,6 +131,7 @@ class WatchSupervisor:
                 except StopAsyncIteration:
                     return
                 except asyncio.CancelledError:
+                    # If only the step was cancelled, that was `restart` or `close`. After `close`, the loop ends.
                     consumer = asyncio.current_task()
                     if consumer is not None and consumer.cancelling():
                         raise

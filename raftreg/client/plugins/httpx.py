@@ -310,6 +310,7 @@ class _Response(httpx.Response):
             attempt.attempts.finish(self.status_code)
 
     def _adopt(self, replacement: httpx.Response, error: BaseException) -> None:
+        """Take the headers and the body of the repeated request, or raise `error` if its status differs."""
         # httpx has already decided on redirects and authentication by the first status.
         if replacement.status_code != self.status_code:
             raise error
