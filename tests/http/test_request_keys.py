@@ -34,7 +34,10 @@ NOT_IN_THE_KEY = {
     "if-none-match",  # these three by routes that are not eager
     "last-event-id",
     "x-envoy-expected-rq-timeout-ms",
+    # by the route for a leaf certificate, which is not eager
+    *("forwarded", "x-forwarded-for", "x-forwarded-proto"),
     # by Nacos's routes, which are not eager either
+    "content-type",
     *("accesstoken", "betaips", "casmd5", "long-pulling-timeout", "long-pulling-timeout-no-hangup"),
 }
 
