@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import Final
 
 from raftreg.cli.transport import CommandFailed, TokenSource
+from raftreg.errors import ConfigError
+from raftreg.tls.client import client_tls
 from raftreg.xds.bootstrap import CLIENT_CERTIFICATE, NODE_CA, TOKEN, ClientTlsFiles, secret_file
 from raftreg.xds.envoy import ALL_TYPE_URLS, Json
 
@@ -65,6 +67,7 @@ class EnvoySecrets:
         self._token = token
         self._tls = tls
         self._written: dict[str, Json] = {}
+        self._was_tls_usable = False
 
     def refresh(self) -> None:
         """Write the secrets that have changed. Raises CommandFailed, after which Envoy keeps the previous ones."""
@@ -72,15 +75,25 @@ class EnvoySecrets:
             if self._token is not None:
                 self._write(TOKEN, {"generic_secret": {"secret": {"inline_string": self._token()}}})
             if self._tls is not None:
-                self._write(NODE_CA, {"validation_context": {"trusted_ca": _content(self._tls.ca_file)}})
-                if self._tls.certificate is not None:
-                    pair = {
-                        "certificate_chain": _content(self._tls.certificate),
-                        "private_key": _content(self._tls.key or self._tls.certificate),
-                    }
-                    self._write(CLIENT_CERTIFICATE, {"tls_certificate": pair})
-        except OSError as error:
+                self._refresh_tls(self._tls)
+        except (OSError, ConfigError) as error:
             raise CommandFailed(f"the credentials cannot be passed to Envoy: {error}") from None
+
+    def _refresh_tls(self, tls: ClientTlsFiles) -> None:
+        """Pass on only usable files, because an Envoy that restarts has nothing but these copies."""
+        secrets = _tls_secrets(tls)
+        if any(self._written.get(name) != fields for name, fields in secrets.items()):
+            try:
+                client_tls(tls.ca_file, certificate=tls.certificate, key=tls.key)
+            except ConfigError:
+                # A renewal replaces the certificate and its key one after the other, so one failure is normal.
+                if not self._was_tls_usable:
+                    raise
+                self._was_tls_usable = False
+                return
+        self._was_tls_usable = True
+        for name, fields in secrets.items():
+            self._write(name, fields)
 
     def _write(self, name: str, fields: Json) -> None:
         if self._written.get(name) == fields:
@@ -90,6 +103,17 @@ class EnvoySecrets:
         temporary.write_text(json.dumps({"resources": [resource]}))
         temporary.replace(secret_file(self._directory, name))
         self._written[name] = fields
+
+
+def _tls_secrets(tls: ClientTlsFiles) -> dict[str, Json]:
+    secrets: dict[str, Json] = {NODE_CA: {"validation_context": {"trusted_ca": _content(tls.ca_file)}}}
+    if tls.certificate is not None:
+        pair = {
+            "certificate_chain": _content(tls.certificate),
+            "private_key": _content(tls.key or tls.certificate),
+        }
+        secrets[CLIENT_CERTIFICATE] = {"tls_certificate": pair}
+    return secrets
 
 
 def _content(file: str) -> Json:

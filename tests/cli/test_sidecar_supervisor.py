@@ -11,10 +11,11 @@ import pytest
 from raftreg.cli.envoy_secrets import EnvoySecrets, private_directory
 from raftreg.cli.sidecar_ports import reserve
 from raftreg.cli.sidecar_supervisor import SidecarSupervisor
-from raftreg.cli.transport import Forbidden, Unreachable
+from raftreg.cli.transport import CommandFailed, Forbidden, Unreachable
 from raftreg.errors import ConfigError
 from raftreg.formats.addresses import Address
-from raftreg.xds.bootstrap import SidecarIdentity
+from raftreg.xds.bootstrap import CLIENT_CERTIFICATE, ClientTlsFiles, SidecarIdentity, secret_file
+from tests.certificates import Authority
 from tests.e2e.cluster import free_ports
 from tests.fake_clock import FakeClock
 
@@ -157,3 +158,22 @@ def test_a_second_bootstrap_avoids_the_admin_port_of_the_first(cli, monkeypatch)
     assert admin == admin_port()
     with socket.create_server(("127.0.0.1", admin)):
         assert 0 == admin_port()
+
+
+def test_a_renewed_certificate_is_passed_on_only_with_its_key(tmp_path):
+    authority = Authority(tmp_path)
+    used = authority.issue("used")
+    renewed = authority.issue("renewed")
+    tls = ClientTlsFiles(str(authority.files.certificate), ["node"], str(used.certificate), str(used.key))
+    secrets = EnvoySecrets(tmp_path, None, tls)
+    secrets.refresh()
+    copy = secret_file(tmp_path, CLIENT_CERTIFICATE)
+    previous = copy.read_text()
+    renewed.certificate.replace(used.certificate)
+    secrets.refresh()
+    with pytest.raises(CommandFailed, match="do not belong together"):
+        secrets.refresh()
+    assert previous == copy.read_text()
+    renewed.key.replace(used.key)
+    secrets.refresh()
+    assert previous != copy.read_text()
