@@ -1646,6 +1646,7 @@ paths:
       security: [{token: ["intention:write"]}]
       parameters:
         - {name: name, in: path, required: true, description: The destination., schema: {type: string}, example: web}
+        - $ref: "#/components/parameters/cas"
         - $ref: "#/components/parameters/dc"
       requestBody:
         required: true

@@ -93,3 +93,13 @@ async def test_an_instance_that_a_strict_service_omits_is_reported(node):
     await register(node, 80)
     (skipped,) = (await diagnosis(node))["Skipped"]
     assert "it has no sidecar, and its service is strict" in skipped["Problem"]
+
+
+@async_test(run)
+async def test_the_mode_does_not_change_with_an_outdated_cas(node):
+    await enable(node)
+    assert 200 == (await node.put(f"{MODE}?cas=0", {"Mode": "audit"})).status
+    index = (await node.get(ENTRY)).json["ModifyIndex"]
+    assert 409 == (await node.put(f"{MODE}?cas={index - 1}", {"Mode": "enforce"})).status
+    assert "audit" == (await node.get(ENTRY)).json["Mode"]
+    assert 200 == (await node.put(f"{MODE}?cas={index}", {"Mode": "enforce"})).status

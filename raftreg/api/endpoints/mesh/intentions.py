@@ -41,6 +41,7 @@ from raftreg.model.acl_rules import INTENTION
 from raftreg.registry import ReadResult
 from raftreg.runtime.event_loop import paced
 from raftreg.state.changes import fold
+from raftreg.state.check_and_set import check_cas
 from raftreg.state.features.config_entries import (
     AUDIT,
     INTENTIONS,
@@ -205,9 +206,11 @@ async def put_mode(context: ApiContext, request: Request) -> Response:
     registry.require(INTENTION, "write", destination)
     mode = decode_body(request.body, _MODE_BODY).get(MODE)
     fields = stored_mode(destination, mode)
+    cas = parse_cas(request)
     request.subject = str(mode)
     for _ in range(_MODE_ATTEMPTS):
         stored = (await registry.whole.read(ConfigGet(INTENTIONS, destination))).value
+        check_cas(cas, stored)
         entry = stored or ConfigEntry(INTENTIONS, destination, {"Sources": []})
         body = {name: value for name, value in entry.body.items() if name != MODE} | fields
         command: ConfigSet | ConfigDelete
