@@ -305,3 +305,14 @@ async def test_listeners_are_not_replaced_at_once_during_an_upgrade(node, *, mon
     assert 200 == (await poll(node, "listeners")).status
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(poll(node, "listeners", version="of an older node"), 0.2)
+
+
+@pytest.mark.parametrize("name", ["a-proxy", "z-proxy"])
+@async_test(run)
+async def test_a_sidecar_in_use_is_not_reported_as_skipped(node, *, name):
+    await enable(node)
+    await register(node, 80)
+    proxy = {"DestinationServiceName": "db", "DestinationServiceID": "db80"}
+    await register(node, 21000, Name=name, Kind="connect-proxy", Proxy=proxy)
+    assert {21000: True} == await uses_tls(node)
+    assert [] == (await diagnose(node.context.discovery, node.registry, "db"))["Skipped"]
