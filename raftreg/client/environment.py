@@ -4,7 +4,6 @@ Each variable can have the prefix RAFTREG_ or CONSUL_; RAFTREG_ takes precedence
 """
 
 import codecs
-import logging
 import os
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -17,8 +16,6 @@ from raftreg.formats.addresses import Address, HttpsAddress, parse_address
 from raftreg.runtime.redaction import any_uuid, redact
 from raftreg.tls.client import ClientTls, client_tls
 
-_log = logging.getLogger("raftreg.client")
-
 THIS_MACHINE: Final = "127.0.0.1"
 DEFAULT_PORT: Final = 8500
 HTTPS_PORT: Final = 8501
@@ -26,6 +23,12 @@ _PORTS: Final = {"": 0, "http": 80, "https": 443}  # by scheme
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 # In the order in which `client_tls` takes them.
 TLS_VARIABLES: Final = ("CACERT", "CAPATH", "CLIENT_CERT", "CLIENT_KEY", "TLS_SERVER_NAME")
+
+
+def _log_warning(message: str, *arguments: object) -> None:
+    import logging  # Every command imports this module, and most never log.
+
+    logging.getLogger("raftreg.client").warning(message, *arguments)
 
 
 def find_variable(name: str, environ: Mapping[str, str]) -> str | None:
@@ -51,7 +54,7 @@ class ReloadingTls:
         self,
         environ: Mapping[str, str],
         given: Mapping[str, str] | None = None,
-        warn: Callable[[str], object] = _log.warning,
+        warn: Callable[[str], object] = _log_warning,
     ) -> None:
         self._environ = dict(environ)
         self._given = given or {}
@@ -179,7 +182,7 @@ def node_urls(
         _scheme, _, rest = part.strip().rpartition("://")
         host, _, path = rest.partition("/")
         if path.strip("/") not in ("", "v1"):
-            _log.warning(
+            _log_warning(
                 "The path in the address of %s is ignored, and requests go to /v1/. Remove the path.", host
             )
     if not nodes:

@@ -52,9 +52,8 @@ class PendingProposal(FrozenStruct, frozen=True):
 
     term: int  # If the entry that is applied at its index has another term, another leader has replaced it.
     size: int  # its share of `Raft.pending_bytes`
-    committed: (
-        Committed  # called exactly once: with (result, True), or (None, False) if the outcome is unknown
-    )
+    # Called exactly once: with (result, True), or (None, False) if the outcome is unknown.
+    committed: Committed
 
 
 class Raft:

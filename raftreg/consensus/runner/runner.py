@@ -110,9 +110,8 @@ class RaftRunner:
         self._run_or_exit = guarded
         self._on_fatal = on_fatal
         self.applied = AppliedWaiters()
-        # `_write_error`: why writes fail, for error messages.
         self.disk_full = False
-        self._write_error = ""
+        self._write_error = ""  # why writes fail, for error messages
         self._ticking = self._wants_tick = self._closed = False
         self._is_congested = False  # whether a member's send buffer was full at the last step
         self._has_appended = False  # a large entry was just appended: yield before sending it
