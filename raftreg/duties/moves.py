@@ -8,7 +8,7 @@ from raftreg.runtime.event_loop import paced
 from raftreg.state.catalog import Catalog, Host
 from raftreg.state.changes import fold
 from raftreg.state.commands import Move
-from raftreg.state.member_machine import stays_on_member
+from raftreg.state.member_machine import is_at_address_of, stays_on_member
 from raftreg.state.outages import outage_of, registration_node
 from raftreg.state.placement import MOVED_MAX
 
@@ -35,10 +35,13 @@ def least_loaded(targets: Sequence[Host]) -> str:
     return min(targets, key=lambda host: (len(host.services), host.node.name)).node.name
 
 
-async def plan(sources: Iterable[Host], registered_at: str | None = None) -> Plan:
+async def plan(
+    sources: Iterable[Host], registered_at: str | None = None, *, only_at: Host | None = None
+) -> Plan:
     """List the instances that can leave their members, or those that return to the node `registered_at`.
 
     Those of one service are adjacent, so that its watchers are woken as few times as possible.
+    `only_at` limits the list to the instances at that member's address.
     """
     by_name: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
     for host in sources:
@@ -47,7 +50,7 @@ async def plan(sources: Iterable[Host], registered_at: str | None = None) -> Pla
                 is_moving = not stays_on_member(host, service)
             else:
                 is_moving = registration_node(host, service.id) == fold(registered_at)
-            if is_moving:
+            if is_moving and (only_at is None or is_at_address_of(only_at, service)):
                 by_name[service.name].append((host.node.name, service.id))
     return deque(instance for instances in by_name.values() for instance in instances)
 

@@ -63,6 +63,7 @@ class LivenessDuty:
         # By member, the instances that still have to move away from it, and back to it.
         self._move_plans: dict[str, moves.Plan] = {}
         self._return_plans: dict[str, moves.Plan] = {}
+        self._was_healthy: dict[str, bool] = {}  # whether a member's checks passed when its plan was made
         # The index of each lost member's records when nothing was left to do.
         self._instances_moved_at: dict[str, int] = {}
 
@@ -221,17 +222,24 @@ class LivenessDuty:
         return False
 
     async def _move_back(self, name: str) -> None:
-        """Return one batch of the instances that were registered through a member. They are listed once."""
+        """Return one batch of the instances that were registered through a member. They are listed once.
+
+        A member with a failing node check, such as maintenance, gets back only the instances at its own address,
+        because that check concerns their machine.
+        """
         catalog = self._registry.state.catalog
         host = catalog.host(name)
-        if not self._supports_grace or host is None or outage_of(catalog, name) or not moves.is_healthy(host):
+        if not self._supports_grace or host is None or outage_of(catalog, name):
             self._return_plans.pop(name, None)
             return
         # If a write fails, the list is made again.
         remaining = self._return_plans.pop(name, None)
-        if remaining is None:
+        is_healthy = moves.is_healthy(host)
+        if remaining is None or is_healthy != self._was_healthy.get(name):
+            self._was_healthy[name] = is_healthy
             members = (catalog.host(peer.name) for peer in self._registry.consensus.status().peers)
-            remaining = await moves.plan([one for one in members if one and one is not host], name)
+            sources = [one for one in members if one and one is not host]
+            remaining = await moves.plan(sources, name, only_at=None if is_healthy else host)
             if remaining:
                 log.info("moving %d instances back to node %s", len(remaining), name)
         for move in moves.next_moves(remaining, (host,)):

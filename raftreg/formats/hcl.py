@@ -60,9 +60,9 @@ def grouped(members: Iterable[tuple[str, Any]]) -> dict[str, Any]:
 
 def _tokens(text: str) -> list[_Token]:
     tokens: list[_Token] = []
-    # Twice as fast as the constructor of a NamedTuple.
     position = 0
     line = 1
+    # Twice as fast as the constructor of a NamedTuple.
     new = tuple.__new__
     while position < len(text):
         match = _TOKENS.match(text, position)

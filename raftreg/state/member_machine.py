@@ -11,8 +11,12 @@ def _runs_on_member(host: Host, service: Service) -> bool:
     """Return whether an instance belongs to the machine of its member."""
     if not service.address:
         return True
-    is_at_member = fold_address(service.address) == fold_address(host.node.address)
-    return (is_at_member or _has_local_check(host, service)) and has_own_machine(host)
+    return is_at_address_of(host, service) or (_has_local_check(host, service) and has_own_machine(host))
+
+
+def is_at_address_of(host: Host, service: Service) -> bool:
+    """Return whether an instance has the address of this member's machine, whichever node stores it."""
+    return fold_address(service.address) == fold_address(host.node.address) and has_own_machine(host)
 
 
 def needs_member(host: Host, service: Service) -> bool:

@@ -129,3 +129,19 @@ def test_the_state_and_the_api_agree_on_what_localhost_is(host):
     ):
         check = Check("n", "c", "c", probe=Probe(option.lower(), options={option: target}))
         assert targets_localhost(check) == is_local_check(check), target
+
+
+@async_test(run)
+async def test_only_its_own_instances_return_to_a_member_in_maintenance(scene):
+    await scene.add("n2", "own", address="n2", probe=NETWORK)
+    await scene.add("n2", "remote")
+    await fail_n2(scene)
+    await scene.at(GRACE_S + 1, steps=3)
+    await scene.registry.write(Register("n2", checks=(Check("n2", "_node_maintenance", "m", "critical"),)))
+    await scene.start("n2")
+    await scene.at(GRACE_S + 2, steps=3)
+    assert "own" in scene.registry.state.catalog.host("n2").services
+    assert 1 == scene.passing().total()
+    await scene.registry.write(Deregister("n2", check_id="_node_maintenance"))
+    await scene.at(GRACE_S + 3, steps=3)
+    assert {"n2": 2} == scene.passing()
