@@ -40,7 +40,7 @@ const MEMBERS_POLL_MS = 5000;
 // How long the first load waits for the stream to open.
 const STREAM_WAIT_MS = 200;
 const TICK_MS = 1000;
-// The polling interval while the node rejects the stream.
+// The polling interval while the node rejects the stream, or after a request got no response.
 const POLL_MS = 3000;
 
 await loadDatacenters();
@@ -281,8 +281,10 @@ whileVisible(() => {
 }, TICK_MS);
 // Stream messages do not carry replication lag.
 whileVisible(() => viewName !== "cluster" && !membership.isDenied && membership.load(), MEMBERS_POLL_MS);
+// A request can time out while the stream stays open, so no reconnection would repeat it.
+const needsPolling = () => stream.isRejected() || error?.status === 0;
 // Without a leader a read blocks for seconds. Overlapping reads would use up the browser's six connections to the node.
-whileVisible(() => stream.isRejected() && !isLoading && !membership.isIncomplete() && !auth.isRejected && load(), POLL_MS);
+whileVisible(() => needsPolling() && !isLoading && !membership.isIncomplete() && !auth.isRejected && load(), POLL_MS);
 whileVisible(() => loadDatacenters().then(refresh), MEMBERS_POLL_MS);
 show(location.href);
 run(auth.load).then(draw);

@@ -57,6 +57,17 @@ def test_a_new_service_and_a_new_state_appear_without_a_reload(page: Page, regis
     expect(row).to_have_count(0)
 
 
+def test_a_view_recovers_from_a_read_without_a_response(page: Page, registry: RegistryClient):
+    page.goto("/ui/services?q=unanswered-")
+    expect(page.get_by_text("No matches")).to_be_visible()
+    registry.register("unanswered-first")
+    expect(page.locator("[data-service]")).to_have_count(1)
+    # After a change, the view reads only the service that changed.
+    page.route(lambda url: "name=unanswered-second" in url, lambda route: route.abort("timedout"))
+    registry.register("unanswered-second")
+    expect(page.locator("[data-service]")).to_have_count(2)
+
+
 @pytest.mark.parametrize("name", ODD)
 def test_unusual_names_are_escaped_and_get_their_own_views(page: Page, registry: RegistryClient, name: str):
     registry.register(name)
