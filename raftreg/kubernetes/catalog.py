@@ -248,7 +248,8 @@ class ImportedService:
 
     @property
     def error(self) -> Exception | str | None:
-        return self._state.failure
+        # A blocking query that began before a token rotation fails once. That is no error until its retry fails.
+        return None if self._state.health().ok else self._state.failure
 
     async def load(self) -> None:
         await self._accept(await _send(self._requests, self._request))

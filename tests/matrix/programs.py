@@ -314,6 +314,9 @@ class KubernetesSync(Program):
         return [int(address.rpartition(".")[2]) for address in self._api.imported("machine")] or [0]
 
     def is_current(self):
+        # After a restart, both sides still show the work of the previous process.
+        if not any("in sync" in line for line in self._stderr.all()):
+            return False
         addresses = [pod["ServiceAddress"] for pod in self.deployment.get("/v1/catalog/service/pod")]
         return [self.deployment.versioned_address] == addresses and super().is_current()
 
