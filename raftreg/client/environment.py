@@ -56,7 +56,7 @@ class ReloadingTls:
         given: Mapping[str, str] | None = None,
         warn: Callable[[str], object] = _log_warning,
     ) -> None:
-        self._environ = dict(environ)
+        self._environ = environ
         self._given = given or {}
         self._warn = warn
         self._tls: ClientTls | None = None
