@@ -66,6 +66,8 @@ class LivenessDuty:
         self._was_healthy: dict[str, bool] = {}  # whether a member's checks passed when its plan was made
         # The index of each lost member's records when nothing was left to do.
         self._instances_moved_at: dict[str, int] = {}
+        # The index of each absent member's records, and the feature level, when no instance was left to mark.
+        self._marked_at: dict[str, tuple[int, int]] = {}
 
     def on_topics(self, topics: Sequence[Topic]) -> None:
         # A restore discards the renewals that were seen, so clients need a full grace period to renew again.
@@ -87,6 +89,7 @@ class LivenessDuty:
             self._began = now
             self._move_plans.clear()
             self._return_plans.clear()
+            self._marked_at.clear()
         if status.members_committed:
             self._members.update(peer.name.lower() for peer in status.peers)
             # A previous leader may have died between removing a member and deregistering it.
@@ -151,7 +154,10 @@ class LivenessDuty:
         """Add the checks of an absence. The member removes them itself, once it can probe again."""
         state = self._registry.state
         while self._supports_grace and (host := state.catalog.host(name)):
-            if not any(unmarked_services(host, state.level)):
+            # The search visits every instance of the member, so it is repeated only after a change.
+            version = (state.catalog.node_index(name), state.level)
+            if self._marked_at.get(name) == version or not any(unmarked_services(host, state.level)):
+                self._marked_at[name] = version
                 return
             if outage_of(state.catalog, name) is None:
                 log.warning("node %s has failed: the other members take over its probes", name)

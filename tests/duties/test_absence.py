@@ -2,9 +2,11 @@
 
 import asyncio
 from collections import Counter
+from unittest.mock import patch
 
 import pytest
 
+from raftreg.duties import node_health
 from raftreg.duties.checks import CheckDuty
 from raftreg.duties.messages import Heartbeat
 from raftreg.duties.node_health import LivenessDuty, OwnNodeDuty
@@ -101,6 +103,18 @@ async def test_short_absence_changes_no_lookup_and_no_session(scene):
     await scene.at(GRACE_S + 10, steps=3)
     assert before == (scene.lookup().index, scene.registry.local(ServiceTags()).index, scene.holders())
     assert [] == list(scene.registry.local(StateChecks("critical")).value)
+
+
+@async_test(run)
+async def test_instances_of_an_absent_member_are_searched_again_only_after_a_change(scene):
+    scene.silent["n2"] = 0
+    await scene.at(1.1)
+    with patch.object(node_health, "unmarked_services", wraps=node_health.unmarked_services) as search:
+        await scene.at(2, steps=5)
+    search.assert_not_called()
+    await scene.add("n2", "late", "local", address="")
+    await scene.at(3)
+    assert {} == scene.passing("local")
 
 
 @async_test(run)
