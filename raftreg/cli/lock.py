@@ -1,5 +1,6 @@
 """`raftreg lock` runs a command while it holds a lock."""
 
+import base64
 import os
 import sys
 import threading
@@ -19,7 +20,6 @@ from raftreg.cli.outages import CommandWatchState
 from raftreg.cli.transport import Client, CommandFailed, NotServing, Unreachable, call_with_timeout
 from raftreg.cli.typos import warn_about_keys
 from raftreg.client.lock_keys import (
-    LOCK_FLAG,
     RENEWALS_PER_TTL,
     RETRY_S,
     SEMAPHORE_FLAG,
@@ -28,8 +28,12 @@ from raftreg.client.lock_keys import (
     WATCH_TIMEOUT_S,
     acquire_error,
     acquire_operations,
+    is_only_a_lock,
+    release_operations,
     semaphore_conflict,
+    too_large_to_lock,
 )
+from raftreg.client.records import Entry
 from raftreg.clock import SystemClock
 from raftreg.formats.durations import parse_duration
 
@@ -243,8 +247,11 @@ class SessionLock:
             raise _UnusableKey(semaphore_conflict(self._key))
         if entry is not None and "Session" in entry:
             return entry, index
-        operations = acquire_operations(self._key, self._session, index)
-        response = self._client.put("/v1/txn", operations, accept=(200, 409))
+        data = None if entry is None or is_only_a_lock(_decoded(entry)) else _decoded(entry)
+        operations = acquire_operations(self._key, self._session, index, data)
+        response = self._client.put("/v1/txn", operations, accept=(200, 409, 413))
+        if response.status == 413:
+            raise _UnusableKey(too_large_to_lock(self._key))
         if response.status == 409 and (
             problem := acquire_error(self._key, response.table("Errors")["Errors"])
         ):
@@ -285,7 +292,10 @@ class SessionLock:
                 output.warn(f"the lock will expire with its TTL: {error}")
 
     def _release_key(self) -> None:
-        self._client.call("PUT", f"/v1/kv/{self._key}", {"release": self._session, "flags": LOCK_FLAG})
+        """Unlock the key. If that fails, the end of the session unlocks it too, but with a lock delay."""
+        entry, _ = self._entry()
+        if entry is not None and entry.get("Session") == self._session:
+            self._client.put("/v1/txn", release_operations(_decoded(entry)), accept=(200, 409, 413))
 
     def _entry(self, *, index: int = 0, wait_s: float = 0.0) -> tuple[dict[str, Any] | None, int]:
         """Return the key's entry and ModifyIndex, or (None, 0). With `index`, this is a blocking query."""
@@ -367,6 +377,11 @@ class SessionLock:
             self._failing.discard(step)
             if not self._failing and not self.is_lost:
                 self._state.confirm()
+
+
+def _decoded(row: dict[str, Any]) -> Entry:
+    value = base64.b64decode(row["Value"] or "")
+    return Entry(row["Key"], value, row["ModifyIndex"], flags=row["Flags"], session=row.get("Session"))
 
 
 def _seconds(text: str, option: str) -> float:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+import os
 from collections.abc import Coroutine
 from contextlib import ExitStack, aclosing, suppress
 from types import TracebackType
@@ -16,8 +17,11 @@ from raftreg.client.lock_keys import (
     SEMAPHORE_FLAG,
     acquire_error,
     acquire_operations,
+    is_mistakable_for_a_lock,
     is_only_a_lock,
+    release_operations,
     semaphore_conflict,
+    too_large_to_lock,
 )
 from raftreg.client.lock_session import LockSession
 from raftreg.client.records import Entry
@@ -63,6 +67,11 @@ class Lock:
         self._wait_s = wait_s
         self._timeout_s = timeout_s
         self._state = WatchState(f"lock {key}", self._clock)
+        self._reset()
+
+    def _reset(self) -> None:
+        """Begin as an unused lock of this process. What a forked child has inherited belongs to its parent."""
+        self._pid = os.getpid()
         self._mutex = asyncio.Lock()
         self._mutex_loop: asyncio.AbstractEventLoop | None = None
         # The other fields belong to `_task`, which holds the mutex from before the acquisition until after the release.
@@ -100,6 +109,8 @@ class Lock:
         return session.id
 
     async def __aenter__(self) -> Self:
+        if self._pid != os.getpid():
+            self._reset()
         self._requests.watches.before_use()
         async with self._requests.lock_waiters.waiting(self.key):
             await self._enter()
@@ -121,11 +132,13 @@ class Lock:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Release the lock. If it was lost, raise LockLost, unless the block has an exception of its own."""
+        if self._pid != os.getpid() or self._task is None:
+            return  # This is a forked child, and its parent has entered the block.
         if self.held:
             await self._exit(_RELEASE_S)
             return
         is_own_cancellation = False
-        if self._has_cancelled_task and self._task is not None:
+        if self._has_cancelled_task:
             # As in asyncio.timeout: an outside cancellation must still propagate.
             has_no_other = self._task.uncancel() <= self._earlier_cancellations
             is_own_cancellation = has_no_other and isinstance(error, asyncio.CancelledError)
@@ -228,9 +241,7 @@ class Lock:
         )
         reply = await self._requests.send(request, self._timeout_s)
         if reply.status == 413:
-            raise Refused(
-                413, f'The value of "{self.key}" is too large to keep under a lock. Lock another key.'
-            )
+            raise Refused(413, too_large_to_lock(self.key))
         errors = reply.json()["Errors"] if reply.status == 409 else []
         if problem := acquire_error(self.key, errors):
             if any(error["What"].startswith("Permission denied") for error in errors):
@@ -275,7 +286,7 @@ class Lock:
         with self._on_exit.pop_all():
             if session is not None:
                 session.stop()
-                if session.id:
+                if session.id and self._pid == os.getpid():
                     await _run_to_completion(self._release(session.id, timeout_s))
 
     async def _release(self, session_id: str, timeout_s: float) -> None:
@@ -284,7 +295,11 @@ class Lock:
             # A key that may not be removed is harmless, and the session must end anyway.
             with suppress(Refused):
                 entry = await self._read(timeout_s)
-                if entry.session == session_id and is_only_a_lock(entry):
+                is_own = entry.session == session_id
+                if is_own and is_mistakable_for_a_lock(entry):
+                    body = json.dumps(release_operations(entry)).encode()
+                    await self._requests.send(RegistryRequest("PUT", "/v1/txn", body=body), timeout_s)
+                elif is_own and is_only_a_lock(entry):
                     delete = RegistryRequest("DELETE", f"/v1/kv/{self.key}", {"cas": entry.modify_index})
                     await self._requests.send(delete, timeout_s)
             await self._requests.send(RegistryRequest("PUT", f"/v1/session/destroy/{session_id}"), timeout_s)

@@ -5,6 +5,7 @@ import contextlib
 import json
 import logging
 import math
+import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
@@ -111,6 +112,7 @@ class RegisteredProgram:
         self._finished = asyncio.Event()
         self._heartbeat_task: asyncio.Task[None] | None = None
         self._leaving: asyncio.Task[bool] | None = None
+        self._pid = os.getpid()  # of the process that enters the block
         self._address = what.address
         self._maybe_registered = False
         self.registered = False
@@ -124,6 +126,7 @@ class RegisteredProgram:
         self._requests.require_loop()
         if self._heartbeat_task is not None:
             raise RuntimeError("A registration can be entered only once. Call `registered` again.")
+        self._pid = os.getpid()
         self.loop = asyncio.get_running_loop()
         stopping.add(self)
         if self._worker is not None:
@@ -143,6 +146,8 @@ class RegisteredProgram:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        if self._pid != os.getpid():
+            return  # This is a forked child, and the registration belongs to its parent.
         try:
             await self.leave()
         finally:
@@ -150,6 +155,8 @@ class RegisteredProgram:
 
     async def leave(self, *, told: bool = False) -> None:
         """Deregister the instance, then wait for the drain period if the port is still open. Idempotent."""
+        if self._pid != os.getpid():
+            raise RuntimeError(f"Only the process that registered {self.id} can deregister it.")
         is_first = self._leaving is None
         if self._leaving is None:
             self._leaving = asyncio.create_task(self._deregister(told), name=f"raftreg: {self.id} ends")

@@ -8,6 +8,7 @@ from typing import Any, Generic, TypeVar, get_args, get_type_hints
 
 import msgspec
 
+from raftreg.client.lock_keys import is_only_a_lock
 from raftreg.client.records import Entry
 from raftreg.client.settings_values import (
     Converter,
@@ -240,8 +241,8 @@ class SettingsModel(Generic[T]):
 
 
 def relative_key(entry: Entry, prefix: str) -> str:
-    """Return the key without the prefix, or "" if the entry only marks a folder."""
-    if entry.key.endswith("/") and not entry.value:
+    """Return the key without the prefix, or "" if the entry only marks a folder or a lock."""
+    if (entry.key.endswith("/") and not entry.value) or is_only_a_lock(entry):
         return ""
     return entry.key.removeprefix(prefix).strip("/")
 

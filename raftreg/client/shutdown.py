@@ -101,8 +101,16 @@ class GracefulShutdown:
                 signal.signal(number, self._on_signal)
 
     def forget(self) -> None:
-        """In a forked child, drop the parent's registrations."""
+        """In a forked child, drop the parent's registrations and signals, and stop intercepting.
+
+        Otherwise SIGTERM would not end a child that is busy outside Python. The handlers of an event loop stay,
+        because setting one would send the child's signals to the parent's loop.
+        """
         self._registrations.clear()
+        self._received_signals.clear()
+        for number, previous in list(self._previous_handlers.items()):
+            if previous.loop is None:
+                self._restore_handler(number)
 
     def _on_signal(self, number: int, frame: FrameType | None = None) -> None:
         """Handle a signal: start deregistration the first time, and pass it on the second time."""
@@ -131,15 +139,20 @@ class GracefulShutdown:
 
         Main thread only. Signal handlers always run there, although under gevent `threading` may report a greenlet.
         """
-        for number, (loop, handler) in self._previous_handlers.items():
-            if loop is None:
-                if signal.getsignal(number) == self._on_signal:
-                    signal.signal(number, handler)
-                continue
-            current = _loop_handler(loop, number)
-            if current is not None and current._callback == self._on_signal:
-                loop.add_signal_handler(number, handler._callback, *handler._args)
-        self._previous_handlers.clear()
+        for number in list(self._previous_handlers):
+            self._restore_handler(number)
+
+    def _restore_handler(self, number: int) -> None:
+        previous = self._previous_handlers.get(number)
+        if previous is None:
+            return  # A signal has interrupted the caller, and has restored all handlers.
+        loop, handler = previous
+        if loop is None:
+            if signal.getsignal(number) == self._on_signal:
+                signal.signal(number, handler)
+        elif (current := _loop_handler(loop, number)) is not None and current._callback == self._on_signal:
+            loop.add_signal_handler(number, handler._callback, *handler._args)
+        self._previous_handlers.pop(number, None)
 
 
 def _is_replaceable(handler: Any, loop: asyncio.AbstractEventLoop | None) -> bool:

@@ -213,6 +213,28 @@ def test_key_gets_the_flag_of_consul_and_a_semaphore_is_left_alone(node: DevNode
     assert before == entry(node, "shared/.lock")
 
 
+@pytest.mark.parametrize("flags", [0, 7])
+def test_the_key_keeps_its_data(node: DevNode, flags: int) -> None:
+    request(node.port, "PUT", f"/v1/kv/stock/.lock?flags={flags}", b"apples 40")
+    assert 0 == invoke(node, "lock", "stock", "--", "true").exit_code
+    assert b"apples 40" == request(node.port, "GET", "/v1/kv/stock/.lock?raw").body
+    assert flags == (entry(node, "stock/.lock") or {})["Flags"]
+    assert holder(node, "stock/.lock") is None
+
+
+@pytest.mark.parametrize("flags", [0, LOCK_FLAG])
+def test_a_value_that_is_stored_under_the_lock_is_kept(node: DevNode, flags: int) -> None:
+    key = f"stored-{flags}/.lock"
+    for is_first in (True, False):
+        held = SessionLock(client_for(node.address), key, 10)
+        held.create("test", "10s")
+        held.acquire(0)
+        if is_first:
+            request(node.port, "PUT", f"/v1/kv/{key}?flags={flags}", b"apples 40")
+        held.give_back()
+        assert b"apples 40" == request(node.port, "GET", f"/v1/kv/{key}?raw").body
+
+
 def test_a_lock_that_a_rule_rejects_fails_at_once(node: DevNode) -> None:
     request(node.port, "PUT", "/v1/raftreg/kv/rules/ruled/", b'{"Format": "json"}')
     result = invoke(node, "lock", "ruled/job", "--timeout", "1s", "--", "true")

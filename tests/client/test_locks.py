@@ -4,6 +4,7 @@ import asyncio
 import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 
 import anyio
 import pytest
@@ -319,6 +320,34 @@ def test_the_key_is_removed_unless_the_holder_stored_a_value(node):
             assert first < lock.token
             registry.kv.update("lock/count", lambda old: old or b"apples 1")
         assert "apples 1" == registry.kv.get("lock/count").text
+
+
+def test_a_value_that_is_stored_with_the_flags_of_the_lock_is_kept(node):
+    """It has the form of a host name and a process ID, and a careful writer copies the flags that it has read."""
+    with Client(node.address) as registry:
+        with registry.lock("lock/copied"):
+            registry.kv.put("lock/copied", "apples 40", flags=registry.kv.get("lock/copied").flags)
+        with registry.lock("lock/copied"):
+            pass
+        assert b"apples 40!" == registry.kv.update("lock/copied", lambda old: old + b"!")
+
+
+def test_a_key_that_is_named_like_a_lock_keeps_its_data(node):
+    with Client(node.address) as registry:
+        registry.kv.put("lock/named/.lock", "apples 40")
+        with registry.lock("lock/named/.lock"):
+            pass
+        assert "apples 40" == registry.kv.get("lock/named/.lock").text
+
+
+def test_a_lock_is_not_taken_for_a_setting(node, caplog):
+    @dataclass
+    class Settings:
+        owner: str = "nobody"
+
+    with Client(node.address) as registry, registry.lock("locked/owner"), registry.lock("locked/.lock"):
+        assert "nobody" == registry.config("locked/", Settings).value.owner
+    assert "" == caplog.text
 
 
 async def test_cancellation_by_anyio_at_any_await_releases_the_lock(node):

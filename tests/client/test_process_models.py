@@ -123,6 +123,119 @@ def test_child_that_exits_leaves_its_parent_registered(run):
     assert "0 1" == run(program)
 
 
+def test_child_that_leaves_asynchronous_blocks_frees_nothing_of_its_parent(run):
+    """When a child calls `sys.exit`, `asyncio.run` cancels the tasks that it has inherited."""
+    program = """
+        import contextlib, selectors
+        server = socket.create_server(("127.0.0.1", 0))
+        registry = AsyncClient()
+
+        async def hold(entered):
+            async with registry.registered("async-parent", port=server.getsockname()[1], drain=0):
+                async with registry.lock(KEY):
+                    entered.set()
+                    await asyncio.sleep(60)
+
+        async def main():
+            entered = asyncio.Event()
+            holder = asyncio.create_task(hold(entered))
+            await entered.wait()
+            if not os.fork():
+                signal.alarm(20)
+                sys.exit()
+            os.wait()
+            with Client() as observer:
+                print(len(observer.lookup("async-parent")), observer.kv.get(KEY) is not None, flush=True)
+            os._exit(0)
+
+        # The child would share an epoll object with its parent.
+        runner = asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.PollSelector()))
+        with contextlib.suppress(SystemExit), runner:
+            runner.run(main())
+        os._exit(0)
+    """
+    assert "1 True" == run(program)
+
+
+def test_child_waits_its_turn_at_a_lock_object_that_its_parent_holds(run):
+    program = """
+        import multiprocessing
+        registry = AsyncClient()
+        lock = registry.lock(KEY)
+
+        async def child():
+            async with registry, lock:
+                print("child", lock.held, flush=True)
+
+        async def main():
+            async with registry, lock:
+                process.start()
+                await asyncio.sleep(0.2)
+                print("parent", lock.held, flush=True)
+
+        process = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(child()))
+        asyncio.run(main())
+        process.join()
+    """
+    assert "parent True\nchild True" == run(program)
+
+
+def test_child_that_is_forked_during_the_drain_deregisters_on_its_own_sigterm(run, node):
+    program = """
+        server = socket.create_server(("127.0.0.1", 0))
+        port = server.getsockname()[1]
+        registry = Client()
+        with registry.registered("draining", port=port, drain=60):
+            os.kill(os.getpid(), signal.SIGTERM)
+            if not os.fork():
+                with registry.registered("late-child", port=port, drain=0):
+                    os.kill(os.getpid(), signal.SIGTERM)
+                    time.sleep(60)
+            print(os.wait()[1], len(registry.lookup("late-child").all), flush=True)
+            os._exit(0)
+    """
+    assert f"{signal.SIGTERM:d} 0" == run(program)
+
+
+def test_sigterm_ends_a_child_that_is_busy_outside_python(run):
+    """`Pool.terminate` relies on the default action, since a handler in Python would never get to run."""
+    program = """
+        server = socket.create_server(("127.0.0.1", 0))
+        read_end, write_end = os.pipe()
+        with Client().registered("with-pool", port=server.getsockname()[1], drain=0):
+            if not (child := os.fork()):
+                signal.alarm(10)
+                os.write(write_end, b"started")
+                sum(range(10**15))
+            os.read(read_end, 1)
+            time.sleep(0.1)
+            os.kill(child, signal.SIGTERM)
+            print(os.wait()[1])
+    """
+    assert f"{signal.SIGTERM:d}" == run(program)
+
+
+def test_child_that_outlives_a_server_does_not_block_its_next_start(run):
+    program = """
+        from raftreg.client import plugins
+        server = socket.create_server(("127.0.0.1", 0))
+        lifespan = plugins.starlette.registered("orphaning", port=server.getsockname()[1], drain=0)
+        read_end, write_end = os.pipe()
+
+        async def serve():
+            async with lifespan(None):
+                if not os.fork():
+                    os.close(write_end)
+                    os.read(read_end, 1)  # until the parent exits
+                    os._exit(0)
+
+        signal.alarm(20)
+        asyncio.run(serve())
+        asyncio.run(serve())
+    """
+    run(program)
+
+
 def test_sigterm_deregisters_a_synchronous_program(run, node):
     program = """
         server = socket.create_server(("127.0.0.1", 0))

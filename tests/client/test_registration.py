@@ -12,7 +12,7 @@ import pytest
 
 from raftreg.client import AsyncClient, Client, Denied, Unavailable, registration
 from raftreg.client.readiness import Readiness
-from tests.client.following import eventually, logged
+from tests.client.following import Pool, eventually, logged
 from tests.client.listening import Program
 from tests.client.test_hidden_data import Secured
 from tests.dev_node import DevNode
@@ -217,6 +217,15 @@ def test_lost_permission_is_reported_once_and_so_is_the_recovery(secured, port, 
         assert registry.health().ok
     (warning,) = logged(caplog, "WARNING")
     assert "valid token" in warning
+
+
+def test_config_rejects_a_registration_in_place_of_its_id(node):
+    with (
+        Client(node.address) as registry,
+        registry.registered("mistaken", port=1, drain=0) as me,
+        pytest.raises(TypeError, match=r"`instance` must be .*`me.id`"),
+    ):
+        registry.config("mistaken/", Pool, instance=me)
 
 
 def test_ready_decides_the_status(registry, port, caplog):

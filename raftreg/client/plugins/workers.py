@@ -9,6 +9,7 @@ import multiprocessing
 import os
 import socket
 import tempfile
+import weakref
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -52,6 +53,7 @@ class Worker:
         self.has_left_gap = False  # whether this worker left the instance registered for a successor
         self._port = port
         self._file = (folder / f"{quote(service, safe='')[:100]}-{port}.lock").open("w")
+        _workers.add(self)
 
     async def enter(self) -> None:
         """Join the workers. Waits while a previous last worker is deregistering."""
@@ -96,6 +98,18 @@ class Worker:
         except BlockingIOError:
             return False
         return True
+
+
+_workers: weakref.WeakSet[Worker] = weakref.WeakSet()
+
+
+def _close_inherited_files() -> None:
+    """A file lock lasts while any process has the file open, so a child that outlives the server would keep it."""
+    for worker in _workers:
+        worker.close()
+
+
+os.register_at_fork(after_in_child=_close_inherited_files)
 
 
 @asynccontextmanager
