@@ -8,10 +8,6 @@ from pathlib import Path
 RENAMED = {
     "closing": "upgrade",
     "judging": "checker",
-    "live_page": "ui_live",
-    "page": "ui",
-    "probes": "health_checks",
-    "rights": "acl",
     "turns": "event_loop",
 }
 

@@ -13,13 +13,17 @@ from bench import RENAMED
 
 # Each table maps a name to a rough duration on two cores, and to the question that the benchmark answers.
 COMPARISONS = {
-    "headline": ("3 min", "How does raftreg compare with Consul and etcd? Prints the tables of the docs"),
+    "headline": ("10 min", "How does raftreg compare with Consul and etcd? Prints the tables of the docs"),
     "traffic": ("9 min", "What is the throughput of requests that resemble real traffic?"),
     "traffic-acl": ("3 min", "The same with ACLs enabled"),
-    "writes": ("4 min", "What are the latency and throughput of key writes?"),
+    "writes": ("5 min", "What are the latency and throughput of key writes?"),
     "registrations": ("2 min", "What is the throughput of catalog and agent registrations?"),
     "reads": ("8 min", "What is the throughput of repeated reads, by consistency mode and result size?"),
     "watch": ("3 min", "How soon do 1 to 5,000 watchers see a change?"),
+    "storm": ("1 min", "What does a rolling deployment cost while 500 clients watch the service?"),
+    "storm-tokens": ("1 min", "The same with a token for each watcher"),
+    "storm-policies": ("1 min", "The same with a token and a policy for each watcher"),
+    "sidecars": ("1 min", "What does one registration cost with 100 sidecars?"),
     "propagation": ("2 min", "How soon does a dead instance disappear from all nodes?"),
     "resources": ("3 min", "How much CPU, memory and disk does a node use?"),
     "restart": ("1 min", "How long does a restart with data take?"),
@@ -33,19 +37,8 @@ BUILT_IN = {
     "impact": ("1 min", "What do watchers, lock holders and health checks notice of a node failure?"),
 }
 SCRIPTS = {
-    "fleet": ("1 min", "What do instances cost, and how many fit? Also with --versus, --large, --capacity"),
-    "acl": ("2 min", "What do ACLs cost?"),
-    "audit": ("1 min", "What do the audit log and rate limits cost?"),
-    "history": ("1 min", "What does the history of keys cost in write throughput and memory?"),
-    "https": ("1 min", "What does HTTPS cost?"),
-    "dns": ("1 min", "How many DNS queries does a node answer per second?"),
-    "health_checks": ("2 min", "What do 2,000 HTTP checks cost, and do they run on time?"),
+    "fleet": ("1 min", "What do instances cost? Also with --versus, --large, --capacity, --memory"),
     "heartbeats": ("3 min", "What does a heartbeat cost, and do heartbeats survive a flood of lookups?"),
-    "watching": ("1 min", "What do 10,000 blocking queries cost?"),
-    "mesh": ("2 min", "What do 100 sidecars cost?"),
-    "eureka": ("5 min", "What do 2,000 Eureka clients cost with 10,000 instances?"),
-    "ui": ("5 min", "Is the web UI responsive with 5,000 services, and what does it cost?"),
-    "ui_live": ("1 min", "What do ten open web UIs cost while services change?"),
     "event_loop": ("10 min", "How long does each route block the event loop?"),
     "large": ("10 min", "Do large reads, snapshots and many watchers delay small writes?"),
     "growth": ("5 min", "Do time and memory grow faster than the data?"),
@@ -94,7 +87,7 @@ def main(arguments: list[str]) -> int:
         ):
             print(title)
             for name, (duration, question) in table.items():
-                print(f"  {name:14}{duration:>7}  {question}")
+                print(f"  {name:15}{duration:>7}  {question}")
         return 0
     if arguments in (["-h"], ["--help"]):
         print(__doc__, flush=True)

@@ -2,7 +2,8 @@
 
     bench/run.sh fleet --versus consul,etcd    2,000 instances, which saturate no product
     bench/run.sh fleet --large                 100,000 instances
-    bench/run.sh fleet --capacity              the cost of each operation, and the limit of one node
+    bench/run.sh fleet --capacity              the CPU time of each operation
+    bench/run.sh fleet --memory                the memory of an instance, a connection and a watcher
 
 Each instance has its own connection. Every 10 s it sends a heartbeat or gets an HTTP probe (half of them each), and
 looks up a service: linearizably, with ?stale, or over DNS (a third each). Per 1,000 instances, there are 200 watchers
@@ -31,15 +32,15 @@ from bench.harness.fleet_clients import CHANGES, HEARTBEATS, LOOKUPS, Fleet, Rej
 from bench.harness.fleet_cluster import fleet_cluster, start_fleet
 from bench.harness.load import percentile
 from bench.harness.machine import cpu_meter, steal_meter
-from bench.harness.tables import PRODUCTS, write_blocks
+from bench.harness.pages import PERFORMANCE, PRODUCTS, caption, write_block
 from raftreg.bench import machine
 from tests.e2e.cluster import Node
 
 PEERS = ("consul", "etcd")
 LARGE = Size(100_000, 1_000, 10, 300, interval_s=60, instances_per_probe=10, instances_per_client=50)
 IDLE_S, WARM_UP_S, FAILURE_S = 3.0, 5.0, 10.0
-CPU, MEMORY = "CPU of all servers per 1,000 instances, %", "Memory of a server per 1,000 instances, MiB"
-AGENT_CPU, AGENT_MEMORY = "&emsp;plus CPU of the agents, %", "&emsp;plus memory of the agents, MiB"
+CPU = "CPU of all servers per 1,000 instances, %"
+AGENT_CPU, AGENT_MEMORY = "&emsp;plus CPU of the agents, %", "&emsp;plus memory of all agents, MiB"
 IDLE_CPU, IDLE_MEMORY = "CPU of all idle servers, %", "Memory of an idle server, MiB"
 BUSIEST, LARGEST = "CPU of the busiest server, %", "Memory of the largest server, MiB"
 TOTAL, START = "CPU of servers, agents and clients, %", "Time to register all, s"
@@ -55,7 +56,7 @@ Results = dict[str, float]
 _HEARTBEATS, _LOOKUPS, _ = P99
 _LATENCY = [title + suffix for title in (_HEARTBEATS, _LOOKUPS, FAULTS) for suffix in ("", AFTER_KILL)]
 DOC_ROWS = {
-    "fleet": [CPU, AGENT_CPU, MEMORY, AGENT_MEMORY, IDLE_CPU, IDLE_MEMORY, TOTAL, *_LATENCY],
+    "fleet": [CPU, AGENT_CPU, LARGEST, AGENT_MEMORY, IDLE_CPU, IDLE_MEMORY, TOTAL, *_LATENCY],
     "large": [START, BUSIEST, TOTAL, LARGEST, *_LATENCY],
 }
 
@@ -77,7 +78,6 @@ async def _measure(target: Target, fleet: Fleet, seconds: float, idle: Results) 
     shares, memory, thousands = cpu(), _memory(servers), fleet.size.instances / 1000
     results = {
         CPU: (sum(shares[: len(servers)]) - idle[IDLE_CPU]) / thousands,
-        MEMORY: (mean(memory) - idle[IDLE_MEMORY]) / thousands,
         BUSIEST: max(shares[: len(servers)]),
         LARGEST: max(memory),
         TOTAL: sum(shares),
@@ -91,7 +91,7 @@ async def _measure(target: Target, fleet: Fleet, seconds: float, idle: Results) 
     }
     if target.agents:
         results[AGENT_CPU] = sum(shares[len(servers) : -1]) / thousands
-        results[AGENT_MEMORY] = sum(_memory(target.agents)) / thousands
+        results[AGENT_MEMORY] = sum(_memory(target.agents))
     return results
 
 
@@ -130,67 +130,75 @@ def comparison(size: Size, columns: dict[str, Results], titles: Sequence[str] = 
 
 def _compare(options: argparse.Namespace, size: Size) -> int:
     columns: dict[str, Results] = {}
-    failures, block = [], "large" if options.large else "fleet"
+    versions: dict[str, str] = {}
+    failures: list[str] = []
+    block = "large" if options.large else "fleet"
+    stolen = steal_meter()
     for product in ("raftreg", *options.versus):
         print(f"fleet: measuring {product}", file=sys.stderr)
         try:
             with fleet_cluster(product, size) as (target, fleet):
-                title = f"{PRODUCTS[product]} {target.version()}"
-                columns[title] = uvloop.run(_run(target, fleet, options))
+                versions[product] = target.version()
+                columns[PRODUCTS[product]] = uvloop.run(_run(target, fleet, options))
         except (LookupError, OSError, AssertionError, Rejected) as error:
-            failures.append(f"- not measured: {product}: {describe_error(error)}")
+            failures.append(f"- Not measured: {product}: {describe_error(error)}")
         # After each product, because the next one may take minutes.
         if options.update_docs and columns:
-            text = "\n\n".join([comparison(size, columns, DOC_ROWS[block]), *failures])
-            write_blocks(ROOT / "docs/performance.md", {block: text})
+            source = caption(f"one run of {options.seconds:g} s", f"{stolen():.0f} %", versions)
+            text = "\n\n".join([comparison(size, columns, DOC_ROWS[block]), source, *failures])
+            write_block(ROOT / PERFORMANCE, block, text)
     print(comparison(size, columns), *failures, sep="\n")
     return 1 if failures else 0
+
+
+def _measure_costs(options: argparse.Namespace, size: Size) -> int:
+    stolen = steal_meter()
+    if options.memory:
+        block, method = "memory", "one run"
+        text = sizing.memory(size, options)
+    else:
+        block, method = "costs", f"{options.rounds} rounds"
+        text = sizing.cpu_costs(size, options)
+    print(text)
+    if options.update_docs:
+        write_block(ROOT / PERFORMANCE, block, f"{text}\n\n{caption(method, f'{stolen():.0f} %')}")
+    return 0
 
 
 def main() -> int:
     parser = new_parser(__doc__)
     parser.add_argument("--versus", default="", help="consul, etcd, or both with a comma")
-    parser.add_argument("--large", action="store_true", help="a fleet of 100,000 instances")
-    parser.add_argument(
-        "--capacity", action="store_true", help="measure single operations instead of the fleet"
-    )
+    instead = parser.add_mutually_exclusive_group()
+    instead.add_argument("--large", action="store_true", help="a fleet of 100,000 instances")
+    instead.add_argument("--capacity", action="store_true", help="the CPU time of single operations")
+    instead.add_argument("--memory", action="store_true", help="the memory of instances and clients")
     parser.add_argument(
         "--scale", type=float, help="1 is 10,000 instances (default 0.2), or all of --large (default 1)"
     )
     parser.add_argument(
-        "--seconds", type=float, help="of a measurement (default 20; --large 60; --capacity 3)"
+        "--seconds", type=float, help="of a measurement (default 20; --large 60; --capacity 1)"
     )
-    parser.add_argument(
-        "--steps", type=int, default=2, help="--capacity tries 64 connections, 128, ... (default 2)"
-    )
+    parser.add_argument("--rounds", type=int, default=5, help="of --capacity (default 5)")
     parser.add_argument(
         "--start-timeout", type=float, default=300.0, help="seconds to register the fleet (default 300)"
     )
-    parser.add_argument(
-        "--update-docs", action="store_true", help="write the result into docs/performance.md"
-    )
+    parser.add_argument("--update-docs", action="store_true", help=f"write the result into {PERFORMANCE}")
     options = parser.parse_args()
     options.versus = [name for name in options.versus.split(",") if name]
-    if not set(options.versus) <= set(PEERS) or (options.versus and (options.capacity or options.large)):
-        parser.error("--versus takes consul and etcd, and cannot be combined with --capacity or --large")
+    measures_costs = options.capacity or options.memory
+    if not set(options.versus) <= set(PEERS) or (options.versus and (measures_costs or options.large)):
+        parser.error("--versus takes consul and etcd, and excludes --capacity, --memory and --large")
     if options.scale is None:
         options.scale = 1.0 if options.large else 0.2
     if options.seconds is None:
-        options.seconds = 3.0 if options.capacity else 60.0 if options.large else 20.0
-    if options.scale < 0.001 or options.seconds < 1 or options.steps < 1:
-        parser.error("--scale must be at least 0.001, and --seconds and --steps at least 1")
+        options.seconds = 1.0 if options.capacity else 60.0 if options.large else 20.0
+    if options.scale < 0.002 or options.seconds < 1 or options.rounds < 1:
+        parser.error("--scale must be at least 0.002, and --seconds and --rounds at least 1")
     size = (LARGE if options.large else Size()).scaled(options.scale)
     print(
         f"Setup: cpu {machine.describe()['cpu']}; load average {os.getloadavg()[0]:.1f}. CPU is in % of a core."
     )
-    if not options.capacity:
-        return _compare(options, size)
-    for block, measure in (("costs", sizing.costs), ("limit", sizing.limit)):
-        head, *rows = measure(size, options)
-        print(table(head, rows), end="\n\n")
-        if options.update_docs:
-            write_blocks(ROOT / "docs/performance.md", {block: table(head, rows, align=False)})
-    return 0
+    return _measure_costs(options, size) if measures_costs else _compare(options, size)
 
 
 if __name__ == "__main__":

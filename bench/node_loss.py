@@ -9,17 +9,19 @@ if the restarted node does not run at least 90 % of its share of the probes.
 """
 
 import argparse
+import asyncio
 import json
 import re
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from itertools import pairwise
 
 from bench.harness.cli import new_parser, run_main
 from bench.harness.clusters import newest_term, temporary_cluster
 from bench.harness.worker import Pipe, worker
-from bench.health_checks import serve_targets
 from bench.removals import report
 from raftreg.versions import LEVEL_MAX
 from tests.e2e.cluster import Cluster, Node, wait_until
@@ -27,6 +29,26 @@ from tests.e2e.cluster import Cluster, Node, wait_until
 SERVICES = 100
 TOLERANCE = 0.1
 POLL_S = 1.0
+
+
+def serve_targets(pipe: Pipe) -> None:
+    """Send the port, respond with 200 until the parent sends anything, then send the arrival times by path."""
+    arrivals: defaultdict[bytes, list[float]] = defaultdict(list)
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        # A node that is killed abandons its probes.
+        with closing(writer), suppress(OSError, asyncio.IncompleteReadError):
+            arrivals[(await reader.readuntil(b"\r\n\r\n")).split()[1]].append(time.monotonic())
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok")
+
+    async def serve() -> None:
+        server = await asyncio.start_server(respond, "127.0.0.1", 0, backlog=1024)
+        pipe.send(server.sockets[0].getsockname()[1])
+        await asyncio.to_thread(pipe.recv)
+        pipe.send(arrivals)
+        await server.serve_forever()
+
+    asyncio.run(serve())
 
 
 def register(node: Node, n: int, port: int, interval_s: float) -> None:

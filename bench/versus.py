@@ -1,12 +1,14 @@
 """Compares raftreg with Consul and etcd, in one run on one machine.
 
     bench/run.sh headline                            the tables of README.md and docs/performance.md
+    bench/run.sh headline --only failover --update-docs    measure one of them, and write it there
     bench/run.sh traffic --versus consul,etcd        one workload
     bench/run.sh --only traffic,traffic-acl --unique-header    what a unique header on each request costs
     bench/run.sh --quick --only reads,watch          several, with less data
     bench/run.sh writes --url http://127.0.0.1:8500  a running cluster, which gets test data
 
-Each workload gets new clusters. Each of its cases runs against all of them in turn, so that noise affects all alike.
+Each workload gets new clusters. In each round, each of its cases runs against all of them in turn, so that noise
+affects all alike. Every second round has the opposite order.
 consul-fast and etcd-fast are tuned for fast failover; raftreg-key encrypts the traffic between its nodes.
 The exit code is 1 if a case failed or a cluster returned wrong data. A missed goal does not change it.
 """
@@ -19,12 +21,11 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from itertools import product
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from bench.__main__ import BUILT_IN
-from bench.harness import load, tables
+from bench.harness import doc_tables, load, tables
 from bench.harness.cli import describe_error, new_parser, run_main
 from bench.harness.clusters import ROOT, External, Target, find_program, new_target
 from bench.harness.machine import steal_meter
@@ -33,7 +34,7 @@ from bench.workloads import WORKLOADS, Workload
 from raftreg.bench import machine
 
 NAMES = [*WORKLOADS, *BUILT_IN]
-HEADLINE = ["traffic", "traffic-acl", "writes", "failover"]
+HEADLINE = doc_tables.workloads()
 PEERS = ["consul", "consul-fast", "etcd", "etcd-fast", "raftreg-key"]
 
 
@@ -52,11 +53,9 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
         action="store_true",
         help="repeat raftreg's traffic with a unique header on each request",
     )
+    parser.add_argument("--rounds", type=int, help="default 5; --quick 2, and 1 for slow workloads")
     parser.add_argument(
-        "--rounds", type=int, help="default 3; --headline 2; --quick 2, and 1 for slow workloads"
-    )
-    parser.add_argument(
-        "--seconds", type=int, help="of each throughput case (default 5; --headline 2; --quick 1)"
+        "--seconds", type=int, help="of each throughput case (default 3; --headline and --quick 1)"
     )
     parser.add_argument("--seed", type=int, default=1, help="for the order of requests (default 1)")
     parser.add_argument("--out", type=Path, default=Path("bench-results"), help="default bench-results")
@@ -72,10 +71,10 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
         parser.error("--rounds and --seconds must be at least 1")
     if options.url and (options.versus or options.headline):
         parser.error("--url measures one running cluster: leave out --versus and --headline")
-    if options.update_docs and (options.only or not options.headline):
-        parser.error("--update-docs needs a complete run: use --headline without --only")
+    if options.update_docs and (options.quick or options.versus or not options.headline):
+        parser.error("--update-docs needs the documented setup: use --headline without --quick and --versus")
     options.only = _split(",".join(options.only)) or (HEADLINE if options.headline else NAMES)
-    options.versus = _split(options.versus) or (["consul", "etcd"] if options.headline else [])
+    options.versus = _split(options.versus)
     for flag, given, valid in (("--only", options.only, NAMES), ("--versus", options.versus, PEERS)):
         if unknown := [name for name in given if name not in valid]:
             parser.error(f"{flag}: unknown name {unknown[0]!r}: choose from {', '.join(valid)}")
@@ -107,13 +106,32 @@ def _targets(
     elif options.url:
         yield External(options.url)
     else:
-        tuned = ["etcd-fast"] if workload.name == "failover" and "etcd" in options.versus else []
+        peers = options.versus or (workload.headline_peers if options.headline else ())
+        tuned = [
+            f"{name}-fast" for name in ("consul", "etcd") if workload.name == "failover" and name in peers
+        ]
         programs = {"consul": options.consul, "etcd": options.etcd}
-        for name in dict.fromkeys(["raftreg", *options.versus, *tuned]):
+        for name in dict.fromkeys(["raftreg", *peers, *tuned]):
             try:
-                yield new_target(name, folder / name, programs, acl=workload.acl)
+                if obstacle := workload.why_not(name):
+                    raise LookupError(obstacle)
+                yield new_target(name, folder / name, programs, acl=workload.acl, size=workload.nodes)
             except LookupError as reason:
                 results.missing.append(f"{workload.name} on {name}: {reason}")
+
+
+def _run_round(workload: Workload, targets: list[Target], number: int, results: Results) -> None:
+    # A cluster may still be busy after its turn. Reversing the order spreads that over the others.
+    in_order = targets[::-1] if number % 2 else targets
+    taking_part = [target for target in in_order if number < workload.rounds_of(target)]
+    for title, case in workload.cases().items():
+        for target in taking_part:
+            with _recording_failure(results, f"{workload.name} / {title} on {target.name}"):
+                for metric, value, unit, is_grpc in case(target):
+                    name = target.name + ("-grpc" if is_grpc else "")
+                    results.measurements.append(
+                        Measurement(workload.name, title, metric, name, number, value, unit)
+                    )
 
 
 def run_workload(workload: Workload, options: argparse.Namespace, results: Results) -> None:
@@ -121,8 +139,10 @@ def run_workload(workload: Workload, options: argparse.Namespace, results: Resul
         targets, ready = list(_targets(workload, options, Path(folder), results)), []
         for target in targets:
             stack.callback(target.stop)
+            workload.configure(target)
             for node in target.nodes:
                 node.start()
+        stack.enter_context(workload.clients)
         for target in targets:
             with _recording_failure(results, f"{workload.name} on {target.name}"):
                 target.wait_until_ready()
@@ -132,13 +152,7 @@ def run_workload(workload: Workload, options: argparse.Namespace, results: Resul
         for number in range(workload.rounds):
             progress = f"{workload.name}: round {number + 1} of {workload.rounds}"
             print(time.strftime("%X"), progress, file=sys.stderr)
-            for (title, case), target in product(workload.cases().items(), ready):
-                with _recording_failure(results, f"{workload.name} / {title} on {target.name}"):
-                    for metric, value, unit, is_grpc in case(target):
-                        name = target.name + ("-grpc" if is_grpc else "")
-                        results.measurements.append(
-                            Measurement(workload.name, title, metric, name, number, value, unit)
-                        )
+            _run_round(workload, ready, number, results)
         for target in ready:
             with _recording_failure(results, f"{workload.name} on {target.name}"):
                 workload.verify(target)
@@ -181,20 +195,21 @@ def main(arguments: list[str] | None = None) -> int:
             run_built_in(name, options, results)
         else:
             run_workload(WORKLOADS[name](options, name), options, results)
+        results.machine["CPU steal time during the run"] = f"{stolen():.0f} %"
+        # After each workload, so that an interruption loses only the current one.
+        if options.update_docs:
+            doc_tables.update_docs(results, ROOT, name)
     if results.failures and not results.measurements:
         return 1
-    results.machine["CPU steal time during the run"] = f"{stolen():.0f} %"
     text = tables.report(results)
     if options.headline:
         text += "".join(
-            f"\n<!-- bench: {name} -->\n\n{block}\n" for name, block in tables.doc_tables(results).items()
+            f"\n<!-- bench: {name} -->\n\n{block}\n" for name, block in doc_tables.blocks(results).items()
         )
     options.out.mkdir(parents=True, exist_ok=True)
     results.write(options.out)
     (options.out / "tables.md").write_text(text, "utf-8")
     print(f"{text}\nwrote results.json, results.csv and tables.md to {options.out}")
-    if options.update_docs:
-        tables.update_docs(results, ROOT)
     return 1 if results.failures else 0
 
 

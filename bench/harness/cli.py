@@ -50,7 +50,7 @@ def describe_error(error: Exception) -> str:
 
 def number(value: float) -> str:
     """Format with three significant digits, or as a whole number from 1,000 on."""
-    return f"{value:,.0f}" if value >= 999.5 else f"{value:.3g}"
+    return f"{value:,.0f}" if abs(value) >= 999.5 else f"{value:.3g}"
 
 
 def table_row(cells: Sequence[object], head: Sequence[str]) -> str:

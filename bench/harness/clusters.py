@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 import raftreg
 from bench.harness.apis import CONSUL, ETCD, Api
 from bench.harness.client import Address, Request, fetch
+from bench.harness.machine import cpu_s
 from tests.e2e.cluster import Cluster, Node, free_ports, wait_until
 
 NODES = 3
@@ -124,6 +125,10 @@ class Target:
     def address(self, role: str = "leader") -> Address:
         return self.addresses[self.number_of(role)]
 
+    def cpu_s(self) -> float:
+        """Return the CPU time of all nodes together, or 0 if they are not processes of this run."""
+        return cpu_s(*map(pid_of, self.nodes))
+
     def stop(self) -> None:
         for node in (*self.agents, *self.nodes):
             if node.process is not None:
@@ -150,9 +155,9 @@ class Raftreg(Target):
         return self.nodes[number].is_ready()
 
 
-def _peer_nodes(folder: Path) -> list[Node]:
+def _peer_nodes(folder: Path, size: int) -> list[Node]:
     folder.mkdir(parents=True, exist_ok=True)
-    names = [f"n{number + 1}" for number in range(NODES)]
+    names = [f"n{number + 1}" for number in range(size)]
     ports = [free_ports(2) for _ in names]
     return [
         ProgramNode(name, http, raft, folder / name, folder / f"{name}.log", [])
@@ -163,15 +168,15 @@ def _peer_nodes(folder: Path) -> list[Node]:
 class Consul(Target):
     """Default settings, except for the connection limit per client. `consul-fast` has raft_multiplier 1."""
 
-    def __init__(self, name: str, folder: Path, program: str, token: str = "") -> None:
-        super().__init__(name, _peer_nodes(folder), free_ports(NODES), token)
+    def __init__(self, name: str, folder: Path, program: str, token: str = "", size: int = NODES) -> None:
+        super().__init__(name, _peer_nodes(folder, size), free_ports(size), token)
         self.agent_dns_ports: list[int] = []
-        self._program, self._gossip = program, free_ports(NODES)
+        self._program, self._gossip = program, free_ports(size)
         for node, dns, lan, wan in zip(
-            self.nodes, self.dns_ports, self._gossip, free_ports(NODES), strict=True
+            self.nodes, self.dns_ports, self._gossip, free_ports(size), strict=True
         ):
             self._configure(node, f"server = {node.raft} serf_lan = {lan} serf_wan = {wan} dns = {dns}")
-            node.arguments += ["-server", f"-bootstrap-expect={NODES}"]
+            node.arguments += ["-server", f"-bootstrap-expect={size}"]
 
     def add_agents(self, count: int) -> None:
         """Add client agents, which the caller starts."""
@@ -204,8 +209,8 @@ class Etcd(Target):
 
     api = ETCD
 
-    def __init__(self, name: str, folder: Path, program: str) -> None:
-        super().__init__(name, _peer_nodes(folder))
+    def __init__(self, name: str, folder: Path, program: str, size: int = NODES) -> None:
+        super().__init__(name, _peer_nodes(folder, size))
         members = ",".join(f"{node.name}=http://127.0.0.1:{node.raft}" for node in self.nodes)
         for node in self.nodes:
             client, peer = f"http://127.0.0.1:{node.http}", f"http://127.0.0.1:{node.raft}"
@@ -245,17 +250,19 @@ class External(Target):
                 raise OSError(f"http://{host}:{port} does not respond, or has no leader")
 
 
-def new_target(name: str, folder: Path, programs: dict[str, str], *, acl: bool = False) -> Target:
+def new_target(
+    name: str, folder: Path, programs: dict[str, str], *, acl: bool = False, size: int = NODES
+) -> Target:
     """Return a cluster that is not started yet. Raises LookupError with the reason if there can be none."""
     product, token = name.partition("-")[0], MANAGEMENT_TOKEN if acl else ""
     if product == "raftreg":
-        return Raftreg(name, folder, token)
+        return Raftreg(name, folder, token, size)
     if (program := shutil.which(programs[product])) is None:
         raise LookupError(
             f"{programs[product]} is not installed: see bench/README.md, or use --{product} PATH"
         )
     if product == "consul":
-        return Consul(name, folder, program, token)
+        return Consul(name, folder, program, token, size)
     if acl:
         raise LookupError("it does not have Consul's ACLs")
-    return Etcd(name, folder, program)
+    return Etcd(name, folder, program, size)

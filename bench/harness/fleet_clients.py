@@ -13,7 +13,7 @@ import random
 import re
 import ssl
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -32,6 +32,7 @@ CONCURRENT_REGISTRATIONS = 96
 CONNECTIONS_PER_CLIENT = 2
 RETRY_S, SYNC_S, DRAIN_S = 0.1, 0.5, 4.0
 HEARTBEATS, REGISTRATIONS, CHANGES = "heartbeats", "registrations", "changes"
+UNWATCHED_REGISTRATIONS = "registrations without watchers"
 LOOKUPS = LINEARIZABLE, STALE_LOOKUPS, DNS = "linearizable lookups", "stale lookups", "DNS lookups"
 _INDEX = re.compile(rb"(?i)x-consul-index: (\d+)")
 _VERSION = re.compile(rb'"version": ?"(\d+)"')
@@ -105,7 +106,9 @@ class Fleet:
         self.with_ttl = [number for number in range(size.instances) if not self._is_probed(number)]
         # Consecutive heartbeats come from different clients.
         self._beating = itertools.cycle(self._random.sample(self.with_ttl, len(self.with_ttl)))
-        self._changing = itertools.cycle(range(-(-size.watchers // WATCHERS_PER_SERVICE)))
+        watched_services = -(-size.watchers // WATCHERS_PER_SERVICE)
+        self._watched = itertools.cycle(range(watched_services))
+        self._unwatched = itertools.cycle(range(watched_services, size.instances // INSTANCES_PER_SERVICE))
 
     def progress(self) -> str:
         return f"{self._registered:,} instances and {len(self._watchers):,} watchers"
@@ -160,7 +163,8 @@ class Fleet:
         tasks: list[asyncio.Task[None]] = []
         requests: dict[str, Callable[[float], Awaitable[None]]] = {
             HEARTBEATS: lambda _: self._beat(next(self._beating)),
-            REGISTRATIONS: partial(self._change, timings[CHANGES]),
+            REGISTRATIONS: partial(self._change, self._watched, timings[CHANGES]),
+            UNWATCHED_REGISTRATIONS: partial(self._change, self._unwatched, []),
             **{kind: partial(self._look_up, kind) for kind in LOOKUPS},
         }
 
@@ -215,10 +219,10 @@ class Fleet:
             request = _etcd("kv/put", key=key, value=b64(request.body), lease=number + 1)
         await self._call(number, request)
 
-    async def _change(self, timings: list[Timing], due: float) -> None:
-        service = next(self._changing)
+    async def _change(self, services: Iterator[int], timings: list[Timing], due: float) -> None:
+        service = next(services)
         watchers = min(WATCHERS_PER_SERVICE, self.size.watchers - service * WATCHERS_PER_SERVICE)
-        timings.append(timing := Timing(due, watchers))
+        timings.append(timing := Timing(due, max(0, watchers)))
         self._changes[service].append(timing)
         await self._register(service * INSTANCES_PER_SERVICE)
 

@@ -1,5 +1,6 @@
 """CPU, memory and disk use of processes, and scheduling delays. Linux only."""
 
+import ctypes
 import os
 import threading
 import time
@@ -8,12 +9,20 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 SLEEP_S = 0.005
+_LIBC = ctypes.CDLL(None)
 
 
 def cpu_s(*pids: int) -> float:
     """Return the user and system CPU time of the processes together."""
-    rows = (Path(f"/proc/{pid}/stat").read_text("ascii").rpartition(")")[2].split() for pid in pids)
-    return sum(int(row[11]) + int(row[12]) for row in rows) / os.sysconf("SC_CLK_TCK")
+    return sum(time.clock_gettime(_cpu_clock(pid)) for pid in pids)
+
+
+def _cpu_clock(pid: int) -> int:
+    """/proc counts CPU time in steps of 10 ms, which is too coarse for a round of one second."""
+    clock = ctypes.c_int()
+    if error := _LIBC.clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, f"{os.strerror(error)}: {pid}")
+    return clock.value
 
 
 def cpu_meter(pids: Sequence[int]) -> Callable[[], list[float]]:

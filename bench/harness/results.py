@@ -7,6 +7,7 @@ from pathlib import Path
 from statistics import median
 
 RATE = "1/s"
+CPU_PER_REQUEST = "CPU per request"
 HEADER_LOSS = "loss with a unique header"
 # Workload, case and metric.
 Key = tuple[str, str, str]

@@ -38,7 +38,12 @@ def _message(body: bytes) -> bytes:
 class Sidecar(asyncio.Protocol):
     """One stream that subscribes to all clusters and their endpoints, the listener and the routes."""
 
-    def __init__(self, services: list[str]) -> None:
+    def __init__(self, services: list[str], service: str, token: str) -> None:
+        """It stands beside an instance of `service`."""
+        self._headers = [*_HEADERS, ("x-consul-token", token)]
+        identity = discovery_pb2.DiscoveryRequest()
+        identity.node.metadata["service"] = service
+        self._identity = identity.SerializeToString()
         names = {"endpoints": services, "routes": ["services"]}
         self._subscriptions = {
             url: discovery_pb2.DiscoveryRequest(
@@ -54,10 +59,10 @@ class Sidecar(asyncio.Protocol):
         self.transport = transport = cast("asyncio.Transport", transport)
         settings = _frame(_SETTINGS, 0, 0, struct.pack(">HI", 4, _WINDOW))
         more = _frame(_WINDOW_UPDATE, 0, 0, struct.pack(">I", _WINDOW - 65_535))
-        head = _frame(_HEAD, 4, 1, Encoder().encode(_HEADERS))
+        head = _frame(_HEAD, 4, 1, Encoder().encode(self._headers))
         transport.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + settings + more + head)
         for body in self._subscriptions.values():
-            transport.write(_message(body))
+            transport.write(_message(self._identity + body))
 
     def data_received(self, data: bytes) -> None:
         self._frames += data

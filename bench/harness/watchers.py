@@ -7,8 +7,8 @@ import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from functools import cache
-from typing import Literal
+from functools import lru_cache
+from typing import Literal, NamedTuple
 
 from bench.harness.client import CONTENT_LENGTH, Address, Request
 from bench.harness.clusters import address_of
@@ -43,6 +43,34 @@ def watchers(
         yield wait
 
 
+class Response(NamedTuple):
+    """A response to a blocking query. `at` is from `time.monotonic`."""
+
+    raft_index: int
+    at: float
+
+
+@contextmanager
+def recording_watchers(
+    watches: Sequence[tuple[Address, Request]],
+) -> Iterator[Callable[[int], list[list[Response]]]]:
+    """Enter once all watchers have their first response. Each sends its next blocking query at once.
+
+    Yields a function that waits until all have reached an index, and returns each watcher's responses since the
+    previous call. It raises TimeoutError if they do not get there.
+    """
+    with worker(_record, watches) as pipe:
+
+        def responses_until(index: int) -> list[list[Response]]:
+            pipe.send(index)
+            if not pipe.poll(TIMEOUT_S):
+                raise TimeoutError(f"not every watcher was up to date after {TIMEOUT_S:.0f} s")
+            return list(pipe.recv())
+
+        responses_until(1)
+        yield responses_until
+
+
 @contextmanager
 def key_watchers(node: Node, count: int) -> Iterator[Callable[[Node], list[float]]]:
     """Watch one key. Yields a function that changes it through a node, and returns each watcher's delay."""
@@ -57,13 +85,38 @@ def key_watchers(node: Node, count: int) -> Iterator[Callable[[Node], list[float
         yield change
 
 
-def _watch(pipe: Pipe, watches: Sequence[tuple[Address, Request]], mode: Mode) -> None:
+def _connect(pipe: Pipe, watches: Sequence[tuple[Address, Request]]) -> selectors.BaseSelector:
+    """Start the watchers. The `data` of each key of the selector is its watcher, or None for the pipe."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     selector = selectors.DefaultSelector()
     selector.register(pipe, selectors.EVENT_READ)
     for address, request in watches:
         watcher = _Watcher(address, request)
         selector.register(watcher.socket, selectors.EVENT_READ, watcher)
+    return selector
+
+
+def _record(pipe: Pipe, watches: Sequence[tuple[Address, Request]]) -> None:
+    selector = _connect(pipe, watches)
+    responses: dict[_Watcher, list[Response]] = {
+        key.data: [] for key in selector.get_map().values() if key.data is not None
+    }
+    awaited_index = 0
+    while True:
+        for key, _ in selector.select():
+            if key.data is None:
+                awaited_index = pipe.recv()
+            elif key.data.receive():
+                responses[key.data].append(Response(key.data.index, time.monotonic()))
+                key.data.send_next()
+        if awaited_index and all(watcher.index >= awaited_index for watcher in responses):
+            pipe.send(list(responses.values()))
+            responses = {watcher: [] for watcher in responses}
+            awaited_index = 0
+
+
+def _watch(pipe: Pipe, watches: Sequence[tuple[Address, Request]], mode: Mode) -> None:
+    selector = _connect(pipe, watches)
     seen: list[float] = []
     is_first = True
     while True:
@@ -78,7 +131,7 @@ def _watch(pipe: Pipe, watches: Sequence[tuple[Address, Request]], mode: Mode) -
                 seen, is_first = [], False
 
 
-@cache
+@lru_cache(maxsize=1024)
 def _blocking_query(request: Request, index: int) -> bytes:
     separator = "&" if "?" in request.path else "?"
     return request._replace(path=f"{request.path}{separator}index={index}&wait=5m").encode()
@@ -90,7 +143,7 @@ class _Watcher:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.socket.sendall(request.encode())
         self._request, self._is_stream = request, request.method == "POST"
-        self._index, self._buffer = 0, b""
+        self.index, self._buffer = 0, b""
 
     def receive(self) -> bool:
         """Read what has arrived. Return whether it completes an event, or a response with a new index."""
@@ -108,11 +161,11 @@ class _Watcher:
         index = _INDEX.search(head)
         if not head.startswith(b"HTTP/1.1 200") or index is None:
             raise OSError(f"{self._request.path}: {head[:40]!r} {body[:200]!r}")
-        previous, self._index, self._buffer = self._index, int(index[1]), b""
-        if self._index == previous:
+        previous, self.index, self._buffer = self.index, int(index[1]), b""
+        if self.index == previous:
             self.send_next()
-        return self._index != previous
+        return self.index != previous
 
     def send_next(self) -> None:
         if not self._is_stream:
-            self.socket.sendall(_blocking_query(self._request, self._index))
+            self.socket.sendall(_blocking_query(self._request, self.index))

@@ -4,16 +4,20 @@ import argparse
 import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
-from functools import cache
+from contextlib import ExitStack
+from functools import cache, partial
 from typing import NamedTuple
 
 from bench.harness import grpc, load
-from bench.harness.apis import ETCD, Api, value
-from bench.harness.clusters import Target
-from bench.harness.results import RATE
+from bench.harness.apis import ETCD, Api, put_json, value
+from bench.harness.client import succeeds
+from bench.harness.clusters import NODES, Target
+from bench.harness.results import CPU_PER_REQUEST, RATE
+from tests.e2e.cluster import wait_until
 
 # The length of a list of prepared requests.
 REQUESTS = 40_000
+ROUNDS = 5
 
 
 class Sample(NamedTuple):
@@ -27,9 +31,12 @@ Case = Callable[[Target], Iterable[Sample]]
 
 
 class Workload(ABC):
-    """`prepare` runs once per target, then each case once per round, then `verify`."""
+    """`configure` and `prepare` run once per target, then each case once per round, then `verify`."""
 
     acl = False
+    nodes = NODES
+    # The peers in the tables of the docs.
+    headline_peers: tuple[str, ...] = ("consul", "etcd")
     needs_own_cluster = False
     # A quick run has only one round of a slow workload.
     is_slow = False
@@ -37,12 +44,24 @@ class Workload(ABC):
     def __init__(self, options: argparse.Namespace, name: str) -> None:
         self.name, self.seed, self.headline = name, options.seed, options.headline
         self.quick: bool = options.quick or options.headline
-        self.seconds: int = options.seconds or (2 if options.headline else 1 if self.quick else 5)
-        self.rounds: int = options.rounds or (
-            3 if not self.quick else 1 if self.is_slow and options.quick else 2
-        )
+        self.seconds: int = options.seconds or (1 if self.quick else 3)
+        quick_rounds = 1 if self.is_slow else 2
+        self.rounds: int = options.rounds or (quick_rounds if options.quick else ROUNDS)
+        # Clients that last for all rounds. They are closed before the clusters stop.
+        self.clients = ExitStack()
         # What was not measured, with the reason.
         self.skipped: list[str] = []
+
+    def why_not(self, name: str) -> str:
+        """Return why this product cannot run the workload, or "" if it can."""
+        return ""
+
+    def rounds_of(self, target: Target) -> int:
+        """A peer that is very slow at a workload may take part in only the first rounds."""
+        return self.rounds
+
+    def configure(self, target: Target) -> None:  # noqa: B027
+        """Change the arguments of the nodes before they start."""
 
     def prepare(self, target: Target) -> None:  # noqa: B027
         """Store the data that the cases need."""
@@ -61,8 +80,17 @@ class Workload(ABC):
         return target.api is ETCD
 
 
-def throughput(result: load.Load, *, grpc: bool = False) -> list[Sample]:
-    return [Sample("rate", result.rate, RATE, grpc), Sample("p99", result.p99_s * 1e3, "ms", grpc)]
+def throughput(target: Target, run: Callable[[], load.Load], *, grpc: bool = False) -> list[Sample]:
+    """Run a load. Return its rate, its p99 if it has one, and the CPU time of all nodes per request."""
+    before_s = target.cpu_s()
+    result = run()
+    used_s = target.cpu_s() - before_s
+    samples = [Sample("rate", result.rate, RATE, grpc)]
+    if result.p99_s:
+        samples.append(Sample("p99", result.p99_s * 1e3, "ms", grpc))
+    if target.nodes:
+        samples.append(Sample(CPU_PER_REQUEST, used_s / result.requests * 1e6, "µs", grpc))
+    return samples
 
 
 def latency(result: load.Load, *, grpc: bool = False) -> list[Sample]:
@@ -78,6 +106,12 @@ def median_and_max(seconds: Sequence[float], prefix: str = "") -> list[Sample]:
 def key_writes(api: Api) -> list[bytes]:
     """Writes of changing values to 1,000 keys."""
     return [api.put(f"key/{number % 1000}", value(number)).encode() for number in range(REQUESTS)]
+
+
+def write_acl(target: Target, kind: str, body: object) -> None:
+    """Create a policy or a token. Consul rejects these until some seconds after its first election."""
+    request = put_json(f"/v1/acl/{kind}", body).with_token(target.token)
+    wait_until(f"a {kind} is created", partial(succeeds, target.address(), request, 30.0))
 
 
 def store(target: Target, keys: int, services: int = 0, instances: int = 10) -> None:

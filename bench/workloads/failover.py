@@ -67,6 +67,11 @@ class Failover(Workload):
     """The election benchmark of `raftreg bench`, on each product. A paused leader resembles a vanished host."""
 
     is_slow = needs_own_cluster = True
+    headline_peers = ("consul-fast", "etcd-fast", "consul", "etcd")
+
+    def rounds_of(self, target: Target) -> int:
+        # With default settings, each failover of Consul takes about 15 s.
+        return 1 if self.headline and target.name == "consul" else self.rounds
 
     def cases(self) -> dict[str, Case]:
         faults = {"kill -9": "kill"} | ({} if self.headline else {"stop": "stop", "pause": "pause"})
@@ -74,8 +79,7 @@ class Failover(Workload):
 
     def _run(self, fault: str, target: Target) -> list[Sample]:
         cluster, rounds = (EtcdCluster if target.api is ETCD else BenchCluster)(Processes(target)), []
-        count = 3 if self.headline else 5 if self.quick else 20
-        # With default settings, each failover of Consul takes about 15 s.
+        count = 1 if self.headline else 5 if self.quick else 12
         for _ in range(max(1, count // 4) if target.name == "consul" else count):
             try:
                 rounds.append(uvloop.run(failover(cluster, fault, TIMEOUT_S)))

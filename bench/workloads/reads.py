@@ -42,10 +42,11 @@ class Reads(Workload):
         requests = (
             [api.lookup(f"of-{size}", mode)] if size else [api.get(f"key/{n}", mode) for n in range(1000)]
         )
-        yield from throughput(load.closed_loop(address, [one.encode() for one in requests], self.seconds))
+        encoded = [request.encode() for request in requests]
+        yield from throughput(target, partial(load.closed_loop, address, encoded, self.seconds))
         if self.uses_grpc(target):
             read = partial(grpc.lookup, address, f"of-{size}", size) if size else partial(grpc.get, address)
-            yield from throughput(read(self.seconds, stale=stale), grpc=True)
+            yield from throughput(target, partial(read, self.seconds, stale=stale), grpc=True)
 
     def verify(self, target: Target) -> None:
         for size in self._sizes:

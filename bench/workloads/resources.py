@@ -5,16 +5,12 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from bench.harness import grpc, load, machine
-from bench.harness.clusters import Target, pid_of
+from bench.harness.clusters import Target
 from bench.workloads.base import Case, Sample, Workload, key_writes, store
 
 
 def _memory(target: Target) -> Sample:
     return Sample("memory of a node", max(node.resident_mib() for node in target.nodes), "MiB")
-
-
-def _cpu_s(target: Target) -> float:
-    return machine.cpu_s(*map(pid_of, target.nodes))
 
 
 class Resources(Workload):
@@ -36,17 +32,17 @@ class Resources(Workload):
         return {"idle": self._idle, **cases}
 
     def _idle(self, target: Target) -> list[Sample]:
-        seconds, before = 5 * self.seconds, _cpu_s(target)
+        seconds, before = 5 * self.seconds, target.cpu_s()
         time.sleep(seconds)
         return [
-            Sample("CPU of all nodes", (_cpu_s(target) - before) / seconds * 100, "% of a core"),
+            Sample("CPU of all nodes", (target.cpu_s() - before) / seconds * 100, "% of a core"),
             _memory(target),
         ]
 
     def _per_operation(self, writes: bool, clients: int, target: Target) -> Iterator[Sample]:
         def cost(run: Callable[[], load.Load]) -> float:
-            before, result = _cpu_s(target), run()
-            return (_cpu_s(target) - before) / result.requests * 10_000
+            before, result = target.cpu_s(), run()
+            return (target.cpu_s() - before) / result.requests * 10_000
 
         store(target, 1000)
         address, api = target.address(), target.api

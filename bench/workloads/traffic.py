@@ -15,8 +15,8 @@ from bench.harness import load
 from bench.harness.apis import ETCD, Api, put_json, value
 from bench.harness.client import Address, Request, fetch, succeeds
 from bench.harness.clusters import ROLES, Target
-from bench.harness.results import HEADER_LOSS, RATE
-from bench.workloads.base import REQUESTS, Case, Sample, Workload, store, throughput
+from bench.harness.results import HEADER_LOSS
+from bench.workloads.base import REQUESTS, Case, Sample, Workload, store, throughput, write_acl
 from tests.dns.messages import make_query
 from tests.e2e.cluster import wait_until
 
@@ -58,6 +58,18 @@ TRAFFIC: dict[str, Callable[[Api, int], Request]] = {
     "registrations": lambda api, n: api.register(f"changing-{n % 1000 // 5}", n % 5, n),
 }
 NOT_ON_ETCD = ("transactions", "heartbeats")
+# The cases in the tables of the docs.
+HEADLINE = (
+    "key reads, leader",
+    "traced lookups, leader",
+    "traced writes, leader",
+    "transactions, leader",
+    "registrations, leader",
+    "heartbeats, leader",
+    "DNS, leader",
+    "key reads, follower",
+    "traced writes, follower",
+)
 
 
 @cache
@@ -76,8 +88,9 @@ class Traffic(Workload):
 
     def prepare(self, target: Target) -> None:
         store(target, KEYS, SERVICES, INSTANCES)
-        for role in ROLES if target.api is not ETCD else ():
-            self._register_checks(target, target.number_of(role))
+        if target.api is not ETCD:
+            for role in ("leader",) if self.headline else ROLES:
+                self._register_checks(target, target.number_of(role))
 
     def _register_checks(self, target: Target, number: int) -> None:
         """Consul accepts a heartbeat only at the agent that registered the check, so each node needs its own."""
@@ -90,11 +103,11 @@ class Traffic(Workload):
             self._has_checks.add(address)
 
     def cases(self) -> dict[str, Case]:
-        names = [name for name in TRAFFIC if name != "lookups" or not self.headline]
         cases: dict[str, Case] = {
-            f"{name}, {role}": partial(self._http, name, role) for name in names for role in ROLES
+            f"{name}, {role}": partial(self._http, name, role) for name in TRAFFIC for role in ROLES
         }
-        return cases | {f"DNS, {role}": partial(self._dns, role) for role in ROLES}
+        cases |= {f"DNS, {role}": partial(self._dns, role) for role in ROLES}
+        return {title: cases[title] for title in HEADLINE} if self.headline else cases
 
     def _http(self, traffic: str, role: str, target: Target) -> list[Sample]:
         if target.api is ETCD and traffic in NOT_ON_ETCD:
@@ -106,21 +119,23 @@ class Traffic(Workload):
         requests = [one.replace(_RUN_ID, run_id).replace(b":ROLE-", b":n%d-" % number) for one in requests]
         run = partial(load.closed_loop, target.addresses[number], seconds=self.seconds)
         if not self._unique_header or target.name != "raftreg":
-            return throughput(run(requests))
+            return throughput(target, partial(run, requests))
         unique = [
             one.replace(b"\r\n", b"\r\nX-Correlation-Id: %b-%016x\r\n" % (run_id, n), 1)
             for n, one in enumerate(requests)
         ]
         # The second run continues the rotation. Repeating the first one's reads would give it more cache hits.
-        plain = run(requests, start=(start := random.randrange(REQUESTS)))
-        loss = 1 - run(unique, start=start + plain.requests).rate / plain.rate
-        return [*throughput(plain), Sample(HEADER_LOSS, 100 * loss, "%")]
+        start = random.randrange(REQUESTS)
+        samples = throughput(target, partial(run, requests, start=start))
+        plain_rate = samples[0].value
+        loss = 1 - run(unique, start=start + round(plain_rate * self.seconds)).rate / plain_rate
+        return [*samples, Sample(HEADER_LOSS, 100 * loss, "%")]
 
     def _dns(self, role: str, target: Target) -> Iterator[Sample]:
         if target.dns_ports:
             queries = [make_query(f"service-{number}.service.consul") for number in range(SERVICES)]
             address = "127.0.0.1", target.dns_ports[target.number_of(role)]
-            yield Sample("rate", load.dns_loop(address, queries, self.seconds).rate, RATE)
+            yield from throughput(target, partial(load.dns_loop, address, queries, self.seconds))
 
     def verify(self, target: Target) -> None:
         # ACLs filter a lookup instead of rejecting it, so a status of 200 proves little.
@@ -134,14 +149,11 @@ class AclTraffic(Traffic):
     """Default deny. Clients send a token that has one policy."""
 
     acl = needs_own_cluster = True
+    headline_peers = ("consul",)
 
     def prepare(self, target: Target) -> None:
-        policy = {"Name": "bench", "Rules": RULES}
-        token = {"SecretID": CLIENT_TOKEN, "Policies": [{"Name": "bench"}]}
-        for kind, body in (("policy", policy), ("token", token)):
-            # Consul rejects these until its ACL system has started, some seconds after the first election.
-            request = put_json(f"/v1/acl/{kind}", body).with_token(target.token)
-            wait_until(f"a {kind} is created", partial(succeeds, target.address(), request, 30.0))
+        write_acl(target, "policy", {"Name": "bench", "Rules": RULES})
+        write_acl(target, "token", {"SecretID": CLIENT_TOKEN, "Policies": [{"Name": "bench"}]})
         store(target, KEYS, SERVICES, INSTANCES)
         request = target.api.get("key/0").with_token(CLIENT_TOKEN)
         wait_until(
@@ -150,4 +162,5 @@ class AclTraffic(Traffic):
 
     def cases(self) -> dict[str, Case]:
         names = ("key reads", "traced lookups", "traced writes")
-        return {f"{name}, {role}": partial(self._http, name, role) for name in names for role in ROLES}
+        roles = ("leader",) if self.headline else ROLES
+        return {f"{name}, {role}": partial(self._http, name, role) for name in names for role in roles}

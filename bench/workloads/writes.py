@@ -17,7 +17,7 @@ class Writes(Workload):
 
     def cases(self) -> dict[str, Case]:
         cases: dict[str, Case] = {}
-        for role in ROLES:
+        for role in ("leader",) if self.headline else ROLES:
             cases[f"1 client, {role}"] = partial(self._one_client, role, 64, 500 if self.quick else 2000)
             for clients in () if self.headline else (64,) if self.quick else (8, 64, 512):
                 cases[f"{clients} clients, {role}"] = partial(self._many_clients, role, clients)
@@ -29,16 +29,15 @@ class Writes(Workload):
         requests = [target.api.put(f"key/{number % 1000}", value(number, size)) for number in range(count)]
         yield from latency(load.sequential(target.address(role), requests))
         if size == 64 and self.uses_grpc(target):
-            yield from latency(
-                grpc.put(target.address(role), 1 if self.headline else self.seconds, 1), grpc=True
-            )
+            yield from latency(grpc.put(target.address(role), self.seconds, 1), grpc=True)
 
     def _many_clients(self, role: str, clients: int, target: Target) -> Iterator[Sample]:
+        address = target.address(role)
         yield from throughput(
-            load.closed_loop(target.address(role), key_writes(target.api), self.seconds, clients)
+            target, partial(load.closed_loop, address, key_writes(target.api), self.seconds, clients)
         )
         if self.uses_grpc(target):
-            yield from throughput(grpc.put(target.address(role), self.seconds, clients), grpc=True)
+            yield from throughput(target, partial(grpc.put, address, self.seconds, clients), grpc=True)
 
     def verify(self, target: Target) -> None:
         def agree() -> bool:
@@ -66,6 +65,5 @@ class Registrations(Workload):
                 {"ID": f"agent-{n % 100}", "Name": "agent", "Meta": {"v": str(n)}} for n in range(REQUESTS)
             )
             requests = (put_json("/v1/agent/service/register", body | {"Port": 8080}) for body in bodies)
-        return throughput(
-            load.closed_loop(target.address(role), [one.encode() for one in requests], self.seconds)
-        )
+        encoded = [request.encode() for request in requests]
+        return throughput(target, partial(load.closed_loop, target.address(role), encoded, self.seconds))

@@ -90,6 +90,7 @@ def test_a_benchmark_runs_by_name_and_by_its_old_module():
         ("--out /dev/null/out", "cannot create the directory"),
         ("--rounds 0", "at least 1"),
         ("--update-docs", "use --headline"),
+        ("--headline --quick --update-docs", "without --quick"),
     ],
 )
 def test_wrong_usage_is_rejected(capsys, arguments, message):
@@ -117,6 +118,15 @@ def test_a_running_cluster_is_measured_without_faults(tmp_path):
     written = json.loads((tmp_path / "results.json").read_text())
     assert ["failover: it must start its own cluster"] == written["missing"]
     assert "| watch / 1000 watchers, leader / p50 " in (tmp_path / "tables.md").read_text()
+
+
+def test_a_deployment_is_measured_for_watchers_and_sidecars(tmp_path):
+    arguments = ["--quick", "--only", "storm-policies,sidecars", "--out", str(tmp_path)]
+    code, output = python("-m", "bench", *arguments)
+    assert 0 == code, output
+    measurements = json.loads((tmp_path / "results.json").read_text())["measurements"]
+    assert {"deployment", "one token", "a token each"} == {one["case"] for one in measurements}
+    assert all(one["value"] > 0 for one in measurements)
 
 
 def test_compare_reports_regressions(tmp_path: Path):

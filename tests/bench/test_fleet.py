@@ -32,10 +32,15 @@ def test_the_fleet_is_measured_with_and_without_a_leader_failure():
     assert all(float(row[1].replace(",", "")) > 0 for row in table[at : at + 2])
 
 
-def test_capacity_has_the_cost_of_each_operation_and_the_limit_of_one_node():
-    table = {row[0]: row[1:] for row in rows("--scale", "0.005", "--capacity", "--steps", "1")}
-    assert {"HTTP probes", "Stale lookups", "DNS lookups", "Registrations"} <= set(table)
-    assert float(table["Both in turn"][0].replace(",", "")) > 0
+def test_capacity_has_the_cost_of_each_operation():
+    titles = {row[0] for row in rows("--scale", "0.005", "--capacity", "--rounds", "1")}
+    assert {"HTTP probe", "Stale lookup", "Registration", "Each watcher that a change wakes"} <= titles
+
+
+def test_memory_is_measured_for_instances_connections_and_watchers():
+    table = dict(rows("--scale", "0.005", "--memory"))
+    assert float(table["Each instance, measured with 750"].removesuffix(" KiB")) > 0
+    assert {"Each open TLS connection, measured with 50", "Each watcher, measured with 50"} <= set(table)
 
 
 def test_each_instance_has_a_connection_and_every_kind_of_lookup_notices_missing_instances():

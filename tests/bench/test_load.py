@@ -51,7 +51,9 @@ def test_raftreg_accepts_all_realistic_traffic(kind, monkeypatch):
         target = Target("raftreg", cluster.running(), [dns], MANAGEMENT_TOKEN if kind.acl else "")
         workload.prepare(target)
         for title, case in workload.cases().items():
-            assert next(iter(case(target))).value > 0, title
+            values = {sample.metric: sample.value for sample in case(target)}
+            assert values["rate"] > 0, title
+            assert values["CPU per request"] > 0, title
         workload.verify(target)
         assert fetch(target.address(), CONSUL.get("key/99").with_token(target.token))
     traces = re.findall(rb"traceparent: 00-([0-9a-f]{32})-[0-9a-f]{16}-01\r", b"".join(sent))

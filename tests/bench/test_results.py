@@ -2,6 +2,7 @@
 
 import json
 import re
+import runpy
 import shutil
 from dataclasses import asdict
 
@@ -9,11 +10,14 @@ import pytest
 
 from bench import versus
 from bench.compare import compare
-from bench.harness import tables
-from bench.harness.clusters import ROLES, ROOT
+from bench.harness import doc_tables, tables
+from bench.harness.clusters import ROOT
 from bench.harness.goals import GOALS, evaluate
+from bench.harness.pages import read_block
 from bench.harness.results import HEADER_LOSS, RATE, Measurement, Results
+from bench.harness.watchers import Response
 from bench.workloads import WORKLOADS
+from bench.workloads.storm import delay_to_last_watcher_s
 
 KEY = ("traffic", "traced writes, leader", "rate")
 
@@ -62,9 +66,8 @@ def test_goals_and_documented_rows_name_real_cases():
         return {(one.name, case) for one in workloads for case in one.cases()}
 
     assert {key[:2] for key in GOALS} <= cases()
-    documented = {
-        row.key(role)[:2] for _, _, rows in tables.DOC_TABLES.values() for row in rows for role in ROLES
-    }
+    layouts = [*doc_tables.PERFORMANCE_TABLES.values(), doc_tables.README_TABLE]
+    documented = {row.key[:2] for layout in layouts for row in layout.rows}
     assert documented <= cases("--headline")
 
 
@@ -97,16 +100,81 @@ def test_only_changes_beyond_the_noise_are_reported():
     ]
 
 
-def test_update_docs_replaces_only_the_generated_blocks(tmp_path):
-    """The pages have a marker for every block."""
+@pytest.mark.parametrize(
+    ("ours", "expected"),
+    [
+        ((30.0, 40.0, 50.0), "better: 2 times etcd's"),
+        ((24.0, 40.0, 50.0), "level with etcd"),
+        ((5.0, 10.0, 16.0), "level with etcd"),
+        ((5.0, 10.0, 14.0), "worse: 0.5 times etcd's"),
+    ],
+)
+def test_a_difference_within_the_range_is_called_level(ours, expected):
+    found = results(ours, peer=(15.0, 20.0, 25.0), consul=(1.0, 2.0, 3.0))
+    assert expected == doc_tables.verdict(found, doc_tables.Row("Key writes", KEY))
+
+
+def measured(workload, value_by_target):
+    """Two rounds of each documented row of a workload. The second has twice the value of the first."""
+    keys = {row.key for one in doc_tables.PERFORMANCE_TABLES.values() for row in one.rows}
+    measurements = [
+        Measurement(*key, target, number, value * (number + 1), RATE if key[2] == "rate" else "ms")
+        for key in keys
+        if key[0] == workload
+        for target, value in value_by_target.items()
+        for number in range(2)
+    ]
+    facts = {"disk": "ext4", "CPU steal time during the run": "1 %"} | dict.fromkeys(value_by_target, "9.9")
+    return Results(facts, measurements=measurements)
+
+
+@pytest.fixture
+def clone(tmp_path):
     (tmp_path / "docs").mkdir()
-    pages = ("README.md", "docs/performance.md")
-    for page in pages:
+    for page in ("README.md", "docs/performance.md"):
         shutil.copy(ROOT / page, tmp_path / page)
-    found = results(etcd_grpc=(1234.0,))
-    tables.update_docs(found, tmp_path)
-    before, after = ("".join((root / page).read_text("utf-8") for page in pages) for root in (ROOT, tmp_path))
-    assert all(block in after for block in tables.doc_tables(found).values())
-    assert "| Key writes | 20 | n/a | 7.5; gRPC 1,200 | 2.50±0.50 | n/a |" in after
-    generated = re.compile(r"(?s)<!-- bench: .*?<!-- /bench -->")
-    assert generated.sub("", before) == generated.sub("", after)
+    return tmp_path
+
+
+def test_a_workload_updates_only_its_own_rows_and_tables(clone):
+    """The README compares failover with the tuned peers, and a peer that failed is named."""
+    found = measured("failover", {"raftreg": 40.0, "etcd-fast": 100.0, "consul-fast": 2000.0, "etcd": 1.0})
+    found.failures.append("failover on consul: it did not start")
+    doc_tables.update_docs(found, clone, "failover")
+
+    before, after = (read_block(root / "README.md", "summary").splitlines() for root in (ROOT, clone))
+    assert before[1:-1] == after[1:-1]
+    assert after[-1].endswith(
+        "| 60 ms (40 to 80) | 3 s (2 to 4) | 150 ms (100 to 200) | better: 0.4 times etcd's |"
+    )
+    old_page, new_page = (root / "docs/performance.md" for root in (ROOT, clone))
+    block = read_block(new_page, "failover")
+    assert "Consul 9.9, etcd 9.9; 2 rounds" in block
+    assert "- Not measured: failover on consul: it did not start" in block
+    restored = new_page.read_text("utf-8").replace(block, read_block(old_page, "failover"))
+    assert old_page.read_text("utf-8") == restored
+
+
+def test_a_table_without_results_of_raftreg_is_not_written(clone):
+    doc_tables.update_docs(measured("failover", {"etcd": 1.0}), clone, "failover")
+    assert (ROOT / "docs/performance.md").read_bytes() == (clone / "docs/performance.md").read_bytes()
+
+
+def test_the_page_has_a_place_for_every_table():
+    for name in (*doc_tables.PERFORMANCE_TABLES, "fleet", "large", "costs", "memory"):
+        assert read_block(ROOT / "docs/performance.md", name)
+
+
+def test_the_output_of_raftreg_bench_is_spread_over_its_page():
+    """A warning stands with the setup, at the top."""
+    with_output = runpy.run_path(str(ROOT / "docs/update_benchmarks.py"))["with_output"]
+    blocks = ["raftreg 9", "Election 1", "Replication 2", "Consistency 3", "Impact 4", "Time 5"]
+    output = "\n\n".join([*blocks, "Warning busy", "summary", "report"])
+    page = with_output((ROOT / "docs/benchmarks.md").read_text("utf-8"), output)
+    assert ["raftreg 9\nWarning busy", *blocks[1:]] == re.findall(r"(?s)```text\n(.*?)\n```", page)
+
+
+def test_a_change_has_reached_a_watcher_with_the_first_response_at_or_after_its_index():
+    prompt = [Response(5, at=1.1), Response(7, at=1.2), Response(9, at=1.3)]
+    merging = [Response(5, at=1.1), Response(9, at=4.0), Response(11, at=8.0)]
+    assert 3.0 == delay_to_last_watcher_s([prompt, merging], index=7, due=1.0)
