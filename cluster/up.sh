@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Starts a local raftreg cluster from a clean clone, registers and looks up a service, and runs until Ctrl-C.
-# The nodes' log files are next to their data directories.
+# Each node's log file and process ID are next to its data directory, such as n1.log and n1.pid.
 # Needs Python 3.11 or newer (PYTHON=... chooses one); creates a virtual environment in cluster/.venv.
 set -euo pipefail
 here=$PWD
@@ -87,6 +87,7 @@ start_node() {
     "$raftreg" agent --node "$name" --data-dir "$data/$name" --peers "$peers" --http "$(address "$1")" \
         --raft "127.0.0.1:$((raft_base + $1 - 1))" --dns "127.0.0.1:$((dns_base + $1 - 1))" </dev/null >>"$data/$name.log" 2>&1 &
     pids[$1]=$!
+    echo $! >"$data/$name.pid"
     # Keep bash from printing the job when a node is killed.
     disown
 }
@@ -126,6 +127,7 @@ stop_all() {
         while is_running "$node" && ((SECONDS < deadline)); do sleep 0.1; done
         ! is_running "$node" || kill -KILL "${pids[$node]}" || true
     done
+    for node in "${!pids[@]}"; do rm -f "$data/n$node.pid"; done
     [[ -z $temporary || $code == 1 ]] || rm -rf "$temporary"
     exit "$code"
 }
@@ -229,6 +231,7 @@ while sleep 1; do
         if ! is_running "$node"; then
             say "n$node has exited (see $data/n$node.log); the others keep running. Restart cluster/up.sh to bring it back."
             unset "pids[$node]"
+            rm -f "$data/n$node.pid"
             ((${#pids[@]})) || fail "no node is left"
         fi
     done

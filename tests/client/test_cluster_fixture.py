@@ -25,7 +25,7 @@ def run_pytest(folder, text):
 
 def test_manual_sample_passes_and_cleans_up(tmp_path):
     (code,) = [block.code for block in blocks(PAGE) if "raftreg_cluster" in block.code]
-    status, printed = run_pytest(tmp_path, f"from raftreg.client import Client\n\n\n{code}")
+    status, printed = run_pytest(tmp_path, code)
     assert 0 == status, printed
     assert [] == glob.glob(f"{tmp_path}/raftreg-test-*")
 

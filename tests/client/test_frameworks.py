@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -13,9 +14,8 @@ import urllib.request
 import pytest
 
 from raftreg.client import AsyncClient, Client
-from tests.client.samples import PAGE
+from tests.client.samples import programs
 from tests.client.test_registration import free_port
-from tests.docs.pages import blocks
 from tests.e2e.cluster import wait_until
 
 AIOHTTP = """
@@ -76,9 +76,9 @@ class Started:
 
     def __init__(self, name, folder, address):
         program, command = SERVERS[name]
-        (block,) = [one.code for one in blocks(PAGE) if "plugins.wsgi.registered" in one.code]
-        sign = {AIOHTTP: "cleanup_ctx", FASTAPI: "FastAPI(", FLASK: "wsgi_app"}[program]
-        (line,) = [one for one in block.splitlines() if sign in one]
+        sign = {AIOHTTP: "cleanup_ctx", FASTAPI: "FastAPI(", FLASK: "plugins.wsgi"}[program]
+        (line,) = [one for block in programs() for one in block.code.splitlines() if sign in one]
+        line = re.sub(r"port=\d+", "port=8080", line)
         self.name, self.port = name, free_port()
         file = name.replace(", ", "_").replace(" ", "_") + ("" if "_" in name or " " in name else "_")
         text = program.format(line=line).replace("8080", str(self.port))

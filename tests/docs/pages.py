@@ -16,6 +16,7 @@ ROOT = Path(__file__).parents[2]
 PAGES = sorted(
     path.relative_to(ROOT).as_posix() for pattern in ("*.md", "docs/**/*.md") for path in ROOT.glob(pattern)
 )
+TRANSLATIONS = [page for page in PAGES if page.startswith("docs/zh/")]
 _BLOCK = re.compile(
     r"(?:^<!-- test: (?P<how>[^>\n]*?)-->\n)?^```(?P<language>\w+)\n(?P<code>.*?)^```$"
     r"|^<!-- test: (?P<hidden_how>run|background)\n(?P<hidden>.*?)^-->$",
@@ -29,7 +30,7 @@ _SYSTEM = "/usr/local/bin:/usr/bin:/bin:/usr/sbin"
 
 @dataclass(frozen=True)
 class Block:
-    """Code of a page. `how` is "", "background", "skip: REASON", "save NAME", "envoy" or "envoy background"."""
+    """Code of a page. `how` is the text of its `test:` comment, such as "background", or "" without one."""
 
     language: str
     code: str
@@ -59,6 +60,7 @@ class Reader:
         shutil.copytree(ROOT, self.home, ignore=_IGNORED)
         self._ports: dict[str, str] = {}
         self._running: list[subprocess.Popen[bytes]] = []
+        self._last_output = ""
         http, raft, dns = (f"127.0.0.1:{self.port(port)}" for port in ("8500", "8300", "8600"))
         folders = *programs, self.home / "venv" / "bin", Path(sys.executable).parent, _SYSTEM
         self._environment = {
@@ -74,9 +76,14 @@ class Reader:
 
     def check(self, block: Block) -> None:
         """Do what the block says; AssertionError if it does not work."""
+        if block.how == "background" and "cluster/up.sh" in block.code:
+            self._start_cluster(block.code)
+            return
         code = self._here(block.code)
         if block.how.startswith("save "):
             (self.home / block.how.removeprefix("save ")).write_text(code, encoding="utf-8")
+        elif block.how == "output":
+            assert _matches(code.strip(), self._last_output), f"expected:\n{code}got:\n{self._last_output}"
         elif block.how.endswith("background"):
             self._start(code)
         elif block.language == "sh":
@@ -111,6 +118,13 @@ class Reader:
             r"(cluster/up\.sh.*?)(?: --base-port \d+)?$", rf"\1 --base-port {free_base()}", code, flags=re.M
         )
 
+    def _start_cluster(self, code: str) -> None:
+        """Start cluster/up.sh, and give later commands its addresses, which a reader exports in each terminal."""
+        # Other pages take their ports from 21500 up, and may run at the same time.
+        base = free_base(27500)
+        self._environment["RAFTREG_HTTP_ADDR"] = ",".join(f"127.0.0.1:{base + node}" for node in range(3))
+        self._start(f"{code.strip()} --base-port {base}")
+
     def _start(self, code: str) -> None:
         """`exec`, so that the signal at the end reaches the program itself. `env` accepts variables before it."""
         process = subprocess.Popen(
@@ -135,8 +149,9 @@ class Reader:
                 timeout=300,
                 check=False,
             )
-            fits = expected is None or re.fullmatch(_pattern(expected), done.stdout.strip(), re.DOTALL)
+            fits = expected is None or _matches(expected, done.stdout)
             if done.returncode == 0 and fits:
+                self._last_output = done.stdout
                 return
             assert time.monotonic() < end, f"{code}\nexit code {done.returncode}\n{done.stdout}{done.stderr}"
             time.sleep(0.2)
@@ -149,10 +164,11 @@ def _commands(code: str) -> Iterator[tuple[str, str]]:
         yield command, output.strip()
 
 
-def _pattern(expected: str) -> str:
-    """Return a pattern in which `...` matches any text and spaces match any number of spaces."""
+def _matches(expected: str, output: str) -> bool:
+    """In `expected`, `...` matches any text and spaces match any number of spaces."""
     words = (re.escape(part) for part in expected.split("..."))
-    return re.sub(r"(\\ )+", r" +", ".*?".join(words))
+    pattern = re.sub(r"(\\ )+", r" +", ".*?".join(words))
+    return re.fullmatch(pattern, output.strip(), re.DOTALL) is not None
 
 
 def free_base(first: int = 21500) -> int:

@@ -6,10 +6,15 @@ import tomllib
 
 import pytest
 
-from tests.docs.pages import PAGES, ROOT, Reader, blocks
+from tests.docs.pages import PAGES, ROOT, TRANSLATIONS, Reader, blocks
 
-RUN = [page for page in PAGES if any(block.language in ("sh", "python", "console") for block in blocks(page))]
-RUN.remove("docs/zh/tutorial.md")  # test_tutorial.py checks that it has the code of the English page
+# Translations need not run, because test_translations.py checks that they have the code of the English pages.
+RUN = [
+    page
+    for page in PAGES
+    if page not in TRANSLATIONS
+    and any(block.language in ("sh", "python", "console") for block in blocks(page))
+]
 _LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)")
 
 
@@ -35,7 +40,7 @@ def test_sample_files_of_a_page_parse(page):
             assert tomllib.loads(block.code)
         if block.language == "json":
             assert json.loads(block.code)
-        assert re.fullmatch(r"|(envoy )?background|envoy|save [\w.]+|skip: \w.+", block.how)
+        assert re.fullmatch(r"|(envoy )?background|envoy|output|save [\w.]+|skip: \w.+", block.how)
 
 
 @pytest.mark.parametrize("page", PAGES)

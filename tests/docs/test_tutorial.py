@@ -1,4 +1,4 @@
-"""The tutorial quotes the example as it is, and its translation has the same code."""
+"""The tutorial quotes the example as it is."""
 
 import re
 
@@ -16,7 +16,3 @@ def test_excerpts_are_in_the_example():
         source = (ROOT / "cluster/services/shop" / block.how.removeprefix("skip: from ")).read_text("utf-8")
         for part in block.code.split("...\n"):
             assert _without_indentation(part).strip() in _without_indentation(source)
-
-
-def test_the_translation_has_the_same_code():
-    assert list(blocks("docs/tutorial.md")) == list(blocks("docs/zh/tutorial.md"))
