@@ -6,6 +6,7 @@ import signal
 import sys
 from collections.abc import Mapping, Sequence
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import NoReturn
 
@@ -15,6 +16,7 @@ from raftreg.config.settings import SETTINGS
 from raftreg.errors import RaftregError
 
 _CONFIG = "config"
+_CA_FILE_VARIABLE = "SSL_CERT_FILE"  # OpenSSL reads the system's CA certificates from this file
 
 
 def run_node(file: Path | None, flags: Mapping[str, str | None], *, in_dev: bool) -> NoReturn:
@@ -24,10 +26,45 @@ def run_node(file: Path | None, flags: Mapping[str, str | None], *, in_dev: bool
     read = partial(load, flags, dict(os.environ), file, in_dev=in_dev)
     configuration = read()
     gc.disable()  # until startup completes, because startup objects are long-lived
+    _import_aiohttp()
+    if configuration.data_dir is not None:
+        _import_pysyncobj()
     # Imported here, because the other commands need neither the server nor its libraries.
     from raftreg.server.node import run
 
     sys.exit(run(configuration, read))
+
+
+# These two run only in a process of `raftreg agent` or `raftreg dev`. A program that embeds a node may use the
+# libraries itself, so it gets them unchanged.
+
+
+def _import_aiohttp() -> None:
+    """Import aiohttp without the system's CA certificates, which it would parse twice for its default contexts.
+
+    A node never uses those contexts: each of its HTTPS clients builds its own when it needs one.
+    """
+    configured = os.environ.get(_CA_FILE_VARIABLE)
+    os.environ[_CA_FILE_VARIABLE] = os.devnull
+    try:
+        import_module("aiohttp")
+    finally:
+        if configured is None:
+            del os.environ[_CA_FILE_VARIABLE]
+        else:
+            os.environ[_CA_FILE_VARIABLE] = configured
+
+
+def _import_pysyncobj() -> None:
+    """Import pysyncobj without `cryptography`. That is optional, for a kind of encryption that a node does not use."""
+    if "cryptography" in sys.modules:
+        return
+    # None makes an import fail.
+    sys.modules["cryptography"] = None  # type: ignore[assignment]
+    try:
+        import_module("pysyncobj")
+    finally:
+        del sys.modules["cryptography"]
 
 
 def read_flags(words: Sequence[str]) -> dict[str, str] | None:

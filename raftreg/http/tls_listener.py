@@ -21,7 +21,7 @@ from raftreg.runtime.connection_budget import ConnectionBudget
 from raftreg.runtime.event_loop import LoopAdmission
 from raftreg.runtime.logs import LogDeduplicator
 from raftreg.runtime.startup import dual_stack
-from raftreg.tls.server import alert_of
+from raftreg.tls.alerts import alert_of
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from cryptography import x509
 
@@ -20,6 +20,7 @@ from raftreg.clock import Clock
 from raftreg.config import Config
 from raftreg.errors import ConfigError
 from raftreg.structs import FrozenStruct
+from raftreg.tls.alerts import AlertingContext
 from raftreg.tls.derived_ca import CLIENTS, derived_ca, issued, load_pair
 from raftreg.tls.files import (
     certificates_in,
@@ -32,43 +33,6 @@ from raftreg.tls.files import (
 )
 
 log = logging.getLogger(__name__)
-
-# --- TLS alerts, saved so that a server can tell the client why its handshake failed
-#
-# asyncio and uvloop discard the alert and close the socket, which looks like a network fault to the client.
-
-
-class _AlertingObject(ssl.SSLObject):
-    outgoing: ssl.MemoryBIO
-
-    def do_handshake(self) -> None:
-        try:
-            super().do_handshake()
-        except (ssl.SSLWantReadError, ssl.SSLSyscallError):
-            raise
-        except ssl.SSLError as error:
-            vars(error)["alert"] = self.outgoing.read()
-            raise
-
-
-class AlertingContext(ssl.SSLContext):
-    """A context whose handshake errors carry the bytes that `alert_of` returns."""
-
-    sslobject_class = _AlertingObject
-
-    def wrap_bio(
-        self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *args: Any, **kwargs: Any
-    ) -> ssl.SSLObject:
-        connection = super().wrap_bio(incoming, outgoing, *args, **kwargs)
-        assert isinstance(connection, _AlertingObject)
-        connection.outgoing = outgoing
-        return connection
-
-
-def alert_of(error: ssl.SSLError) -> bytes:
-    """Return what remains to be sent to the client after a failed handshake."""
-    return getattr(error, "alert", b"")
-
 
 OWN_DAYS: Final = 90.0  # validity of a certificate that the node issues itself
 _RENEW_BEFORE: Final = timedelta(days=60)  # renew such a certificate this long before it expires

@@ -7,7 +7,7 @@ import pytest
 
 from raftreg.formats.addresses import Address
 from raftreg.http.tls_listener import TlsListener
-from raftreg.tls.server import AlertingContext
+from raftreg.tls.alerts import AlertingContext
 from tests.dev_node import DevNode
 from tests.dns.messages import make_query, parse
 from tests.e2e.cluster import request
