@@ -11,6 +11,7 @@ Exit codes:
     75  a listen address of the node does not exist yet; start it again
 """
 
+import gc
 import sys
 
 
@@ -21,9 +22,13 @@ def main() -> None:
 
         run_agent(sys.argv[2:])
     # Imported late, so that the fast path of `agent` does not load click.
+    gc.disable()
     try:
         from raftreg.cli import root
     except KeyboardInterrupt:
         sys.exit(130)
+    # Modules live until the process ends. Collecting them, now or at exit, would take a fifth of a short command.
+    gc.freeze()
+    gc.enable()
 
     root.main()

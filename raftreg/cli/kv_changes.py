@@ -18,8 +18,7 @@ from typing import Any, Final
 
 import click
 
-from raftreg.cli.kv_history import format_key_count
-from raftreg.cli.output import progress, say, warn
+from raftreg.cli.output import format_key_count, progress, say, warn
 from raftreg.cli.transport import Client, CommandFailed, CommandResponse
 from raftreg.model.keys import ROLLBACK_BYTES_MAX, ROLLBACK_KEYS_MAX, SEMAPHORE_FLAG
 

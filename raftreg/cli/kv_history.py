@@ -20,6 +20,7 @@ from raftreg.cli.options import (
     read_given,
     why_option,
 )
+from raftreg.cli.output import format_key_count
 from raftreg.cli.transport import Client, CommandFailed, CommandResponse
 from raftreg.cli.typos import warn_about_keys
 from raftreg.cli.value_diff import is_text, value_differences
@@ -43,10 +44,6 @@ _PREVIEW_MAX: Final = 40  # characters of a value in the table of versions
 _LISTED_MAX: Final = 10  # keys in an error message
 
 Version = dict[str, Any]
-
-
-def format_key_count(count: int) -> str:
-    return "1 key" if count == 1 else f"{count} keys"
 
 
 @click.group(cls=CommandGroup)

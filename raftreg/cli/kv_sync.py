@@ -30,9 +30,8 @@ from raftreg.cli.kv_changes import (
     validate_changes,
 )
 from raftreg.cli.kv_files import empty_directories, folder_prefix, is_folder_key, path_problem, read_directory
-from raftreg.cli.kv_history import format_key_count
 from raftreg.cli.options import author, datacenter, http_address, output, why_option
-from raftreg.cli.output import say, show_bytes, show_json, warn
+from raftreg.cli.output import format_key_count, say, show_bytes, show_json, warn
 from raftreg.cli.transport import Client, CommandFailed
 from raftreg.cli.typos import warn_about_keys
 from raftreg.cli.value_diff import value_differences

@@ -5,6 +5,7 @@ import getpass
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -78,7 +79,23 @@ _LENGTH_MAX = 500  # summary length; click's default depends on the terminal
 
 
 class CommandGroup(click.Group):
-    """A click group that lists its commands in sections."""
+    """A click group that lists its commands in sections, and can import a command when it is first needed."""
+
+    def __init__(self, *arguments: Any, lazy_commands: Mapping[str, str] | None = None, **named: Any) -> None:
+        """`lazy_commands` maps command names to `module:attribute`, for modules in `raftreg.cli`."""
+        super().__init__(*arguments, **named)
+        self._lazy_commands = lazy_commands or {}
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return sorted({*super().list_commands(ctx), *self._lazy_commands})
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name not in self._lazy_commands:
+            return super().get_command(ctx, cmd_name)
+        module, _, attribute = self._lazy_commands[cmd_name].partition(":")
+        command = getattr(import_module(f"raftreg.cli.{module}"), attribute)
+        assert isinstance(command, click.Command)
+        return command
 
     def sections(self, ctx: click.Context) -> Mapping[str, Iterable[str]]:
         """Return the names of the commands under each heading."""

@@ -1,7 +1,6 @@
 """Output helpers: aligned tables, JSON, terminal-safe text and a progress line."""
 
 import json
-import shutil
 import sys
 import threading
 import unicodedata
@@ -28,7 +27,7 @@ def show(
     """
     line_width = None
     if not wide and sys.stdout.isatty():
-        line_width = shutil.get_terminal_size().columns if cut else None
+        line_width = _terminal_width() if cut else None
         columns = [column for column, name in enumerate(header) if name not in long]
         header = [header[column] for column in columns]
         rows = [[row[column] for column in columns] for row in rows]
@@ -115,3 +114,13 @@ def progress(text: Callable[[], str]) -> Iterator[None]:
     finally:
         done.set()
         thread.join()
+
+
+def _terminal_width() -> int:
+    import shutil  # imported late for faster startup
+
+    return shutil.get_terminal_size().columns
+
+
+def format_key_count(count: int) -> str:
+    return "1 key" if count == 1 else f"{count} keys"

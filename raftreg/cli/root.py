@@ -3,7 +3,6 @@
 import sys
 from collections.abc import Iterable, Mapping
 from functools import partial
-from importlib import import_module
 
 import click
 
@@ -47,26 +46,19 @@ _SECTIONS = {
     "Access control": {"acl": "acl", "login": "login", "logout": "login"},
     "Other": {"completion": "completion", "help": "root", "version": "root"},
 }
-_MODULES = {
-    name: module for names in _SECTIONS.values() for name, module in names.items() if module != "root"
+_LAZY_COMMANDS = {
+    name: f"{module}:{name}"
+    for names in _SECTIONS.values()
+    for name, module in names.items()
+    if module != "root"
 }
 
 
 class _Commands(CommandGroup):
     """Reports expected errors in one line on standard error, with exit code 1, or 2 for wrong usage."""
 
-    def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted({*super().list_commands(ctx), *_MODULES})
-
     def sections(self, ctx: click.Context) -> Mapping[str, Iterable[str]]:
         return _SECTIONS
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name not in _MODULES:
-            return super().get_command(ctx, cmd_name)
-        command = getattr(import_module(f"raftreg.cli.{_MODULES[cmd_name]}"), cmd_name)
-        assert isinstance(command, click.Command)
-        return command
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.meta[WORDS] = tuple(args)
@@ -102,7 +94,9 @@ def _end(context: click.Context, error: click.UsageError) -> list[str]:
 
 
 @click.group(
-    cls=_Commands, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110}
+    cls=_Commands,
+    lazy_commands=_LAZY_COMMANDS,
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
 )
 @click.version_option(__version__, "--version", message="raftreg %(version)s")
 @click.option(

@@ -12,7 +12,6 @@ import click
 
 from raftreg.cli import output as table
 from raftreg.cli.environment import client_for
-from raftreg.cli.fault import faults_of
 from raftreg.cli.instances import definition_id, failures_of, host_problem, passes
 from raftreg.cli.options import (
     CommandGroup,
@@ -280,6 +279,8 @@ def find(
         for failure in failures_of(instance):
             click.echo(table.plain(failure), err=True)  # Scripts read the rows on standard output.
     # Faults are not copied between datacenters, and the lookup must work while a link is down.
+    from raftreg.cli.fault import faults_of  # imported late for faster startup
+
     for fault in () if client.datacenter else faults_of(client, name):
         click.echo(table.plain(f"fault: {fault}"), err=True)
 
